@@ -82,7 +82,7 @@ class Forwarder:
         seen = self._rules.without_edited(facts, seen)
         if facts.method == b"HEAD":  # RFC 9110 section 14.2: a range is for GET, but many an origin
             seen = seen.without(b"range", b"if-range")  # answers HEAD with that of the part
-        harmless = self._rules.ignored_headers
+        harmless = self._rules.list_ignored_headers(facts)
         if _DATA_PATH in facts.key.partition(b"?")[0]:
             harmless = (*harmless, _DATA_FIELD)
         if has_implicit_vary(facts.key):

@@ -136,8 +136,7 @@ def compile_rules(
         *_fixed_responses(site),
     ]
     origin = [*_bypasses(site), *_rewrites(site), *_origin_rules(site), *_ttl_rules(site)]
-    rows = [*delivery, *(replace(row, tags=Tag.ACCESS) for row in access), *origin, *_routes(site)]
-    return [row for row in rows if row.conditions.path or not hasattr(row.conditions, "unless")]
+    return [*delivery, *(replace(row, tags=Tag.ACCESS) for row in access), *origin, *_routes(site)]
 
 
 # -- Responses that rules send.
@@ -319,7 +318,7 @@ def _signed_urls(site: SiteConfig) -> Iterator[Row]:
     failures = [f"signature-{name}" for name in ("missing", "malformed", "wrong", "expired")]
     keys = [(key.id, read_secret(key.file).reveal()) for key in config.key]
     action = ("signature", keys, *(_error(403, reason, text) for reason in failures))
-    for when in config.when or (Conditions(),):
+    for when in (config.when or (Conditions(),)) if config.paths else ():
         rule = RequestRule(path=config.paths, unless=config.unless)
         yield Row("signed", 0, rule, action, extra=(when,))
 

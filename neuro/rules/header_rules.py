@@ -64,8 +64,8 @@ class HeaderEdit:
 get_edit = functools.lru_cache(maxsize=4_096)(HeaderEdit)
 
 
-def _list_edits(rows: Iterable[Row]) -> list[HeaderEdit]:
-    # Rows with an action are applied by the engine.
+def list_edits(rows: Iterable[Row]) -> list[HeaderEdit]:
+    """Return the edits of `rows`, except those that the engine applies at delivery."""
     return [
         get_edit(cast("RequestHeaderRule", row.conditions)) for row in rows if not row.has_action
     ]
@@ -73,7 +73,7 @@ def _list_edits(rows: Iterable[Row]) -> list[HeaderEdit]:
 
 def apply_edits(rows: Iterable[Row], headers: Headers, client_address: str = "") -> Headers:
     """Return `headers` after the header rules in `rows`."""
-    for edit in _list_edits(rows):
+    for edit in list_edits(rows):
         headers = edit.remove_cookies(
             headers.without_set(set(filter(edit.removes, headers.names())))
         )
@@ -92,7 +92,7 @@ def hide_edited(
     Args:
         kept: Lowercase names that the cache needs nevertheless.
     """
-    for edit in _list_edits(rows):
+    for edit in list_edits(rows):
         edited = {*edit.set_names, *filter(edit.removes, headers.names())} - _FOR_THIS_CACHE
         headers = headers.without_set({name for name in edited if name not in kept})
         headers = edit.remove_cookies(headers)

@@ -42,7 +42,13 @@ from neuro.rules.compress import (
     make_encoder,
 )
 from neuro.rules.compress import updated_fields as updated_encoded_fields
-from neuro.rules.header_rules import apply_edits, get_edit, has_changed_lifetime, hide_edited
+from neuro.rules.header_rules import (
+    apply_edits,
+    get_edit,
+    has_changed_lifetime,
+    hide_edited,
+    list_edits,
+)
 from neuro.rules.response_transform import BodySource, EncodedResponse, ReplacedResponse
 from neuro.rules.rule_table import (
     COOKIE_HEADER_PREFIX,
@@ -84,7 +90,7 @@ _NO_IMPLICIT_VARY: Final = {
     b"x-requested-with": 4_096,
     b"sec-purpose": 8_192,
 }
-# What describes the body that a page of ours replaces.
+# Headers that describe the body, which an error page replaces.
 _BODY_FIELDS: Final = (
     *(b"content-type", b"content-encoding", b"content-language", b"content-length"),
     *(b"etag", b"last-modified", b"accept-ranges", b"content-md5", b"content-digest"),
@@ -94,7 +100,7 @@ _BODY_FIELDS: Final = (
 
 @record(frozen=True, slots=True)
 class Shaped:
-    """An origin's response after the rules: `judged` is what the cache decides by."""
+    """An origin's response after the rules: the cache decides by `evaluated`."""
 
     response: BodySource
     fields: Headers
@@ -217,10 +223,7 @@ class SiteRules:
 
         edited = [name for edit in edits for name in (*edit.remove_patterns, *edit.set_names)]
         self.edited_names = NamePatterns(edited + [b"cookie"] * any(e.cookies for e in edits))
-        self.ignored_headers = (
-            *(name.lower().encode("ascii") for name in config.key.ignored_headers),
-            *(name.lower() for edit in edits for name in edit.address_names),
-        )
+        self.ignored_headers = tuple(name.lower().encode() for name in config.key.ignored_headers)
         told = [name for name, fields in GROUPS.items() if not all(map(is_cut, fields))]
         self.vary_names = [name for name in told if not is_listed(name, self.ignored_headers)]
         """The groups of request headers that implicit Vary applies to."""
@@ -268,6 +271,16 @@ class SiteRules:
         )
         return self.compression.reduce(fields)
 
+    def list_ignored_headers(self, facts: AnyRequest) -> tuple[bytes, ...]:
+        """Return the headers that do not keep a request's response from being shared.
+
+        These include the ones that a rule sets to the client's address for this request.
+        """
+        if not self.config.request_headers:
+            return self.ignored_headers
+        edits = list_edits(self.decide(facts).find("request_headers"))
+        return (*self.ignored_headers, *(n.lower() for edit in edits for n in edit.address_names))
+
     def without_edited(self, facts: AnyRequest, fields: Headers) -> Headers:
         """Return a request's headers without those that rules remove or replace for the origin."""
         if not self.config.request_headers:
@@ -276,7 +289,7 @@ class SiteRules:
         rows = self.decide(facts).find("request_headers")
         return hide_edited(rows, fields, facts.client_address, kept)
 
-    # --------------------------------------------------- towards the origin
+    # ------------------------------------------------------- origin requests
 
     def find_route(self, info: AnyRequest) -> int:
         """Return which origins serve a request, as an index into the site's `origin_sets`."""
@@ -304,7 +317,7 @@ class SiteRules:
             return fields
         return apply_edits(self.decide(facts).find("request_headers"), fields, facts.client_address)
 
-    # ------------------------------------------------------------- way back
+    # ------------------------------------------------------ origin responses
 
     def shape(
         self,
@@ -370,7 +383,7 @@ class SiteRules:
         )
         if is_edited:
             evaluated = evaluate_edit(evaluated, told, now_s)
-        if revalidated is None and self._is_of_one_person(request, told):
+        if revalidated is None and self._may_be_personal(request, told):
             evaluated = evaluated.without(b"vary").extend([(b"Vary", b"*")])
         return Shaped(response, fields, evaluated, length, unstripped)
 
@@ -381,9 +394,8 @@ class SiteRules:
             fields = add_vary(fields, name.encode("ascii"))
         return fields
 
-    def _is_of_one_person(self, request: Headers, told: Headers) -> bool:
-        """Whether its origin says that an answer depends on cookies, of which the key knows only
-        some, and one of the others may mean a login."""
+    def _may_be_personal(self, request: Headers, told: Headers) -> bool:
+        """Whether a response varies by `Cookie`, and its request has a cookie outside the key."""
         if b"cookie" not in self.handled_vary or self.ignored_cookies.covers_all(request):
             return False
         return b"cookie" in (parse_vary(told) or ())
@@ -414,7 +426,7 @@ class SiteRules:
         if coding is None:
             return response, fields, length
         fields = encoded_fields(fields, coding)
-        if method == b"HEAD":  # only who compresses the body knows its length
+        if method == b"HEAD":  # The compressed length is unknown without the body.
             new_head = replace(head, content_length=None)
             return ReplacedResponse(response, new_head, b""), fields, None
         encoded = EncodedResponse(response, make_encoder(coding))

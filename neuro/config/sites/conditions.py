@@ -106,6 +106,8 @@ class Conditions:
                 "user_agents",
                 "an empty string would match every client; use a part of the `User-Agent`",
             )
+        if not self.path and hasattr(self, "unless"):
+            yield "path", "the list is empty; add a path, or omit `path` to match all paths"
         exceptions: tuple[Conditions, ...] = getattr(self, "unless", ())
         if len(exceptions) > EXCEPTIONS_MAX:
             yield "unless", f"found {len(exceptions)} tables, expected at most {EXCEPTIONS_MAX}"

@@ -157,11 +157,6 @@ class StaleRule(RequestRule):
         default=0,
     )
 
-    def find_errors(self) -> Iterator[KeyProblem]:
-        """Yield (key, message) if `path` is empty, which would select the site-wide budget."""
-        if not self.path:
-            yield "path", "the list is empty; add a path, or omit `path` to match all paths"
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BypassRule(RequestRule):

@@ -44,15 +44,15 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
             const space = capacity - builder.length;
             const step = exchange.decoder.next(exchange.link.input.slice(), space) catch {
                 builder.drop();
-                return reject(worker, exchange, 400);
+                return reject(worker, exchange, .malformed);
             };
             if (step.consumed == 0) break;
             builder.append(step.data);
             exchange.link.input.skip(step.consumed);
         }
-        if (exchange.uploaded_bytes + builder.length > exchange.body_bytes_max) {
+        if (exchange.exceedsBodyLimit(builder.length)) {
             builder.drop();
-            return reject(worker, exchange, 413);
+            return reject(worker, exchange, .too_large);
         }
         exchange.credit -= builder.length;
         exchange.uploaded_bytes += builder.length;
@@ -70,10 +70,12 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
 
 /// Fail a request whose body is malformed or too large, so that its reader cannot mistake it for
 /// complete.
-fn reject(worker: *Worker, exchange: *Exchange, status: u16) void {
+fn reject(worker: *Worker, exchange: *Exchange, cause: enum { malformed, too_large }) void {
     if (exchange.isResponding()) return teardown.close(worker, exchange.link);
-    events.endRequest(&worker.loop, exchange, -1);
-    synthetic.reject(&worker.loop, exchange, status);
+    if (cause == .malformed) {
+        events.endRequest(&worker.loop, exchange, -1);
+        synthetic.reject(&worker.loop, exchange, 400);
+    } else synthetic.rejectBody(&worker.loop, exchange);
     if (Stream.of(exchange.link)) |stream| stream_output.proceed(worker, stream);
 }
 

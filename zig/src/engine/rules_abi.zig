@@ -98,7 +98,7 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     const decision: *const rule_table.Decision = &evaluation.decision;
     const response = synthetic.allocate(decision, synthetic.describe) orelse return error.OutOfMemory;
     defer sys.free(response.ptr);
-    const query = request.target[@min(std.mem.sliceTo(request.target, '?').len + 1, request.target.len)..];
+    const query = rule_table.queryOf(request.target);
     return pack(&.{
         key,
         std.mem.sliceAsBytes(decision.matches),

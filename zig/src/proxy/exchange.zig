@@ -57,9 +57,7 @@ pub const Exchange = struct {
     /// Head and body bytes passed on so far for `request`, counted toward the buffer budget.
     head_bytes: u32 = 0,
     uploaded_bytes: u64 = 0,
-    /// The site's limit on `uploaded_bytes`.
-    body_bytes_max: u64 = std.math.maxInt(u64),
-    /// The rules that edit the response head, or null if there are none. It is the thread's own
+    /// The rules that edit the response head or limit the body, or null. It is the thread's own
     /// decision, unless `decision_table` is set; then it is a copy that keeps that table alive.
     decision: ?*const Decision = null,
     decision_table: ?*Table = null,
@@ -119,7 +117,7 @@ pub const Exchange = struct {
     pub fn releaseDecision(self: *Exchange) void {
         if (self.decision_table) |table| {
             self.decision.?.destroyCopy();
-            table.destroy();
+            table.release();
         }
         self.decision = null;
         self.decision_table = null;
@@ -128,6 +126,12 @@ pub const Exchange = struct {
     /// Forget `decision` unless it is retained, because the thread's next request overwrites it.
     pub fn forgetBorrowedDecision(self: *Exchange) void {
         if (self.decision_table == null) self.decision = null;
+    }
+
+    /// Whether `count` more bytes of a body of undeclared length would exceed the site's limit.
+    pub fn exceedsBodyLimit(self: *const Exchange, count: usize) bool {
+        const limit = (self.decision orelse return false).body_limit orelse return false;
+        return self.uploaded_bytes + count > limit.bytes_max;
     }
 
     pub fn isOpen(self: *const Exchange) bool {

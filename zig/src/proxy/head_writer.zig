@@ -7,6 +7,11 @@ const Disposition = @import("exchange_state.zig").Disposition;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 
+/// Upper bound on the lines that the engine adds to stored headers, or to those of a rule.
+pub const overhead_bytes_max = 512;
+/// This cache's name in Cache-Status (RFC 9211).
+pub const cache_name = "NeuroCache";
+
 /// Reason phrase of RFC 9110 section 15, or of the RFC that registered the code.
 pub fn reason(status: u16) []const u8 {
     return switch (status) {
@@ -123,6 +128,8 @@ pub const Text = struct {
 pub const Writer = struct {
     buffer: []u8,
     length: usize = 0,
+    /// For a 304: the response that it confirms, if known.
+    confirmed: ?response_headers.Response = null,
 
     pub inline fn text(self: *Writer, bytes: []const u8) void {
         @memcpy(self.buffer[self.length..][0..bytes.len], bytes);
@@ -165,7 +172,7 @@ pub const Writer = struct {
     /// Apply the site's header rules, write Alt-Svc and Connection as needed, and end the head. The
     /// buffer must come from `LoopContext.reserve`.
     pub fn endHeadFor(self: *Writer, loop: *const LoopContext, exchange: *const Exchange) void {
-        if (exchange.decision) |decision| self.length = response_headers.apply(decision, self.buffer, self.length);
+        if (exchange.decision) |decision| self.length = response_headers.apply(decision, self.buffer, self.length, self.confirmed);
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
         // Other clients may be behind a firewall that blocks it.
         if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(loop.alt_svc);

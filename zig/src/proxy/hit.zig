@@ -18,6 +18,7 @@ const sliced_body = @import("sliced_body.zig");
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const date_rebase = @import("date_rebase.zig");
 const quarantine = @import("../slab/maintenance/corruption_check.zig");
+const response_headers = @import("../rules/response_headers.zig");
 const variant = @import("variant.zig");
 const request_quota = @import("../shared/in_flight_request_limit.zig");
 const head_writer = @import("head_writer.zig");
@@ -33,11 +34,8 @@ const access_flags = @import("prefetch_training_flags.zig");
 
 /// Bodies up to this size are copied after their headers, so that pipelined hits need one send.
 const copied_body_bytes_max = 16384;
-/// Upper bound on the size of a native response head, excluding the stored headers.
-const head_overhead_bytes_max = 512;
 /// A request with more headers, including those derived for the cache key, goes to Python.
 const derived_header_count_max = 128;
-const cache_name = "NeuroCache";
 
 /// What the cache can do for a request.
 pub const Lookup = enum {
@@ -88,7 +86,7 @@ fn isNative(loop: *const LoopContext, site: *const Site, request: *const Request
 /// Return `primary`, or the variant that the request selects if `primary` is a Vary marker.
 pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
     if (primary.flags() & object_of.flag_variants == 0) {
-        // A response that was stored before the site's key had these headers is for nobody.
+        // A response that was stored before the site's key had these headers must not be used.
         return if (site.key.selecting_names.len == 0 or request.is_object_api) primary else null;
     }
     if (!quarantine.isServable(loop.slab, primary, loop.stats.requests)) return null;
@@ -213,7 +211,7 @@ fn writeHitHead(
         .unsatisfiable => "",
         else => object.headers(),
     };
-    var writer = Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_overhead_bytes_max) };
+    var writer = Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_writer.overhead_bytes_max) };
     writer.statusLine(status);
     if (status != 304 and object.flags() & object_of.flag_bodiless == 0) writer.contentLength(end - first);
     switch (decision) {
@@ -242,7 +240,7 @@ fn writeHitHead(
     }
     writer.text("Age: ");
     writer.number(loop.wall_s -| object.born());
-    writer.text("\r\nCache-Status: " ++ cache_name ++ "; hit");
+    writer.text("\r\nCache-Status: " ++ head_writer.cache_name ++ "; hit");
     const expires: u64 = object.expires();
     if (expires != types.time_never) {
         writer.text("; ttl=");
@@ -255,6 +253,7 @@ fn writeHitHead(
     } else if (access.outcome == types.Outcome.prefetched) writer.text("; detail=prefetched");
     writer.text("\r\n");
     writer.text(x_cache);
+    if (status == 304 and exchange.decision != null) writer.confirmed = response_headers.describe(object.status(), object.headers());
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
 }

@@ -5,6 +5,7 @@ const types = @import("../shared/abi_types.zig");
 const body = @import("../http/body_decoder.zig");
 const dot_segments = @import("../http/dot_segments.zig");
 const request_quota = @import("../shared/in_flight_request_limit.zig");
+const rate_limit = @import("../rules/rate_limit.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const site_table = @import("../rules/site_table.zig");
 const access_flags = @import("prefetch_training_flags.zig");
@@ -17,10 +18,14 @@ const Decision = @import("../rules/rule_table.zig").Decision;
 const Disposition = @import("exchange_state.zig").Disposition;
 const Exchange = @import("exchange.zig").Exchange;
 const Hash = @import("../arena/object_layout.zig").Hash;
-const Limiter = @import("../rules/rate_limit.zig").Limiter;
+const Limiter = rate_limit.Limiter;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Request = @import("../http/request_semantics.zig").Request;
 const Site = site_table.Site;
+
+/// Limit on the requests for the node itself from a client that the site's rules reject, so that it
+/// cannot flood Python with them. The burst is for applications that purge many URLs at once.
+const rejected_client_limit = rate_limit.Limit{ .id = 0, .interval_ns = std.time.ns_per_s / 100, .burst = 2000, .is_per_client = true };
 
 /// Handle a valid request: respond by a site rule or from the cache, or dispatch it.
 pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request) void {
@@ -40,7 +45,7 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
         .{ .request = request, .key = key, .address = limiter.address, .limiter = &limiter, .now_s = loop.wall_s },
         &loop.rule_scratch,
     ) catch return synthetic.reject(loop, exchange, 414);
-    if (response_headers.hasEffect(decision)) exchange.decision = decision;
+    if (response_headers.hasEffect(decision) or decision.body_limit != null) exchange.decision = decision;
     defer exchange.forgetBorrowedDecision();
 
     // Look up the cache, and apply the rules that count only misses.
@@ -50,8 +55,9 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
     if (lookup != .stale) evaluation.evaluateMiss() catch return synthetic.reject(loop, exchange, 414);
 
     // Send the response of a rule, or fetch one.
-    if (decision.response != null and !mayBeForNode(request)) {
-        return synthetic.respond(loop, exchange, request, decision, site.flags & site_table.Flag.x_cache != 0, serial);
+    if (decision.response != null and !mayBeForNode(request, decision, &limiter)) {
+        synthetic.discardBody(exchange, request);
+        return synthetic.respond(loop, exchange, decision, site.flags & site_table.Flag.x_cache != 0, serial);
     }
     dispatch(loop, exchange, request, key, hash, site, lookup != .absent, serial);
 }
@@ -93,11 +99,12 @@ fn limiterFor(loop: *const LoopContext, exchange: *const Exchange, host: *const 
 /// Whether the node may handle the request itself, whatever the site's rules say: an ACME challenge,
 /// a readiness probe, a purge, or a target that must be encoded first. Python sends the rule's
 /// response if it turns out to be none of these (neuro/proxy/router.py).
-fn mayBeForNode(request: *const Request) bool {
-    for ([_][]const u8{ "/.well-known/acme-challenge/", "/.well-known/neurocache-ready" }) |prefix| {
-        if (std.mem.startsWith(u8, request.target, prefix)) return true;
-    }
-    return std.mem.eql(u8, request.head.method, "PURGE") or std.mem.eql(u8, request.head.method, "BAN") or !request.head.is_encoded;
+fn mayBeForNode(request: *const Request, decision: *const Decision, limiter: *const Limiter) bool {
+    const is_well_known = std.mem.startsWith(u8, request.target, "/.well-known/acme-challenge/") or
+        std.mem.startsWith(u8, request.target, "/.well-known/neurocache-ready");
+    const is_purge = std.mem.eql(u8, request.head.method, "PURGE") or std.mem.eql(u8, request.head.method, "BAN");
+    if (decision.response.?.status < 400) return is_well_known or is_purge or !request.head.is_encoded;
+    return (is_well_known or is_purge) and limiter.take(&.{rejected_client_limit}) == 0;
 }
 
 // ---------------------------------------------------------------- dispatch
@@ -112,7 +119,6 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
     else
         body.Decoder.initLength(request.content_length);
     exchange.is_fast_path = !decision.bypasses_cache and decision.response == null and mayUseFastPath(loop, site, request);
-    exchange.body_bytes_max = decision.body_bytes_max;
     exchange.credit = if (exchange.is_fast_path) request.content_length else 0;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;

@@ -3,6 +3,7 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
+const events = @import("request_events.zig");
 const head_writer = @import("head_writer.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Decision = @import("../rules/rule_table.zig").Decision;
@@ -14,19 +15,17 @@ const Writer = head_writer.Writer;
 
 /// Larger bodies are queued as a stream, so that they count toward the buffer budget.
 const copied_body_bytes_max = 16384;
-/// Upper bound on the lines of a head that do not come from a rule.
-const head_overhead_bytes_max = 512;
-const cache_name = "NeuroCache";
+const head_overhead_bytes_max = head_writer.overhead_bytes_max;
+const cache_name = head_writer.cache_name;
 
 // ---------------------------------------------------------------- responses of site rules
 
 /// Send and record the response of `decision`.
-pub fn respond(loop: *LoopContext, exchange: *Exchange, request: *const Request, decision: *const Decision, shows_outcome: bool, serial: u64) void {
+pub fn respond(loop: *LoopContext, exchange: *Exchange, decision: *const Decision, shows_outcome: bool, serial: u64) void {
     const template = decision.response.?;
     const content = decision.responseContent();
     const body = if (exchange.is_head_method) "" else content.body;
     const queued = if (body.len > copied_body_bytes_max) Command.create(.write, 0, body) orelse return reject(loop, exchange, 503) else null;
-    if (request.hasBody()) discardBody(exchange, request);
     const is_error = template.status >= 400;
 
     const head_bytes = template.lines.len + decision.response_lines.len + content.media_type.len + head_overhead_bytes_max;
@@ -61,11 +60,34 @@ pub fn respond(loop: *LoopContext, exchange: *Exchange, request: *const Request,
 }
 
 /// Skip a request body that has arrived completely. Otherwise the connection ends after the response.
-fn discardBody(exchange: *Exchange, request: *const Request) void {
+pub fn discardBody(exchange: *Exchange, request: *const Request) void {
     const input = &exchange.link.input;
-    if (exchange.link.carrier != .socket) return;
+    if (!request.hasBody() or exchange.link.carrier != .socket) return;
     if (request.content_length <= input.length()) return input.skip(@intCast(request.content_length));
     exchange.disposition = .linger;
+}
+
+/// End a dispatched request whose body has exceeded the site's limit, and send that rule's response.
+pub fn rejectBody(loop: *LoopContext, exchange: *Exchange) void {
+    // Ending the request would release the decision.
+    const table = exchange.decision_table.?;
+    exchange.decision_table = null;
+    const retained = exchange.decision.?;
+    events.endRequest(loop, exchange, -1);
+    abandonInput(exchange);
+    var decision = retained.*;
+    decision.response = &decision.body_limit.?.response;
+    exchange.decision, exchange.decision_table = .{ retained, table };
+    defer exchange.releaseDecision();
+    respond(loop, exchange, &decision, false, exchange.account.access.serial);
+}
+
+/// Stop reading requests from the connection, which closes after the response.
+fn abandonInput(exchange: *Exchange) void {
+    exchange.move(.reject);
+    exchange.disposition = .linger;
+    exchange.link.input.skip(exchange.link.input.length());
+    exchange.link.awaited = .nothing;
 }
 
 fn headerParts(decision: *const Decision) [5][]const u8 {
@@ -100,10 +122,7 @@ pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
     var scratch: [head_overhead_bytes_max]u8 = undefined;
     loop.emit(exchange.link, formatRejection(loop, status, &scratch));
     const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
-    exchange.move(.reject);
-    exchange.disposition = .linger;
-    exchange.link.input.skip(exchange.link.input.length());
-    exchange.link.awaited = .nothing;
+    abandonInput(exchange);
     const access = types.Access{
         .client_hash = exchange.client.hash,
         .outcome = types.Outcome.err,
@@ -115,7 +134,6 @@ pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
 
 fn countRejection(stats: *types.Stats, status: u16) void {
     types.bump(switch (status) {
-        413 => return,
         408 => &stats.rejected_408,
         414 => &stats.rejected_414,
         431 => &stats.rejected_431,

@@ -211,14 +211,16 @@ const Preflight = struct {
 };
 
 /// Rejects a declared length at once. downstream/request_body.zig enforces the limit on the others.
-const BodyLimit = struct {
+pub const BodyLimit = struct {
     bytes_max: u64,
     response: Template,
 
     fn run(self: *const BodyLimit, evaluation: *Evaluation) Error!bool {
         const request = evaluation.subject.request;
-        evaluation.decision.body_bytes_max = @min(evaluation.decision.body_bytes_max, self.bytes_max);
-        if (!request.is_chunked and request.content_length > self.bytes_max) evaluation.respond(&self.response);
+        const limit = &evaluation.decision.body_limit;
+        if (request.is_chunked) {
+            if (limit.* == null or self.bytes_max < limit.*.?.bytes_max) limit.* = self;
+        } else if (request.content_length > self.bytes_max) evaluation.respond(&self.response);
         return true;
     }
 };

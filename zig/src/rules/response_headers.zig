@@ -8,7 +8,7 @@ const scan = @import("../http/char_scan.zig");
 const wildcard = @import("wildcard.zig");
 const Decision = @import("rule_table.zig").Decision;
 const HeaderEdit = @import("action.zig").HeaderEdit;
-const Response = @import("condition.zig").Response;
+pub const Response = @import("condition.zig").Response;
 
 /// The most that a head grows: `ADDED_HEADER_BYTES_MAX` (neuro/config/sites/schema.py), and the
 /// fixed parts of CORS and HSTS.
@@ -30,8 +30,8 @@ pub fn hasEffect(decision: *const Decision) bool {
 }
 
 /// Edit the status line and header lines in `buffer[0..length]` in place, and return their new
-/// length.
-pub fn apply(decision: *const Decision, buffer: []u8, length: usize) usize {
+/// length. `confirmed` is the response that a 304 stands for.
+pub fn apply(decision: *const Decision, buffer: []u8, length: usize, confirmed: ?Response) usize {
     var head = Head{ .buffer = buffer, .length = length };
     for (decision.matches) |match| switch (decision.rules[match.index].action) {
         .headers => |*edit| {
@@ -39,9 +39,11 @@ pub fn apply(decision: *const Decision, buffer: []u8, length: usize) usize {
                 head.edit(edit);
                 continue;
             }
-            const response = head.describe();
-            // A 304 does not show what it confirms. Omitted headers keep their value in the client.
-            if (response.status == 304) head.remove(edit.remove, edit.protected) else if (match.appliesTo(decision.rules, response)) head.edit(edit);
+            const response = confirmed orelse head.describeResponse();
+            if (response.status == 304) {
+                // It is unknown whether the rule applies. Omitted headers keep their value in the client.
+                head.remove(edit.remove, edit.protected);
+            } else if (match.appliesTo(decision.rules, response)) head.edit(edit);
         },
         .cors => |*policy| {
             head.remove(&cors_names, &.{});
@@ -51,6 +53,16 @@ pub fn apply(decision: *const Decision, buffer: []u8, length: usize) usize {
         else => {},
     };
     return head.length;
+}
+
+/// Return what conditions test of a response with these header lines.
+pub fn describe(status: u16, lines: []const u8) Response {
+    const name = "content-type:";
+    var rest = std.mem.splitSequence(u8, lines, "\r\n");
+    const content_type = while (rest.next()) |line| {
+        if (std.ascii.startsWithIgnoreCase(line, name)) break scan.trim(line[name.len..]);
+    } else "";
+    return .{ .status = status, .content_type = content_type };
 }
 
 const Line = struct { start: usize, end: usize, name: []const u8, value: []const u8 };
@@ -72,13 +84,9 @@ const Head = struct {
         return self.lineAt(self.lineAt(0).?.end);
     }
 
-    fn describe(self: *const Head) Response {
+    fn describeResponse(self: *const Head) Response {
         const status = scan.parseDecimal(self.buffer["HTTP/1.1 ".len..][0..3]).?;
-        var next = self.firstHeader();
-        const content_type = while (next) |line| : (next = self.lineAt(line.end)) {
-            if (scan.equalsIgnoringCase(line.name, "content-type")) break line.value;
-        } else "";
-        return .{ .status = @intCast(status), .content_type = content_type };
+        return describe(@intCast(status), self.buffer[self.lineAt(0).?.end..self.length]);
     }
 
     fn edit(self: *Head, rule: *const HeaderEdit) void {

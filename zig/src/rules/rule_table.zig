@@ -78,7 +78,8 @@ pub const Decision = struct {
     response: ?*const action_of.Template = null,
     response_lines: []const u8 = "",
     bypasses_cache: bool = false,
-    body_bytes_max: u64 = std.math.maxInt(u64),
+    /// Set if the length of the request body is limited but not declared.
+    body_limit: ?*const action_of.BodyLimit = null,
     /// The origin request's target is `base_path`, then `rewritten` or the path, then the query.
     base_path: []const u8 = "",
     rewritten: []const u8 = "",
@@ -96,7 +97,7 @@ pub const Decision = struct {
         return template.content;
     }
 
-    /// Copy what response_headers.zig needs into one allocation. It still points into the table.
+    /// Copy what a later response needs into one allocation. It still points into the table.
     pub fn copyForDelivery(self: *const Decision) error{OutOfMemory}!*const Decision {
         const match_bytes = std.mem.sliceAsBytes(self.matches);
         const size = @sizeOf(Decision) + match_bytes.len + self.allowed_origin.len;
@@ -106,7 +107,7 @@ pub const Decision = struct {
         @memcpy(matches, match_bytes);
         @memcpy(origin, self.allowed_origin);
         const copy: *Decision = @ptrCast(bytes);
-        copy.* = .{ .rules = self.rules, .matches = @alignCast(std.mem.bytesAsSlice(Match, matches)), .allowed_origin = origin };
+        copy.* = .{ .rules = self.rules, .matches = @alignCast(std.mem.bytesAsSlice(Match, matches)), .allowed_origin = origin, .body_limit = self.body_limit };
         return copy;
     }
 
@@ -208,7 +209,8 @@ pub const Evaluation = struct {
     }
 };
 
-fn queryOf(url: []const u8) []const u8 {
+/// Return the query of a URL without its `?`.
+pub fn queryOf(url: []const u8) []const u8 {
     return url[1 + (std.mem.indexOfScalar(u8, url, '?') orelse return "") ..];
 }
 

@@ -113,7 +113,7 @@ pub const Table = struct {
         return self;
     }
 
-    /// Keep the table beyond this event loop iteration, until `destroy` is called on the result.
+    /// Keep the table beyond this event loop iteration, until `release` is called on the result.
     pub fn retain(self: *const Table) *Table {
         const table = @constCast(self);
         _ = table.references.fetchAdd(1, .monotonic);
@@ -121,11 +121,14 @@ pub const Table = struct {
     }
 
     /// Drop one reference, and free the table if it was the last.
-    pub fn destroy(self: *Table) void {
+    pub fn release(self: *Table) void {
         if (self.references.fetchSub(1, .acq_rel) > 1) return;
         self.arena.deinit();
         std.heap.c_allocator.destroy(self);
     }
+
+    /// Drop the publisher's reference (shared/rcu.zig).
+    pub const destroy = release;
 
     /// Return the site for a normalized authority.
     pub fn find(self: *const Table, authority: []const u8) *const Site {
