@@ -114,7 +114,7 @@ def test_packages_are_imported_only_where_allowed() -> None:
 def test_dependencies_are_declared_and_used() -> None:
     declared = set()
     extras = PROJECT["project"]["optional-dependencies"]
-    optional = [each for name in ("predict", "train", "advise") for each in extras[name]]
+    optional = [each for name in ("predict", "train") for each in extras[name]]
     for requirement in (*PROJECT["project"]["dependencies"], *optional):
         name = re.split(r"[<>=!~\[; ]", requirement)[0]
         declared.add(PUBLIC_PACKAGES.get(name, name))

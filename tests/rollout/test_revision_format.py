@@ -42,7 +42,8 @@ def test_every_key_that_names_a_file_has_it_taken_along() -> None:
     options = {one.path for one in OPTIONS if one.kind.is_path and is_shared(one.path)}
     current = options | set(walk(SiteConfig, "site"))
     deprecated = {old for old, key in RENAMED_KEYS.items() if key.path in current}
-    assert set(FILE_KEYS) == current | deprecated
+    removed = {"policy.weights_file", "policy.adviser_file"}  # dialect: ok
+    assert set(FILE_KEYS) == current | deprecated | removed
 
 
 def test_sites_in_local_file_and_revision_are_an_error(tmp_path: Path) -> None:

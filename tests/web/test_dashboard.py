@@ -20,6 +20,8 @@ from tests.web.browser import open_browser, open_page
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from playwright.async_api import Page
+
     from tests.nodes.node_process import ServedNode
 
 pytestmark = pytest.mark.slow
@@ -30,6 +32,20 @@ def make_link(node: ServedNode) -> str:
     args = ("ctl", "dashboard", "--admin", str(node.admin))
     command = [sys.executable, "-m", "neuro.cli.main", *args]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+
+async def check_learning_pages(page: Page) -> None:
+    """Check what an idle node shows about its policies."""
+    await page.get_by_role("link", name="Prediction").click()
+    await page.get_by_text("Active prefetch policy: baseline").wait_for()
+    await page.get_by_role("link", name="Learning", exact=True).click()
+    await page.get_by_text("No misses avoided yet").wait_for()
+    policies = page.get_by_role("table", name="Learned policies")
+    await policies.get_by_text("Fetch a predicted URL now?").wait_for()
+    budgets = page.get_by_role("table", name="Staleness budgets")
+    assert not await budgets.is_visible()
+    await page.get_by_text("Policy details").click()
+    await budgets.get_by_text("not set; projected for 1 in 1,000").wait_for()
 
 
 @pytest.mark.needs("chromium")
@@ -74,16 +90,7 @@ async def test_an_operator_finds_what_is_needed(tmp_path: Path) -> None:
             await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as sent
 
             # Find the active prefetch policy and the commands that add a second node.
-            await page.get_by_role("link", name="Prediction").click()
-            await page.get_by_text("Active prefetch policy: baseline").wait_for()
-            await page.get_by_role("link", name="Learning", exact=True).click()
-            await page.get_by_text("No misses avoided yet").wait_for()
-            policies = page.get_by_role("table", name="Learned policies")
-            await policies.get_by_text("Fetch a predicted URL now?").wait_for()
-            budgets = page.get_by_role("table", name="Staleness budgets")
-            assert not await budgets.is_visible()
-            await page.get_by_text("Policy details").click()
-            await budgets.get_by_text("not set; projected for 1 in 1,000").wait_for()
+            await check_learning_pages(page)
             await page.get_by_role("link", name="Cluster").click()
             await page.get_by_text("neurocache ctl members add 2").wait_for()
             await page.goto(f"{root}#/explain?url={site}/fresh")
