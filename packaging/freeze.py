@@ -37,6 +37,10 @@ def freeze() -> Path:
         return PROGRAM
     shutil.rmtree(WORK, ignore_errors=True)
     WORK.mkdir(parents=True)
+    # setuptools would also package its copies of modules that have since been deleted.
+    for copied in (ROOT / "build" / "out" / "setuptools").glob("lib.*/neuro/**/*"):
+        if copied.is_file() and copied.suffix != ".so":
+            copied.unlink()
     python = [sys.executable, "-m"]
     print_progress("1/3 building the wheel")
     pip = [*python, "pip", "--quiet"]
