@@ -41,7 +41,7 @@ def wait_until(is_true: Callable[[], object], what: str) -> None:
 class Origin:
     """Test origin. `/fresh` is cacheable, and `/slow` waits for `gate` halfway through its body."""
 
-    def __init__(self) -> None:
+    def __init__(self, ttl_s: int = 60) -> None:
         self.gate = threading.Event()
         self.slow_started = threading.Event()
         self.request_count = 0
@@ -58,7 +58,7 @@ class Origin:
                 body = b"hello from the origin"
                 self.send_response(200)
                 self.send_header("Content-Length", str(len(body)))
-                self.send_header("Cache-Control", "max-age=60")
+                self.send_header("Cache-Control", f"max-age={ttl_s}")
                 self.end_headers()
                 self.wfile.write(body)
 
@@ -220,9 +220,9 @@ def served(directory: Path, *args: str, open_files: int = 0) -> Iterator[ServedN
 
 
 @contextlib.contextmanager
-def running_origin() -> Iterator[Origin]:
+def running_origin(ttl_s: int = 60) -> Iterator[Origin]:
     """Run an origin for one test."""
-    origin = Origin()
+    origin = Origin(ttl_s)
     try:
         yield origin
     finally:
