@@ -15,7 +15,7 @@ from bench.hits import monitoring_overhead, protocols
 from bench.offload import Trace, compare, render
 from bench.policy import misprediction_cost
 from bench.policy.report import render_harm
-from bench.prediction import report, run, traces
+from bench.prediction import learned_policy, report, run, traces
 from bench.stampede import run_stampede
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
@@ -147,3 +147,10 @@ def test_cold_burst_collapses_and_uncacheable_burst_never_queues() -> None:
 def test_a_node_is_measured_with_and_without_watchers(capsys: pytest.CaptureFixture[str]) -> None:
     monitoring_overhead.main(["--rounds", "1", "--seconds", "0.5"])
     assert "| CPU ms per second |" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_prefetch_policies_are_compared(capsys: pytest.CaptureFixture[str]) -> None:
+    assert learned_policy.main(["--seeds", "1", "--check"]) == 0
+    page = capsys.readouterr().out
+    assert all(f"| {name} |" in page for name in ("baseline", "PPO alone", "**node's choice**"))

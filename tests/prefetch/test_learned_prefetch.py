@@ -30,7 +30,7 @@ class Outdated(Certain):
     """Predictor that is as sure of images that clients no longer request as of the next pages."""
 
     def candidates(self, client: int, _: float) -> list[Candidate]:
-        _, is_start, group = self.last[client].partition("/start/")
+        is_start, group = self.last[client].partition("/start/")[1:]
         if not is_start:
             return []
         targets = zip(*(list_targets(kind, int(group)) for kind in ("image", "page")), strict=True)

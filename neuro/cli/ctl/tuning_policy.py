@@ -134,6 +134,7 @@ def _describe_learning(learning: dict[str, Any]) -> Iterator[str]:
         if each["curve"]:
             gains = " ".join(f"{gain:+.1f}" for gain in _compute_gains(each["curve"]))
             yield f"    learning curve (gain per 100 outcomes, oldest first): {gains}"
+    yield "  duration and evict need a staleness budget to avoid waits, evict also a full cache"
 
 
 def _compute_gains(curve: list[dict[str, Any]]) -> Iterator[float]:

@@ -10,7 +10,7 @@ only for its first fetch, after which the object would be cached. If the learned
 later fetch that was still in time, the earlier one earns nothing in training. Without this rule,
 the policy fetches too early.
 
-The learned policy's price is adjusted so that it fetches no more often than the baseline. The
+The learned policy's price is adjusted so that it fetches about as often as the baseline. The
 scores thus compare the two at equal cost, and a change of policy does not drain the budgets.
 
 The node and the simulator share this module. It does no I/O, has no clock and is not thread-safe.
@@ -57,9 +57,10 @@ EARLY_FETCH_COST: Final = 2.0
 object also expires earlier, which costs both origin requests and hits.
 """
 MARGIN_STEP: Final = 1.01
+MARGIN_MIN: Final = 0.5
 MARGIN_MAX: Final = 8.0
 """The learned policy's price rises by `MARGIN_STEP` with each of its fetches and falls with each of
-the baseline's, between 1 and `MARGIN_MAX` times the break-even price.
+the baseline's, between `MARGIN_MIN` and `MARGIN_MAX` times the break-even price.
 """
 _OUTCOME_DECAY: Final = 0.95
 _LATENCY_WEIGHT: Final = 0.3
@@ -242,7 +243,7 @@ class PrefetchPolicy:
             acts=choice.acts and now_s >= history.chosen_until_s,
         )
         step = MARGIN_STEP ** (first.learned_acts - first.baseline_acts)
-        self._margin = max(1.0, min(MARGIN_MAX, self._margin * step))
+        self._margin = max(MARGIN_MIN, min(MARGIN_MAX, self._margin * step))
         if first.baseline_acts:
             history.baseline_until_s = expires_s
         if first.learned_acts:

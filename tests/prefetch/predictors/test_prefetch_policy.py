@@ -84,8 +84,8 @@ def test_slow_url_is_worth_more() -> None:
 
 
 def test_policy_learns_that_short_lived_objects_expire_unused() -> None:
-    policy = make_policy()
-    for url in range(0, 3_000, 2):
+    policy, choices = make_policy(), []
+    for url in range(0, 4_000, 2):
         choices = [policy.decide(offer(url + n, 0.8, ttl), url) for n, ttl in enumerate((300, 5))]
         for earlier in (url - 20, url - 19):
             policy.record_request(earlier, url)
@@ -115,7 +115,7 @@ def test_policy_that_always_fetches_cannot_break_the_budget() -> None:
     count, random = 6_000, Random(1)
     objects = [TraceObject(f"/{number}", SIZE, 0) for number in range(4 * count)]
     cache = SimulatedCache(objects, [60] * len(objects), [()] * len(objects))
-    learner = cache.prefetch_policy.learner = Learner(PREFETCH, mode="untrained")
+    learner = cache.prefetch_policy.learner = Learner(PREFETCH, mode="frozen")
     weights = learner.network.get_weights()
     learner.network.set_weights([*weights[:-1], 100], 0)  # The output bias.
     for number in range(count):

@@ -35,7 +35,8 @@ export function LearnedPolicies({ learning: { is_on, decisions } }: { learning: 
         />
         <p className="muted footnote">
           Reward is client waits avoided, minus their cost. Both policies are scored on the same outcomes.{" "}
-          {is_on ? "The one with the higher recent reward decides." : "The baseline decides, because policy.online_learning is off."}
+          {is_on ? "The one with the higher recent reward decides." : "The baseline decides, because policy.online_learning is off."}{" "}
+          Duration and Evict avoid waits only with a staleness budget, and Evict only in a full cache.
         </p>
       </section>
       {measured.length > 0 && (
