@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from neuro.stale.change_history import CachedCopy
     from neuro.train.policy.scenario_simulation import Scenario
 
-Way = Literal["baseline", "learned", "auto", "always"]
+Way = Literal["baseline", "always", "learned", "auto"]
 """A mode of the learner, or `always`, which retains every object without learning."""
 OBJECT_BYTES_MAX: Final = 1 << 20
 _BODY: Final = memoryview(bytes(OBJECT_BYTES_MAX))
 
 
-def replay(scenario: Scenario, capacity_bytes: int, way: Way, seed: int) -> tuple[float, float]:
-    """Return the percentages of requests without a wait (last third) and outdated (entire log)."""
+def replay(scenario: Scenario, capacity_bytes: int, way: Way, seed: int) -> dict[str, float]:
+    """Return `hits` in the last third and `outdated` in the entire log, per 100 requests."""
     budget = StalenessBudget(StalenessState(Learner(DURATION, seed, "learned")))
     budget.set_limit(PROJECTED_ONE_IN)
     learner = Learner(EVICT, seed, "baseline" if way == "always" else way)
@@ -70,7 +70,10 @@ def replay(scenario: Scenario, capacity_bytes: int, way: Way, seed: int) -> tupl
             pinned.set_retained(is_retained or way == "always")
             pinned.release()
     last = waits[len(waits) * 2 // 3 :]
-    return 100 - 100 * sum(last) / len(last), 100 * budget.tally.outdated / len(requests)
+    return {
+        "hits": 100 - 100 * sum(last) / len(last),
+        "outdated": 100 * budget.tally.outdated / len(requests),
+    }
 
 
 def _store(slab: native.Slab, cached: CachedCopy) -> native.Object:

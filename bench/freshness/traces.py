@@ -18,6 +18,7 @@ from bench.prediction import traces
 from neuro.train.policy.change_inference import infer_changes
 from neuro.train.policy.prediction_annotated_trace import Access
 from neuro.train.policy.scenario_sampler import sample_times
+from neuro.train.policy.scenario_simulation import WINDOW
 
 COUNTS = {
     "nasa": 10_000,
@@ -52,10 +53,24 @@ def load(name: str, folder: Path) -> list[Access]:
 
 def load_site(name: str, folder: Path) -> tuple[list[Access], Changed]:
     """Load a complete log of `SITES` from the trace directory, with its inferred changes."""
-    return prepare(traces.SOURCES[name].read(folder))
+    return _prepare(traces.SOURCES[name].read(folder))
 
 
-def prepare(requests: Iterable[traces.Request]) -> tuple[list[Access], Changed]:
+def load_log(file: Path) -> tuple[list[Access], Changed]:
+    """Load a Common, Combined or JSON access log, with its inferred changes.
+
+    Raises:
+        ValueError: The log is too short to simulate.
+    """
+    requests = list(traces.read_log(file))
+    if len(requests) < WINDOW:
+        raise ValueError(
+            f"`{file}` has {len(requests)} cacheable requests, expected {WINDOW} or more"
+        )
+    return _prepare(requests)
+
+
+def _prepare(requests: Iterable[traces.Request]) -> tuple[list[Access], Changed]:
     """Order a log's requests, give each URL its largest size, and infer when it changed."""
     logged = sorted(requests, key=lambda request: request.at_s)
     visits = [Access(*each) for each in traces.assemble("", logged, has_clock=True).requests]

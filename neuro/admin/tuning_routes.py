@@ -13,6 +13,7 @@ from starlette.responses import JSONResponse, Response
 from neuro.admin.api.endpoint_declaration import Access, Call, Operation
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.tuning import KnobRequest, Policy
+from neuro.learning.agent import FILE_BYTES_MAX, WeightsInvalid
 from neuro.tuning.core.knobs import KnobInvalid
 
 if TYPE_CHECKING:
@@ -38,9 +39,13 @@ class PolicyView(Protocol):
         """
         ...
 
+    async def install_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
+        """Give the PPO agent uploaded weights, and return the tuning state."""
+        ...
+
 
 def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
-    """Yield the admin API operations that read the tuning state and set knobs."""
+    """Yield the admin API operations that read the tuning state and set knobs or weights."""
 
     async def show(_: Call) -> Response:
         return JSONResponse(view.describe_policy())
@@ -49,6 +54,12 @@ def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
         try:
             return JSONResponse(view.change_policy(call.document, by=call.actor))
         except KnobInvalid as error:
+            return error_response(400, error.code, error.message)
+
+    async def upload(call: Call) -> Response:
+        try:
+            return JSONResponse(await view.install_weights(call.document, by=call.actor))
+        except WeightsInvalid as error:
             return error_response(400, error.code, error.message)
 
     yield Operation(
@@ -66,5 +77,18 @@ def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
         what="policy changes",
         code=KnobInvalid.code,
         body=KnobRequest,
+        response_type=Policy,
+    )
+    yield Operation(
+        path=f"{PATH}/weights",
+        method="POST",
+        text="Upload PPO weights from `ctl policy train`. The node uses them while they beat the "
+        "baseline policy",
+        run=upload,
+        access=Access.OPERATE,
+        what="policy weight uploads",
+        code=WeightsInvalid.code,
+        body=bytes,
+        body_bytes_max=FILE_BYTES_MAX,
         response_type=Policy,
     )

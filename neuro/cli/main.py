@@ -134,7 +134,7 @@ def print_completion(shell: Literal["bash", "zsh", "fish"]) -> None:
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
 )
 def run_train_job(
-    job: Literal["gpt"],
+    job: Literal["gpt", "policy"],
     args: Annotated[list[str] | None, typer.Argument()] = None,
 ) -> None:
     """Run a training job in this process, passing the remaining arguments to it.

@@ -58,7 +58,7 @@ _DEPLOY: Final = 10
 """Suspicion that indicates a deployment (about 4 improbable changes in a row). Older objects are
 then never served stale.
 """
-_LATENCY_FLOOR_S: Final = 0.01
+_LATENCY_FLOOR_S: Final = 0.05
 """Added to origin latencies before they are compared, since smaller differences do not matter."""
 _LATENCY_RATIO_MAX: Final = 4.0
 _LATENCY_SAMPLES: Final = 256

@@ -3,7 +3,8 @@
 Changes are counted at three levels: the content kind, the URL pattern and the object. Each level's
 change rate is the mean of a gamma posterior whose prior is the level above. The resulting odds are
 the prior that the learned policy corrects. Among its features is whether something at a level has
-changed since the object was cached, which is the sign of an edited template.
+changed since the object was cached, which is the sign of an edited template. Times are measured
+in TTLs, so that a policy does not depend on a site's time scale.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ PATTERNS_MAX: Final = 4_096
 OBJECTS_MAX: Final = 32_768
 """URL patterns and objects with counts, per node (about 10 MB, LRU)."""
 
-_PRIOR_RATE: Final = 1e-5
-"""Changes per second of a kind without revalidations: about one a day."""
+_PRIOR_CHANGES: Final = 0.003
+"""Changes per TTL of a kind without revalidations: about one a day if the TTL is 5 minutes."""
+_TYPICAL_AGE_TTLS: Final = 12
 _PRIOR_WEIGHT: Final = 0.5
 _REMEMBERED: Final = 16_384
 """Revalidations after which a level's counts are halved."""
@@ -95,9 +97,9 @@ class ChangeHistory:
 
     def describe(self, cached: CachedCopy, now_s: float) -> tuple[list[float], float]:
         """Return the features of an expired object, and the prior log odds that it is unchanged."""
-        born_s, rate = cached.born_s, _PRIOR_RATE
-        age_s = max(1.0, now_s - born_s)
-        features = [log(age_s / 3_600) / 2, *describe_object(cached)]
+        born_s, ttl_s = cached.born_s, max(1.0, cached.expires_s - cached.born_s)
+        age_s, rate = max(1.0, now_s - born_s), _PRIOR_CHANGES / ttl_s
+        features = [log(age_s / ttl_s / _TYPICAL_AGE_TTLS) / 2, *describe_object(cached)]
         for counts in (
             self._kinds[cached.kind],
             self._tables.patterns.get(hash((self, cached.pattern)), _NO_COUNTS),

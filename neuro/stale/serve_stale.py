@@ -474,7 +474,8 @@ class SiteStaleness:
         *,
         is_changed: bool,
     ) -> None:
-        now_s, pending = self._registry.now_s, self._registry.pending_stale.get(hash(key))
+        # Whole seconds, like `born_s`. Otherwise a change would seem later than the new copy.
+        now_s, pending = self._registry.clock.wall_s(), self._registry.pending_stale.get(hash(key))
         served_stale = 0
         if pending is not None and pending.born_s == cached.born_s:
             served_stale, pending.count = pending.count * (pending.tally is budget.tally), 0

@@ -99,6 +99,16 @@ class TuningService:
         self._apply_knobs()
         return self.describe()
 
+    async def install_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
+        """Give the PPO agent the weights from `ctl policy train`, and return the new state.
+
+        Raises:
+            WeightsInvalid: The weights are unusable. Nothing was changed.
+        """
+        await self._edge.agent.install(data)
+        _log.info("policy weights uploaded", extra={"by": by})
+        return self.describe()
+
     def describe(self) -> dict[str, Any]:
         """Return the tuning state, as served by `GET /api/v1/policy`."""
         return self._controller.describe() | {

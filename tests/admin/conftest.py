@@ -11,6 +11,7 @@ import pytest_asyncio
 from neuro.admin.server import AdminServer
 from neuro.errors import ClusterChangeRejected
 from neuro.http.bearer_auth import Tokens
+from neuro.learning.agent import Agent
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.tuning.core.knobs import Knobs
 from neuro.units import Address
@@ -75,6 +76,10 @@ class FakeView:
     def change_policy(self, document: Any, *, by: str) -> dict[str, Any]:
         self.knobs.change(document["set"], [], 0)
         return {"by": by, **self.knobs.describe()}
+
+    async def install_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
+        await Agent(None).install(data)
+        return {"by": by}
 
     def describe_prediction(self) -> dict[str, Any]:
         return {"enabled": False}

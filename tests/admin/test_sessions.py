@@ -9,6 +9,7 @@ import pytest
 
 from neuro.admin.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
 from neuro.http.bearer_auth import Tokens
+from neuro.learning.agent import encode_weights
 from tests.admin.conftest import LAST_NODE, TOKEN
 
 if TYPE_CHECKING:
@@ -183,3 +184,13 @@ async def test_setting_a_knob_requires_the_token(admin: Admin) -> None:
         assert "from 0 to 100" in refused.json()["error"]
     found = await admin.get(PATH)
     assert found.json()["knobs"][0]["value"] == 30
+
+
+async def test_uploading_policy_weights_requires_the_token(admin: Admin) -> None:
+    path, weights = f"{PATH}/weights", encode_weights({})
+    async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
+        assert (await client.post(path, content=weights)).status_code == 403
+        client.headers["authorization"] = f"Bearer {TOKEN}"
+        assert (await client.post(path, content=weights)).json() == {"by": "admin 127.0.0.1"}
+        rejected = await client.post(path, content=b"[]")
+    assert (rejected.status_code, rejected.json()["code"]) == (400, "weights_invalid")

@@ -3,23 +3,34 @@
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
 
 import pytest
 
 from bench.freshness import __main__ as freshness
-from bench.freshness import client_models, live, traces
+from bench.freshness import client_models, live, replay, traces
 from neuro.train.policy.prediction_annotated_trace import annotate
+from tests.train.test_policy_training import write_log
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 pytestmark = pytest.mark.slow
 
 
 def test_budgets_are_compared(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     monkeypatch.setattr(freshness, "WINDOWS", 4)
-    assert freshness.main(["--count", "3"]) == 0
+    assert (
+        freshness.main(
+            ["--count", "3", "--seeds", "3", "--log", write_log(tmp_path / "log", 1_000)]
+        )
+        == 0
+    )
     page = capsys.readouterr().out
     assert re.search(r"\| largest fraction of a budget used \| <= 1 \| [0-9.]+ \| met", page)
+    assert "| log: eviction, node vs. baseline | >= -1 | +0.0 | met |" in page
     assert "learned from\n6 of 6 client types. Stored copies of one compressed page: 1." in page
 
 
@@ -30,6 +41,15 @@ def test_changing_site_is_replayed_against_real_nodes(
     monkeypatch.setattr(live, "EDIT_EVERY_S", 40)
     assert live.main(["--pace", "100"]) == 0
     assert capsys.readouterr().out.count("'edits': 2, 'edits not seen': 0") == 2
+
+
+def test_log_is_replayed_against_real_nodes(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    replay.main(["--log", write_log(tmp_path / "log", 250), "--pace", "300"])
+    output = capsys.readouterr().out
+    assert re.search(r"met +weights: 1 updates", output)
+    assert re.search(r"met +outdated: 0.000%", output)
 
 
 def test_per_client_responses_show_in_the_traffic() -> None:

@@ -10,7 +10,6 @@ import http.client
 import json
 import os
 import subprocess
-import sys
 import threading
 import time
 from http import HTTPStatus
@@ -18,10 +17,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
 from neuro.units import Address, parse_address
+from tests.nodes.program import SOURCES
 
 if TYPE_CHECKING:
     import signal
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
 DEADLINE_S = 60.0
@@ -101,6 +101,7 @@ class ServedNode:
         open_files: Open file limit; 0 inherits ours.
         memory: Cache memory; empty uses the node's default.
         launcher: Command prefix.
+        program: The source tree or the single binary.
     """
 
     def __init__(
@@ -110,10 +111,11 @@ class ServedNode:
         open_files: int = 0,
         memory: str = "16MiB",
         launcher: tuple[str, ...] = (),
+        program: Sequence[str] = SOURCES,
     ) -> None:
         self.log_file = directory / "log.jsonl"
         self.output_file = directory / "output.txt"
-        command = [*launcher, sys.executable, "-m", "neuro.cli.main", "serve"]
+        command = [*launcher, *program, "serve"]
         command += ["--memory", memory] if memory else []
         command += ["--data", str(directory / "data"), "--log-format", "json", *args]
         if "--edge" not in args:
@@ -207,9 +209,9 @@ def clean_environment() -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def served(directory: Path, *args: str, open_files: int = 0) -> Iterator[ServedNode]:
+def served(directory: Path, *args: str, **options: Any) -> Iterator[ServedNode]:
     """Yield a ready node, and kill it afterwards if it is still running."""
-    node = ServedNode(directory, *args, open_files=open_files)
+    node = ServedNode(directory, *args, **options)
     try:
         node.wait_until_ready()
         yield node

@@ -17,7 +17,6 @@ from neuro.stale.retention import EVICT, Fetched, RetentionPolicy
 from tests.nodes.edge import MIB, Edge, Origin, OriginRequest, run_edge
 from tests.stale.test_budget import PAGES, Site
 from tests.stale.test_serve_stale import STALE_DETAIL, count, fill_budget
-from tests.waiting import wait_for
 
 if TYPE_CHECKING:
     from neuro.learning.learner import Decision
@@ -53,6 +52,7 @@ async def browse_shop(origin: Origin, mode: Mode) -> tuple[int, Learner]:
     async with run_edge(origin.url, outdated_one_in=100) as edge:
         learner = set_mode(edge, DURATION, mode)
         await fill_budget(edge, origin, 1_000)
+        stale = 0
         for first, last in ((0, 150), (150, 200)):
             paths = [
                 b"/%b=%d" % (name, n) for n in range(first, last) for name in (b"a?id", b"s?q")
@@ -85,10 +85,10 @@ async def browse_during_crawl(origin: Origin, mode: Mode) -> tuple[int, Learner]
     ) as edge:
         learner = set_mode(edge, EVICT, mode)
         await fill_budget(edge, origin, 100)
+        stale = 0
         for turn in range(7):
             stale = await count_stale(edge, [b"/a?%d" % n for n in range(20)])
-            expired_s = int(time.time()) + 2.2  # The slab's clock lags behind.
-            await wait_for(lambda expired_s=expired_s: time.time() > expired_s)
+            await asyncio.sleep(2.2 - time.time() % 1)  # The TTL, in the slab's whole seconds.
             await count_stale(edge, [b"/crawled?%d-%d" % (turn, n) for n in range(25)])
         return stale, learner
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from http import HTTPStatus
 from itertools import pairwise
+from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
@@ -12,6 +13,14 @@ import typer
 from neuro.cli.admin_client import Document
 from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
+from neuro.cli.ctl.training_subprocess import (
+    NICE_DEFAULT,
+    NiceOption,
+    SeedOption,
+    fail_training,
+    run_training,
+)
+from neuro.cli.option_value_parsers import duration, duration_ms, parser_for
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App
 from neuro.errors import AdminError, UnitError
@@ -20,10 +29,22 @@ from neuro.units import format_size_rounded, parse_size_bytes
 PATH: Final = "/api/v1/policy"
 _SHOWN_MAX: Final = 10
 _CURVE_COLUMNS: Final = 6
+_TRAINING_STEPS: Final = {
+    "read": "1/3 reading",
+    "train": "2/3 training",
+    "evaluate": "3/3 evaluating",
+}
+_TRAINING_ROWS: Final = {
+    "off": "no staleness budget",
+    "baseline": "baseline",
+    "counts": "change counts, untrained network",
+    "trained": "PPO, trained on these logs",
+    "online": "PPO, learned online as in a node",
+}
 _Knob = Annotated[str, typer.Argument(metavar="KNOB", help="Knob name, as in `ctl policy status`.")]
 
 app = App()
-policy = app.group("policy", "Inspect and override the policy that tunes a node.")
+policy = app.group("policy", "Inspect, override and train the policy that tunes a node.")
 
 
 @policy.command("status", examples=["ctl policy status", "ctl policy status -o json"])
@@ -69,6 +90,84 @@ def set_knob(
 def reset_knob(*, knob: _Knob, node: Node, output: Output) -> None:
     """Remove an override, so that the policy controls the knob again."""
     _print_knob(output, node.post(PATH, {"reset": [knob]}), knob)
+
+
+@policy.command(
+    "train",
+    examples=[
+        "ctl policy train /var/log/nginx/access.log*",
+        "ctl policy train access.log --ttl 1m --outdated-max 1/200 --install",
+    ],
+)
+def train(
+    *,
+    logs: Annotated[
+        list[Path],
+        typer.Argument(
+            metavar="ACCESS_LOG...",
+            readable=False,
+            help="Access logs of nginx, Apache, Caddy or NeuroCache, optionally compressed.",
+        ),
+    ],
+    ttl_ms: Annotated[
+        int,
+        typer.Option("--ttl", metavar="DURATION", parser=duration_ms, help="TTL to simulate."),
+    ] = duration("5m"),
+    outdated_max: Annotated[
+        str, typer.Option("--outdated-max", metavar="1/N", help="Staleness budget to simulate.")
+    ] = "1/1000",
+    install: Annotated[
+        bool,
+        typer.Option(
+            "--install", help="Upload the weights to the node if they beat the baseline policy."
+        ),
+    ] = False,
+    seed: SeedOption = 0,
+    nice: NiceOption = NICE_DEFAULT,
+    node: Node,
+    output: Output,
+) -> None:
+    """Train PPO on access logs to decide when to serve stale, and evaluate it on their last third.
+
+    A node learns this by itself; use this command to see the gain in advance, or to give a new node
+    a head start. Requires PyTorch; see docs/guides/prefetch/training-models.md.
+    """
+    from neuro.config.value_types import ONE_IN  # noqa: PLC0415 (keeps the start of `ctl` fast)
+
+    one_in = parser_for(ONE_IN.parse)(outdated_max)
+    if not one_in or ttl_ms <= 0:
+        raise typer.BadParameter("nothing is served stale with `--outdated-max off` or `--ttl 0s`")
+    if install:
+        node.get(PATH)  # Detect an unreachable node before training, not after it.
+    args = ["--ttl-s", str(ttl_ms / 1_000), "--one-in", str(one_in), "--seed", str(seed)]
+    last = run_training("policy", args, _TRAINING_STEPS, logs=logs, nice=nice, node=node)
+    if "report" not in last:
+        fail_training(last)
+    report = last["report"] | {"is_installed": install and last["report"]["is_better"]}
+    if report["is_installed"]:
+        node.request(f"{PATH}/weights", last["weights"].encode("ascii"))
+    if output in ("json", "jsonl"):
+        print_json(output, report)
+    else:
+        print("\n".join(_describe_training(report)))
+
+
+def _describe_training(report: dict[str, Any]) -> Iterator[str]:
+    yield (
+        f"trained on {report['trained_requests']:,} requests: {report['samples']:,} revalidations, "
+        f"of which {report['changed_samples']:,} found a change"
+    )
+    yield f"evaluated on the following {report['evaluated_requests']:,} requests"
+    yield f"  {'policy':38}{'no wait':>8}{'outdated':>10}"
+    for name, label in _TRAINING_ROWS.items():
+        row = report["results"][name]
+        yield f"  {label:38}{row['no_wait']:7.1f}%{row['outdated']:9.3f}%"
+    if report["is_installed"]:
+        yield "installed; the node uses the weights while they beat the baseline on its own traffic"
+    elif report["is_better"]:
+        yield "not installed; add `--install` to upload the weights to the node"
+    else:
+        yield "not installed: the trained policy is no better than the baseline"
 
 
 def _parse_value(text: str) -> float | str:

@@ -274,6 +274,10 @@ class NodeStatus:
         """
         return {} if self._policy is None else self._policy.change(document, by=by)
 
+    async def install_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
+        """Give the PPO agent uploaded weights, and return the tuning state."""
+        return {} if self._policy is None else await self._policy.install_weights(data, by=by)
+
     def describe_config(self) -> dict[str, str]:
         """Return the active option values by path, with origin credentials redacted."""
         return self._reloader.describe()
