@@ -143,7 +143,9 @@ _FORWARD: Final = (
         "the origin's 206 cannot be combined with the cached range, so the complete object is "
         "requested",
     ),
-    Rule("rule", "site.bypass", "a bypass rule of the site matches the request"),
+    Rule(
+        "rule", "site.bypass", "a bypass rule, or a rule with `cache = false`, matches the request"
+    ),
     Rule("upgrade", "RFC 9110 section 7.8", "the request is a WebSocket upgrade"),
     Rule(
         "tunnels-full",

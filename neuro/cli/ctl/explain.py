@@ -141,11 +141,14 @@ def _describe_site(site: dict[str, Any] | None) -> list[str]:
     if site is None:
         return []
     rules = [*map(_describe_rule, site["rules"])] or ["no rule matches this request"]
+    origin = [
+        f"origin  receives a request for {_escape(site['origin_target'])}",
+        *(f"server  {url}" for url in site.get("origins", ())),
+    ]
     return [
         f"hosts   {' '.join(site['hosts'])}",
         *(f"{'' if at else 'rules':<8}{rule}" for at, rule in enumerate(rules)),
-        f"origin  receives a request for {_escape(site['origin_target'])}",
-        *(f"server  {url}" for url in site.get("origins", ())),
+        *([] if any(rule["responds"] for rule in site["rules"]) else origin),
     ]
 
 

@@ -63,9 +63,10 @@ def _wildcard(kind: ValueType, regex_syntax: re.Pattern[str], *, widens: bool = 
     """
 
     def parse(text: str) -> str:
-        pattern: str = kind.parse(text)
+        is_anchored = text.startswith("^")
+        pattern: str = text if is_anchored else kind.parse(text)
         pattern = pattern.replace(".*", "*") if widens else pattern
-        if regex_syntax.search(pattern):
+        if is_anchored or regex_syntax.search(pattern):
             raise UnitError(
                 f"`{text}` looks like a regular expression, which is not supported: "
                 "use `*` for any characters, and one list item for each alternative",

@@ -6,6 +6,7 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const binary = @import("../shared/binary_reader.zig");
 const types = @import("../shared/abi_types.zig");
+const scan = @import("../http/char_scan.zig");
 const dot_segments = @import("../http/dot_segments.zig");
 const request_of = @import("../http/request_semantics.zig");
 const rule_table = @import("../rules/rule_table.zig");
@@ -126,6 +127,7 @@ fn readRequest(site: *const Site, reader: *binary.Reader, memory: Allocator) Err
     };
     request.head = .{ .bytes = reader.bytes, .method = encoded.method, .target = encoded.target, .is_encoded = true, .minor_version = 1, .headers = table };
     request.indexHeaders();
+    if (request.has(.content_length)) request.content_length = scan.parseDecimal(request.value(.content_length)) orelse 0;
     request.has_session_cookie = !site.cookies.areAllOf(&request);
     return request;
 }
