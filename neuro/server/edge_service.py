@@ -508,7 +508,7 @@ class EdgeService:
             limits=self._settings.limits,
             clock=self._clock,
             notify_fill=self._notices.notify,
-            peers=self.peers and self.peers.make_fetcher(policy, forwarder.concurrency),
+            peers=self.peers.make_fetcher(policy, forwarder.concurrency) if self.peers else None,
             set_joinable=self._engine.set_joinable,
             slices=slices,
             hints=hints,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -31,7 +32,7 @@ async def test_delivery_headers_are_on_every_response_and_change_without_a_purge
     origin.gives(b"/a", b"page", FRESH, b'ETag: "1"', b"X-Policy: origin", b"X-Powered-By: PHP")
     for value in ("one", "two"):
         await reload_site(edge, policy(value))
-        for status, target, *lines in [
+        cases: list[tuple[Any, ...]] = [
             *[(200, b"/a")] * 2,
             *[(200, b"/a?%b%d" % (value.encode(), number)) for number in range(3)],
             (304, b"/a", b'If-None-Match: "1"'),
@@ -40,7 +41,8 @@ async def test_delivery_headers_are_on_every_response_and_change_without_a_purge
             (416, b"/a", b"Range: bytes=9-"),
             (308, b"/old"),
             (502, b"/broken"),
-        ]:
+        ]
+        for status, target, *lines in cases:
             reply = await edge.get(target, *lines)
             found = (reply.status, reply.get(b"x-policy"), reply.get(b"x-powered-by"))
             assert found == (status, value.encode(), None)
@@ -90,7 +92,7 @@ async def test_the_largest_added_headers_fit_beside_large_heads(origin: Origin) 
             reply = await client.read()
             assert (reply.status, reply.get(b"x-added-31")) == (status, b"a" * 1_009)
         client.close()
-        edge.service.tls.set_certificates([make_certificate(HOST)])
+        edge.service._engine.set_certificates([make_certificate(HOST)])
         await asyncio.to_thread(fetch_in_streams, edge.service.port)
 
 

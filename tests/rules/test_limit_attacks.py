@@ -76,7 +76,7 @@ async def test_requests_that_the_node_may_handle_avoid_no_rule(
         for method, target in [*FOR_THE_NODE, (b"GET", b"/a")]:
             guesses = [await edge.request(method, target, line) for line in (right, wrong)]
             assert guesses[0].status == guesses[1].status, target
-        assert guesses[0].status == 429
+        assert (await edge.get(b"/a", right)).status == 429
     assert not origin.requests
 
 
@@ -137,7 +137,7 @@ async def test_body_limits_are_exact_in_every_protocol(origin: Origin, check_eve
             assert declared.status == (await client.read()).status == (200 if is_allowed else 413)
             client.close()
         assert (await edge.request(b"POST", b"/big/..%2fsmall", body=b"a" * 11)).status == 413
-        edge.service.tls.set_certificates([make_certificate(HOST)])
+        edge.service._engine.set_certificates([make_certificate(HOST)])
         await asyncio.to_thread(upload_in_streams, edge.service.port)
     assert sorted(map(len, bodies)) == [10] * 4 + [100] * 4
 

@@ -211,7 +211,8 @@ async def test_object_known_to_be_gone_is_not_served_stale(origin: Origin) -> No
 
 
 def test_a_rule_without_paths_is_rejected() -> None:
-    assert [key for key, _ in StaleRule(path=(), outdated_max=ONE_IN).find_errors()] == ["path"]
+    errors = StaleRule(path=(), outdated_max=ONE_IN).find_condition_errors()
+    assert [key for key, _ in errors] == ["path"]
 
 
 @pytest.mark.parametrize("how", ["post", "purge"])
