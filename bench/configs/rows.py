@@ -147,7 +147,7 @@ _ROWS: Final = (
     _make_recipe_row(
         "mastodon",
         f"{_BYPASS} proxy_cache_valid 200 7d; proxy_cache_valid 410 1d; client_max_body_size 100m; "
-        "location /api/v1/streaming { proxy_cache off; proxy_pass http://127.0.0.1:4000; }",
+        "location ~ ^/api/v1/streaming { proxy_cache off; proxy_pass http://127.0.0.1:4000; }",
         nginx_http="proxy_set_header X-Real-IP $remote_addr;",
     ),
     _make_recipe_row(

@@ -68,7 +68,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         help="default: hits and synthetic responses",
     )
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.1, help="maximum duration of one run")
+    parser.add_argument("--seconds", type=float, default=0.2, help="maximum duration of one run")
     parser.add_argument("--program", type=os.path.abspath, help="another build of neurocache")
     parser.add_argument("--json", type=Path, help="write all runs and their medians to this file")
     parser.add_argument("--markdown", type=Path, help="write the tables to this file")

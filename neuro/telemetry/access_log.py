@@ -150,10 +150,9 @@ class _Writer(threading.Thread):
             self._stream.close()
 
     def _write(self, batch: Batch) -> None:
-        joined = [
-            line._replace(client=anonymize_client(line.client, self._clients))
-            for line in self.joiner.join(*batch)
-        ]
+        joined = list(self.joiner.join(*batch))
+        if self._clients != "full":
+            joined = [e._replace(client=anonymize_client(e.client, self._clients)) for e in joined]
         self._tap.offer(joined)
         if self._format is None:
             return

@@ -7,6 +7,7 @@ signatures of signed URLs are redacted. This module does no I/O.
 
 from __future__ import annotations
 
+import functools
 import ipaddress
 import json
 import re
@@ -148,12 +149,12 @@ class AccessJoiner:
             reason = self._reasons.pop(serial, "") or _DEFAULT_REASONS.get(cache_status, "-")
             yield AccessLine(
                 received_us=text.received_us,
-                client=str(ipaddress.ip_address(text.address)) if text.address else "",
+                client=_format_address(text.address),
                 method=text.method.decode("latin-1"),
-                target=_SIGNATURE.sub(r"\1...", text.target.decode("latin-1")),
+                target=_hide_signature(text.target),
                 host=text.authority.decode("latin-1"),
                 protocol=_PROTOCOLS[text.protocol],
-                referer=_SIGNATURE.sub(r"\1...", text.referer.decode("latin-1")),
+                referer=_hide_signature(text.referer),
                 agent=text.agent.decode("latin-1"),
                 status=status,
                 body_bytes=body_bytes,
@@ -162,6 +163,21 @@ class AccessJoiner:
                 reason=SYNTHETIC_REASONS[reason_index] if flags & SYNTHETIC_FLAG else reason,
                 selecting=text.selecting.decode("latin-1") + cookie,
             )
+
+
+@functools.lru_cache(maxsize=4_096)
+def _format_address(packed: bytes) -> str:
+    return str(ipaddress.ip_address(packed)) if packed else ""
+
+
+@functools.lru_cache(maxsize=64)
+def _format_common_time(seconds: int) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%d/%b/%Y:%H:%M:%S +0000}"
+
+
+def _hide_signature(url: bytes) -> str:
+    text = url.decode("latin-1")
+    return _SIGNATURE.sub(r"\1...", text) if "=" in text else text
 
 
 def _read_texts(data: bytes) -> Iterator[tuple[int, _Text]]:
@@ -214,12 +230,11 @@ def format_combined(line: AccessLine) -> str:
 
     Source: Apache HTTP Server, mod_log_config, "Combined Log Format".
     """
-    timestamp = datetime.fromtimestamp(line.received_us / _US_PER_S, UTC)
     request = "-"
     if line.method:
         request = f"{_escape(line.method)} {_escape(line.target)} {line.protocol}"
     return (
-        f"{line.client or '-'} - - [{timestamp:%d/%b/%Y:%H:%M:%S +0000}] "
+        f"{line.client or '-'} - - [{_format_common_time(line.received_us // _US_PER_S)}] "
         f'"{request}" {line.status} {line.body_bytes or "-"} '
         f'"{_escape(line.referer) or "-"}" "{_escape(line.agent) or "-"}" '
         f"{line.cache_status} {line.reason} {line.duration_us / _US_PER_S:.6f} "
