@@ -200,7 +200,9 @@ def learning_metrics(decisions: Iterable[Mapping[str, Any]]) -> Iterator[Metric]
     reward = GaugeMetricFamily(
         "neurocache_policy_reward",
         "Client waits avoided minus their cost since the node started, for the `learned` and the "
-        "`baseline` policy on the same outcomes, and for the one in effect (`chosen`)",
+        "`baseline` policy on the same outcomes, and for the one in effect (`chosen`). It is a "
+        "projection for `duration` and `evict` without a staleness budget, and for `evict` while "
+        "the cache has free space",
         labels=["decision", "policy"],
     )
     outcomes = CounterMetricFamily(

@@ -51,7 +51,7 @@ policy = app.group("policy", "Inspect, override and train the policy that tunes 
 def show_status(*, node: Node, output: Output) -> None:
     """Compare the learned policies with the baseline, and show the goal and the knobs.
 
-    See docs/guides/prefetch/tuning.md for the knobs.
+    See docs/guides/prefetch/tuning.md for how to read the output.
     """
     status, body = node.fetch(PATH)
     try:
@@ -233,7 +233,12 @@ def _describe_learning(learning: dict[str, Any]) -> Iterator[str]:
         if each["curve"]:
             gains = " ".join(f"{gain:+.1f}" for gain in _compute_gains(each["curve"]))
             yield f"    learning curve (gain per 100 outcomes, oldest first): {gains}"
-    yield "  duration and evict need a staleness budget to avoid waits, evict also a full cache"
+    yield "  The node uses the better policy for each decision; no action is needed."
+    yield "  duration: serve an expired object stale, or wait for the origin"
+    yield "  prefetch: fetch a predicted URL now, or not"
+    yield "  evict:    retain an expired object when the cache is full, or evict it first"
+    yield "  Without `policy.outdated_max`, the rewards of duration and evict are projections."
+    yield "  That of evict is also one while the cache has free space."
 
 
 def _compute_gains(curve: list[dict[str, Any]]) -> Iterator[float]:

@@ -38,6 +38,9 @@ URLS_MAX: Final = 16_384
 """URLs whose history is kept (about 6 MB), evicted in LRU order."""
 PENDING_MAX: Final = 8_192
 """Decisions that await their outcome (about 7 MB). Further decisions are not learned from."""
+SETTLED_MAX: Final = 64
+"""Decisions scored per request. They cause at most one PPO update, which bounds the pause."""
+CLOCK_STEP_S: Final = 86_400.0
 OUTCOME_S: Final = 300.0
 """Time after which a decision is scored. It is the same for all, because successes are known
 sooner than failures and would otherwise be overrepresented.
@@ -257,8 +260,13 @@ class PrefetchPolicy:
             self._pending.append(history.latest)
 
     def _settle(self, now_s: float) -> None:
-        """Learn from the decisions that are due, or that lie in the future after a clock step."""
-        while self._pending and abs(now_s - self._pending[0].at_s) >= OUTCOME_S:
+        """Learn from the decisions that are due, or that lie far in the future after a clock step.
+
+        `now_s` is when a request started, so it lags behind by the duration of a slow download.
+        """
+        for _ in range(min(SETTLED_MAX, len(self._pending))):
+            if -CLOCK_STEP_S < now_s - self._pending[0].at_s < OUTCOME_S:
+                return
             pending = self._pending.popleft()
             history, pending.previous = pending.history, None
             if history.latest is pending:

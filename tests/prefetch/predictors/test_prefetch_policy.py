@@ -52,6 +52,21 @@ def test_reward_depends_on_when_the_url_is_requested(
     assert (status.samples, status.baseline.reward) == (samples, reward)
 
 
+def test_slow_download_does_not_score_open_decisions() -> None:
+    policy = make_policy()
+    assert policy.decide(offer(1, 0.9), 1_000)
+    policy.record_request(OTHER, 1_000 - 2 * OUTCOME_S)
+    assert policy.learner.status().samples == 0
+
+
+def test_one_request_scores_a_bounded_number_of_decisions() -> None:
+    policy = make_policy()
+    for url in range(3 * prefetch_policy.SETTLED_MAX):
+        policy.decide(offer(url, 0.9), 0)
+    policy.record_request(OTHER, OUTCOME_S)
+    assert policy.learner.status().samples == prefetch_policy.SETTLED_MAX
+
+
 def test_outcome_is_observed_for_a_rejected_candidate() -> None:
     policy = make_policy()
     assert not policy.decide(offer(1, 0.2), 0)
