@@ -137,6 +137,14 @@ class LocalPurgeLog:
         self._last += len(numbered)
         return numbered
 
+    def forget_shared_log(self) -> None:
+        """Accept the next cluster log as a continuation of the last, instead of purging everything.
+
+        Raises:
+            OSError: The disk write failed.
+        """
+        self.append((), (bytes(16), 0))
+
     def purge_all(self, reason: str) -> None:
         """Durably log a purge of the entire cache, with `reason` recorded as its requester.
 

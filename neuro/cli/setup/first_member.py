@@ -33,6 +33,7 @@ from neuro.cluster.service.backup import BackupUnusable, read_backup
 from neuro.cluster.service.raft_member_lifecycle import DIRECTORY_NAME as RAFT_DIRECTORY_NAME
 from neuro.config.revision import Revision, SharedText, hash_bytes, is_shared, read_text
 from neuro.errors import StartError
+from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.rollout.revision_store import read_stable_revision, write_files
 from neuro.units import format_address
 
@@ -129,6 +130,10 @@ def adopt(home: Home, host: str, loaded: LoadedConfig) -> None:
             raise _make_not_single_error()
         if members:
             offline_recovery.force_new(disk, name, _format_own_address(home, host))
+    # The log has a new identity, but a single node cannot have missed any of its purges.
+    if (path := config.node.data_dir / PURGE_LOG_NAME).exists():
+        with closing(LocalPurgeLog(path)) as purges:
+            purges.forget_shared_log()
     if first:
         settings["cluster.initial_config"] = _write_initial(home, first)
     _finish(home, host, settings, name, config.node.id)

@@ -5,9 +5,9 @@ a member that was offline during a rotation and can no longer complete a TLS han
 therefore also push the list to each other member's join endpoint, which needs neither TLS nor a
 leader.
 
-A pushed list must be endorsed by the CA that the recipient trusts. While the recipient has a
-leader, it must also come from a member that the recipient knows, so a copy of the CA key is of no
-use against a running cluster. Raft treats messages from unknown nodes in the same way.
+A pushed list must be endorsed by the CA that the recipient trusts. It must also come from a
+member that the recipient knows, unless the recipient has had no leader for `ISOLATED_S`. A copy of
+the CA key is therefore of no use against a working cluster, even during a restart or an election.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.join.join_protocol import encode_request, exchange_line
@@ -41,6 +42,7 @@ PUSH_OP: Final = "keys"
 ACKNOWLEDGMENT: Final = b"ok\n"
 POLL_S: Final = 0.25
 RETRY_S: Final = 1.0
+ISOLATED_S: Final = 30.0
 _log = logging.getLogger("neuro.cluster")
 
 
@@ -56,6 +58,7 @@ class KeyListSync:
         self._transport = transport
         self._is_unsaved = asyncio.Event()
         self._acknowledged: dict[int, int] = {}
+        self._had_leader_s = time.monotonic()
         self.has_changed = asyncio.Event()
         """Set when a list has arrived. The certificate renewal clears it."""
         self.source = ""
@@ -87,13 +90,21 @@ class KeyListSync:
         if own is None or pushed.serial > own.serial:
             node = self._driver.node
             is_known = own is None or sender in map(own.find_node, node.configuration.members())
-            if (node.leader and not is_known) or not pushed.is_endorsed_by(ca_hash):
+            is_isolated = not node.leader and time.monotonic() - self._had_leader_s > ISOLATED_S
+            if not (is_known or is_isolated) or not pushed.is_endorsed_by(ca_hash):
                 return False
             self.install(pushed)
         if self.current is not None and sender in self.current.keys.values():
             with contextlib.suppress(UnitError):
                 self.source = str(parse_address(str(request.fields.get("from"))))
         return True
+
+    async def run_leader_watch(self) -> None:
+        """Record when this member last had a leader, until canceled."""
+        while True:
+            await asyncio.sleep(RETRY_S)
+            if self._driver.node.leader:
+                self._had_leader_s = time.monotonic()
 
     async def run_save_loop(self) -> None:
         """Save each new list for the next start. A failing disk does not delay its enforcement."""

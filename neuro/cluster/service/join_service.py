@@ -71,6 +71,7 @@ class JoinService:
         self._tasks = [
             keep_running(renewer.run, "member certificate renewal"),
             keep_running(self._keys.run_save_loop, "save accepted keys"),
+            keep_running(self._keys.run_leader_watch, "watch for a leader"),
             keep_running(RemovalCheck(files, trust, driver).run, "check for removal"),
         ]
 

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.feature_versions import VARIABLE
+from neuro.cluster.join import key_list_sync
 from neuro.cluster.join.cert_renewer import renew_at
 from neuro.cluster.join.join_protocol import encode_request, exchange_line
 from neuro.cluster.join.join_token import JoinError, hash_ca
@@ -177,7 +178,10 @@ async def test_disk_of_a_removed_member_opens_no_port(tmp_path: Path, transport:
         assert ca.read_ca(first.place)[0] == read_certificate(staying.files.ca)
 
 
-async def test_member_returns_after_all_that_it_knew_was_replaced(group: Cluster) -> None:
+async def test_member_returns_after_all_that_it_knew_was_replaced(
+    group: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_list_sync, "ISOLATED_S", 1.0)
     first, second, away = group.first, await group.grow(), await group.grow()
     await wait_for(lambda: group.describe()["members"][2]["version"])
     await group.running.pop(away.node).stop()
@@ -233,6 +237,22 @@ async def test_witness_follows_a_rotation_and_accepts_no_forged_list(group: Clus
 
     await group.running.pop(1).stop()
     await second.call(second, "put", key="quorum", value="with the witness")
+
+
+async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(
+    group: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_list_sync, "ISOLATED_S", 3_600.0)
+    second = await group.grow()
+    await wait_for(lambda: get_key_list(group, second.node).find_node(second.node))
+    forged = replace(get_key_list(group), serial=1_000).sign(group.authority[1])
+    await group.running.pop(group.first.node).stop()
+    await wait_for(lambda: not group.describe(second.node)["leader"])
+    thief = ec.generate_private_key(ec.SECP256R1())
+    request = encode_request({"op": "keys", "list": forged.encoded.decode()}, thief, None)
+    assert (await exchange_line(second.join_address, request))[0] != ACKNOWLEDGMENT
+    monkeypatch.setattr(key_list_sync, "ISOLATED_S", 0.0)
+    assert (await exchange_line(second.join_address, request))[0] == ACKNOWLEDGMENT
 
 
 async def test_rotation_waits_for_members_of_the_previous_version(
