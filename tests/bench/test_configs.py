@@ -36,7 +36,7 @@ SLOW_PATH_CELLS = {
     "mirror": "set-cookie logged-in new",
     "video": "stale set-cookie logged-in new",
     "response-headers": "stale",
-    "response-headers-path": "stale set-cookie logged-in new",
+    "response-headers-path": "stale",
     "request-headers": "stale set-cookie logged-in new",
     "cors-any": "stale set-cookie logged-in new",
     "cors-listed": "stale set-cookie logged-in new",
