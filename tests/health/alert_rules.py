@@ -100,6 +100,8 @@ def assert_fires(
     ]
     test = {"interval": "1m", "input_series": series, "promql_expr_test": checks}
     document = {"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": [test]}
+    # Without an order, alerts sometimes see the previous value of a recording rule.
+    document["group_eval_order"] = re.findall(r"- name: (\S+)", RULES.read_text())
     command = ["promtool", "test", "rules", "/dev/stdin"]
     done = subprocess.run(
         command, input=json.dumps(document), capture_output=True, text=True, check=False

@@ -205,7 +205,7 @@ fn handleRequest(input: []const u8) !void {
     const status = std.fmt.parseInt(u9, lines.next() orelse return, 10) catch return;
     try out.print("HTTP/1.1 {d:0>3} \r\nContent-Length: 7\r\n", .{status});
     while (lines.next()) |line| if (contains(line, ": ")) try out.print("{s}\r\n", .{line});
-    const head = out.buffer[0..response_headers.apply(&decision, out.buffer[0 .. out.end + response_headers.added_bytes_max], out.end)];
+    const head = out.buffer[0..response_headers.apply(&decision, out.buffer[0 .. out.end + response_headers.added_bytes_max], out.end, null)];
     try checkLines(head);
     try check(contains(head, " \r\nContent-Length: 7\r\n"), error.FramingIsChanged);
     if (decision.rules.len == 0) return;
@@ -226,6 +226,6 @@ fn decodeTable(input: []const u8) !void {
         const decision = evaluate(table, exchange, &request) orelse continue;
         const head = "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nVary: Accept\r\n";
         @memcpy(buffers[2][0..head.len], head);
-        _ = response_headers.apply(&decision, &buffers[2], head.len);
+        _ = response_headers.apply(&decision, &buffers[2], head.len, null);
     }
 }

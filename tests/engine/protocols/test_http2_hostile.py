@@ -6,6 +6,7 @@ import random
 import select
 import struct
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
 
@@ -112,12 +113,15 @@ def test_client_that_never_reads_its_rejections_is_disconnected() -> None:
         large = block(*request_headers("/large"))
         client.send(b"".join(frame(HEADERS, 5, 2 * number + 1, large) for number in range(128)))
         driver.wait_for_stat("requests", 128)
-        sent: object = 0
-        before: object = -1
-        while sent != before:  # Continue until the socket buffer is full.
-            client.send(frame(PING, 0, 0, bytes(8)))
+        # Continue until the socket buffer is full. It grows for a while after it first fills up.
+        idle_rounds = 0
+        while idle_rounds < 5:
+            before: Any = driver.engine.stats()
+            client.send(ping := frame(PING, 0, 0, bytes(8)))
+            driver.wait_for_stat("bytes_received", before["bytes_received"] + len(ping))
             select.select([], [], [], 0.1)
-            sent, before = driver.engine.stats()["bytes_sent"], sent
+            is_idle = driver.engine.stats()["bytes_sent"] == before["bytes_sent"]
+            idle_rounds = idle_rounds + 1 if is_idle else 0
         for number in range(128, 40_000, 1000):
             heads = (frame(HEADERS, 5, 2 * at + 1, b"\x82") for at in range(number, number + 1000))
             try:
