@@ -99,6 +99,7 @@ function Editor({ revisions: { stable, next } }: { revisions: Revisions }) {
   const [errorText, setErrorText] = useState("");
   // Keep unsaved edits when another revision becomes active, unless it has the same text.
   useEffect(() => {
+    if (base?.number === stable) return undefined; // Loading it again would overwrite edits made meanwhile.
     let isMounted = true;
     callApi<RevisionText>(`config/revision?number=${stable}`).then((found) => {
       if (!isMounted || (base !== null && text !== base.text && text !== found.text)) return;
