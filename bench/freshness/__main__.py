@@ -94,7 +94,8 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.seeds < VALUES_MIN:
         parser.error(f"--seeds must be at least {VALUES_MIN}, for confidence intervals")
-    sites = {str(file): traces.load_log(file) for file in options.log}
+    is_unique = len({file.name for file in options.log}) == len(options.log)
+    sites = {file.name if is_unique else str(file): traces.load_log(file) for file in options.log}
     for name in traces.SITES if options.traces else ():
         sites[name] = traces.load_site(name, options.traces)
     sites[SYNTHETIC] = traces.make_blog() if options.traces else traces.make_blog(2, 500)
