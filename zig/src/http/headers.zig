@@ -21,14 +21,6 @@ pub const Header = struct {
 pub const Headers = struct {
     lines: []const Header = &.{},
 
-    /// Index header lines in the form that response_parser.zig writes and the slab stores.
-    pub fn fromText(scratch: *Scratch, text: []const u8) Scratch.Error!Headers {
-        var list: std.ArrayList(Header) = .empty;
-        var lines = Lines{ .rest = text };
-        while (lines.next()) |line| try scratch.append(&list, .{ .name = line.name, .value = line.value });
-        return .{ .lines = list.items };
-    }
-
     pub fn has(self: Headers, name: []const u8) bool {
         return self.first(name) != null;
     }
