@@ -29,6 +29,7 @@ from neuro._core.slab cimport (
 
 import os
 import socket
+import struct
 
 include "parts/engine_abi_declarations.pxi"
 
@@ -52,6 +53,7 @@ cdef tuple OUTCOME_NAMES = ("hit", "miss", "revalidated", "stale", "collapsed", 
 cdef Py_ssize_t NOGIL_WRITE_BYTES = 32768
 cdef enum:
     POLL_COUNT_MAX = 256
+    LISTENER_COUNT_MAX = 64 * 9  # Threads times addresses.
 
 
 # -- Serialization of TLS credentials (format: zig/src/tls/certificate_table.zig).
@@ -129,6 +131,8 @@ cdef bint is_present(nc_status status, str operation) except -1:
 cdef class Engine:
     """The native HTTP server. The constructor binds the listeners, and `start` runs the threads.
 
+    `inherited` are the sockets for the primary address, as in `listen`.
+
     Raises:
         OSError: The address cannot be bound.
         InvalidArgument: An option is out of range.
@@ -149,14 +153,11 @@ cdef class Engine:
         self.credentials = _Credentials()
         self.is_stopped = False
 
-    def __init__(self, Slab slab not None, listen):
+    def __init__(self, Slab slab not None, listen, inherited=()):
         cdef nc_engine_options options
         cdef int32_t error = 0
-        cdef bytes host = listen.host.encode("ascii")
         if self.pointer != NULL:
             raise RuntimeError("Engine.__init__ was called twice")
-        options.host = PyBytes_AS_STRING(host)
-        options.port = listen.port
         options.thread_count = listen.thread_count
         options.connections_max = listen.connections_max
         options.requests_in_flight_max = listen.requests_in_flight_max
@@ -175,10 +176,15 @@ cdef class Engine:
         options.buffer_bytes_max = listen.buffer_bytes_max
         cdef nc_status status = api.create(slab.open_pointer(), &options, &self.pointer, &error)
         if status == NC_SYSTEM:
-            raise OSError(error, f"{os.strerror(error)}: `{listen.host}:{listen.port}`")
+            raise OSError(error, os.strerror(error))
         is_present(status, "creating the engine")
         self.slab = slab
         self.thread_count = options.thread_count
+        try:
+            self.listen(listen.host, listen.port, inherited)
+        except BaseException:
+            self.stop()
+            raise
 
     def __dealloc__(self):
         if self.pointer != NULL:
@@ -192,8 +198,12 @@ cdef class Engine:
         """The bound port, which the kernel chooses if 0 was requested."""
         return api.port(self.pointer)
 
-    def listen(self, str host, uint32_t port):
+    def listen(self, str host, uint32_t port, inherited=()):
         """Listen on an additional address. Call before `start`.
+
+        Args:
+            inherited: Descriptors of nonblocking sockets that already listen on the address, at
+                most one per thread. The engine duplicates them.
 
         Raises:
             OSError: The address cannot be bound.
@@ -201,10 +211,19 @@ cdef class Engine:
         """
         cdef int32_t error = 0
         cdef bytes text = host.encode("ascii")
-        cdef int32_t status = api.listen(self.pointer, text, port, &error)
+        cdef bytes packed = struct.pack(f"{len(inherited)}i", *inherited)
+        cdef int32_t status = api.listen(
+            self.pointer, text, port, <const int32_t *>PyBytes_AS_STRING(packed), len(inherited),
+            &error)
         if status == NC_SYSTEM:
             raise OSError(error, f"{os.strerror(error)}: `{host}:{port}`")
         check_status(status, "adding a listener")
+
+    def list_listeners(self):
+        """Return the descriptors of the listening sockets, which the engine still owns."""
+        cdef int32_t found[LISTENER_COUNT_MAX]
+        cdef uint32_t count = api.list_listeners(self.pointer, found, LISTENER_COUNT_MAX)
+        return [found[at] for at in range(count)]
 
     @property
     def event_fd(self):
@@ -474,6 +493,18 @@ cdef class Engine:
     def drain(self):
         """Stop accepting, close idle connections and let responses in progress finish."""
         api.drain(self.pointer)
+
+    def pause(self):
+        """Stop the threads until `resume`, without closing any connection."""
+        check_status(api.pause(self.pointer), "pausing the engine")
+
+    def resume(self):
+        """Start the threads again after `pause`."""
+        check_status(api.resume(self.pointer), "resuming the engine")
+
+    def close_http3(self):
+        """Close the HTTP/3 connections and release the UDP port. The engine must be paused."""
+        check_status(api.close_http3(self.pointer), "closing HTTP/3")
 
     def stop(self):
         """Stop the threads and close all connections, so that the slab can be closed. Idempotent.

@@ -55,6 +55,9 @@ cdef extern from "neurocache.h" nogil:
     void nc_slab_read_recovery(nc_slab *, nc_recovery *) noexcept
     nc_status nc_slab_scan(nc_slab *, uint64_t *, nc_object *) noexcept
     nc_status nc_slab_sync(nc_slab *) noexcept
+    ctypedef struct nc_detach_report:
+        uint64_t objects, bytes, dropped
+    nc_status nc_slab_detach(nc_slab *, uint64_t, nc_detach_report *) noexcept
     nc_status nc_slab_watch(nc_slab *, uint32_t) noexcept
     uint32_t nc_slab_poll_changes(nc_slab *, nc_change *, uint32_t, uint64_t *) noexcept
     uint32_t nc_slab_generation(nc_slab *) noexcept
@@ -329,6 +332,26 @@ cdef class Slab:
         if status == NC_SYSTEM:
             raise OSError(5, "cannot write the cache to its file")
         check_status(status, "sync")
+
+    def detach(self, uint64_t bytes_max):
+        """Release the cache file to another process, keeping only the pinned objects and fills.
+
+        They are copied to memory, with at most `bytes_max` of bodies; the others become unreadable.
+        Afterward lookups miss and new fills raise SlabFull. An engine must be paused. The GIL is
+        held, so that no Python thread can use the slab meanwhile.
+
+        Returns:
+            A dict with the counts `objects`, `bytes` and `dropped`.
+
+        Raises:
+            SlabBusy: Another thread is in a blocking call. Nothing has changed.
+            WrongState: The slab has no file.
+        """
+        cdef nc_detach_report report
+        if self.calls:
+            raise SlabBusy("the slab is in use by another thread")
+        check_status(nc_slab_detach(self.open_pointer(), bytes_max, &report), "detach")
+        return report
 
     def generation(self):
         return nc_slab_generation(self.open_pointer())

@@ -102,6 +102,12 @@ class StartError(NeuroCacheError):
     hint: str = ""
 
 
+class RestartFailed(NeuroCacheError):
+    """The node could not be handed over to a new process."""
+
+    code = "restart_failed"
+
+
 class AddressInUse(StartError):
     """Another process is listening on `address`. `option` is the setting that changes it."""
 

@@ -20,8 +20,7 @@ cdef extern from "neurocache.h" nogil:
     ctypedef uint64_t nc_request
 
     ctypedef struct nc_engine_options:
-        const char *host
-        uint32_t port, thread_count, connections_max, requests_in_flight_max
+        uint32_t thread_count, connections_max, requests_in_flight_max
         uint32_t request_line_bytes_max, header_bytes_max, field_count_max
         uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, send_timeout_ms
         uint32_t access_ring_count, access_text_bytes, client_bytes_per_s_min, proxy_protocol
@@ -111,6 +110,10 @@ cdef extern from "neurocache.h" nogil:
         uint32_t (*port)(const nc_engine *) noexcept nogil
         int32_t (*event_fd)(const nc_engine *) noexcept nogil
         nc_status (*drain)(nc_engine *) noexcept nogil
+        uint32_t (*list_listeners)(const nc_engine *, int32_t *, uint32_t) noexcept nogil
+        nc_status (*pause)(nc_engine *) noexcept nogil
+        nc_status (*resume)(nc_engine *) noexcept nogil
+        nc_status (*close_http3)(nc_engine *) noexcept nogil
         nc_status (*stop)(nc_engine *) noexcept nogil
         void (*destroy)(nc_engine *) noexcept nogil
         uint32_t (*poll)(nc_engine *, nc_event **, uint32_t) noexcept nogil
@@ -136,7 +139,8 @@ cdef extern from "neurocache.h" nogil:
         nc_status (*tunnel)(nc_engine *, nc_request, int32_t, uint32_t, const uint8_t *, uint64_t,
                             uint64_t) noexcept nogil
         nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t) noexcept nogil
-        nc_status (*listen)(nc_engine *, const char *, uint32_t, int32_t *) noexcept nogil
+        nc_status (*listen)(
+            nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *) noexcept nogil
         nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *) noexcept nogil
         nc_status (*origin_secure)(
             nc_origin *, const char *, const char *, const char *) noexcept nogil

@@ -1,8 +1,8 @@
-"""Admin endpoints for health checks, metrics, node status and configuration reloads."""
+"""Admin endpoints for health checks, metrics, node status, configuration reloads and restarts."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Annotated, Any, Protocol, TypedDict
 
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 
@@ -10,10 +10,17 @@ from neuro.admin.api.endpoint_declaration import Access, Call, Operation, Parame
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.stats import Readiness, Reload
 from neuro.admin.schemas.status import Status
+from neuro.errors import RestartFailed
 from neuro.telemetry.metrics import CONTENT_TYPE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
+
+
+class Restart(TypedDict):
+    """A restart that has begun."""
+
+    pid: Annotated[int, "ID of the new process"]
 
 
 class HealthView(Protocol):
@@ -45,6 +52,10 @@ class HealthView(Protocol):
 
     async def reload(self, *, by: str, is_dry_run: bool) -> dict[str, Any]:
         """Reload the configuration file, and return a report of the changes and errors."""
+        ...
+
+    async def restart(self, *, by: str) -> int:
+        """Begin a restart, and return the ID of the new process. Raises `RestartFailed`."""
         ...
 
 
@@ -96,7 +107,7 @@ def list_health_operations(view: HealthView) -> Iterator[Operation]:
 
 
 def list_node_operations(view: HealthView) -> Iterator[Operation]:
-    """Yield the admin API operations for node status and for reading and reloading its config."""
+    """Yield the admin API operations for node status, its configuration and restarts."""
 
     async def show_status(_: Call) -> Response:
         return JSONResponse(view.describe())
@@ -107,6 +118,12 @@ def list_node_operations(view: HealthView) -> Iterator[Operation]:
     async def reload(call: Call) -> Response:
         report = await view.reload(by=call.actor, is_dry_run=call.values["dry_run"])
         return JSONResponse(report, status_code=422 if report["errors"] else 200)
+
+    async def restart(call: Call) -> Response:
+        try:
+            return JSONResponse({"pid": await view.restart(by=call.actor)})
+        except RestartFailed as error:
+            return error_response(409, error.code, error.message)
 
     yield Operation(
         path="/api/v1/status",
@@ -134,6 +151,18 @@ def list_node_operations(view: HealthView) -> Iterator[Operation]:
         ),
         response_type=Reload,
         other_responses={422: Reload},
+    )
+    yield Operation(
+        path="/api/v1/restart",
+        method="POST",
+        text="Replace the node's process without refusing connections, like `neurocache ctl "
+        "restart`. Responds when the new process has loaded its configuration",
+        run=restart,
+        access=Access.OPERATE,
+        what="restarts",
+        code="restart_invalid",
+        response_type=Restart,
+        errors={409: "The restart failed, and the running process continues"},
     )
 
 

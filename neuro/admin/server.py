@@ -120,12 +120,22 @@ class AdminServer:
         self._task: asyncio.Task[None] | None = None
         self._discovery: asyncio.Server | None = None
 
-    def bind(self, address: Address) -> Address:
+    def list_listeners(self) -> list[int]:
+        """Return the descriptor of the listening socket, if there is one."""
+        return [] if self._socket is None else [self._socket.fileno()]
+
+    def bind(self, address: Address, inherited: socket.socket | None = None) -> Address:
         """Bind the listening socket, and return its address with the actual port.
+
+        Args:
+            inherited: A nonblocking socket that already listens on the address.
 
         Raises:
             OSError: The address is in use or does not belong to this host.
         """
+        if inherited is not None:
+            self._socket = inherited
+            return Address(address.host, inherited.getsockname()[1])
         family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
         listener = socket.socket(family, socket.SOCK_STREAM)
         try:

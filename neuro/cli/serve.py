@@ -13,7 +13,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 from typer.core import TyperOption
@@ -27,6 +27,9 @@ from neuro.config.load import EffectiveValue
 from neuro.config.option_declaration import COMMON
 from neuro.config.value_types import BOOLEAN, ORIGIN_URL
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
+
+if TYPE_CHECKING:
+    from neuro.server.handover import Launch
 
 _SETTINGS: Final = "neurocache.settings"
 """Key in `ctx.meta`: the text of each schema option on the command line, by flag."""
@@ -262,12 +265,27 @@ def _loading() -> Iterator[None]:
         gc.enable()
 
 
+def _make_launch() -> "Launch":
+    """Return how to start this node again, with the same arguments and settings."""
+    from neuro.server.handover import Launch  # noqa: PLC0415 (loads the server)
+    from neuro.testbed import detached_processes  # noqa: PLC0415
+
+    if getattr(sys, "frozen", False):
+        command = [*detached_processes.program_command(), *sys.argv[1:]]
+    else:
+        command = [sys.executable, *sys.orig_argv[1:]]
+    settings = {name: text for name, text in os.environ.items() if name.startswith("NEUROCACHE_")}
+    environment = detached_processes.program_environment() | settings
+    environment.pop("WATCHDOG_PID", None)  # It names this process.
+    return Launch(command, environment)
+
+
 def _run(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
     try:
         with _loading():
             from neuro.server.lifecycle import run_node  # noqa: PLC0415 (loads the server)
 
-        return run_node(loaded, load)
+        return run_node(loaded, load, _make_launch())
     except ConfigError as error:
         print_error(error.message)
         return exit_codes.USAGE

@@ -49,6 +49,8 @@ _ENVIRONMENT_PREFIX = "NEUROCACHE_"
 _FOREIGN_VARIABLE = re.compile(r"NEUROCACHE_(SERVICE_(HOST|PORT).*|PORT|PORT_[0-9]+_(TCP|UDP).*)")
 # These are read only by `neurocache ctl`, which may run in the same shell.
 _CTL_VARIABLES = ("NEUROCACHE_ENDPOINTS", "NEUROCACHE_TLS")
+# A node sets this for the process that replaces it.
+_HANDOVER_VARIABLE = "NEUROCACHE_HANDOVER"
 # These are read by the build, the test suite and the processes of `neurocache test`. `make serve`
 # inherits the variables that were set for `make build`.
 _DEVELOPMENT_VARIABLES = (
@@ -407,7 +409,8 @@ def _check_variable_names(state: _LoadState, environ: Mapping[str, str]) -> None
     for name in sorted(environ.keys() - KNOWN_VARIABLES):
         if not name.startswith(_ENVIRONMENT_PREFIX) or name == CONFIG_VARIABLE:
             continue
-        if name in (*_CTL_VARIABLES, *_DEVELOPMENT_VARIABLES) or _FOREIGN_VARIABLE.fullmatch(name):
+        is_ours = name in (*_CTL_VARIABLES, *_DEVELOPMENT_VARIABLES, _HANDOVER_VARIABLE)
+        if is_ours or _FOREIGN_VARIABLE.fullmatch(name):
             continue
         current = [option.environment_name for option in OPTIONS]
         near = difflib.get_close_matches(name, current, n=1, cutoff=0.6)

@@ -95,7 +95,9 @@ class ObjectApi:
     async def handle(self, exchange: ClientExchange) -> None:
         """Serve one object API request, dispatching on its method."""
         method = exchange.request.method
-        if method in (b"GET", b"HEAD"):
+        if self._store.is_detached:
+            self._send_restarting(exchange)
+        elif method in (b"GET", b"HEAD"):
             await self._read(exchange)
         elif method == b"OPTIONS":
             header_lines = [(b"Allow", ALLOW)]
@@ -357,6 +359,9 @@ class ObjectApi:
 
     async def _make_durable(self, exchange: ClientExchange) -> bool:
         """Sync so that no older object survives a crash. On failure, send 500 and return False."""
+        if self._store.is_detached:
+            self._send_restarting(exchange)
+            return False
         try:
             await self._store.make_durable()
         except OSError as error:
@@ -384,6 +389,11 @@ class ObjectApi:
         if not holds:
             self._send_text(exchange, 412, "The stored object does not meet the precondition")
         return holds
+
+    def _send_restarting(self, exchange: ClientExchange) -> None:
+        """Reject a request that reached the old process after a restart took the cache from it."""
+        text = "The node has restarted; send the request again"
+        self._send_text(exchange, 503, text, (b"Retry-After", b"0"))
 
     def _send_text(
         self, exchange: ClientExchange, status: int, text: str, *header_lines: Header

@@ -106,13 +106,17 @@ class AdmissionRegistry:
 
     async def stop(self) -> None:
         """Save the baseline latencies and close all controllers. Idempotent."""
+        await self.stop_saving()
+        for controller in self._controllers.values():
+            controller.close()
+
+    async def stop_saving(self) -> None:
+        """Save the baseline latencies for the last time. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
             await asyncio.wait([task])
             self._save(self._pack())
-        for controller in self._controllers.values():
-            controller.close()
 
     def describe(self) -> dict[str, Any]:
         """Return the overload state of all origins, as served by `GET /api/v1/overload`."""

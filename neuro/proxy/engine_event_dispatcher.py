@@ -64,7 +64,6 @@ class Dispatcher:
         self._exchanges: dict[int, ClientExchange | None] = {}  # None: the engine finishes it.
         self._queue = FairRequestQueue()  # Requests waiting to start or resume.
         self._is_batch_scheduled = False
-        self._emptied: asyncio.Future[None] | None = None
         self._is_reading = False
         self.failures = 0  # Handlers that raised an unexpected exception.
 
@@ -81,23 +80,6 @@ class Dispatcher:
         self._engine.defer_wakes(loop.call_soon)
         self._is_reading = True
         self._engine.start()
-
-    async def drain(self, deadline_s: float) -> bool:
-        """Stop accepting connections; return whether all requests finished within `deadline_s`
-        seconds.
-        """
-        self._engine.drain()
-        if not self._exchanges:
-            return True
-        self._emptied = asyncio.get_running_loop().create_future()
-        try:
-            async with asyncio.timeout(deadline_s):
-                await self._emptied
-        except TimeoutError:
-            return False
-        finally:
-            self._emptied = None
-        return True
 
     async def stop(self) -> None:
         """Cancel all request handlers and stop the engine immediately. Idempotent."""
@@ -205,8 +187,6 @@ class Dispatcher:
             exchange.on_closed(is_complete)
             if not was_complete:
                 exchange.abandon()
-        if not self._exchanges and self._emptied is not None and not self._emptied.done():
-            self._emptied.set_result(None)
 
     def _release_fetch(self, exchange: ClientExchange, _task: object = None) -> None:
         self._fast_path.let_go(exchange.request)

@@ -7,6 +7,7 @@ configuration files, and the caller owns the object store.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -63,13 +64,14 @@ from neuro.upstream.pool import OriginPool
 from neuro.upstream.stats_summary import collect_origin_stats
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.settings import (
         EdgeSettings,
+        ListenSettings,
         OriginSettings,
         OriginsSettings,
         SiteSettings,
@@ -80,8 +82,10 @@ if TYPE_CHECKING:
     from neuro.purge.log import LocalPurgeLog
     from neuro.rules.site_rules import SiteRules
     from neuro.storage import ObjectStore
+    from neuro.units import Address
 
 _SETTLE_POLL_S: Final = 0.001
+_DRAIN_POLL_S: Final = 0.02
 PEERS_DRAIN_S: Final = 5.0
 """Time at shutdown to finish in-flight responses to peers, whose clients are waiting."""
 # Larger than the capacity of the access log ring.
@@ -89,8 +93,19 @@ _LOG_RECORDS_MAX: Final = 262_144
 _LOG_TEXT_POLLS_MAX: Final = 32
 
 
+def _make_engine(
+    store: ObjectStore, listen: ListenSettings, inherited: Mapping[Address, Sequence[int]]
+) -> native.Engine:
+    engine = native.Engine(store.slab, listen, inherited.get(listen.bind, ()))
+    for address in listen.extra_binds:
+        engine.listen(*address, inherited.get(address, ()))
+    return engine
+
+
 class EdgeService:
     """A node's caching proxy. It binds on construction, and serves from `start` until `stop`.
+
+    `inherited` has sockets that already listen, by address; the engine duplicates them.
 
     Raises:
         OSError: The address cannot be bound.
@@ -104,14 +119,13 @@ class EdgeService:
         clock: Clock,
         purge_log: LocalPurgeLog | None = None,
         data_dir: Path | None = None,
+        inherited: Mapping[Address, Sequence[int]] | None = None,
     ) -> None:
         self.agent = Agent(data_dir)
         self._settings = settings
         self._clock = clock
         self._store = store
-        self._engine = native.Engine(store.slab, settings.listen)
-        for host, port in settings.listen.extra_binds:
-            self._engine.listen(host, port)
+        self._engine = _make_engine(store, settings.listen, inherited or {})
         self._tunnel_slots = FairSlots(settings.listen.tunnels_max, self._engine.abort)
         self._background = BackgroundTasks()
         self.costs = OriginCosts(clock)
@@ -273,13 +287,48 @@ class EdgeService:
             del self._exchanges.pools[pool.origin.number]
 
     async def drain(self, deadline_s: float) -> bool:
-        """Stop accepting connections, and wait up to `deadline_s` for in-flight requests.
+        """Stop accepting connections, and wait up to `deadline_s` for the open ones to end.
 
-        Returns whether all of them finished.
+        The engine closes each when its requests have finished. Returns whether all have ended.
         """
         if self._bridge is None:
             return True
-        return await self._bridge.drain(deadline_s)
+        self._engine.drain()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(deadline_s):
+                while self._engine.stats()["connections_open"]:
+                    await asyncio.sleep(_DRAIN_POLL_S)
+        return not self._engine.stats()["connections_open"]
+
+    def list_listeners(self) -> list[int]:
+        """Return the descriptors of the listening sockets, which the engine still owns."""
+        return self._engine.list_listeners()
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Stop the engine's threads within the context. Connections stay open."""
+        self._engine.pause()
+        try:
+            yield
+        finally:
+            self._engine.resume()
+
+    async def release(self, copy_bytes_max: int) -> dict[str, int]:
+        """Release the cache file, the other files and the ports, but keep serving open requests.
+
+        Call after `drain`. Returns the report of `ObjectStore.detach`.
+        """
+        if self.prediction is not None:
+            await self.prediction.stop()
+        if self.peers is not None:
+            await self.peers.server.drain(0)
+        if self.purger is not None:
+            await self.purger.stop()
+        await self.agent.stop()
+        await self.overload.stop_saving()
+        with self.paused():
+            self._engine.close_http3()
+            return self._store.detach(copy_bytes_max)
 
     async def stop(self) -> None:
         """Stop immediately, aborting requests and fills and releasing all pins. Idempotent."""

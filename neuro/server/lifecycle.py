@@ -2,8 +2,8 @@
 
 The first SIGINT or SIGTERM starts a graceful shutdown, and the second exits immediately with status
 128 + signal. SIGHUP reloads the configuration file; without a file it means that the terminal
-closed, and stops the node. SIGUSR1 reopens the access log. The process never forks, because the
-engine's threads would not survive it.
+closed, and stops the node. SIGUSR1 reopens the access log. SIGUSR2 hands the node over to a new
+process (`neuro.server.handover`).
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ import signal
 import socket
 import sys
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import uvloop
 
 from neuro.config.sections.https import AUTO
-from neuro.errors import NeuroCacheError
+from neuro.errors import NeuroCacheError, RestartFailed
+from neuro.server.handover import Inheritance, Launch, Successor
 from neuro.server.node import Node
 from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
@@ -48,11 +49,12 @@ collecting them later is harmless.
 _log = logging.getLogger("neuro.server")
 
 
-def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
+def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig], launch: Launch) -> int:
     """Run a node until a signal stops it, and return the process exit code.
 
     Args:
         load: Reads the configuration again, for a reload.
+        launch: Starts the process that replaces this one, for a restart.
 
     Raises:
         NeuroCacheError: The node failed to start.
@@ -66,7 +68,7 @@ def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
             _tracing(config),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
-            return runner.run(_serve(loaded, load, pipe))
+            return runner.run(_serve(loaded, load, launch, pipe))
     finally:
         pipe.stop()
 
@@ -83,6 +85,13 @@ class _Signals:
         loop = asyncio.get_running_loop()
         for number in (*_STOP_SIGNALS, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_signal, number)
+        self.ignore(signal.SIGUSR2)
+
+    def ignore(self, number: signal.Signals) -> None:
+        """Log a signal instead of acting on it, while the process is starting or being replaced."""
+        asyncio.get_running_loop().add_signal_handler(
+            number, lambda: _log.warning("signal ignored", extra={"signal": number.name})
+        )
 
     def reload_with(self, node: Node) -> None:
         """Make SIGHUP reload the configuration, if the node has a configuration file."""
@@ -118,6 +127,76 @@ class _Signals:
         os._exit(_EXIT_SIGNAL_BASE + number)
 
 
+class _Restarter:
+    """Starts a new process on request, and hands the node over once that process has loaded."""
+
+    def __init__(
+        self, node: Node, launch: Launch, signals: _Signals, notifier: SystemdNotifier
+    ) -> None:
+        self._node, self._signals, self._notifier = node, signals, notifier
+        self._launch = launch
+        self._attempt: asyncio.Task[Successor] | None = None
+        self.loaded: asyncio.Future[Successor] = asyncio.get_running_loop().create_future()
+
+    def install(self) -> None:
+        """Make SIGUSR2 and the admin API restart the node."""
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, self._begin, "SIGUSR2")
+        if self._node.status is not None:
+            self._node.status.begin_restart = self._begin_and_wait
+
+    async def _begin_and_wait(self, by: str) -> int:
+        return (await asyncio.shield(self._begin(by))).pid
+
+    def _begin(self, by: str) -> asyncio.Task[Successor]:
+        """Start an attempt, or return the one that is in progress or has succeeded."""
+        if self._attempt is None:
+            self._attempt = asyncio.get_running_loop().create_task(self._load(by))
+            self._attempt.add_done_callback(self._end_attempt)
+        return self._attempt
+
+    async def _load(self, by: str) -> Successor:
+        if os.getpid() == 1:
+            raise RestartFailed("the node is process 1, so its exit would stop the container")
+        if self._signals.first.done():
+            raise RestartFailed("the node is shutting down")
+        successor = self._node.start_successor(self._launch)
+        _log.info("restarting", extra={"by": by, "new_pid": successor.pid})
+        await successor.wait_until_loaded()
+        if self._signals.first.done():
+            successor.close()
+            raise RestartFailed("the node is shutting down")
+        self.loaded.set_result(successor)
+        return successor
+
+    def _end_attempt(self, attempt: asyncio.Task[Successor]) -> None:
+        if not attempt.cancelled() and (error := attempt.exception()) is not None:
+            self._attempt = None
+            _log.error("restart failed, process continues", extra={"reason": str(error)})
+
+    async def hand_over(self, timeout_ms: int) -> int:
+        """Pass the node to the loaded process, drain, and return the exit code of this one."""
+        successor, signals = self.loaded.result(), self._signals
+        signals.ignore(signal.SIGHUP)
+        try:
+            await self._node.release()
+            # A stop signal is meant for the node, which the new process is about to become.
+            signals.first.add_done_callback(forward := lambda _: successor.terminate())
+            await successor.start_serving()
+            signals.first.remove_done_callback(forward)
+        except (NeuroCacheError, MemoryError) as error:
+            # Exit at once with a failure, so that the service manager starts the node again.
+            _log.error("restart failed, stopping", extra={"reason": str(error)})
+            successor.close()
+            await self._node.finish(0)
+            return 1
+        self._notifier.hand_over(successor.pid)
+        successor.close()
+        timeout = format_duration_ms(timeout_ms)
+        _log.info("handed over", extra={"new_pid": successor.pid, "timeout": timeout})
+        _log_stopped(self._node, is_complete=await self._node.finish(timeout_ms))
+        return 0
+
+
 @contextlib.contextmanager
 def _tracing(config: Config) -> Iterator[None]:
     """Export request traces within the context, if a collector endpoint is configured."""
@@ -133,13 +212,19 @@ def _tracing(config: Config) -> Iterator[None]:
         exporter.close()
 
 
-async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: LogPipe) -> int:
+async def _serve(
+    loaded: LoadedConfig, load: Callable[[], LoadedConfig], launch: Launch, pipe: LogPipe
+) -> int:
     config = loaded.config
     notifier = SystemdNotifier(os.environ)
     signals = _Signals(notifier)
     signals.install()
-    node = Node(loaded, load, log_records_dropped=lambda: pipe.dropped)
+    inheritance = Inheritance.from_environment(os.environ, config)
+    node = Node(loaded, load, log_records_dropped=lambda: pipe.dropped, inheritance=inheritance)
     await node.start()
+    await inheritance.report_serving()
+    restarter = _Restarter(node, launch, signals, notifier)
+    restarter.install()
     signals.reload_with(node)
     signals.reopen_with(node)
     # Objects created at startup live until exit, so exclude them from garbage collection.
@@ -165,7 +250,10 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
     _print_banner(make_banner(node.reloader.loaded.config, node))
     # The edge outlives a failed Raft member. A witness has no edge, so it exits to be restarted.
     ended = node.control.ended if node.control and config.cluster.witness else signals.first
-    await asyncio.wait({signals.first, ended}, return_when=asyncio.FIRST_COMPLETED)
+    endings: set[asyncio.Future[Any]] = {signals.first, ended, restarter.loaded}
+    await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
+    if restarter.loaded.done():
+        return await restarter.hand_over(config.node.shutdown_timeout_ms)
     notifier.notify_stopping()
     timeout = format_duration_ms(config.node.shutdown_timeout_ms)
     is_healthy = signals.first.done()
@@ -182,12 +270,16 @@ async def _serve(loaded: LoadedConfig, load: Callable[[], LoadedConfig], pipe: L
     except NeuroCacheError:
         _log.exception("shutdown failed")
         return 1
+    _log_stopped(node, is_complete=is_complete)
+    return 0 if is_healthy else 1
+
+
+def _log_stopped(node: Node, *, is_complete: bool) -> None:
     summary = node.last_summary
     if is_complete:
         _log.info("stopped", extra=summary)
     else:
         _log.warning("stopped, in-flight requests aborted at the deadline", extra=summary)
-    return 0 if is_healthy else 1
 
 
 def _name_sites(config: Config) -> list[str]:
@@ -275,6 +367,11 @@ class SystemdNotifier:
     def notify_stopping(self) -> None:
         """Notify systemd that shutdown has begun. Its stop timeout then covers a hung loop."""
         self._notify("STOPPING=1")
+
+    def hand_over(self, pid: int) -> None:
+        """Make another process the service's main process, and send nothing from now on."""
+        self._notify(f"MAINPID={pid}")
+        self._path = ""
 
     def _ping_watchdog(self) -> None:
         self._notify("WATCHDOG=1")

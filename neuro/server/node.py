@@ -16,21 +16,20 @@ from typing import TYPE_CHECKING, Any
 import neuro
 from neuro.admin.server import AdminServer
 from neuro.clock import SystemClock
-from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.sections.https import certificate_names
 from neuro.dns.service import DnsService
-from neuro.errors import ConfigError, SlabError, StartError
+from neuro.errors import ConfigError, StartError
 from neuro.listener import describe_bind_error
 from neuro.overload.metrics import OverloadCollector
 from neuro.prefetch.access_pattern_collector import PatternCollector, PatternSettings
 from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
 from neuro.prefetch.model_sync import run_model_sync
 from neuro.prefetch.sessionizer import GAP_MS, SessionLimits
-from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
+from neuro.server.handover import Inheritance, Successor
 from neuro.server.reload import Reloader, log_deprecated_settings
 from neuro.server.reports.admin_api_backend import NodeStatus
 from neuro.server.reports.capacity_monitor import CapacityMonitor
@@ -42,12 +41,13 @@ from neuro.server.startup_resources import (
     DataDirectory,
     RestoreLogger,
     close_store,
-    make_arena_identity,
-    probe_address,
+    open_purge_log,
+    open_store,
+    prepare_takeover,
+    probe_addresses,
     warn_about_limits,
     warn_about_old_data_dir,
 )
-from neuro.storage import ObjectStore
 from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.member_health_schema import MemberCollector
@@ -58,11 +58,13 @@ from neuro.tls.certificate_store import create_ca_early
 from neuro.tls.metrics import CertificateCollector
 from neuro.tls.service import HttpsService
 from neuro.tuning.service import TuningService
-from neuro.units import Address, format_size_bytes
+from neuro.units import Address
 
 if TYPE_CHECKING:
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
+    from neuro.purge.log import LocalPurgeLog
+    from neuro.storage import ObjectStore
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
@@ -72,13 +74,16 @@ if TYPE_CHECKING:
     from neuro.engine.settings import EdgeSettings
     from neuro.peers.listener import PeerListener
     from neuro.rollout.revision_admin_commands import RevisionCommands
+    from neuro.server.auth_token_loader import NodeTokens
     from neuro.server.cache_sharing_service import SharedCache
+    from neuro.server.handover import Launch
 
 _log = logging.getLogger("neuro.server")
 
-SCRUB_BYTES_PER_S = 4 << 20
-"""Rate of background checksum verification: 256 MiB per minute, for under 0.1% of a CPU."""
-CONNECTIONS_POLL_S = 0.02
+HANDOVER_GRACE_S = 0.5
+"""How long requests in flight keep the cache at a restart, while new connections wait."""
+HANDOVER_COPY_BYTES_MAX = 1 << 30
+"""Most cached data to copy for downloads in flight at a restart, while new connections wait."""
 
 
 class Node:
@@ -90,7 +95,9 @@ class Node:
         load: Callable[[], LoadedConfig],
         *,
         log_records_dropped: Callable[[], int],
+        inheritance: Inheritance | None = None,
     ) -> None:
+        self._inheritance = inheritance or Inheritance()
         self._loaded = loaded
         config = self._config = loaded.config
         self._admin_names = get_admin_names(config)
@@ -99,6 +106,11 @@ class Node:
         self._failures = UnhandledErrorCounter(self._clock)
         self._log_records_dropped = log_records_dropped
         self._stack = contextlib.AsyncExitStack()
+        # The components that requests in flight do not need. A restart stops them early.
+        self._services = contextlib.AsyncExitStack()
+        self._directory = DataDirectory(config.node.data_dir)
+        self._purge_log: LocalPurgeLog | None = None
+        self._admin: AdminServer | None = None
         self._edge: EdgeService | None = None
         self._store: ObjectStore | None = None
         self.access_log: AccessLogController | None = None
@@ -130,23 +142,38 @@ class Node:
 
     async def _start_components(self, stack: contextlib.AsyncExitStack) -> None:
         config = self._config
-        _probe_addresses(config)
+        probe_addresses(config, self._inheritance)
         warn_about_limits(config)
         warn_about_old_data_dir(self._loaded)
         log_deprecated_settings(self._loaded.warnings)
-        directory = DataDirectory(config.node.data_dir)
-        directory.open()
-        stack.callback(directory.close)
-        self._settings_factory = EdgeSettingsBuilder(directory.read_name())
+        if self._inheritance.is_handover:
+            prepare_takeover(config)
+            await self._inheritance.wait_for_release()
+        self._directory.open()
+        stack.callback(self._directory.close)
+        self._settings_factory = EdgeSettingsBuilder(self._directory.read_name())
         tokens = load_tokens(config)
         create_ca_early(config)
 
         store = await self._start_store(stack)
-        purge_log = self._open_purge_log()
+        self._purge_log = purge_log = open_purge_log(config)
         stack.callback(purge_log.close)
         edge = self._bind_edge(self._settings_factory.make(config, tokens), store, purge_log)
         stack.push_async_callback(edge.stop)
         self._edge = edge
+        stack.callback(self._stop_access_log)
+        await self._start_services(
+            await stack.enter_async_context(self._services), edge, store, tokens
+        )
+
+    async def _start_services(
+        self,
+        stack: contextlib.AsyncExitStack,
+        edge: EdgeService,
+        store: ObjectStore,
+        tokens: NodeTokens,
+    ) -> None:
+        config = self._config
         self.policy = TuningService(config, edge, store, self._clock)
         self.edge_address = Address(config.edge.bind.host, edge.port)
         self.https = https = HttpsService(edge, config)
@@ -156,10 +183,10 @@ class Node:
         lag = LoopLag()
         sampler = StatsSampler(config.node.data_dir, store.find_key, self._clock)
         status = self._make_status(edge, store, lag, sampler)
-        admin = AdminServer(status, tokens.for_purges, lambda: self._admin_names)
+        self._admin = admin = AdminServer(status, tokens.for_purges, lambda: self._admin_names)
         stack.push_async_callback(admin.stop)
         try:
-            self.admin_address = admin.bind(config.admin.bind)
+            self.admin_address = admin.bind(config.admin.bind, self._inheritance.admin)
         except OSError as error:
             raise describe_bind_error(error, config.admin.bind, "--admin") from error
         if config.cluster.enabled:
@@ -192,7 +219,6 @@ class Node:
         stack.push_async_callback(sampler.stop)
         self.access_log = self._start_access_log(edge)
         status.access_tap = self.access_log.tap
-        stack.callback(self.access_log.stop)
         if self.shared is not None:
             self.shared.start()
             stack.push_async_callback(self.shared.stop)
@@ -236,9 +262,9 @@ class Node:
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """Open the object store, and start its restore logger and capacity monitor."""
-        self._store = store = self._open_store()
+        self._store = store = open_store(self._config)
         stack.callback(close_store, store)
-        report = RestoreLogger(store)
+        report = RestoreLogger(store, is_handover=self._inheritance.is_handover)
         report.start()
         stack.callback(report.stop)
         self.capacity_monitor = CapacityMonitor(self._config.node, store)
@@ -359,27 +385,64 @@ class Node:
         Fails `/readyz`, leaves DNS rotation, keeps serving for `delay_ms`, and then drains requests
         for up to `timeout_ms`.
         """
-        is_complete = True
         if self.status is not None:
             self.status.is_draining = True
         if self._dns is not None:
             await self._dns.leave()
-        if self._edge is not None:
-            await asyncio.sleep(delay_ms / 1_000)
-            is_complete = await self._drain(self._edge, timeout_ms)
+        await asyncio.sleep(delay_ms / 1_000)
+        return await self.finish(timeout_ms)
+
+    def start_successor(self, launch: Launch) -> Successor:
+        """Start a new process that inherits the listening sockets.
+
+        Raises:
+            RestartFailed: The program cannot be executed.
+        """
+        edge, admin = self._edge, self._admin
+        assert edge is not None
+        assert admin is not None
+        # Until the child executes, it shares all descriptors. A connection that the engine closed
+        # in that time would stay in its epoll set, and report events for another connection.
+        with edge.paused():
+            return Successor(launch, edge=edge.list_listeners(), admin=admin.list_listeners())
+
+    async def release(self) -> None:
+        """Stop accepting, and release everything that a new process needs. Follow with `finish`.
+
+        Requests in flight continue without the cache, the cluster and the data directory.
+
+        Raises:
+            SlabBusy, MemoryError: The cache file cannot be released.
+        """
+        edge, store, purge_log = self._edge, self._store, self._purge_log
+        assert edge is not None
+        assert store is not None
+        assert purge_log is not None
+        await edge.drain(HANDOVER_GRACE_S)
         self.last_summary = self._summarize()
+        await self._services.aclose()
+        if self.capacity_monitor is not None:
+            await self.capacity_monitor.stop()
+        memory_bytes = store.stats()["memory_bytes_max"]
+        copied = await edge.release(min(memory_bytes, HANDOVER_COPY_BYTES_MAX))
+        purge_log.close()
+        self._directory.close()
+        if copied["dropped"]:
+            _log.warning(
+                "downloads aborted by the restart",
+                extra={"objects": copied["dropped"], "copied_bytes": copied["bytes"]},
+            )
+
+    async def finish(self, timeout_ms: int) -> bool:
+        """Drain requests for up to `timeout_ms` and stop. Return whether all of them finished."""
+        is_complete = self._edge is None or await self._edge.drain(timeout_ms / 1_000)
+        self.last_summary = self.last_summary or self._summarize()
         await self._stack.aclose()
         return is_complete
 
-    async def _drain(self, edge: EdgeService, timeout_ms: int) -> bool:
-        """Wait for slow-path requests, then for open connections. Return False on timeout."""
-        deadline_ms = self._clock.monotonic_ms() + timeout_ms
-        is_complete = await edge.drain(timeout_ms / 1_000)
-        while is_complete and edge.stats()["connections_open"]:
-            if self._clock.monotonic_ms() >= deadline_ms:
-                return False
-            await asyncio.sleep(CONNECTIONS_POLL_S)
-        return is_complete
+    def _stop_access_log(self) -> None:
+        if self.access_log is not None:
+            self.access_log.stop()
 
     def _start_access_log(self, edge: EdgeService) -> AccessLogController:
         log = self._config.log
@@ -395,39 +458,6 @@ class Node:
             ) from error
         return switch
 
-    def _open_store(self) -> ObjectStore:
-        node = self._config.node
-        path = node.data_dir / ARENA_FILE_NAME
-        memory = choose_memory_bytes(
-            node.cache_size_bytes, node.memory_bytes, read_memory_limit_bytes()
-        )
-        try:
-            return ObjectStore.open(
-                node.cache_size_bytes,
-                path=str(path),
-                memory_bytes=memory,
-                object_bytes_max=self._config.cache.object_bytes_max,
-                scrub_bytes_per_s=SCRUB_BYTES_PER_S,
-                identity=make_arena_identity(self._config),
-            )
-        except (OSError, MemoryError, SlabError) as error:
-            size = format_size_bytes(node.cache_size_bytes)
-            raise StartError(
-                f"cannot open the {size} cache in `{node.data_dir}`: {error}",
-                hint="choose a smaller size with `--cache-size SIZE`, or another directory with "
-                "`--data DIR`",
-            ) from error
-
-    def _open_purge_log(self) -> LocalPurgeLog:
-        path = self._config.node.data_dir / PURGE_LOG_NAME
-        try:
-            return LocalPurgeLog(path)
-        except OSError as error:
-            raise StartError(
-                f"cannot open the purge log `{path}`: {error.strerror}",
-                hint="choose a directory that this user can write with `--data DIR`",
-            ) from error
-
     def _bind_edge(
         self, settings: EdgeSettings, store: ObjectStore, purge_log: LocalPurgeLog
     ) -> EdgeService:
@@ -438,9 +468,12 @@ class Node:
                 clock=self._clock,
                 purge_log=purge_log,
                 data_dir=self._config.node.data_dir,
+                inherited=self._inheritance.edge,
             )
         except OSError as error:
             raise describe_bind_error(error, self._config.edge.bind, "--edge") from error
+        finally:
+            self._inheritance.close_edge()
 
     def _make_status(
         self, edge: EdgeService, store: ObjectStore, lag: LoopLag, sampler: StatsSampler
@@ -521,14 +554,6 @@ class Node:
             "hit_ratio": status["cache"]["hit_ratio"],
             "objects": status["cache"]["objects"],
         }
-
-
-def _probe_addresses(config: Config) -> None:
-    """Fail early if a configured port is in use, before anything else is opened."""
-    probe_address(config.edge.bind, "--edge")
-    probe_address(config.admin.bind, "--admin")
-    for address in config.edge.extra_binds:
-        probe_address(address, "--edge-extra-binds")
 
 
 def _make_control(config: Config, content_address: str) -> Control:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import importlib
 import logging
 import os
 import re
@@ -15,20 +16,29 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.sections.https import AUTO, OFF
 from neuro.errors import SlabError, StartError
 from neuro.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
 from neuro.listener import describe_bind_error
-from neuro.units import Address
+from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.server.auth_token_loader import load_tokens
+from neuro.server.edge_settings import EdgeSettingsBuilder
+from neuro.storage import ObjectStore
+from neuro.tls.certificate_store import check_certificate_files
+from neuro.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
-    from neuro.storage import ObjectStore
+    from neuro.server.handover import Inheritance
 
+SCRUB_BYTES_PER_S = 4 << 20
+"""Rate of background checksum verification: 256 MiB per minute, for under 0.1% of a CPU."""
 RESTORE_POLL_S = 0.05
 RESTORE_FIRST_US = 1_000_000
 RESTORE_AGAIN_US = 5_000_000
 """Interval of restore progress logs. The first is logged after `RESTORE_FIRST_US`."""
+_CLUSTER_MODULES = ("neuro.server.cache_sharing_service", "neuro.rollout.revision_admin_commands")
 _LOCK_NAME = "lock"
 _NODE_NAME_FILE = "name"
 _log = logging.getLogger("neuro.server")
@@ -136,6 +146,34 @@ def warn_about_limits(config: Config) -> None:
             )
 
 
+def probe_addresses(config: Config, inheritance: Inheritance) -> None:
+    """Fail early if a configured port is in use, unless this process has inherited its socket."""
+    extra = dict.fromkeys(config.edge.extra_binds, "--edge-extra-binds")
+    for address, option in ({config.edge.bind: "--edge"} | extra).items():
+        if address not in inheritance.edge:
+            probe_address(address, option)
+    if inheritance.admin is None:
+        probe_address(config.admin.bind, "--admin")
+
+
+def prepare_takeover(config: Config) -> None:
+    """Do the part of a start that is possible while the old process is still serving.
+
+    A file that turned out to be unusable later would cause an outage, and connections would wait
+    for each module that was imported later.
+
+    Raises:
+        ConfigError: A token, certificate or other file that the configuration names is unusable.
+    """
+    EdgeSettingsBuilder("").make(config, load_tokens(config))
+    check_certificate_files(config)
+    if config.cluster.enabled:
+        is_etcd = bool(config.cluster.control_plane)
+        backend = "etcd_control_plane" if is_etcd else "raft_member_lifecycle"
+        for name in (f"neuro.cluster.service.{backend}", *_CLUSTER_MODULES):
+            importlib.import_module(name)
+
+
 def probe_address(address: Address, option: str) -> None:
     """Check that `address` can be bound exclusively. `option` names its flag in the error.
 
@@ -156,6 +194,43 @@ def probe_address(address: Address, option: str) -> None:
             probe.listen(1)
         except OSError as error:
             raise describe_bind_error(error, address, option) from error
+
+
+def open_store(config: Config) -> ObjectStore:
+    """Open the cache file in the data directory, or raise `StartError`."""
+    node = config.node
+    path = node.data_dir / ARENA_FILE_NAME
+    memory = choose_memory_bytes(
+        node.cache_size_bytes, node.memory_bytes, read_memory_limit_bytes()
+    )
+    try:
+        return ObjectStore.open(
+            node.cache_size_bytes,
+            path=str(path),
+            memory_bytes=memory,
+            object_bytes_max=config.cache.object_bytes_max,
+            scrub_bytes_per_s=SCRUB_BYTES_PER_S,
+            identity=make_arena_identity(config),
+        )
+    except (OSError, MemoryError, SlabError) as error:
+        size = format_size_bytes(node.cache_size_bytes)
+        raise StartError(
+            f"cannot open the {size} cache in `{node.data_dir}`: {error}",
+            hint="choose a smaller size with `--cache-size SIZE`, or another directory with "
+            "`--data DIR`",
+        ) from error
+
+
+def open_purge_log(config: Config) -> LocalPurgeLog:
+    """Open the purge log in the data directory, or raise `StartError`."""
+    path = config.node.data_dir / PURGE_LOG_NAME
+    try:
+        return LocalPurgeLog(path)
+    except OSError as error:
+        raise StartError(
+            f"cannot open the purge log `{path}`: {error.strerror}",
+            hint="choose a directory that this user can write with `--data DIR`",
+        ) from error
 
 
 def close_store(store: ObjectStore) -> None:
@@ -183,8 +258,9 @@ def make_arena_identity(config: Config) -> bytes:
 class RestoreLogger:
     """Logger of the progress and result of an object store's recovery scan."""
 
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: ObjectStore, *, is_handover: bool = False) -> None:
         self._store = store
+        self._is_handover = is_handover
         self._due_us = RESTORE_FIRST_US
         self._timer: asyncio.TimerHandle | None = None
 
@@ -223,7 +299,7 @@ class RestoreLogger:
             "cache restored",
             extra={
                 **found,
-                "previous_shutdown": attachment.previous,
+                "previous_shutdown": "restart" if self._is_handover else attachment.previous,
                 "torn": attachment.torn,
                 "superseded": attachment.superseded,
             },

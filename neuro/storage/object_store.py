@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import functools
 import secrets
-from collections.abc import Iterator
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from neuro.errors import SlabBusy
 from neuro.http.headers import Headers
 from neuro.storage.async_slab_io import Begin, Transfers
 from neuro.storage.atomic_files import check_free_space
@@ -20,10 +21,14 @@ from neuro.storage.object_head import ObjectHead
 from neuro.storage.restore_status import RestoreStatus, claim_arena
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from types import TracebackType
     from typing import Self
 
     from neuro.native import Fill, Object, Slab
+
+DETACH_WAIT_S = 10.0
+_DETACH_POLL_S = 0.002
 
 
 class StoredObject:
@@ -95,6 +100,7 @@ class ObjectStore:
         self.slab = slab
         self.transfers = Transfers()
         self._is_file = is_file
+        self.is_detached = False
         self.is_claimed = is_claimed  # False if objects of another identity were dropped.
 
     @classmethod
@@ -239,6 +245,27 @@ class ObjectStore:
     def stats(self) -> dict[str, Any]:
         """Return the current slab counters. They are not read as one atomic snapshot."""
         return self.slab.stats()
+
+    def detach(self, bytes_max: int) -> dict[str, int]:
+        """Release the cache file to another process; see `Slab.detach`. The engine must be paused.
+
+        This blocks the event loop on purpose, so that the worker threads run out of work.
+
+        Raises:
+            SlabBusy: A worker thread is still waiting for the disk after `DETACH_WAIT_S`.
+            MemoryError: There is no memory for the copies.
+        """
+        deadline_s = time.monotonic() + DETACH_WAIT_S
+        while True:
+            try:
+                report = self.slab.detach(bytes_max)
+            except SlabBusy:
+                if time.monotonic() > deadline_s:
+                    raise
+                time.sleep(_DETACH_POLL_S)
+            else:
+                self.is_detached = True
+                return report
 
     def close(self) -> None:
         """Close the slab and its I/O threads. Idempotent.

@@ -60,6 +60,19 @@ class PreparedCertificates:
         return OFF if self.config is None else self.config.certificates
 
 
+def check_certificate_files(config: Config) -> None:
+    """Read the configured certificates and client CAs without serving them.
+
+    Raises:
+        ConfigError: They are unusable.
+    """
+    source = config.https.certificates
+    if source != OFF:
+        load_client_verification(config.https)
+    if isinstance(source, tuple):
+        tuple(read_certificates(source))
+
+
 def create_ca_early(config: Config) -> None:
     """Create the node's own CA if the configuration uses it. Call this before binding the edge.
 

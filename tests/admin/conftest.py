@@ -137,6 +137,9 @@ class FakeView:
         self.reasons = ["drained"] if is_drained else []
         return {"ready": not is_drained, "reasons": self.reasons}
 
+    async def restart(self, *, by: str) -> int:
+        return 4242
+
     async def reload(self, *, by: str, is_dry_run: bool) -> dict[str, Any]:
         self.reloads.append((by, is_dry_run))
         return {"errors": self.faults}

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from neuro.cli import exit_codes
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -48,3 +49,26 @@ def test_configuration_of_the_package_is_understood(tmp_path: Path) -> None:
     file = shutil.copy(ROOT / "packaging/debian/neurocache.toml", tmp_path)
     loaded = load_config({}, {}, config_file=Path(file), directory=tmp_path)
     assert str(loaded.config.edge.bind) == "127.0.0.1:8080"
+
+
+@pytest.mark.parametrize(
+    ("status", "is_stopped"),
+    [
+        (exit_codes.OK, False),
+        (exit_codes.FAILED, False),
+        (exit_codes.NOT_FOUND, True),
+        (exit_codes.UNREACHABLE, True),
+    ],
+)
+def test_an_upgrade_stops_the_node_only_if_it_cannot_hand_over(
+    tmp_path: Path, status: int, is_stopped: bool
+) -> None:
+    for name, code in (("adduser", 0), ("systemctl", 0), ("runuser", status)):
+        (tmp_path / name).write_text(f'#!/bin/sh\necho {name} "$@" >> calls\nexit {code}\n')
+        (tmp_path / name).chmod(0o755)
+    script = (ROOT / "packaging/debian/postinst").read_text().replace("/run/systemd/system", ".")
+    command = ["/bin/sh", "-c", script, "postinst", "configure", "0.0.1"]
+    subprocess.run(command, cwd=tmp_path, env={"PATH": str(tmp_path)}, check=True)
+    calls = (tmp_path / "calls").read_text()
+    assert "neurocache ctl restart" in calls
+    assert ("systemctl restart" in calls) == is_stopped

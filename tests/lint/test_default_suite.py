@@ -55,6 +55,7 @@ FEATURES = {
     "redirects and CORS": ("rules/test_sites_nginx", "redirects_bypasses_and_cors"),
     "refresh-ahead": ("prefetch/test_refresh_ahead", "clients_of_a_popular_page_never_wait_again"),
     "request collapsing": ("proxy/test_fills", "two_hundred_clients_cause_one_request"),
+    "restart in place": ("server/test_handover", "a_restart_finishes_requests_in_flight"),
     "signed URLs": ("rules/test_sites_nginx", "videos_need_a_signature_from_the_cli"),
     "slices": ("proxy/slices/test_slices_nginx", "a_megabyte_in_the_middle"),
     "staleness budget": (

@@ -361,6 +361,19 @@ typedef struct nc_purge_report {
 
 /* Write the whole arena to disk and block until done. Does nothing without a file. */
 nc_status nc_slab_sync(nc_slab *slab);
+
+typedef struct nc_detach_report {
+    uint64_t objects; /* pinned objects that remain readable */
+    uint64_t bytes;   /* memory that their bodies may take */
+    uint64_t dropped; /* pinned objects that are now unreadable */
+} nc_detach_report;
+
+/*
+ * Release the cache file to another process. Pinned objects and open fills are copied to private
+ * memory, with at most `bytes_max` of bodies, and stay usable. Lookups then miss, and new fills get
+ * NC_NO_SPACE. No other thread may use the slab during the call. Blocks.
+ */
+nc_status nc_slab_detach(nc_slab *slab, uint64_t bytes_max, nc_detach_report *out);
 /* Return the generation of the newest fill. A purge issued now applies up to it. */
 uint32_t nc_slab_generation(nc_slab *slab);
 /*
@@ -572,8 +585,6 @@ typedef struct nc_engine nc_engine;
 typedef uint64_t nc_request;
 
 typedef struct nc_engine_options {
-    const char *host;                /* numeric IPv4 or IPv6 address to bind */
-    uint32_t port;                   /* 0: the kernel chooses; see nc_engine_port */
     uint32_t thread_count;           /* 1..64 */
     uint32_t connections_max;        /* total for all threads; excess ones get 503 */
     /*
@@ -596,19 +607,33 @@ typedef struct nc_engine_options {
     uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_budget_enforcement.zig) */
 } nc_engine_options;
 
-/*
- * Create an engine and bind its listeners (SO_REUSEPORT, one per thread), so that address errors
- * are reported before it starts.
- */
+/* Create an engine without listeners. */
 nc_status nc_engine_create(nc_slab *slab, const nc_engine_options *options, nc_engine **out, int32_t *out_errno);
 nc_status nc_engine_start(nc_engine *engine, int32_t *out_errno);
-/* Listen on an additional address. Call before nc_engine_start, at most 8 times. */
-nc_status nc_engine_listen(nc_engine *engine, const char *host, uint32_t port, int32_t *out_errno);
+/*
+ * Listen on a numeric address (SO_REUSEPORT, one socket per thread). Call before nc_engine_start, at
+ * most 9 times. The first address is the primary one; if its port is 0, see nc_engine_port.
+ *
+ * `inherited` are nonblocking sockets that already listen on the address, at most one per thread.
+ * The engine duplicates them. Other threads bind their own socket if they can, or else share these.
+ */
+nc_status nc_engine_listen(nc_engine *engine, const char *host, uint32_t port, const int32_t *inherited,
+                           uint32_t count, int32_t *out_errno);
+/* Write up to `count` listening sockets, and return their number. The engine owns them. */
+uint32_t nc_engine_list_listeners(const nc_engine *engine, int32_t *out, uint32_t count);
 uint32_t nc_engine_port(const nc_engine *engine);
 /* Return a descriptor that is readable while events are queued. The engine owns it. */
 int32_t nc_engine_event_fd(const nc_engine *engine);
 /* Stop accepting, close idle connections, and finish the rest with "Connection: close". */
 nc_status nc_engine_drain(nc_engine *engine);
+/*
+ * Stop the threads without closing anything, and start them again. In between, the engine does not
+ * use the slab or close descriptors, as nc_slab_detach and starting a child process require.
+ */
+nc_status nc_engine_pause(nc_engine *engine);
+nc_status nc_engine_resume(nc_engine *engine);
+/* Close the HTTP/3 connections and UDP sockets of a paused engine. */
+nc_status nc_engine_close_http3(nc_engine *engine);
 /* Close all connections, then stop and join the threads. Blocks: call without the GIL. */
 nc_status nc_engine_stop(nc_engine *engine);
 void nc_engine_destroy(nc_engine *engine); /* after stop */
@@ -1076,6 +1101,10 @@ typedef struct nc_engine_api {
     uint32_t (*port)(const nc_engine *);
     int32_t (*event_fd)(const nc_engine *);
     nc_status (*drain)(nc_engine *);
+    uint32_t (*list_listeners)(const nc_engine *, int32_t *, uint32_t);
+    nc_status (*pause)(nc_engine *);
+    nc_status (*resume)(nc_engine *);
+    nc_status (*close_http3)(nc_engine *);
     nc_status (*stop)(nc_engine *);
     void (*destroy)(nc_engine *);
     uint32_t (*poll)(nc_engine *, nc_event **, uint32_t);
@@ -1098,7 +1127,7 @@ typedef struct nc_engine_api {
     void (*wake)(nc_engine *);
     nc_status (*tunnel)(nc_engine *, nc_request, int32_t, uint32_t, const uint8_t *, uint64_t, uint64_t);
     nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t);
-    nc_status (*listen)(nc_engine *, const char *, uint32_t, int32_t *);
+    nc_status (*listen)(nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *);
     nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *);
     nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *);
     uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t);

@@ -309,6 +309,11 @@ pub fn isLoopback(family: u8, address: *const [16]u8) bool {
     return std.mem.allEqual(u8, address[0..15], 0) and address[15] == 1;
 }
 
+/// Duplicate a descriptor with close-on-exec set. Returns -1 and sets errno on failure.
+pub fn duplicate(fd: c_int) c_int {
+    return std.c.fcntl(fd, std.c.F.DUPFD_CLOEXEC, @as(c_int, 0));
+}
+
 pub fn accept(listener: c_int, address: *Address) c_int {
     address.length = address.bytes.len;
     return accept4(listener, &address.bytes, &address.length, SOCK_ACCEPT_FLAGS);

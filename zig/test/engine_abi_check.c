@@ -8,7 +8,7 @@
 
 #include <assert.h>
 
-static_assert(sizeof(nc_engine_options) == 80, "nc_engine_options");
+static_assert(sizeof(nc_engine_options) == 72, "nc_engine_options");
 static_assert(sizeof(nc_header) == 16, "nc_header");
 static_assert(sizeof(nc_event) == 176, "nc_event");
 static_assert(offsetof(nc_event, hash) == 56, "nc_event.hash");

@@ -1,17 +1,26 @@
-"""The small single-node commands of `neurocache ctl`: objects, patterns, dashboard and drain."""
+"""The small single-node commands of `neurocache ctl`, such as objects, drain and restart."""
 
 import sys
-from typing import Annotated
+import time
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Annotated, Final
 from urllib.parse import urlencode
 
 import typer
 
+from neuro.cli import exit_codes
 from neuro.cli.ctl.access_log import check_site
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows
-from neuro.cli.typer_extensions import App
+from neuro.cli.typer_extensions import App, fail
+from neuro.errors import AdminError, AdminRejected, AdminUnreachable
 from neuro.units import format_size_rounded
+
+_RESTART_PATH: Final = "/api/v1/restart"
+_RESTART_TIMEOUT_MS: Final = 300_000
+_RESTART_POLL_S: Final = 0.1
 
 app = App()
 
@@ -107,3 +116,40 @@ def drain(
     readiness = node.post("/api/v1/drain", {"drained": not undo})
     row = {"ready": readiness["ready"], "reasons": ",".join(readiness["reasons"])}
     print_one(output, ("ready", "reasons"), row)
+
+
+@app.command("restart", examples=["ctl restart", "ctl restart --node 2"])
+def restart(*, node: Node, output: Output) -> None:
+    """Restart a node without refusing connections, to upgrade it or apply any setting.
+
+    The node starts its program again and passes its listening sockets on. The old process finishes
+    its requests and exits. If the new program or configuration does not load, the old process
+    continues. Waits up to 5 minutes, or `--timeout` if that is longer, until the node is ready.
+    """
+    node = replace(node, timeout_ms=max(node.timeout_ms, _RESTART_TIMEOUT_MS))
+    started_s = time.monotonic()
+    try:
+        pid = node.post(_RESTART_PATH, {})["pid"]
+    except AdminError as error:
+        is_unreachable = isinstance(error, AdminUnreachable)
+        if is_unreachable or node.fetch(_RESTART_PATH)[0] != HTTPStatus.NOT_FOUND:
+            raise
+        text = "the running version of the node does not support `ctl restart`"
+        fail(text, "systemctl restart neurocache", exit_codes.NOT_FOUND)
+    while (left_s := started_s + node.timeout_ms / 1_000 - time.monotonic()) > 0:
+        try:
+            status = replace(node, timeout_ms=int(left_s * 1_000) + 1).get("/api/v1/status")
+        except AdminRejected:
+            raise
+        except AdminError as error:
+            fail(
+                f"the node stopped responding during the restart: {error.message}",
+                "see the node's log",
+                exit_codes.UNKNOWN,
+            )
+        # The old process may still respond. It started before this command did.
+        if status["ready"] and status["uptime_s"] < time.monotonic() - started_s:
+            print_one(output, ("pid", "version"), {"pid": pid, "version": status["version"]})
+            return
+        time.sleep(_RESTART_POLL_S)
+    fail("the node has restarted, but is not ready", "neurocache ctl health", exit_codes.UNHEALTHY)

@@ -28,6 +28,7 @@ _PANELS: Final = {
         "status": "ctl.status",
         "health": "ctl.status",
         "drain": "ctl.node_commands",
+        "restart": "ctl.node_commands",
         "cluster": "ctl.backup_and_recovery",
         "members": "ctl.members",
         "join-token": "ctl.join_tokens",

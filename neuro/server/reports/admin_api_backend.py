@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.service.membership_admin import MembershipAdmin
+from neuro.errors import RestartFailed
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.purge.request_parser import parse_document
 from neuro.server.reports.alerts import evaluate_alerts
@@ -112,6 +113,7 @@ class NodeStatus:
         self.analytics: SiteAnalytics | None = None
         self.describe_dns: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
+        self.begin_restart: Callable[[str], Awaitable[int]] | None = None
         self.list_members: Callable[[], list[MemberHealth]] = list
         self._started_wall_ms = clock.wall_ms()
         self._started_ms = clock.monotonic_ms()
@@ -281,6 +283,12 @@ class NodeStatus:
     def describe_config(self) -> dict[str, str]:
         """Return the active option values by path, with origin credentials redacted."""
         return self._reloader.describe()
+
+    async def restart(self, *, by: str) -> int:
+        """Begin a restart for the admin API, and return the ID of the new process."""
+        if self.begin_restart is None:
+            raise RestartFailed("the node is still starting")
+        return await self.begin_restart(by)
 
     async def reload(self, *, by: str, is_dry_run: bool) -> dict[str, Any]:
         """Reload the configuration for the admin API, and return the list of changes as JSON.

@@ -989,6 +989,12 @@ export interface RequestCounts {
   too_many: number;
 }
 
+/** A restart that has begun. */
+export interface Restart {
+  /** ID of the new process */
+  pid: number;
+}
+
 /** Objects of the previous run that the recovery scan has found so far. */
 export interface Restoring {
   objects: number;

@@ -124,6 +124,16 @@ pub const Arena = struct {
         if (self.file >= 0) _ = c.close(self.file);
     }
 
+    /// Move `region`, which has the arena's length, to the arena's address, and close and unlock
+    /// the file. The I/O threads must have stopped.
+    pub fn replaceMapping(self: *Arena, region: memory.Region) memory.Error!void {
+        const may_move_fixed = 1 | 2; // MREMAP_MAYMOVE, MREMAP_FIXED
+        if (mremap(region.ptr, region.len, region.len, may_move_fixed, self.bytes.ptr) == c.MAP_FAILED) return error.NoMemory;
+        self.residency.detach();
+        _ = c.close(self.file);
+        self.file = -1;
+    }
+
     pub fn isFile(self: *const Arena) bool {
         return self.file >= 0;
     }
@@ -203,4 +213,5 @@ pub fn syncPart(part: []align(memory.os_page_bytes) u8) error{System}!void {
 
 const ms_sync = 4;
 extern "c" fn msync(address: *align(memory.os_page_bytes) anyopaque, length: usize, flags: c_int) c_int;
+extern "c" fn mremap(address: [*]u8, length: usize, new_length: usize, flags: c_int, ...) *anyopaque;
 extern "c" fn posix_fallocate(fd: c.fd_t, offset: c.off_t, length: c.off_t) c_int;

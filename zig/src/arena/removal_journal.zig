@@ -182,6 +182,12 @@ pub const Journal = struct {
         self.table.deinit();
     }
 
+    /// Stop using the file, like the journal of an anonymous arena.
+    pub fn detach(self: *Journal) void {
+        self.area = &.{};
+        self.synced.store(self.appended.load(.acquire), .release);
+    }
+
     fn headOf(self: *Journal, half: usize) *Head {
         return @ptrCast(@alignCast(self.area[half * half_bytes ..].ptr));
     }

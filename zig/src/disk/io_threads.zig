@@ -43,6 +43,14 @@ pub const IoThreads = struct {
         self.running = @splat(null);
     }
 
+    /// Stop the threads, and run the remaining jobs on this one. No new job may be queued.
+    pub fn finish(self: *IoThreads, residency: *Residency) void {
+        self.stop();
+        var reader: direct_io.Reader = .{};
+        defer reader.deinit();
+        while (self.queue.pop()) |job| self.runJob(residency, &reader, job);
+    }
+
     /// Request a load of `span`. Thread-safe. A page is queued or being loaded exactly while its
     /// `wanted` mask is nonzero.
     pub fn request(self: *IoThreads, pages: []granules.Page, span: granules.Span) void {
@@ -89,20 +97,21 @@ pub const IoThreads = struct {
         threads.begin("nc-loader");
         var reader: direct_io.Reader = .{};
         defer reader.deinit();
-        while (self.pop()) |page| {
-            if (page >= residency.pages.items.len) {
-                residency.readDirect(&reader, page);
-                self.notify(page);
-                continue;
-            }
-            const wanted = &residency.pages.items[page].wanted;
-            const mask = wanted.load(.seq_cst);
-            _ = residency.loadSpan(.{ .page = page, .mask = mask });
-            if (wanted.fetchAnd(~mask, .seq_cst) != mask) self.push(page);
-            self.notify(page);
-            // Trim after notifying, so that no client waits for it.
-            residency.trim();
+        while (self.pop()) |job| self.runJob(residency, &reader, job);
+    }
+
+    fn runJob(self: *IoThreads, residency: *Residency, reader: *direct_io.Reader, job: u32) void {
+        if (job >= residency.pages.items.len) {
+            residency.readDirect(reader, job);
+            return self.notify(job);
         }
+        const wanted = &residency.pages.items[job].wanted;
+        const mask = wanted.load(.seq_cst);
+        _ = residency.loadSpan(.{ .page = job, .mask = mask });
+        if (wanted.fetchAnd(~mask, .seq_cst) != mask) self.push(job);
+        self.notify(job);
+        // Trim after notifying, so that no client waits for it.
+        residency.trim();
     }
 
     fn notify(self: *IoThreads, page: u32) void {

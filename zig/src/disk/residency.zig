@@ -93,8 +93,16 @@ pub const Residency = struct {
         self.file = .{};
     }
 
+    /// Close the file and treat everything as resident from now on, as in an anonymous arena. The
+    /// tables remain, because a response may still refer to a finished read.
+    pub fn detach(self: *Residency) void {
+        _ = std.c.close(self.file.descriptor);
+        self.file.descriptor = -1;
+        self.is_memory_limited = false;
+    }
+
     pub fn hasFile(self: *const Residency) bool {
-        return self.pages.items.len != 0;
+        return self.file.descriptor >= 0;
     }
 
     /// Whether a new fill can expect its disk writes to succeed.

@@ -50,9 +50,10 @@ export fn nc_engine_port(engine: *const Engine) u32 {
     return engine.port;
 }
 
-export fn nc_engine_listen(engine: *Engine, host: [*:0]const u8, port: u32, out_errno: ?*i32) Status {
+export fn nc_engine_listen(engine: *Engine, host: [*:0]const u8, port: u32, inherited: ?[*]const i32, count: u32, out_errno: ?*i32) Status {
     if (out_errno) |target| target.* = 0;
-    engine.listen(host, std.math.cast(u16, port) orelse return types.invalid) catch |err| switch (err) {
+    const sockets: []const i32 = if (inherited) |first| first[0..count] else &.{};
+    engine.listen(host, std.math.cast(u16, port) orelse return types.invalid, sockets) catch |err| switch (err) {
         error.Invalid => return types.invalid,
         error.WrongState => return types.wrong_state,
         error.System => {
@@ -69,6 +70,28 @@ export fn nc_engine_event_fd(engine: *const Engine) i32 {
 
 export fn nc_engine_drain(engine: *Engine) Status {
     engine.drain();
+    return types.ok;
+}
+
+export fn nc_engine_list_listeners(engine: *const Engine, out: [*]i32, count: u32) u32 {
+    return @intCast(engine.listListeners(out[0..count]));
+}
+
+export fn nc_engine_pause(engine: *Engine) Status {
+    engine.pause() catch return types.wrong_state;
+    return types.ok;
+}
+
+export fn nc_engine_resume(engine: *Engine) Status {
+    engine.unpause() catch |err| return switch (err) {
+        error.WrongState => types.wrong_state,
+        error.System => types.system,
+    };
+    return types.ok;
+}
+
+export fn nc_engine_close_http3(engine: *Engine) Status {
+    engine.closeHttp3() catch return types.wrong_state;
     return types.ok;
 }
 
@@ -200,6 +223,10 @@ const Api = extern struct {
     port: *const @TypeOf(nc_engine_port) = nc_engine_port,
     event_fd: *const @TypeOf(nc_engine_event_fd) = nc_engine_event_fd,
     drain: *const @TypeOf(nc_engine_drain) = nc_engine_drain,
+    list_listeners: *const @TypeOf(nc_engine_list_listeners) = nc_engine_list_listeners,
+    pause: *const @TypeOf(nc_engine_pause) = nc_engine_pause,
+    @"resume": *const @TypeOf(nc_engine_resume) = nc_engine_resume,
+    close_http3: *const @TypeOf(nc_engine_close_http3) = nc_engine_close_http3,
     stop: *const @TypeOf(nc_engine_stop) = nc_engine_stop,
     destroy: *const @TypeOf(nc_engine_destroy) = nc_engine_destroy,
     poll: *const @TypeOf(nc_engine_poll) = nc_engine_poll,

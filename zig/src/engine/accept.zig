@@ -99,10 +99,10 @@ pub const Acceptor = struct {
     }
 
     /// Accept the clients that have completed the TCP handshake, and then close the listeners. The
-    /// kernel resets any left in the backlog.
+    /// kernel resets any left in the backlog, unless another process also has the listener.
     pub fn drain(self: *Acceptor, worker: *Worker) void {
         while (self.acceptOne(worker)) {}
-        self.listeners.close();
+        self.listeners.close(worker.epoll);
         self.resumes_ms = 0;
     }
 

@@ -46,6 +46,12 @@ const event_count_few = 8;
 const coalescing_sleep = std.c.timespec{ .sec = 0, .nsec = 50 * std.time.ns_per_us };
 const scan_interval_ms_max = 500;
 const scan_interval_ms_min = 10;
+const drain_scan_interval_ms = 50;
+/// How long a connection must have been idle before a drain closes it. A busy client's next request
+/// may already be on its way, and is better served with `Connection: close`. A client does not
+/// retry a first request, so a new connection gets longer.
+const drain_idle_ms = 500;
+const drain_unused_ms = 2_000;
 
 pub const Thread = struct {
     engine: *Engine,
@@ -57,6 +63,7 @@ pub const Thread = struct {
     owes_wake: bool = false,
     /// The HTTP/3 endpoint, which Python's thread sets when the first certificate is loaded.
     quic: std.atomic.Value(?*Endpoint) = .init(null),
+    has_begun_drain: std.atomic.Value(bool) = .init(false),
     next_scan_ms: u64 = 0,
     scan_interval_ms: u64,
     acceptor: Acceptor = .{},
@@ -72,6 +79,7 @@ pub const Thread = struct {
         const loop = &worker.loop;
         var ready: [event_count_max]sys.EpollEvent = undefined;
         while (!self.engine.is_stopping.load(.acquire)) {
+            if (self.engine.is_pausing.load(.acquire)) return;
             const count = sys.epoll_wait(worker.epoll, &ready, event_count_max, self.timeoutMs());
             loop.readClocks();
             worker.tls.hello_count = 0;
@@ -92,6 +100,7 @@ pub const Thread = struct {
             if (loop.now_ms >= self.next_scan_ms) {
                 self.next_scan_ms = loop.now_ms + self.scan_interval_ms;
                 deadlines.scan(worker);
+                if (loop.is_draining) drainSockets(worker);
             }
             self.pin_limit.enforce(worker, self.engine.threads);
             if (!loop.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
@@ -176,14 +185,21 @@ pub const Thread = struct {
             const exchange = worker.exchanges.at(index);
             if (exchange.tunnel != null) tunnel.end(worker, exchange);
         }
-        for (0..worker.sockets.used) |index| {
-            const socket = worker.sockets.at(index);
-            if (socket.phase == .http2) Session.of(socket).drain();
-            if (socket.phase == .closing) teardown.releaseSocket(worker, socket);
-            const exchange = socket.exchange orelse continue;
-            if (exchange.state != .head or socket.link.is_blocked or socket.link.input.length() > 0) continue;
-            if (!sys.hasBytes(socket.descriptor.fd)) teardown.closeSocket(worker, socket);
-        }
+        self.scan_interval_ms = @min(self.scan_interval_ms, drain_scan_interval_ms);
+        self.next_scan_ms = 0;
+        drainSockets(worker);
+        self.has_begun_drain.store(true, .release);
+    }
+
+    /// Close the HTTP/3 endpoint, which sends CONNECTION_CLOSE to its clients and frees the UDP
+    /// port. The thread must be paused.
+    pub fn closeHttp3(self: *Thread) void {
+        const endpoint = self.quic.swap(null, .acq_rel) orelse return;
+        const loop = &self.worker.loop;
+        loop.alt_svc = "";
+        loop.slab.enter(self.reader);
+        endpoint.destroy();
+        loop.slab.leave(self.reader);
     }
 
     /// Close all connections and discard queued commands. Also called after the thread has exited,
@@ -204,14 +220,13 @@ pub const Thread = struct {
             python_fetch.discard(&self.fetches, command);
             commands.discard(worker, command);
         }
-        self.acceptor.listeners.close();
+        self.acceptor.listeners.close(worker.epoll);
     }
 
     // ------------------------------------------------------------ construction
 
-    /// Initialize the thread in place and listen on `address`, which is updated with the bound
-    /// port.
-    pub fn init(self: *Thread, engine: *Engine, number: u32, address: *sys.Address, reader: u32) !void {
+    /// Initialize the thread in place, without listeners.
+    pub fn init(self: *Thread, engine: *Engine, number: u32, reader: u32) !void {
         const options = &engine.shared.options;
         const shortest = @min(options.header_timeout_ms, options.idle_timeout_ms, options.body_timeout_ms, options.send_timeout_ms);
         self.* = .{
@@ -234,7 +249,6 @@ pub const Thread = struct {
         // A random start keeps the nonces of different threads and process runs far apart.
         self.fast_path = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random[0] >> 2, .templates = .{ .hashing = .{ .seed = random[1] } } };
         if (!sys.watch(self.worker.epoll, self.commands.event_fd, sys.EPOLLIN, tag_commands)) return error.System;
-        try self.acceptor.listeners.open(self.worker.epoll, address);
     }
 
     /// Free the thread's resources. It must have exited or never started.
@@ -245,6 +259,29 @@ pub const Thread = struct {
         self.commands.deinit();
     }
 };
+
+/// Send GOAWAY on HTTP/2 connections, and close idle HTTP/1.1 connections. This is repeated during
+/// a drain, because handshakes and responses that were in progress end later.
+fn drainSockets(worker: *Worker) void {
+    for (0..worker.sockets.used) |index| {
+        const socket = worker.sockets.at(index);
+        switch (socket.phase) {
+            .free, .handshake, .lingering => {},
+            .http2 => Session.of(socket).drain(),
+            .closing => teardown.releaseSocket(worker, socket),
+            .proxy_header, .fresh => closeIfIdle(worker, socket, drain_unused_ms),
+            .http1 => closeIfIdle(worker, socket, drain_idle_ms),
+        }
+    }
+}
+
+fn closeIfIdle(worker: *Worker, socket: *Socket, idle_ms: u64) void {
+    const link = &socket.link;
+    if (socket.exchange.?.state != .head or link.is_blocked or link.input.length() > 0) return;
+    // The deadline of an idle connection is its last activity plus the idle timeout.
+    if (link.deadline_ms + idle_ms > worker.loop.now_ms + worker.options.idle_timeout_ms) return;
+    if (!sys.hasBytes(socket.descriptor.fd)) teardown.closeSocket(worker, socket);
+}
 
 fn serveSocket(worker: *Worker, socket: *Socket, ready: u32) void {
     switch (socket.phase) {

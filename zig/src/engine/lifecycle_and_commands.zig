@@ -22,6 +22,7 @@ const sites_of = @import("../rules/site_table.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
 const channel_of = @import("../tls/server_connection.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
+const datagrams = @import("../http3/datagrams.zig");
 const Listener = @import("../disk/io_threads.zig").Listener;
 const Pools = @import("../upstream/pool.zig").Pools;
 const Published = @import("../shared/rcu.zig").Published;
@@ -31,10 +32,11 @@ const CommandKind = @import("../shared/python_command.zig").Kind;
 /// Threads use little stack, so the default of 16 MiB would waste address space.
 const thread_stack_bytes = 512 * 1024;
 const header_bytes_ceiling = 1 << 20;
+const drain_poll = std.c.timespec{ .sec = 0, .nsec = 200 * std.time.ns_per_us };
 
 pub const CreateError = error{ Invalid, System, NoMemory, TooManyReaders };
 
-const State = enum(u8) { created, running, stopped };
+const State = enum(u8) { created, running, paused, stopped };
 
 pub const Engine = struct {
     slab: *Slab,
@@ -47,6 +49,7 @@ pub const Engine = struct {
     pools: Pools = .{},
     loads: Listener = .{ .notify = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
+    is_pausing: Atomic(bool) = .init(false),
     is_draining: Atomic(bool) = .init(false),
     /// Whether commands are queued without waking threads until the caller invokes `wake`.
     defers_wakes: bool align(64) = false,
@@ -69,7 +72,6 @@ pub const Engine = struct {
             .sites = undefined,
             .credentials = undefined,
         };
-        self.shared.options.host = null;
         self.shared.rate_limits.secret = std.mem.toBytes(slab.hashKey("rate limits"));
         self.shared.events.init() catch |err| {
             errno.* = sys.errno();
@@ -85,26 +87,22 @@ pub const Engine = struct {
         self.threads = threads[0..0];
         errdefer std.heap.c_allocator.free(threads);
         errdefer for (self.threads) |thread| self.dropThread(thread);
-        var port: u16 = @intCast(options.port);
         for (0..options.thread_count) |number| {
-            var address = sys.Address.parse(options.host.?, port) orelse return error.Invalid;
-            threads[number] = self.makeThread(&address, @intCast(number)) catch |err| {
+            threads[number] = self.makeThread(@intCast(number)) catch |err| {
                 errno.* = sys.errno();
                 return err;
             };
             self.threads = threads[0 .. number + 1];
-            port = address.port();
         }
-        self.port = port;
         return self;
     }
 
-    fn makeThread(self: *Engine, address: *sys.Address, number: u32) CreateError!*Thread {
+    fn makeThread(self: *Engine, number: u32) CreateError!*Thread {
         const reader = try self.slab.registerReader();
         errdefer self.slab.unregisterReader(reader);
         const thread = std.heap.c_allocator.create(Thread) catch return error.NoMemory;
         errdefer std.heap.c_allocator.destroy(thread);
-        try thread.init(self, number, address, reader);
+        try thread.init(self, number, reader);
         return thread;
     }
 
@@ -115,8 +113,7 @@ pub const Engine = struct {
     }
 
     fn areValid(options: *const types.Options) bool {
-        return options.host != null and options.port <= 65535 and
-            options.thread_count >= 1 and options.thread_count <= types.thread_count_max and
+        return options.thread_count >= 1 and options.thread_count <= types.thread_count_max and
             options.connections_max >= 1 and options.connections_max <= types.connections_limit and
             options.requests_in_flight_max >= 1 and
             options.requests_in_flight_max <= types.requests_in_flight_limit and
@@ -129,19 +126,41 @@ pub const Engine = struct {
             (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
     }
 
-    /// Listen on an additional address, with one socket per thread. Must be called before `start`.
-    pub fn listen(self: *Engine, host: [*:0]const u8, port: u16) error{ Invalid, WrongState, System }!void {
+    /// Listen on an address, with one socket per thread. The first address is the primary one.
+    /// Must be called before `start`.
+    ///
+    /// `inherited` are sockets that already listen there, at most one per thread; the engine uses
+    /// duplicates of them. The remaining threads bind their own, or else share the inherited ones.
+    pub fn listen(self: *Engine, host: [*:0]const u8, port: u16, inherited: []const i32) error{ Invalid, WrongState, System }!void {
         if (self.state != .created) return error.WrongState;
-        for (self.threads) |thread| {
-            var address = sys.Address.parse(host, port) orelse return error.Invalid;
-            try thread.acceptor.listeners.open(thread.worker.epoll, &address);
+        var address = sys.Address.parse(host, port) orelse return error.Invalid;
+        if (inherited.len > self.threads.len or self.threads[0].acceptor.listeners.isFull()) return error.Invalid;
+        if (inherited.len > 0) address = datagrams.addressOf(inherited[0]) orelse return error.System;
+        for (self.threads, 0..) |thread, number| {
+            var fd = if (number < inherited.len) -1 else sys.listenOn(&address);
+            if (fd < 0 and inherited.len > 0) fd = sys.duplicate(inherited[number % inherited.len]);
+            if (fd < 0) return error.System;
+            try thread.acceptor.listeners.add(thread.worker.epoll, fd);
         }
+        if (self.port == 0) self.port = address.port();
+    }
+
+    /// Write the descriptors of the listening sockets to `out`, and return their number.
+    pub fn listListeners(self: *const Engine, out: []i32) usize {
+        if (self.is_draining.load(.acquire)) return 0;
+        var count: usize = 0;
+        for (self.threads) |thread| count += thread.acceptor.listeners.list(out[count..]);
+        return count;
     }
 
     pub fn start(self: *Engine) error{ WrongState, System }!void {
         if (self.state != .created) return error.WrongState;
         self.state = .running;
         self.slab.arena.residency.io_threads.addListener(&self.loads);
+        try self.spawnThreads();
+    }
+
+    fn spawnThreads(self: *Engine) error{System}!void {
         for (self.threads) |thread| {
             thread.handle = std.Thread.spawn(
                 .{ .stack_size = thread_stack_bytes },
@@ -154,19 +173,52 @@ pub const Engine = struct {
         }
     }
 
-    pub fn drain(self: *Engine) void {
-        self.is_draining.store(true, .release);
-        for (self.threads) |thread| thread.commands.wake();
-    }
-
-    /// Stop all threads and wait for them to exit. Idempotent.
-    pub fn stop(self: *Engine) void {
-        self.is_stopping.store(true, .release);
+    fn joinThreads(self: *Engine) void {
         for (self.threads) |thread| thread.commands.wake();
         for (self.threads) |thread| {
             if (thread.handle) |handle| handle.join();
             thread.handle = null;
         }
+    }
+
+    /// Make the threads exit after their current iteration, leaving all connections as they are.
+    pub fn pause(self: *Engine) error{WrongState}!void {
+        if (self.state != .running) return error.WrongState;
+        self.state = .paused;
+        self.is_pausing.store(true, .release);
+        self.joinThreads();
+    }
+
+    /// Start the threads again after `pause`.
+    pub fn unpause(self: *Engine) error{ WrongState, System }!void {
+        if (self.state != .paused) return error.WrongState;
+        self.state = .running;
+        self.is_pausing.store(false, .release);
+        for (self.threads) |thread| thread.commands.wake();
+        try self.spawnThreads();
+    }
+
+    /// Close the HTTP/3 connections and the UDP sockets of a paused engine.
+    pub fn closeHttp3(self: *Engine) error{WrongState}!void {
+        if (self.state != .paused) return error.WrongState;
+        for (self.threads) |thread| thread.closeHttp3();
+    }
+
+    /// Begin a graceful shutdown. Returns once every thread has closed its listeners, so that the
+    /// count of open connections can only fall.
+    pub fn drain(self: *Engine) void {
+        self.is_draining.store(true, .release);
+        for (self.threads) |thread| thread.commands.wake();
+        if (self.state != .running) return;
+        for (self.threads) |thread| {
+            while (!thread.has_begun_drain.load(.acquire)) _ = std.c.nanosleep(&drain_poll, null);
+        }
+    }
+
+    /// Stop all threads and wait for them to exit. Idempotent.
+    pub fn stop(self: *Engine) void {
+        self.is_stopping.store(true, .release);
+        self.joinThreads();
         if (self.state == .stopped) return;
         self.state = .stopped;
         self.slab.arena.residency.io_threads.removeListener(&self.loads);

@@ -18,12 +18,12 @@ pub const Listeners = struct {
     /// Whether the last client arrived on the primary listener.
     was_first: bool = true,
 
-    /// Add a listener before the thread starts. `address` is updated with the port that the kernel
-    /// chose.
-    pub fn open(self: *Listeners, epoll: i32, address: *sys.Address) error{ Invalid, System }!void {
-        if (self.count == count_max) return error.Invalid;
-        const fd = sys.listenOn(address);
-        if (fd < 0) return error.System;
+    pub fn isFull(self: *const Listeners) bool {
+        return self.count == count_max;
+    }
+
+    /// Take ownership of a nonblocking listening socket, before the thread starts.
+    pub fn add(self: *Listeners, epoll: i32, fd: i32) error{System}!void {
         if (!sys.watch(epoll, fd, sys.EPOLLIN, tag)) {
             _ = sys.close(fd);
             return error.System;
@@ -54,9 +54,22 @@ pub const Listeners = struct {
         for (self.extra[0..self.count]) |fd| sys.rewatch(epoll, fd, events, tag);
     }
 
-    pub fn close(self: *Listeners) void {
-        if (self.first >= 0) _ = sys.close(self.first);
-        for (self.extra[0..self.count]) |fd| _ = sys.close(fd);
+    /// Write as many descriptors as fit to `out`, and return their number.
+    pub fn list(self: *const Listeners, out: []i32) usize {
+        if (self.first < 0 or out.len == 0) return 0;
+        const count = @min(self.count, out.len - 1);
+        out[0] = self.first;
+        @memcpy(out[1..][0..count], self.extra[0..count]);
+        return 1 + count;
+    }
+
+    pub fn close(self: *Listeners, epoll: i32) void {
+        var all: [1 + count_max]i32 = undefined;
+        for (all[0..self.list(&all)]) |fd| {
+            // close() alone leaves a socket in the epoll set while another process has it open.
+            sys.unwatch(epoll, fd);
+            _ = sys.close(fd);
+        }
         self.* = .{};
     }
 };

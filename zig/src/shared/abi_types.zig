@@ -28,8 +28,6 @@ pub const body_chunk_bytes_max = 65536;
 pub const directory_counter_count = 1 << 22;
 
 pub const Options = extern struct {
-    host: ?[*:0]const u8,
-    port: u32,
     thread_count: u32,
     connections_max: u32,
     requests_in_flight_max: u32,
@@ -238,7 +236,7 @@ pub fn bump(counter: *u64, amount: u64) void {
 
 // These values match zig/test/engine_abi_check.c.
 comptime {
-    std.debug.assert(@sizeOf(Options) == 80);
+    std.debug.assert(@sizeOf(Options) == 72);
     std.debug.assert(@sizeOf(Field) == 16);
     std.debug.assert(@sizeOf(Event) == 176);
     std.debug.assert(@offsetOf(Event, "hash") == 56);

@@ -262,6 +262,7 @@ fn writableSpace(slab: *Slab, object: *Object) []u8 {
 pub fn buffer(slab: *Slab, object: *Object, blocking: Blocking) BufferError![]u8 {
     const is_known = object.bodyLength() != length_unknown;
     if (object.state() != .filling) return error.WrongState;
+    if (slab.is_detached and object.isDamaged()) return error.NoSpace;
     const filled = object.filled();
     // The admission limit may change at any time. Buffers already returned remain writable.
     const left = if (is_known) length_unknown else slab.bodyBytesMax() -| filled;

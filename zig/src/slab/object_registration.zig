@@ -29,6 +29,7 @@ pub fn queueClass(slab: *Slab, object: *Object) u8 {
 
 /// Index a LIVE object, permanently replacing any older one with its key. Requires the slab lock.
 pub fn insert(slab: *Slab, object: *Object) void {
+    if (slab.is_detached) return;
     const is_replacement = put(slab, object);
     // During the recovery scan, the object may replace one that has not been found yet.
     if (is_replacement or slab.recovery.is_scanning or slab.journal.find(object.hash) != .nothing) keep(slab, object);

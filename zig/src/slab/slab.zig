@@ -94,6 +94,8 @@ pub const Slab = struct {
     object_bytes_max: u64,
     generation: Atomic(u32) = .init(0),
     fills_open: Atomic(u32) = .init(0),
+    /// Whether the cache file was released to another process (detach.zig).
+    is_detached: bool = false,
     region: memory.Region,
 
     /// Create a slab or reopen its cache file. On error.System, `errno` receives the cause.

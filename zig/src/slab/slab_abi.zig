@@ -7,6 +7,7 @@ const std = @import("std");
 const bodies = @import("body_disk_reads.zig");
 const catalog = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
+const detach = @import("detach.zig");
 const fill_module = @import("fill.zig");
 const object_module = @import("../arena/object_layout.zig");
 const quarantine = @import("maintenance/corruption_check.zig");
@@ -403,6 +404,11 @@ export fn nc_slab_scan(slab: *Slab, cursor: *u64, out: *u64) Status {
 
 export fn nc_slab_sync(slab: *Slab) Status {
     if (slab.arena.isFile()) slab.arena.sync() catch return .system;
+    return .ok;
+}
+
+export fn nc_slab_detach(slab: *Slab, bytes_max: u64, out: *detach.Report) Status {
+    out.* = detach.detach(slab, bytes_max) catch |reason| return statusOf(reason);
     return .ok;
 }
 

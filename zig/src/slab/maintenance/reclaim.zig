@@ -75,6 +75,7 @@ pub fn retire(slab: *Slab, object: *Object) void {
 /// Free retired objects that no epoch or pin protects, and return how many. Rechecks at most
 /// `pinned_max` pinned objects. Requires the slab lock.
 pub fn reclaim(slab: *Slab, pinned_max: u32) u64 {
+    if (slab.is_detached) return 0;
     const waiting = &slab.retired.waiting;
     if (waiting.count != 0 or slab.pages.hasRetired() or slab.index.hasEmptied()) {
         if (slab.epochs.tryAdvance()) _ = slab.epochs.tryAdvance();
@@ -145,6 +146,7 @@ pub fn ownerOf(slab: *Slab, ref: u32) *std.atomic.Value(u32) {
 
 /// Allocate a slot of `class`, evicting if necessary. Call without the lock and outside any epoch.
 pub fn allocate(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
+    if (slab.is_detached) return error.NoSpace;
     if (blocking == .none) _ = slab.maintenance.taken[class].fetchAdd(1, .monotonic);
     const found = if (slab.failpoint.passes()) take(slab, class, blocking) else error.NoSpace;
     if (found == error.NoSpace) slab.counters.allocation_failures.add(1);
