@@ -82,7 +82,7 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
     yield Operation(
         path="/api/v1/members/forget",
         method="POST",
-        text="Stop counting a node that is down as a member of a cluster on etcd, like "
+        text="Stop counting a Raft learner or a node on etcd that is down as a member, like "
         "`neurocache ctl members forget`",
         run=_change(view.forget_member),
         access=Access.OPERATE,

@@ -69,6 +69,14 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
         yield format_error("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
     if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
         yield format_error("cluster.initial_config", "requires `cluster.shared_config = true`")
+    has_no_vote = values["cluster.control_plane"] or values["cluster.join"]
+    can_leave = values["cluster.enabled"] and has_no_vote and not values["cluster.witness"]
+    if values["cluster.leave_on_shutdown"] and not can_leave:
+        yield format_error(
+            "cluster.leave_on_shutdown",
+            "requires etcd, or a learner started with `cluster.join`: voters and witnesses count "
+            "toward the quorum even while they are stopped",
+        )
     if values["cluster.enabled"]:
         yield from _find_cluster_errors(values, format_error=format_error)
         yield from _find_etcd_errors(values, format_error=format_error)

@@ -249,7 +249,7 @@ class Node:
     ) -> None:
         """Start reporting this node's health to the cluster, and tracking that of the others."""
         monitor = MemberMonitor(
-            self._config.node,
+            self._config,
             self.control,
             sampler.health,
             self._clock,
@@ -259,6 +259,7 @@ class Node:
         monitor.start()
         stack.push_async_callback(monitor.stop)
         status.list_members = monitor.list_members
+        status.is_unregistered = lambda: monitor.is_unregistered
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """Open the object store, and start its restore logger and capacity monitor."""

@@ -247,6 +247,16 @@ def test_cross_option_constraints_are_checked(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    "flags", [{}, {"--join": "true", "--peers": "2=127.0.0.1:7002", "--witness": "true"}]
+)
+def test_voters_and_witnesses_cannot_leave_on_shutdown(
+    tmp_path: Path, flags: dict[str, str]
+) -> None:
+    (error,) = errors_of(tmp_path, flags={"--leave-on-shutdown": "true", **flags})
+    assert "cluster.leave_on_shutdown: requires etcd, or a learner" in error
+
+
 def test_world_readable_token_is_rejected(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("x" * 32, encoding="ascii")

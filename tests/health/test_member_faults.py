@@ -128,6 +128,17 @@ def lone_voter(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]
     node.wait()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def lone_etcd_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+    """A node that leaves on shutdown and cannot reach etcd. It waits like `lone_voter`."""
+    etcd = f"etcd://127.0.0.1:{reserve_ports(1)[0]}"
+    args = ("--control-plane", etcd, "--leave-on-shutdown")
+    node = ServedNode(tmp_path_factory.mktemp("etcd-node"), *args)
+    yield node
+    node.process.kill()
+    node.wait()
+
+
 def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Cluster) -> None:
     for node in (1, 2, 3):
         sites = ("--shared-config", "--initial-config", "../sites.toml")
@@ -291,6 +302,65 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
         assert "database space exceeded" in cluster.run(1, "ctl", "status")
 
 
+def test_a_learner_that_shuts_down_is_not_a_fault_but_a_voter_is(cluster: Cluster) -> None:
+    cluster.spawn(1, *cluster.format_peers(1)).wait_until_ready()
+    args = {n: (*cluster.format_peers(1, n), "--join", "--leave-on-shutdown") for n in (2, 3, 4)}
+    for node, options in ((2, ()), (3, ()), (4, ("--learner",))):
+        addresses = [f"127.0.0.1:{port}" for port in cluster.ports[node]]
+        add = ("members", "add", str(node), *addresses, *options)
+        wait_until(lambda: not cluster.run_kv(1, *add), "the new member")  # noqa: B023
+        cluster.spawn(node, *args[node])
+    wait_until(lambda: cluster.read_members(1)[3]["role"] == "voter", "the promotion")
+    wait_until(lambda: cluster.read_members(1)[2]["role"] == "voter", "the promotion")
+    cluster.nodes[4].wait_until_ready()
+    cluster.wait_for_states("up up up up", on=(1,))
+
+    cluster.nodes[4].process.terminate()
+    cluster.wait_for_states("up up up", on=(1,))
+    assert "applied on 3 of 3 nodes" in cluster.run(1, "ctl", "purge", "--all")
+    assert cluster.nodes[1].get_json("/readyz")[1] == {"ready": True, "reasons": []}
+    assert cluster.nodes[4].wait() == 0
+
+    # After its return, a crash is a fault again.
+    cluster.spawn(4, *args[4]).wait_until_ready()
+    cluster.kill(4)
+    cluster.nodes[3].process.terminate()
+    cluster.wait_for_states("up up down down", on=(1,))
+    assert "is a voter" in cluster.run(1, "ctl", "members", "forget", "3", code=1)
+    cluster.run(1, "ctl", "members", "forget", "4")
+    cluster.wait_for_states("up up down", on=(1,))
+    assert "not on 3 (down)" in cluster.run(1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+
+
+@pytest.mark.needs("etcd", "etcdctl")
+def test_a_node_on_etcd_that_shuts_down_is_not_a_fault(cluster: Cluster) -> None:
+    with contextlib.ExitStack() as stack:
+        etcd = EtcdServer(cluster.directory / "etcd")
+        etcd.start()
+        stack.callback(etcd.kill)
+        for node in (1, 2):
+            cluster.spawn(node, "--control-plane", etcd.url, "--leave-on-shutdown")
+        for running in cluster.nodes.values():
+            running.wait_until_ready()
+        cluster.wait_for_states("up up", on=(1,))
+        cluster.nodes[2].process.terminate()
+        cluster.wait_for_states("up", on=(1,))
+        assert "not on" not in cluster.run(1, "ctl", "purge", "--all")
+
+
+def test_a_node_that_may_have_left_stays_unready_after_the_startup_wait(
+    lone_etcd_node: ServedNode,
+) -> None:
+    assert read_reasons_after_startup_wait(lone_etcd_node) == ["unregistered"]
+
+
+def read_reasons_after_startup_wait(node: ServedNode) -> list[str]:
+    wait_until(lambda: node.find("serving without the cluster"), "the end of the wait")
+    status, _, body = request(parse_address((node.find("ready") or {})["admin"]), "GET", "/readyz")
+    assert status == 503
+    return list(json.loads(body)["reasons"])
+
+
 def read_values(etcd: EtcdServer) -> bytes:
     found = json.loads(etcd.control("get", "--prefix", "/neurocache", "--write-out", "json"))
     return b"".join(base64.b64decode(item["value"]) for item in found["kvs"])
@@ -299,7 +369,4 @@ def read_values(etcd: EtcdServer) -> bytes:
 def test_a_voter_that_cannot_vote_stays_unready_after_the_startup_wait(
     lone_voter: ServedNode,
 ) -> None:
-    wait_until(lambda: lone_voter.find("serving without the cluster"), "the end of the wait")
-    admin = (lone_voter.find("ready") or {})["admin"]
-    status, _, body = request(parse_address(admin), "GET", "/readyz")
-    assert (status, json.loads(body)["reasons"]) == (503, ["store_cannot_vote"])
+    assert read_reasons_after_startup_wait(lone_voter) == ["store_cannot_vote"]

@@ -110,9 +110,9 @@ def remove(*, node: NodeId, cluster: Cluster, output: Output) -> None:
 
 @members.command("forget", examples=["ctl members forget 3"])
 def forget(*, member: NodeId, node: Node, output: Output) -> None:
-    """Stop reporting a node as down that has left a cluster on etcd.
+    """Stop reporting a Raft learner or a node on etcd as down.
 
-    The node counts as a member again if it returns. With the built-in Raft, use `remove`.
+    The node counts as a member again if it returns. For a Raft voter, use `remove`.
     """
     print_one(output, ("nodes",), node.post("/api/v1/members/forget", {"node": member}))
 

@@ -44,6 +44,7 @@ _FIXES: Final = {
     "store_no_leader": "start the members that are down, or check the log for connection errors; "
     f"if quorum is permanently lost, see {_OPERATIONS_GUIDE}",
     "store_starting": "wait until the node has caught up with the leader",
+    "unregistered": "check that this node reaches etcd or the Raft leader",
     "config_missing": "wait for the cluster configuration; `neurocache ctl config history` shows "
     "any errors",
     "config_behind": "fix the error that `neurocache ctl config history` shows, then reload or "

@@ -163,6 +163,10 @@ class ClusterControlPlane:
         """Return the registry record of each node that holds a lease, by ID."""
         return {record.node: record for record in self._log.machine.registry.live()}
 
+    def list_forgotten(self) -> set[int]:
+        """Return the IDs of the nodes that have left and have not registered again."""
+        return self._reports.list_forgotten(self._log.machine)
+
     def read_reports(self) -> Mapping[int, member_reports.MemberReport]:
         """Return the last health report of each current or former member, by ID."""
         return self._reports.read(self._log.machine.secrets)

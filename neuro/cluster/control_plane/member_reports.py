@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, get_args, get_origin, get_type_hints
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from neuro.cluster.metadata import MetadataStateMachine
     from neuro.cluster.metadata.purges_patterns_and_secrets import SecretTable
 
 PREFIX: Final = "member/"
@@ -43,7 +44,9 @@ class MemberReport:
     behind: tuple[int, ...] = ()
     """Members whose Raft log is far behind this leader's."""
     is_forgotten: bool = False
-    """Set by an operator for a node that has left a cluster on etcd permanently."""
+    """Whether the node has left, so that its absence is not a fault. Set by the node when it shuts
+    down, or by an operator. It has no effect on a Raft voter.
+    """
 
     def to_bytes(self) -> bytes:
         """Encode the report as JSON."""
@@ -93,3 +96,9 @@ class MemberReports:
                 and (report := MemberReport.from_bytes(data)) is not None
             }
         return self._reports
+
+    def list_forgotten(self, machine: MetadataStateMachine) -> set[int]:
+        """Return the IDs of the nodes that have left and have not registered again."""
+        reports = self.read(machine.secrets)
+        forgotten = {node for node, report in reports.items() if report.is_forgotten}
+        return forgotten - {record.node for record in machine.registry.live()}

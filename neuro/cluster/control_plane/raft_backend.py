@@ -10,6 +10,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.control_plane.callback_list import Signal
+from neuro.cluster.control_plane.member_reports import MemberReports
 from neuro.cluster.control_plane.replicated_log import LogUnavailable, unwrap_result
 from neuro.cluster.metadata import Op, make_command
 from neuro.errors import NeuroCacheError
@@ -41,6 +42,7 @@ class RaftLog:
         self.node = status.node
         self._cluster_id = status.cluster_id
         self._bootstrap_id = ""
+        self._reports = MemberReports()
         self._on_applied: Signal[[]] = Signal()
         self._seen: tuple[bytes, NodeRegistry, int] | None = None
         self.close = replica.subscribe(self)
@@ -65,8 +67,13 @@ class RaftLog:
 
     @property
     def cache_nodes(self) -> Collection[int]:
-        """IDs of the members that have ever registered, which a witness does not."""
-        return self.machine.registry.nodes.keys() & self._replica.status().configuration.members()
+        """IDs of the members that have ever registered, except learners that have left.
+
+        A witness does not register.
+        """
+        configuration = self._replica.status().configuration
+        left = self._reports.list_forgotten(self.machine).intersection(configuration.learners)
+        return (self.machine.registry.nodes.keys() & configuration.members()) - left
 
     async def wait_removal(self) -> None:
         """Wait until this node has been removed from the cluster."""

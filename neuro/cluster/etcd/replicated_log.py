@@ -109,11 +109,9 @@ class EtcdLog:
 
     @property
     def cache_nodes(self) -> Collection[int]:
-        """IDs of the nodes that have ever registered, except those that an operator forgot."""
-        registry, reports = self.machine.registry, self._reports.read(self.machine.secrets)
-        forgotten = {node for node, report in reports.items() if report.is_forgotten}
-        live = {record.node for record in registry.live()}
-        return ({*registry.nodes, *reports} - forgotten) | live
+        """IDs of the nodes that have ever registered, except those that have left."""
+        known = {*self.machine.registry.nodes, *self._reports.read(self.machine.secrets)}
+        return known - self._reports.list_forgotten(self.machine)
 
     async def wait_removal(self) -> None:
         """Wait forever, because the etcd backend does not record removals."""

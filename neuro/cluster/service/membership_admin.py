@@ -50,20 +50,21 @@ class MembershipAdmin:
         return await self._call(by, "member_change", changes=[{"kind": "remove", "node": node}])
 
     async def forget(self, node: int, *, by: str) -> dict[str, Any]:
-        """Stop counting a node that is down as a member of a cluster on etcd, until it returns.
+        """Stop counting a node that is down as a member, until it returns.
 
         Raises:
-            ClusterChangeRejected: The cluster uses Raft, the node is running, or the write failed.
+            ClusterChangeRejected: The node is running or is a Raft voter, or the write failed.
         """
         control = self._find_control()
-        if control is None or control.plane is None or self._find_member() is not None:
-            text = (
-                "this node does not use etcd: remove a member with `neurocache ctl members remove`"
-            )
-            raise ClusterChangeRejected(text, reason="no_etcd")
+        if control is None or control.plane is None:
+            text = "this node is a witness or has no cluster: send the request to another member"
+            raise ClusterChangeRejected(text, reason="no_store")
         plane = control.plane
         if node not in plane.cache_nodes:
             raise ClusterChangeRejected(f"node {node} is not a member", reason="change_invalid")
+        if control.status is not None and control.status.list_roles().get(node) != "learner":
+            text = f"node {node} is a voter: remove it with `neurocache ctl members remove {node}`"
+            raise ClusterChangeRejected(text, reason="change_invalid")
         if node in plane.list_leases():
             text = f"node {node} is running: stop it first, and wait until it is reported as down"
             raise ClusterChangeRejected(text, reason="change_invalid")

@@ -79,6 +79,15 @@ class ClusterConfig:
         default=False,
         flag="--join",
     )
+    leave_on_shutdown: bool = option(
+        BOOLEAN,
+        "After a graceful shutdown, do not count this node as down in health reports and purges. "
+        "It counts again when it returns, and is not ready until then. Use it for nodes that are "
+        "scaled in and out. Requires etcd or `cluster.join`; a Raft voter always counts",
+        reason="a stopped node is usually a fault that someone should see",
+        default=False,
+        flag="--leave-on-shutdown",
+    )
     shared_config: bool = option(
         BOOLEAN,
         "Take the sites and the `[https]`, `[zone]`, `[origin]`, `[cache]` and `[policy]` "

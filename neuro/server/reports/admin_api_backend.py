@@ -115,6 +115,7 @@ class NodeStatus:
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.begin_restart: Callable[[str], Awaitable[int]] | None = None
         self.list_members: Callable[[], list[MemberHealth]] = list
+        self.is_unregistered: Callable[[], bool] = lambda: False
         self._started_wall_ms = clock.wall_ms()
         self._started_ms = clock.monotonic_ms()
         self.edge_address = ""
@@ -141,6 +142,8 @@ class NodeStatus:
         if store is not None and not store.can_vote:
             # A rolling restart must not take the next voter away while this one does not count.
             reasons.append("store_cannot_vote")
+        if self.is_unregistered():
+            reasons.append("unregistered")
         if self.revisions is not None and self.revisions.reconciler.is_missing:
             reasons.append("config_missing")
         if self._purger is not None and self._purger.is_disk_failing:

@@ -39,6 +39,10 @@ _REASONS: Final = {
         "warming the cache with the most requested objects of other nodes",
         "neurocache ctl health",
     ),
+    "unregistered": (
+        "this node has not registered with the cluster since its start",
+        "neurocache ctl health",
+    ),
     "config_missing": (
         "the cluster configuration has not arrived yet, so this node has no sites",
         "neurocache ctl config history",

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, cast
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from neuro.cluster.service.membership_admin import Control
     from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
     from neuro.cluster.service.status import StoreStatus
-    from neuro.config.sections.node import NodeConfig
+    from neuro.config import Config
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.telemetry.member_health_schema import MemberHealth, MemberRole
 
@@ -42,7 +43,10 @@ LOG_LAG_MAX: Final = 10_000
 PURGE_LAG_POLLS: Final = 10
 """Polls within which a member must apply a purge: 5 s, where it normally takes milliseconds."""
 ORIGINS_REPORTED_MAX: Final = 32
+LEAVE_TIMEOUT_S: Final = 3.0
+"""How long a stopping node tries to report that it leaves: enough for one Raft election."""
 _MS_PER_S: Final = 1_000
+_log = logging.getLogger("neuro.server")
 
 
 class MemberMonitor:
@@ -55,7 +59,7 @@ class MemberMonitor:
 
     def __init__(
         self,
-        config: NodeConfig,
+        config: Config,
         control: Control | None,
         origins: OriginHealth,
         clock: Clock,
@@ -63,7 +67,9 @@ class MemberMonitor:
         find_reasons: Callable[[], Sequence[str]],
         find_dns_states: Callable[[], Mapping[int, str]],
     ) -> None:
-        self._node, self._region = config.id, config.region or ""
+        self._node, self._region = config.node.id, config.node.region or ""
+        self._leaves_on_shutdown = config.cluster.leave_on_shutdown
+        self._has_reported = False
         self._control = control
         self._plane = None if control is None else control.plane
         self._store = None if control is None else control.status
@@ -89,10 +95,20 @@ class MemberMonitor:
             self._tasks = [keep_running(lambda: self._poll_leader(control, store), "poll leader")]
 
     async def stop(self) -> None:
-        """Stop the background tasks. Idempotent."""
+        """Stop the background tasks, and report that this node leaves if it is configured to."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._plane is not None and self._can_leave():
+            await self._report_leaving(self._plane)
+
+    @property
+    def is_unregistered(self) -> bool:
+        """Whether the cluster may still count this node as having left.
+
+        Such a node must not receive traffic: a purge that misses it would report full success.
+        """
+        return not self._has_reported and self._can_leave()
 
     def list_members(self) -> list[MemberHealth]:
         """Return the health of every member, including this node, sorted by ID."""
@@ -116,9 +132,26 @@ class MemberMonitor:
 
     def _list_roles(self) -> dict[int, MemberRole]:
         roles: dict[int, MemberRole] = {self._node: "node"}
-        if self._store is not None:
-            return roles | self._store.list_roles()
-        return roles | dict.fromkeys(self._plane.cache_nodes if self._plane else (), "node")
+        if self._store is None:
+            return roles | dict.fromkeys(self._plane.cache_nodes if self._plane else (), "node")
+        left = () if self._plane is None else self._plane.list_forgotten() - {self._node}
+        roles |= self._store.list_roles()
+        return {node: role for node, role in roles.items() if role != "learner" or node not in left}
+
+    def _can_leave(self) -> bool:
+        return self._leaves_on_shutdown and self._list_roles()[self._node] in ("learner", "node")
+
+    async def _report_leaving(self, plane: ClusterControlPlane) -> None:
+        report = replace(self._make_report(), epoch=plane.member.epoch, is_forgotten=True)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LEAVE_TIMEOUT_S):
+                while True:
+                    with contextlib.suppress(NeuroCacheError):
+                        await plane.write_report(self._node, report)
+                        return
+                    await asyncio.sleep(POLL_S)
+        fix = f"if the node does not return, run `neurocache ctl members forget {self._node}`"
+        _log.warning("leaving the cluster failed", extra={"fix": fix})
 
     def _is_current(self) -> bool:
         """Whether this node's information about the other members is being updated."""
@@ -208,3 +241,4 @@ class MemberMonitor:
             if report != known:
                 with contextlib.suppress(NeuroCacheError):  # Retried after the next poll.
                     await plane.write_report(self._node, report)
+                    self._has_reported = True
