@@ -28,7 +28,7 @@ RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-kubernetes test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -94,6 +94,11 @@ test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe
 $(APPLICATIONS_STAMP): tests/applications/install.sh tests/applications/nextjs/package-lock.json | $(NODE_STAMP)
 	@PYTHON=$(PYTHON) tests/applications/install.sh $(@D)
 	@touch $@
+
+test-kubernetes: ## install, scale and upgrade the Helm chart on a real one-node Kubernetes (15 minutes); needs root and micromamba
+	@NEUROCACHE_REQUIRE_ALL=1 packaging/test_programs.sh kubernetes
+	@$(MAKE) --no-print-directory image
+	@tests/kubernetes/with_cluster.sh $(PYTHON) -m pytest -n 0 -v -rP -o faulthandler_timeout=0 tests/kubernetes/test_cluster.py $(PYTEST_ARGS)
 
 test-programs:
 	@packaging/test_programs.sh

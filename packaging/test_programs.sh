@@ -2,6 +2,8 @@
 # Installs the external programs that some tests need if permitted, and otherwise reports what stays untested.
 # Services that the Debian packages would start are kept stopped.
 # With NEUROCACHE_REQUIRE_ALL=1 a missing program is an error.
+#
+#     packaging/test_programs.sh [kubernetes]      # `kubernetes` adds the programs of `make test-kubernetes`
 set -euo pipefail
 
 # program or library | Debian package | what is not tested without it
@@ -27,8 +29,27 @@ programs=(
     "nft|nftables|nodes in network namespaces, parted and deaf"
 )
 
+# Debian does not package these. micromamba installs them into build/out/programs/DIRECTORY.
+# program | directory | conda-forge packages | what is not tested without it
+conda_programs=("helm|helm|kubernetes-helm=4.2.0|the Helm chart")
+
+if [[ ${1:-} == kubernetes ]]; then
+    programs+=(
+        "containerd|containerd|the chart on a real cluster"
+        "runc|runc|the chart on a real cluster"
+        "/usr/lib/cni/bridge|containernetworking-plugins|the chart on a real cluster"
+        "iptables|iptables|the chart on a real cluster"
+        "openssl|openssl|the chart on a real cluster"
+        "debootstrap|debootstrap|the container image"
+    )
+    conda_programs+=(
+        "kube-apiserver|kubernetes|kubernetes-server=1.34.3 kubernetes-client=1.34.3 coredns=1.8.4|the chart on a real cluster"
+    )
+fi
+
 # Debian installs servers in /usr/sbin, which is not in every user's PATH.
 export PATH="$PATH:/usr/sbin:/sbin"
+conda_root=$(cd "$(dirname "$0")/.." && pwd)/build/out/programs
 
 missing_rows() {
     local row libraries
@@ -67,11 +88,26 @@ if ((${#rows[@]})) && [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; then
     mapfile -t rows < <(missing_rows)
 fi
 
+missing_count=${#rows[@]}
+for row in "${conda_programs[@]}"; do
+    IFS='|' read -r program directory specs effect <<<"$row"
+    if [[ ! -x $conda_root/$directory/bin/$program ]] && command -v micromamba >/dev/null; then
+        printf 'test: installing %s\n' "$specs"
+        # shellcheck disable=SC2086
+        micromamba create --quiet --yes --root-prefix "$conda_root/cache" \
+            --prefix "$conda_root/$directory" --override-channels --channel conda-forge $specs </dev/null >/dev/null || true
+    fi
+    if ! PATH=$conda_root/$directory/bin:$PATH command -v "$program" >/dev/null; then
+        printf 'test: `%s` is missing (install it, or install micromamba); not tested: %s\n' "$program" "$effect" >&2
+        missing_count=$((missing_count + 1))
+    fi
+done
+
 for row in ${rows[@]+"${rows[@]}"}; do
     IFS='|' read -r program package effect <<<"$row"
     printf 'test: `%s` is missing (Debian package %s); not tested: %s\n' "$program" "$package" "$effect" >&2
 done
-if ((${#rows[@]})) && [[ ${NEUROCACHE_REQUIRE_ALL:-} == 1 ]]; then
+if ((missing_count)) && [[ ${NEUROCACHE_REQUIRE_ALL:-} == 1 ]]; then
     echo 'test: stopping, because NEUROCACHE_REQUIRE_ALL=1 requires these programs' >&2
     exit 1
 fi

@@ -1,6 +1,7 @@
 """Locates the external programs that tests run.
 
-Debian installs servers in /usr/sbin, which is not in every user's PATH.
+Debian installs servers in /usr/sbin, which is not in every user's PATH. Helm is installed in the
+build directory by packaging/test_programs.sh.
 """
 
 from __future__ import annotations
@@ -10,7 +11,8 @@ import shutil
 import sys
 from pathlib import Path
 
-SEARCH_PATH = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
+_HELM = Path(__file__).resolve().parent.parent / "build/out/programs/helm/bin"
+SEARCH_PATH = os.pathsep.join([str(_HELM), os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
 
 
 def find_program(name: str) -> str | None:
