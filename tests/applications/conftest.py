@@ -1,6 +1,6 @@
 """Fixtures for a node with an application's recipe, and a browser.
 
-The default suite runs only the two fastest tests.
+The default suite runs only the tests that need no download.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 # These run only when named explicitly. `make test-applications` does so and installs their
 # dependencies.
 collect_ignore = [
-    f"test_{name}.py" for name in ("mediawiki", "nextjs", "php", "video", "webdav", "wordpress")
+    f"test_{name}.py"
+    for name in ("mediawiki", "nextjs", "php", "ssh", "video", "webdav", "wordpress")
 ]
 
 

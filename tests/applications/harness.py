@@ -1,4 +1,4 @@
-"""Harness that runs a real application behind a node set up by `config init --for`.
+"""Harness that runs a real application behind a node with the configuration of its recipe.
 
 It starts and stops both, and applies the snippets of the recipe's page. It adds no node
 configuration except ports and memory.
@@ -53,7 +53,7 @@ http {{
     client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .;
     scgi_temp_path .;
     include /etc/nginx/mime.types; default_type application/octet-stream; gzip on;
-    server {{ listen 127.0.0.1:{port}; root www; autoindex on; }}
+    {server}
 }}
 """
 _APACHE = """
@@ -130,9 +130,10 @@ class Site:
         wait_until(listens, f"{command[0]} listens")
         return process
 
-    def start_nginx(self) -> subprocess.Popen[bytes]:
-        """Start nginx to serve the static files."""
-        file = self.write("nginx.conf", _NGINX.format(port=self.port))
+    def start_nginx(self, server: str = "") -> subprocess.Popen[bytes]:
+        """Start nginx with a `server` block. The default one serves the static files."""
+        server = server or f"server {{ listen 127.0.0.1:{self.port}; root www; autoindex on; }}"
+        file = self.write("nginx.conf", _NGINX.format(server=server))
         return self.start("nginx", "-e", "stderr", "-p", self.folder, "-c", file)
 
     def sent(self) -> list[tuple[int, int, str]]:
@@ -250,7 +251,12 @@ def open_site(name: str) -> Iterator[Site]:
         port, admin = reserve_ports(2)
         args = ("--admin", f"127.0.0.1:{admin}", "--cache-size", "128MiB")
         origin = f"http://127.0.0.1:{port}"
-        _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *args)
+        page = (ROOT / f"docs/recipes/{name}.md").read_text()
+        if f"--for {name}" in page:
+            _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *args)
+        else:
+            (text,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+            (folder / "neurocache.toml").write_text(text.replace("http://127.0.0.1:9000", origin))
         node = stack.enter_context(served(home, "--config", f"{folder}/neurocache.toml", *args))
         yield Site(name, folder, node, port, stack)
         assert not [line for line in node.log() if line["level"] == "error"]
