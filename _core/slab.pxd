@@ -155,6 +155,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t index_slots, index_used
         uint64_t memory_bytes_max, memory_bytes, head_bytes, reclaimed_bytes
         uint64_t disk_reads, disk_read_bytes, disk_read_us, disk_written_bytes, disk_errors
+        uint64_t disk_frozen, disk_read_only
         uint32_t size_class_count
         nc_size_class_stats size_class[48]
 

@@ -75,7 +75,8 @@ def _make_token(file: Path) -> None:
                 stream.flush()
                 os.fsync(stream.fileno())
             partial.replace(file)
-        file.chmod(0o600)
+        if file.stat().st_mode & 0o777 != 0o600:
+            file.chmod(0o600)
     except OSError as error:
         raise StartError(
             f"cannot write the node's admin token `{file}`: {error.strerror}",

@@ -189,7 +189,8 @@ class Node:
             self.admin_address = admin.bind(config.admin.bind, self._inheritance.admin)
         except OSError as error:
             raise describe_bind_error(error, config.admin.bind, "--admin") from error
-        if config.cluster.enabled:
+        status.is_proxy_only = self._directory.is_read_only
+        if config.cluster.enabled and not status.is_proxy_only:
             listener = self._open_peer_listener(stack)
             self.control = _make_control(config, "" if listener is None else listener.address)
             await self.control.start()
@@ -265,6 +266,7 @@ class Node:
         """Open the object store, and start its restore logger and capacity monitor."""
         self._store = store = open_store(self._config)
         stack.callback(close_store, store)
+        self._directory.check_usable(self._config, store)
         report = RestoreLogger(store, is_handover=self._inheritance.is_handover)
         report.start()
         stack.callback(report.stop)

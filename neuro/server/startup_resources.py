@@ -6,6 +6,7 @@ Also logs the progress of restoring the cache from the previous run.
 from __future__ import annotations
 
 import asyncio
+import errno
 import fcntl
 import importlib
 import logging
@@ -60,10 +61,15 @@ def warn_about_old_data_dir(loaded: LoadedConfig) -> None:
 
 
 class DataDirectory:
-    """The node's data directory, created with mode 0700 and locked by one process at a time."""
+    """The node's data directory, created with mode 0700 and locked by one process at a time.
+
+    `is_read_only` is set if a node has used the directory before, and its file system is now
+    read-only. The node then runs as a proxy, without a cache or a control plane.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self.is_read_only = False
         self._lock_fd = -1
 
     def open(self) -> None:
@@ -74,7 +80,7 @@ class DataDirectory:
         """
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._lock_fd = os.open(self.path / _LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
+            self._lock_fd = self._open_lock_file()
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             self.close()
@@ -88,6 +94,29 @@ class DataDirectory:
                 f"cannot use the data directory `{self.path}`: {error.strerror}",
                 hint="choose a directory that this user can write with `--data DIR`",
             ) from error
+
+    def _open_lock_file(self) -> int:
+        file = self.path / _LOCK_NAME
+        try:
+            return os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
+        except OSError as error:
+            if error.errno != errno.EROFS or not file.exists():
+                raise
+        self.is_read_only = True
+        return os.open(file, os.O_RDONLY)
+
+    def check_usable(self, config: Config, store: ObjectStore) -> None:
+        """Reject a read-only directory if the node cannot run as a proxy.
+
+        Raises:
+            StartError: The node is a witness, or its cache file is on another, writable disk. That
+                cache could not be purged.
+        """
+        if self.is_read_only and (config.cluster.witness or not store.stats()["disk_read_only"]):
+            raise StartError(
+                f"cannot use the data directory `{self.path}`: {os.strerror(errno.EROFS)}",
+                hint="repair the file system, and mount it read-write",
+            )
 
     def read_name(self) -> str:
         """Return the node's persistent random name for `CDN-Loop`, creating it on first use.

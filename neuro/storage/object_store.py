@@ -7,6 +7,7 @@ keeps an object pinned longer than the caller does.
 from __future__ import annotations
 
 import asyncio
+import errno
 import functools
 import secrets
 import time
@@ -116,7 +117,8 @@ class ObjectStore:
     ) -> Self:
         """Open an object store on the arena file at `path`, or in memory if there is none.
 
-        Objects of an earlier process are restored in the background; see `restore_status`.
+        Objects of an earlier process are restored in the background; see `restore_status`. On a
+        read-only file system, the store is empty and rejects all fills.
 
         Args:
             memory_bytes: How much of the file may be resident in memory; 0 for all of it.
@@ -131,9 +133,14 @@ class ObjectStore:
         from neuro.native import Slab  # noqa: PLC0415  (the layer above may run without a slab)
 
         key = (secrets.randbits(64), secrets.randbits(64))
-        if path is not None:
-            check_free_space(Path(path), arena_bytes)
-        is_claimed = path is None or identity is None or claim_arena(Path(path), identity)
+        is_claimed = True
+        try:
+            if path is not None:
+                check_free_space(Path(path), arena_bytes)
+                is_claimed = identity is None or claim_arena(Path(path), identity)
+        except OSError as error:
+            if error.errno != errno.EROFS:
+                raise
         slab = Slab(
             arena_bytes,
             path=path,

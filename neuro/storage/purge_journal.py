@@ -11,6 +11,7 @@ payload.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import struct
 import threading
@@ -54,7 +55,8 @@ class PurgeJournal:
     """Checksummed append-only file of purge records, used by one process at a time.
 
     If `is_damaged` is set, records before the end are unreadable and purges may be missing. The
-    caller must then drop the cache and call `compact`.
+    caller must then drop the cache and call `compact`. On a read-only file system, the journal is
+    empty, and every write fails.
     """
 
     def __init__(self, path: Path) -> None:
@@ -63,16 +65,21 @@ class PurgeJournal:
         self._failure: OSError | None = None
         self.records: list[PurgeRecord] = []
         self.is_damaged = False
-        content = path.read_bytes() if path.exists() else b""
-        end = self._load(content)
-        if end == 0:
-            replace_file(path, _make_head(self._next_sequence))
-            end = _HEAD.size
-        self._file = path.open("r+b", buffering=0)
-        self._file.truncate(end)
-        self._file.seek(end)
-        self._size_bytes = end
+        self._size_bytes = self._load(path.read_bytes() if path.exists() else b"")
         self._synced_sequence = self._next_sequence - 1
+        try:
+            if self._size_bytes == 0:
+                replace_file(path, _make_head(self._next_sequence))
+                self._size_bytes = _HEAD.size
+            self._file = path.open("r+b", buffering=0)
+        except OSError as error:
+            if error.errno != errno.EROFS:
+                raise
+            self._file = Path(os.devnull).open("rb", buffering=0)  # noqa: SIM115
+            self.records, self.is_damaged, self._failure = [], False, error
+            return
+        self._file.truncate(self._size_bytes)
+        self._file.seek(self._size_bytes)
 
     @classmethod
     def open(cls, path: Path) -> Self:

@@ -123,6 +123,16 @@ class Slab(TypedDict):
         "Part of `memory_bytes` that always stays in memory: headers and small bodies",
         Gauge("cache_head_bytes", "Cache memory that is never paged out: headers and small bodies"),
     ]
+    disk_frozen: Annotated[
+        int,
+        "1 while the file system blocks writes, otherwise 0",
+        Gauge("cache_disk_frozen", "1 while the file system of the cache blocks writes"),
+    ]
+    disk_read_only: Annotated[
+        int,
+        "1 while the file system rejects writes, otherwise 0",
+        Gauge("cache_disk_read_only", "1 while the file system of the cache rejects writes"),
+    ]
     disk_read_mean_s: Annotated[
         float | None,
         "Mean duration of a disk read in the last minute; null if there were too few reads",

@@ -77,6 +77,13 @@ groups:
         annotations:
           summary: "Disk reads or writes of the cache are failing on {{ $labels.instance }}"
           command: neurocache doctor
+      - alert: NeuroCacheDiskNotWritable
+        expr: neurocache_cache_disk_frozen + neurocache_cache_disk_read_only > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The file system of the cache on {{ $labels.instance }} is frozen or read-only, so no responses are stored"
+          command: neurocache doctor
       - alert: NeuroCacheSlowReads
         expr: >
           rate(neurocache_cache_disk_read_seconds_total[5m])

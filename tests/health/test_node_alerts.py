@@ -26,6 +26,7 @@ from neuro.cluster.log import sync_delay_injection
 from neuro.cluster.pki import ca
 from tests.certificate_files import issue, write
 from tests.disk.cgroup import limit_reads
+from tests.disk.file_system import frozen, mounted
 from tests.disk.test_node import body_at, check, respond
 from tests.health.alert_rules import RULES, Observation, assert_fires, observe, scrape
 from tests.nodes.node_process import ServedNode, served, wait_until
@@ -226,3 +227,13 @@ def test_the_cache_file_is_corrupted_and_then_not_writable(filled: ServedNode) -
             check(node, "/plain/3000000/new")
         wait_until(lambda: not has_metric(node, "neurocache_cache_disk_errors_total", 0), "errors")
     assert_fires("NeuroCacheCorruptObjects", "NeuroCacheDiskErrors", healthy=healthy, faulty=faulty)
+
+
+@pytest.mark.slow
+def test_the_file_system_is_frozen(tmp_path: Path) -> None:
+    with mounted(tmp_path) as disk, served(tmp_path, "--no-cluster") as node:
+        with observe(node) as healthy:
+            pass
+        with frozen(disk), observe(node) as faulty:
+            wait_until(lambda: has_metric(node, "neurocache_cache_disk_frozen", 1), "the freeze")
+    assert_fires("NeuroCacheDiskNotWritable", healthy=healthy, faulty=faulty)

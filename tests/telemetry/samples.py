@@ -60,7 +60,7 @@ def slab_stats(**changes: Any) -> dict[str, Any]:
         "allocation_failures pages_moved expirations index_slots index_used objects_corrupt objects_verified "
         "bytes_withheld bytes_scrubbed checkpoints objects_relocated relocated_bytes sync_failures objects_restored objects_torn "
         "memory_bytes_max memory_bytes head_bytes disk_reads disk_read_bytes disk_read_us "
-        "disk_written_bytes disk_errors reclaimed_bytes"
+        "disk_written_bytes disk_errors reclaimed_bytes disk_frozen disk_read_only"
     )
     row = {
         "slot_bytes": 1024,

@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 11u
+#define NC_ABI_VERSION 12u
 
 uint32_t nc_abi_version(void);
 
@@ -313,7 +313,7 @@ nc_status nc_object_delete(nc_slab *slab, const uint8_t *key, uint64_t key_lengt
 nc_status nc_object_confirm(nc_slab *slab, nc_object object);
 /*
  * Make all removals so far durable. Blocks for one disk write, which concurrent callers share.
- * After NC_SYSTEM (a disk error), the caller must not acknowledge the removals.
+ * After NC_SYSTEM (a disk error or a frozen file system), the caller must not acknowledge them.
  */
 nc_status nc_slab_flush(nc_slab *slab);
 /*
@@ -470,6 +470,8 @@ typedef struct nc_slab_stats {
     uint64_t disk_written_bytes;  /* body bytes written directly, bypassing the mapping */
     uint64_t disk_errors;         /* failed reads and writes */
     uint64_t reclaimed_bytes;     /* bytes paged out by the kernel under host memory pressure */
+    uint64_t disk_frozen;         /* 1 while the file system blocks writes */
+    uint64_t disk_read_only;      /* 1 while the file system rejects writes */
     uint32_t size_class_count;
     nc_size_class_stats size_class[NC_SIZE_CLASS_COUNT_MAX];
 } nc_slab_stats;

@@ -128,6 +128,33 @@ pub fn extendByTable(checksum: u32, bytes: []const u8) u32 {
     return ~updateTable(~checksum, bytes);
 }
 
+/// Multiply two polynomials modulo the CRC polynomial, in reflected bit order.
+fn multiply(a: u32, b: u32) u32 {
+    var product: u32 = 0;
+    var shifted = b;
+    for (0..32) |bit| {
+        product ^= shifted & (0 -% (a >> @intCast(31 - bit) & 1));
+        shifted = (shifted >> 1) ^ (polynomial & (0 -% (shifted & 1)));
+    }
+    return product;
+}
+
+/// Entry n is x^(8 * 2^n), the factor that advances a checksum over 2^n zero bytes.
+const powers = blk: {
+    @setEvalBranchQuota(10_000);
+    var found: [32]u32 = @splat(1 << (31 - 8));
+    for (1..32) |n| found[n] = multiply(found[n - 1], found[n - 1]);
+    break :blk found;
+};
+
+/// Return the checksum of a ++ b from the checksums of a and b, like zlib's `crc32_combine`.
+pub fn combine(of_a: u32, of_b: u32, b_length: u32) u32 {
+    var sum = of_a;
+    var bits = b_length;
+    while (bits != 0 and sum != 0) : (bits &= bits - 1) sum = multiply(powers[@ctz(bits)], sum);
+    return sum ^ of_b;
+}
+
 pub fn of(bytes: []const u8) u32 {
     return extend(0, bytes);
 }

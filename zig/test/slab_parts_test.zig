@@ -20,6 +20,7 @@ test "checksums match RFC 3720 appendix B.4, and both paths agree at every lengt
         try expectEqual(whole, crc32c.extendByTable(0, bytes[0..length]));
         const third = crc32c.of(bytes[0 .. length / 3]);
         try expectEqual(whole, crc32c.extend(third, bytes[length / 3 .. length]));
+        try expectEqual(whole, crc32c.combine(third, crc32c.of(bytes[length / 3 .. length]), @intCast(length - length / 3)));
     }
 }
 

@@ -94,12 +94,23 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
     ]
     if node is None:
         checks.insert(0, check_ports)
+    elif _is_disk_unwritable(config):
+        checks.remove(check_disk)  # It would block or fail, and `check_cache` reports the cause.
     for check in checks:
         try:
             yield from check(config)
         except OSError as error:
             subject = check.__name__.removeprefix("check_")
             yield CheckResult("fail", subject, f"{error.filename or ''} {error.strerror}".strip())
+
+
+def _is_disk_unwritable(config: Config) -> bool:
+    """Whether the running node reports that its file system is frozen or read-only."""
+    try:
+        status = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)[1])
+        return bool(status["slab"]["disk_frozen"] or status["slab"]["disk_read_only"])
+    except (AdminError, ValueError, KeyError, TypeError):
+        return False
 
 
 def check_node(config: Config) -> CheckResult | None:
@@ -152,6 +163,10 @@ def check_data(config: Config) -> Iterator[CheckResult]:
     """Check the owner, permissions and free space of the data directory."""
     data = config.node.data_dir
     existing = next(path for path in (data, *data.parents) if path.exists())
+    if os.statvfs(existing).f_flag & os.ST_RDONLY:
+        fix = "repair the file system and mount it read-write, or choose another with `--data`"
+        yield CheckResult("fail", "data", f"{existing} is on a read-only file system", fix)
+        return
     if not os.access(existing, os.W_OK | os.X_OK):
         fix = "run this command as the node's user, or choose another directory with `--data`"
         yield CheckResult("fail", "data", f"{existing} is not writable by this user", fix)

@@ -6,6 +6,7 @@ one file that only the node's user can read.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import time
@@ -74,7 +75,11 @@ class LocalSecretStore:
             OSError: The directory cannot be read.
         """
         self._root = data_dir / directory
-        self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        try:
+            self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            if error.errno != errno.EROFS:  # A node can start on a read-only disk.
+                raise
         self._on_change: Signal[[]] = Signal()
         self._values = {
             str(file.relative_to(self._root)): file.read_bytes()

@@ -123,6 +123,7 @@ class NodeStatus:
         self.is_edge_listening = False
         self.is_slab_open = False
         self.is_draining = False
+        self.is_proxy_only = False  # Started on a read-only disk, so there is nothing to purge.
 
     def get_unready_reasons(self) -> Sequence[str]:
         """Return the codes of the reasons why the node is not ready; empty if it is ready.
@@ -146,7 +147,7 @@ class NodeStatus:
             reasons.append("unregistered")
         if self.revisions is not None and self.revisions.reconciler.is_missing:
             reasons.append("config_missing")
-        if self._purger is not None and self._purger.is_disk_failing:
+        if self._purger is not None and self._purger.is_disk_failing and not self.is_proxy_only:
             reasons.append("purges_failing")
         if self.cluster.is_drained:
             reasons.append("drained")
@@ -168,7 +169,9 @@ class NodeStatus:
 
     def find_member_reasons(self) -> Sequence[str]:
         """Return the codes of why this node is not ready or is behind the cluster."""
-        return [*self.get_unready_reasons(), *self._find_lag_warnings()]
+        found = () if self._capacity_monitor is None else self._capacity_monitor.warnings
+        disk = [one.code for one in found if one.code in ("disk_frozen", "disk_read_only")]
+        return [*self.get_unready_reasons(), *self._find_lag_warnings(), *disk]
 
     def _find_lag_warnings(self) -> list[str]:
         shared = self._find_shared()

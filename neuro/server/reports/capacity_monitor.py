@@ -1,7 +1,7 @@
 """Monitor of the cache's memory and disk, and of the recovery scan's progress.
 
-Evaluates the slab's counters over the last minute, and logs when a warning is raised or cleared. It
-does not probe the disk: latencies come from the node's own reads.
+Evaluates the slab's counters over the last minute, and logs when a warning is raised or cleared.
+Disk latencies come from the node's own reads.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import shutil
+import os
 from collections import deque
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
@@ -47,6 +47,19 @@ to raise a warning. Paging out idle memory is bursty, small, or not reread.
 """
 _US_PER_S: Final = 1_000_000
 
+FROZEN: Final = CapacityWarning(
+    "disk_frozen",
+    "the file system of the data directory is frozen: cached responses are served, but new ones "
+    "are not stored, and purges wait",
+    "none needed during a volume snapshot; otherwise run `fsfreeze --unfreeze` on its mount point",
+)
+READ_ONLY: Final = CapacityWarning(
+    "disk_read_only",
+    "the file system of the data directory is read-only: the node runs as a proxy, and cannot "
+    "store responses, purges or changes",
+    "check `dmesg` for the cause, repair the file system, and restart the node",
+)
+
 _log = logging.getLogger("neuro.server")
 
 
@@ -76,12 +89,19 @@ class CapacityMonitor:
 
     async def check(self) -> None:
         """Sample the counters, update `warnings`, and log those that were raised or cleared."""
-        self._samples.append(self._store.slab.stats())
+        self._samples.append(stats := self._store.slab.stats())
         found = [*self._lasting, *check_counters(self._samples)]
-        with contextlib.suppress(OSError):  # A failed disk shows up in the counters.
-            found += check_free_space(
-                (await asyncio.to_thread(shutil.disk_usage, self._directory)).free
-            )
+        is_read_only = bool(stats["disk_read_only"])
+        # A failed disk shows up in the counters. All threads may be waiting for a frozen one.
+        with contextlib.suppress(OSError):
+            async with asyncio.timeout(STEP_S):
+                disk = await asyncio.to_thread(os.statvfs, self._directory)
+            is_read_only |= bool(disk.f_flag & os.ST_RDONLY)
+            found += check_free_space(disk.f_bavail * disk.f_frsize)
+        if is_read_only:
+            found.append(READ_ONLY)
+        elif stats["disk_frozen"]:
+            found.append(FROZEN)
         before = {warning.code for warning in self.warnings}
         self.warnings = found
         for code, text, fix in found:

@@ -1202,6 +1202,10 @@ export interface Slab {
   memory_bytes: number;
   /** Part of `memory_bytes` that always stays in memory: headers and small bodies */
   head_bytes: number;
+  /** 1 while the file system blocks writes, otherwise 0 */
+  disk_frozen: number;
+  /** 1 while the file system rejects writes, otherwise 0 */
+  disk_read_only: number;
   /** Mean duration of a disk read in the last minute; null if there were too few reads */
   disk_read_mean_s: number | null;
   /** Null once the recovery scan has finished */

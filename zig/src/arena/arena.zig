@@ -11,6 +11,8 @@ const journal = @import("removal_journal.zig");
 const superblock = @import("superblock.zig");
 const Span = @import("../disk/residency_bitmap.zig").Span;
 const Residency = @import("../disk/residency.zig").Residency;
+const GranuleChecksums = @import("../disk/granule_checksums.zig").GranuleChecksums;
+const WriteProbe = @import("../disk/write_probe.zig").WriteProbe;
 const c = std.c;
 
 pub const page_bytes = size_class.page_bytes;
@@ -27,11 +29,15 @@ pub const Arena = struct {
     previous: superblock.PreviousState,
     /// Initialized by `manageMemory`.
     residency: Residency = .{},
+    checksums: GranuleChecksums = .{},
+    /// Must be checked before each write to the mapping.
+    probe: WriteProbe = .{},
 
     pub const OpenError = memory.Error || error{System};
 
     /// Map the file at `path`, or anonymous memory if it is null. On error.System, `errno` receives
-    /// the cause, which is EWOULDBLOCK if another process has locked the file.
+    /// the cause, which is EWOULDBLOCK if another process has locked the file. On a read-only
+    /// file system, the file is not used, and the arena is empty and accepts no fills.
     pub fn open(
         failpoint: *memory.Failpoint,
         path: ?[*:0]const u8,
@@ -52,6 +58,11 @@ pub const Arena = struct {
         if (!failpoint.passes()) return error.NoMemory;
         const flags: c.O = .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true };
         self.file = c.open(name, flags, @as(c.mode_t, 0o600));
+        if (c.errno(self.file) == .ROFS) {
+            self.bytes = try memory.mapSparse(failpoint, length);
+            self.probe.result = .init(.read_only);
+            return self;
+        }
         if (self.file < 0) return fail(errno);
         errdefer _ = c.close(self.file);
         if (c.flock(self.file, c.LOCK.EX | c.LOCK.NB) != 0) return fail(errno);
@@ -59,6 +70,9 @@ pub const Arena = struct {
         if (!self.previous.isReusable() and c.ftruncate(self.file, 0) != 0) return fail(errno);
         try self.mapFile(length, errno);
         errdefer memory.unmap(self.bytes);
+        const is_current = self.previous == .clean or self.previous == .killed;
+        self.checksums = .open(name, length, if (is_current) self.block.stamp() else null);
+        errdefer self.checksums.close();
         if (self.previous.isReusable()) self.block.takeOver(self.previous);
         // Write both copies, so that a stale clean-shutdown copy cannot be the only survivor.
         self.heartbeat(self.block.generation);
@@ -108,18 +122,21 @@ pub const Arena = struct {
         return error.System;
     }
 
-    /// Start residency tracking and the I/O threads for a file-backed arena, which must not move
+    /// Start residency tracking and the threads of a file-backed arena, which must not move
     /// afterward. `memory_bytes` limits how much of the file is in memory; 0 means no limit.
     pub fn manageMemory(self: *Arena, failpoint: *memory.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
         const descriptor = c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
         if (descriptor < 0) return fail(errno);
-        try self.residency.init(failpoint, path, .{ .descriptor = descriptor, .bytes = self.bytes }, memory_bytes);
+        try self.residency.init(failpoint, path, .{ .descriptor = descriptor, .bytes = self.bytes }, &self.checksums, memory_bytes);
         if (!self.residency.hold(self.pageBytes(0))) return fail(errno);
         self.residency.io_threads.start(&self.residency) catch return error.NoMemory;
+        if (self.checksums.descriptor >= 0) self.probe.start(self.checksums.descriptor) catch return error.NoMemory;
     }
 
     pub fn close(self: *Arena) void {
+        self.probe.stop();
         self.residency.deinit();
+        self.checksums.close();
         memory.unmap(self.bytes);
         if (self.file >= 0) _ = c.close(self.file);
     }
@@ -130,6 +147,8 @@ pub const Arena = struct {
         const may_move_fixed = 1 | 2; // MREMAP_MAYMOVE, MREMAP_FIXED
         if (mremap(region.ptr, region.len, region.len, may_move_fixed, self.bytes.ptr) == c.MAP_FAILED) return error.NoMemory;
         self.residency.detach();
+        self.probe.stop();
+        self.checksums.close();
         _ = c.close(self.file);
         self.file = -1;
     }
@@ -142,17 +161,19 @@ pub const Arena = struct {
     pub fn heartbeat(self: *Arena, generation: u32) void {
         self.block.generation = generation;
         self.block.commit(self.bytes[0..superblock.area_bytes]);
+        self.checksums.stamp(self.block.stamp());
     }
 
     /// Write the superblock and sync it to disk.
     pub fn commit(self: *Arena, errno: *i32) error{System}!void {
-        self.block.commit(self.bytes[0..superblock.area_bytes]);
+        self.heartbeat(self.block.generation);
         if (msync(self.bytes.ptr, superblock.area_bytes, ms_sync) != 0) return fail(errno);
     }
 
     /// Make all earlier writes durable.
     pub fn sync(self: *Arena) error{System}!void {
         if (c.fdatasync(self.file) != 0) return error.System;
+        try self.checksums.sync();
     }
 
     pub fn journalArea(self: *Arena) []align(memory.os_page_bytes) u8 {

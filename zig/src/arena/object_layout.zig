@@ -4,8 +4,8 @@
 //! responses (`headers_304`), opaque metadata, and then the body or an extent table. A hit reads
 //! only two cache lines of header plus the key. Extents are resolved in slab/slab.zig.
 //!
-//! Once an object is LIVE, only its atomics change: freshness (after a 304), hits, pins, flags and
-//! links. To get a consistent view of a fill, load `state` (acquire) before `filled` and
+//! Once an object is LIVE, only its atomics change: freshness (after a 304), flags and links.
+//! To get a consistent view of a fill, load `state` (acquire) before `filled` and
 //! `bodyLength`. The length of a LIVE body is `filled`. A FILLING object is in no queue, so its
 //! links hold the declared length.
 //!
@@ -68,15 +68,12 @@ pub const mark_retained: u8 = 1 << 6;
 /// Storage for `flag_any_cookie`.
 pub const mark_any_cookie: u8 = flag_any_cookie;
 
-/// Set in `pins` while the slot holds no object. A racing pin leaves the bit set and is undone.
-pub const pins_closed: u32 = 1 << 31;
-
 pub const Object = extern struct {
     generation: Atomic(u32),
-    pins: Atomic(u32),
+    unused: u32,
     state_word: Atomic(u8),
-    /// Saturating count of hits since the eviction policy last examined the object.
-    hits: Atomic(u8),
+    /// The hit count at the last clean shutdown. The current one is in access_counters.zig.
+    saved_hits: u8,
     size_class: u8,
     marks: Atomic(u8),
     body_crc32c: u32,
@@ -231,11 +228,6 @@ pub const Object = extern struct {
         const marks = self.marks.load(.monotonic);
         return (self.code_word.load(.monotonic) & ~flag_any_cookie & flags_mask) | (marks & mark_any_cookie);
     }
-    /// Clear NC_OBJECT_PREFETCHED. Returns true only for the caller that cleared it.
-    pub fn takePrefetched(self: *Object) bool {
-        if (self.flags() & flag_prefetched == 0) return false;
-        return self.code_word.fetchAnd(~flag_prefetched, .monotonic) & flag_prefetched != 0;
-    }
     /// Set NC_OBJECT_PREFETCHED, so that the next hit counts as the first after a refresh-ahead.
     pub fn setPrefetched(self: *Object) void {
         _ = self.code_word.fetchOr(flag_prefetched, .monotonic);
@@ -275,38 +267,17 @@ pub const Object = extern struct {
     pub fn isMoved(self: *const Object) bool {
         return self.marks.load(.monotonic) & mark_moved != 0;
     }
-    pub fn pinCount(self: *const Object) u32 {
-        return self.pins.load(.acquire) & ~pins_closed;
+
+    /// Whether the slot is already empty, so that `close` would only dirty the page.
+    pub fn isClosed(self: *const Object) bool {
+        return self.generation.load(.monotonic) == 0 and self.state_word.load(.monotonic) == @backingInt(State.free) and self.marks.load(.monotonic) == 0;
     }
 
-    /// Initialize the slot as empty. No reader may have access to its page.
-    pub fn format(self: *Object) void {
-        self.pins.store(pins_closed, .monotonic);
-        self.close();
-    }
-
-    /// Whether the slot is already empty, so that `format` would only dirty the page.
-    pub fn isFormatted(self: *const Object) bool {
-        return self.pins.load(.monotonic) == pins_closed and self.generation.load(.monotonic) == 0 and
-            self.state_word.load(.monotonic) == @backingInt(State.free) and self.marks.load(.monotonic) == 0;
-    }
-
-    /// Free an object whose pins are closed, which invalidates its handle. `pins` is not stored to,
-    /// because a racing pin attempt may still have to undo its increment.
+    /// Mark the slot as empty, which invalidates its handle. Its pins must be closed.
     pub fn close(self: *Object) void {
         self.state_word.store(@backingInt(State.free), .monotonic);
         self.marks.store(0, .monotonic);
         self.generation.store(0, .release);
-    }
-
-    /// Reopen the closed pin count, with one pin held by the caller.
-    pub fn openPinned(self: *Object) void {
-        _ = self.pins.fetchSub(pins_closed - 1, .acq_rel);
-    }
-
-    /// Close the pin count so that no new pin succeeds. Returns false if the object is pinned.
-    pub fn tryClosePins(self: *Object) bool {
-        return self.pins.cmpxchgStrong(0, pins_closed, .acq_rel, .monotonic) == null;
     }
 };
 

@@ -64,7 +64,11 @@ fn assign(self: *Pages, index: u32, class: u8) void {
     const page = &self.table.items[index];
     if (size_class.isHead(class)) {
         // A stale handle may point here, so every slot must start with a valid header.
-        for (0..geometry[class].slots) |slot| self.object(refOf(index, class, @intCast(slot))).format();
+        for (0..geometry[class].slots) |slot| {
+            const ref = refOf(index, class, @intCast(slot));
+            self.counters.pinsAt(ref).reset(false);
+            self.object(ref).close();
+        }
     }
     self.arena.recordClass(index, class);
     page.class.store(class, .release);
@@ -204,6 +208,7 @@ pub fn reclaim(self: *Pages, epoch: u64) void {
     while (self.retired_first != none) {
         const page = &self.table.items[self.retired_first];
         if (page.retired_at + 2 > epoch) return;
+        self.counters.release(self.retired_first);
         returnToPool(self, self.retired_first);
         self.retired_first = page.next_idle;
         if (page.next_idle == none) self.retired_last = none;

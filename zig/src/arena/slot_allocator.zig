@@ -17,6 +17,7 @@ const size_class = @import("../size_class.zig");
 const stack_module = @import("page_stack.zig");
 const magazine_module = @import("magazine.zig");
 const lifecycle = @import("page_lifecycle.zig");
+const AccessCounters = @import("access_counters.zig").AccessCounters;
 const Arena = @import("arena.zig").Arena;
 const Object = @import("object_layout.zig").Object;
 const Stack = stack_module.Stack;
@@ -118,6 +119,7 @@ pub fn fullWord(class: u8, at: usize) u64 {
 pub const Pages = struct {
     arena: *Arena,
     table: memory.Table(Page),
+    counters: AccessCounters,
     far: memory.Table([far_word_count]Atomic(u64)),
     /// Stack of free pages.
     pool: memory.Table(u32),
@@ -141,6 +143,8 @@ pub const Pages = struct {
         errdefer table.deinit();
         var far = try memory.Table([far_word_count]Atomic(u64)).initSparse(failpoint, count);
         errdefer far.deinit();
+        var counters = try AccessCounters.init(failpoint, count);
+        errdefer counters.deinit();
         var pool = try memory.Table(u32).init(failpoint, count);
         for (table.items) |*page| page.class = .init(size_class.none);
         // Page 0 holds the superblock. Low pages are allocated first.
@@ -155,6 +159,7 @@ pub const Pages = struct {
             .arena = arena,
             .table = table,
             .far = far,
+            .counters = counters,
             .pool = pool,
             .pool_count = .init(count - 1),
             .magazine_capacity = capacity,
@@ -165,6 +170,7 @@ pub const Pages = struct {
     pub fn deinit(self: *Pages) void {
         self.table.deinit();
         self.far.deinit();
+        self.counters.deinit();
         self.pool.deinit();
     }
 
@@ -174,7 +180,7 @@ pub const Pages = struct {
         for (&self.page_counts, geometry) |*pages, place| {
             if (place.words > near_word_count) bytes += pages.load(.monotonic) * @as(u64, far_word_count * 8);
         }
-        return bytes;
+        return bytes + self.headPageCount() * @as(u64, AccessCounters.bytes_per_page);
     }
 
     pub fn object(self: *const Pages, ref: u32) *Object {

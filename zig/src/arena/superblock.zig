@@ -84,6 +84,11 @@ pub const Superblock = extern struct {
         return crc32c.of(std.mem.asBytes(self)[0..@offsetOf(Superblock, "crc32c")]);
     }
 
+    /// Return a value that identifies this version of the superblock of this cache file.
+    pub fn stamp(self: *const Superblock) u64 {
+        return self.sequence << 32 | self.crc32c;
+    }
+
     /// Write the superblock over the older of the two copies in `area`.
     pub fn commit(self: *Superblock, area: []u8) void {
         self.sequence += 1;

@@ -8,6 +8,9 @@
 //! own bits. `audit` corrects them after external memory pressure. A wrong bit affects only
 //! latency, because the mapping always returns the right bytes.
 //!
+//! Body data that enters memory from disk is verified (granule_checksums.zig) before it is reported
+//! as ready. This includes data that was already in the page cache at startup.
+//!
 //! Functions documented as blocking may wait for the disk. The others take no lock and make no
 //! system call, except those that queue a read.
 const std = @import("std");
@@ -19,6 +22,7 @@ const size_class = @import("../size_class.zig");
 const granules = @import("residency_bitmap.zig");
 const direct_io = @import("direct_io.zig");
 const File = @import("mapped_file.zig").File;
+const GranuleChecksums = @import("granule_checksums.zig").GranuleChecksums;
 const IoThreads = @import("io_threads.zig").IoThreads;
 const Replacement = @import("page_replacement.zig").Replacement;
 const DirectBuffer = direct_io.DirectBuffer;
@@ -49,6 +53,7 @@ pub const Residency = struct {
     /// Empty for an anonymous arena.
     pages: memory.Table(granules.Page) = .{},
     file: File = .{},
+    checksums: *const GranuleChecksums = &.{},
     /// Whether the file is larger than its memory budget.
     is_memory_limited: bool = false,
     bytes_max: u64 = 0,
@@ -69,9 +74,9 @@ pub const Residency = struct {
 
     /// Take ownership of the file's descriptor, even on failure. A `memory_bytes` of 0 means no
     /// limit.
-    pub fn init(self: *Residency, failpoint: *memory.Failpoint, path: [*:0]const u8, file: File, memory_bytes: u64) memory.Error!void {
+    pub fn init(self: *Residency, failpoint: *memory.Failpoint, path: [*:0]const u8, file: File, checksums: *const GranuleChecksums, memory_bytes: u64) memory.Error!void {
         const is_memory_limited = memory_bytes != 0 and memory_bytes < file.bytes.len;
-        self.* = .{ .file = file, .is_memory_limited = is_memory_limited };
+        self.* = .{ .file = file, .checksums = checksums, .is_memory_limited = is_memory_limited };
         errdefer self.deinit();
         self.bytes_max = if (is_memory_limited) memory_bytes else file.bytes.len;
         if (is_memory_limited) try self.direct_buffers.init(failpoint, path, memory_bytes);
@@ -125,10 +130,21 @@ pub const Residency = struct {
         return span.only(~self.pages.items[span.page].resident.load(.seq_cst));
     }
 
-    /// Return the length of the resident prefix of `bytes`.
+    /// Return the part of `span` that must be read or verified before it is served.
+    fn unready(self: *const Residency, span: Span) Span {
+        const page = &self.pages.items[span.page];
+        return span.only(~(page.resident.load(.seq_cst) & page.verified.load(.seq_cst)));
+    }
+
+    /// Whether `bytes` can be accessed without a disk read, even if they are not verified.
+    pub fn isResident(self: *const Residency, bytes: []const u8) bool {
+        return !self.hasFile() or self.missing(self.spanOf(bytes)).mask == 0;
+    }
+
+    /// Return the length of the prefix of `bytes` that is resident and verified.
     pub fn readyLength(self: *const Residency, bytes: []const u8) usize {
         if (!self.hasFile()) return bytes.len;
-        const absent = self.missing(self.spanOf(bytes)).mask;
+        const absent = self.unready(self.spanOf(bytes)).mask;
         if (absent == 0) return bytes.len;
         return @as(usize, @ctz(absent)) * granules.bytes -| self.offsetOf(bytes) % size_class.page_bytes;
     }
@@ -143,9 +159,25 @@ pub const Residency = struct {
         if (mask & ~page.used.load(.monotonic) != 0) _ = page.used.fetchOr(mask, .monotonic);
     }
 
-    /// Queue a read of the nonresident part of `bytes`. Listeners are notified when it ends.
+    /// Record that the caller has just written or verified `bytes`. A granule that starts before
+    /// them keeps its state.
+    pub fn markVerified(self: *Residency, bytes: []const u8) void {
+        if (!self.hasFile()) return;
+        const span = self.startingIn(bytes);
+        const page = &self.pages.items[span.page];
+        if (page.unreadable.load(.monotonic) & span.mask != 0) _ = page.unreadable.fetchAnd(~span.mask, .release);
+        if (span.mask & ~page.verified.load(.monotonic) != 0) _ = page.verified.fetchOr(span.mask, .seq_cst);
+    }
+
+    /// Return the granules that start within `bytes`.
+    fn startingIn(self: *const Residency, bytes: []const u8) Span {
+        const span = self.spanOf(bytes);
+        return if (self.offsetOf(bytes) % granules.bytes == 0) span else span.only(span.mask -% 1);
+    }
+
+    /// Queue a read of the part of `bytes` that is not ready. Listeners are notified when it ends.
     pub fn request(self: *Residency, bytes: []const u8) void {
-        const span = self.missing(self.spanOf(bytes));
+        const span = self.unready(self.spanOf(bytes));
         if (span.mask != 0) self.io_threads.request(self.pages.items, span);
     }
 
@@ -158,7 +190,7 @@ pub const Residency = struct {
         return self.pages.items[span.page].unreadable.load(.acquire) & span.mask != 0;
     }
 
-    /// Load `bytes` into memory, blocking. Returns false on a disk error.
+    /// Load `bytes` into memory, blocking. Returns false on a disk error or corrupt data.
     pub fn load(self: *Residency, bytes: []const u8) bool {
         if (self.readyLength(bytes) == bytes.len) return true;
         defer self.trim();
@@ -166,9 +198,9 @@ pub const Residency = struct {
     }
 
     /// Load `bytes` for a single use, blocking. Returns the newly loaded span, to be passed to
-    /// `release`, or null on a disk error.
+    /// `release`, or null if `load` fails. Does nothing if `bytes` are resident.
     pub fn borrow(self: *Residency, bytes: []const u8) ?Span {
-        if (!self.hasFile()) return .{ .page = 0, .mask = 0 };
+        if (self.isResident(bytes)) return .{ .page = 0, .mask = 0 };
         const absent = self.missing(self.spanOf(bytes));
         return if (self.load(bytes)) absent else null;
     }
@@ -180,19 +212,23 @@ pub const Residency = struct {
     }
 
     /// Write fill data to the file, blocking. The rest of the last granule must be unused. Returns
-    /// false on a disk error.
-    pub fn store(self: *Residency, target: []u8, data: []const u8, part: struct { ends_slot: bool, is_early: bool }) bool {
-        const span = self.spanOf(target);
-        const page = &self.pages.items[span.page];
+    /// false on a disk error. Update the checksums next, and then call `admitWritten`.
+    pub fn write(self: *Residency, target: []u8, data: []const u8) bool {
         if (!self.file.write(self.offsetOf(target), data)) {
             self.backoff_until_us.store(sys.monotonicMicroseconds() + write_backoff_us, .monotonic);
             return self.countError();
         }
         add(&self.counters.disk_written_bytes, data.len);
+        return true;
+    }
+
+    /// Make the bytes of a `write` ready, blocking. Returns false if `load` would.
+    pub fn admitWritten(self: *Residency, target: []u8, part: struct { ends_slot: bool, is_early: bool }) bool {
+        const span = self.spanOf(target);
+        const page = &self.pages.items[span.page];
         // These bits describe the slot's previous object.
-        _ = page.unreadable.fetchAnd(~span.mask, .release);
         _ = page.used.fetchAnd(~span.mask, .monotonic);
-        if (!self.enter(span)) return false;
+        if (!self.enter(span, self.startingIn(target).mask)) return false;
         // Keep few pages dirty, so that the kernel does not throttle threads that update heads.
         if (part.ends_slot and self.is_memory_limited) self.file.writeBehind(@as(u64, span.page) * size_class.page_bytes, size_class.page_bytes);
         if (part.is_early) self.trimTo(self.count_max) else self.trim();
@@ -205,7 +241,7 @@ pub const Residency = struct {
         self.markHeld(bytes);
         // `drop` clears the resident bits before it reads the held bits, so one side sees the
         // other.
-        if (self.readyLength(bytes) == bytes.len) return true;
+        if (self.isResident(bytes)) return true;
         self.releaseHold(bytes);
         return false;
     }
@@ -266,7 +302,17 @@ pub const Residency = struct {
         // After a failed write, the disk may differ from memory.
         const is_read = reader.read(self.direct_buffers.descriptor, direct_buffer) and !self.has_failed.load(.acquire);
         if (is_read) self.countRead(direct_buffer.length(), began_us);
-        self.direct_buffers.finish(direct_buffer, is_read);
+        // Corrupt data counts as a failed read. The response then loads it, which marks it.
+        self.direct_buffers.finish(direct_buffer, is_read and self.isIntact(direct_buffer));
+    }
+
+    fn isIntact(self: *const Residency, direct_buffer: *const DirectBuffer) bool {
+        var rest = direct_buffer.buffer;
+        for (direct_buffer.parts[0..direct_buffer.part_count]) |part| for (0..part.length / granules.bytes) |at| {
+            if (!self.checksums.matches(part.offset + at * granules.bytes, rest[0..granules.bytes])) return false;
+            rest = rest[granules.bytes..];
+        };
+        return true;
     }
 
     fn countRead(self: *Residency, length: u64, began_us: u64) void {
@@ -277,30 +323,51 @@ pub const Residency = struct {
 
     // Loading and dropping. All of these functions block.
 
-    /// Load the nonresident part of `span`. Returns false on a disk error. Call `trim` afterward.
+    /// Load and verify the part of `span` that is not ready. Returns false on a disk error or
+    /// corrupt data. Call `trim` afterward.
     pub fn loadSpan(self: *Residency, span: Span) bool {
+        if (self.unready(span).mask == 0) return true;
         const absent = self.missing(span);
-        if (absent.mask == 0) return true;
         const began_us = sys.monotonicMicroseconds();
-        defer self.countRead(@as(u64, @popCount(absent.mask)) * granules.bytes, began_us);
-        return self.enter(absent);
+        defer if (absent.mask != 0) self.countRead(@as(u64, @popCount(absent.mask)) * granules.bytes, began_us);
+        return self.enter(span, 0);
     }
 
-    fn enter(self: *Residency, span: Span) bool {
+    /// Make `span` ready. The granules in `written` have just been written, and are not verified.
+    fn enter(self: *Residency, span: Span, written: u64) bool {
         const page = &self.pages.items[span.page];
         self.locks[span.page % lock_count].lock();
         defer self.locks[span.page % lock_count].unlock();
-        var absent = self.missing(span);
-        while (absent.takeRun()) |run| {
+        _ = page.unreadable.fetchAnd(~written, .release);
+        var corrupt: u64 = 0;
+        var left = self.unready(span);
+        while (left.takeRun()) |run| {
             if (!self.file.read(run.offset, run.length)) {
-                _ = page.unreadable.fetchOr(run.mask | absent.mask, .release);
+                _ = page.unreadable.fetchOr(run.mask | left.mask, .release);
                 return self.countError();
             }
-            _ = page.unreadable.fetchAnd(~run.mask, .release);
-            if (self.is_memory_limited) self.replacement.admit(self.pages.items, span.only(run.mask));
-            self.set(span.only(run.mask));
+            // Held granules contain heads and extent tables, which have their own checksums.
+            corrupt |= self.findCorrupt(span.only(run.mask & ~written & ~page.held.load(.seq_cst)));
+            _ = page.unreadable.fetchAnd(~run.mask | corrupt, .release);
+            _ = page.unreadable.fetchOr(corrupt, .release);
+            _ = page.verified.fetchAnd(~corrupt, .seq_cst);
+            _ = page.verified.fetchOr(run.mask & ~corrupt, .seq_cst);
+            const loaded = self.missing(span.only(run.mask));
+            if (self.is_memory_limited) self.replacement.admit(self.pages.items, loaded);
+            self.set(loaded);
         }
-        return true;
+        return corrupt == 0;
+    }
+
+    /// Return the mask of the granules of a resident span that fail their checksum.
+    fn findCorrupt(self: *const Residency, span: Span) u64 {
+        var corrupt: u64 = 0;
+        var left = span.mask;
+        while (left != 0) : (left &= left - 1) {
+            const offset = @as(u64, span.page) * size_class.page_bytes + @as(u64, @ctz(left)) * granules.bytes;
+            if (!self.checksums.matches(offset, self.file.bytes[offset..][0..granules.bytes])) corrupt |= left & -%left;
+        }
+        return corrupt;
     }
 
     /// Drop granules until memory use is within the budget.
@@ -325,6 +392,7 @@ pub const Residency = struct {
         const staying = held | page.used.load(.seq_cst);
         self.set(cleared.only(staying));
         const leaving = cleared.only(~staying);
+        _ = page.verified.fetchAnd(~leaving.mask, .seq_cst);
         self.replacement.remove(self.pages.items, leaving, is_remembered);
         // Include adjacent nonresident granules, because the kernel only drops whole folios.
         var absent = self.missing(.{ .page = span.page, .mask = ~held });
@@ -391,6 +459,7 @@ pub const Residency = struct {
         self.set(.{ .page = page, .mask = present });
         const gone = self.clear(.{ .page = page, .mask = ~present });
         if (gone.mask == 0) return false;
+        _ = self.pages.items[page].verified.fetchAnd(~gone.mask, .seq_cst);
         self.replacement.remove(self.pages.items, gone, true);
         add(&self.counters.reclaimed_bytes, @as(u64, @popCount(gone.mask)) * granules.bytes);
         return true;

@@ -12,11 +12,14 @@ pub const all: u64 = std.math.maxInt(u64);
 pub const Page = struct {
     /// In memory, and so readable without blocking.
     resident: Atomic(u64),
+    /// Written or checked against its checksum since it entered memory. Body data is served only
+    /// if it is both resident and verified.
+    verified: Atomic(u64),
     /// Requested but not yet loaded.
     wanted: Atomic(u64),
     /// Never dropped from memory: heads, extent tables and the superblock.
     held: Atomic(u64),
-    /// The last read failed, and there has been no write since.
+    /// The last read failed or returned corrupt data, and there has been no write since.
     unreadable: Atomic(u64),
     /// This and the following fields belong to page_replacement.zig.
     young: Atomic(u64),

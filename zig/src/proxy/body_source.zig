@@ -437,7 +437,7 @@ pub const Source = struct {
     }
 
     fn pinnedShareOf(slab: *Slab, object: *const Object) u64 {
-        return eviction.footprint(slab, object) / @max(1, object.pinCount());
+        return eviction.footprint(slab, object) / @max(1, slab.pinsOf(object).count());
     }
 
     pub fn release(self: *Source, slab: *Slab) void {

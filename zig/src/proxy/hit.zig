@@ -161,7 +161,7 @@ pub fn serveHit(
         .client_hash = exchange.client.hash,
         // Only an object that holds the entire response body is reported.
         .object = if (layout == null or (has_body and part.walk == null)) loop.slab.handleOf(part.object) else 0,
-        .outcome = if (is_stale) types.Outcome.stale else if (object.takePrefetched())
+        .outcome = if (is_stale) types.Outcome.stale else if (loop.slab.takePrefetched(object))
             types.Outcome.prefetched
         else
             types.Outcome.hit,

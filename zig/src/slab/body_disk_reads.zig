@@ -32,7 +32,7 @@ const Runs = struct {
     }
 };
 
-/// Return the offset of the first nonresident byte in the range, or null if all are resident.
+/// Return the offset of the first byte in the range that must be read from disk or verified, or null.
 pub inline fn findAbsent(slab: *Slab, object: *Object, first: u64, end: u64) ?u64 {
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| {
@@ -46,9 +46,16 @@ pub fn isInMemory(slab: *Slab, object: *Object) bool {
     return findAbsent(slab, object, 0, object.filled()) == null;
 }
 
+/// Whether the entire body can be read without blocking, even if it is not verified.
+pub fn isResident(slab: *Slab, object: *Object) bool {
+    var runs = Runs.of(slab, object, 0, object.filled());
+    while (runs.next()) |run| if (!slab.arena.residency.isResident(run)) return false;
+    return true;
+}
+
 /// Record that a range is being served. An object's first request does not count as reuse.
 pub inline fn recordAccess(slab: *Slab, object: *Object, first: u64, end: u64, is_loading: bool) void {
-    if (!slab.arena.residency.is_memory_limited or object.hits.load(.monotonic) == 0) return;
+    if (!slab.arena.residency.is_memory_limited or slab.hitsOf(object).load(.monotonic) == 0) return;
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| slab.arena.residency.recordAccess(run, is_loading);
 }
@@ -83,7 +90,7 @@ pub fn requestDirect(slab: *Slab, object: *Object, first: u64, end: u64) ?*direc
     return direct_buffer;
 }
 
-/// Load a range into memory, blocking. Returns false on a disk error.
+/// Load a range into memory, blocking. Returns false on a disk error or corrupt data.
 pub fn load(slab: *Slab, object: *Object, first: u64, end: u64) bool {
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| if (!slab.arena.residency.load(run)) return false;

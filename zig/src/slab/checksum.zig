@@ -2,16 +2,17 @@
 //!
 //! The header checksum is seeded with the arena's secret key and the object's location, so a header
 //! written elsewhere or forged inside a body does not pass. The key's SipHash must match too.
-//! Fields that change without the lock or are meaningless to another process are excluded: pins,
+//! Fields that change without the lock or are meaningless to another process are excluded: saved
 //! hits, marks, state, links and the prefetched flag.
 //!
-//! Corrupt objects are handled in maintenance/quarantine.zig and maintenance/recovery_scan.zig.
+//! Corrupt objects are handled in maintenance/corruption_check.zig and maintenance/recovery_scan.zig.
 
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
 const object_module = @import("../arena/object_layout.zig");
 const pages_module = @import("../arena/slot_allocator.zig");
 const size_class = @import("../size_class.zig");
+const Entry = @import("../disk/granule_checksums.zig").Entry;
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Extent = object_module.Extent;
@@ -107,8 +108,9 @@ fn extentClass(slab: *Slab, ref: u32) ?u8 {
 }
 
 /// Whether the body matches its checksum. Reads the entire body and may block on the disk. The
-/// caller must hold a pin.
-pub fn isBodyIntact(slab: *Slab, object: *Object) bool {
+/// caller must hold a pin. With `.granules`, the granules are also verified, and get their missing
+/// checksums.
+pub fn isBodyIntact(slab: *Slab, object: *Object, scope: enum { body, granules }) bool {
     const length = object.bodyLength();
     const residency = &slab.arena.residency;
     var offset: u64 = 0;
@@ -117,11 +119,29 @@ pub fn isBodyIntact(slab: *Slab, object: *Object) bool {
         const chunk = slab.chunkAt(object, offset);
         if (chunk.len == 0) return false;
         const borrowed = if (object.hasExtents()) residency.borrow(chunk) orelse return false else null;
-        sum = crc32c.extend(sum, chunk);
-        if (borrowed) |span| residency.release(span);
+        defer if (borrowed) |span| residency.release(span);
+        const has_granules = scope == .granules and object.hasExtents() and residency.hasFile();
+        sum = if (has_granules) verifyGranules(slab, chunk, sum) orelse return false else crc32c.extend(sum, chunk);
         offset += chunk.len;
     }
     return sum == object.body_crc32c;
+}
+
+/// Return `body_crc32c` extended by the resident data of an extent, or null if a granule is corrupt.
+fn verifyGranules(slab: *Slab, extent: []const u8, body_crc32c: u32) ?u32 {
+    const arena = &slab.arena;
+    var sum = body_crc32c;
+    var granules = std.mem.window(u8, extent, size_class.granule_bytes, size_class.granule_bytes);
+    while (granules.next()) |granule| {
+        const offset = arena.residency.offsetOf(granule);
+        const found: Entry = .{ .crc32c = crc32c.of(granule), .length = @intCast(granule.len) };
+        const recorded = arena.checksums.get(offset);
+        if (recorded.length != 0 and recorded != found) return null;
+        if (recorded.length == 0 and arena.probe.isWritable()) arena.checksums.set(offset, found);
+        sum = crc32c.combine(sum, found.crc32c, found.length);
+    }
+    arena.residency.markVerified(extent);
+    return sum;
 }
 
 comptime {

@@ -13,6 +13,7 @@ const std = @import("std");
 const memory = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const bodies = @import("body_disk_reads.zig");
+const deferred = @import("deferred_removals.zig");
 const maintenance = @import("maintenance/thread.zig");
 const object_module = @import("../arena/object_layout.zig");
 const pages_module = @import("../arena/slot_allocator.zig");
@@ -33,7 +34,8 @@ pub const Report = extern struct {
 /// Detach the slab, copying at most `bytes_max` of bodies. No other thread may use the slab during
 /// the call. After error.NoMemory, it may only be closed.
 pub fn detach(slab: *Slab, bytes_max: u64) error{ WrongState, NoMemory }!Report {
-    if (!slab.arena.isFile()) return error.WrongState;
+    // A slab that was opened on a read-only file system has nothing to release.
+    if (!slab.arena.isFile()) return if (slab.arena.probe.peek() == .read_only) .{} else error.WrongState;
     var index = try Index.init(&slab.failpoint, slab.arena.bytes.len);
     errdefer index.deinit();
     var copier: Copier = .{ .slab = slab, .bytes_max = bytes_max, .target = try memory.mapSparse(&slab.failpoint, slab.arena.bytes.len) };
@@ -43,6 +45,7 @@ pub fn detach(slab: *Slab, bytes_max: u64) error{ WrongState, NoMemory }!Report 
     maintenance.stop(slab);
     slab.maintenance.scrub_bytes_per_s = 0;
     slab.arena.residency.io_threads.finish(&slab.arena.residency);
+    deferred.apply(slab);
     copier.copyPinned();
     // An interrupted recovery scan does not count as a failed attempt.
     slab.arena.block.attempts = 0;
@@ -70,7 +73,7 @@ const Copier = struct {
             for (0..size_class.slotCount(class)) |slot| {
                 if (!pages.isTaken(@intCast(index), @intCast(slot))) continue;
                 const object = pages.object(pages_module.refOf(@intCast(index), class, @intCast(slot)));
-                if (object.state() != .free and object.pinCount() != 0) self.copyObject(object);
+                if (self.slab.pinsOf(object).count() != 0 and object.state() != .free) self.copyObject(object);
             }
         }
     }

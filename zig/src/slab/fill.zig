@@ -15,6 +15,7 @@ const bodies = @import("body_disk_reads.zig");
 const catalog = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
 const checksum = @import("checksum.zig");
+const deferred = @import("deferred_removals.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Extent = object_module.Extent;
@@ -109,9 +110,13 @@ fn check(slab: *Slab, spec: *const Spec) BeginError!void {
     if (spec.body_length != length_unknown and spec.body_length > slab.bodyBytesMax()) return error.TooLarge;
 }
 
-/// Start a fill. Returns a FILLING object with one pin, which belongs to the writer.
+/// Start a fill. Returns a FILLING object with one pin, which belongs to the writer. Fails with
+/// error.NoSpace while the file system is frozen or read-only.
 pub fn begin(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
     try check(slab, spec);
+    if (!slab.arena.probe.isWritable()) return error.NoSpace;
+    // A queued delete of the same key must be journaled before this object.
+    deferred.apply(slab);
     return make(slab, spec, blocking);
 }
 
@@ -152,7 +157,7 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
             return reason;
         };
     }
-    object.openPinned();
+    slab.pinsOf(object).openPinned();
     object.state_word.store(@backingInt(object_module.State.filling), .release);
     var generation = slab.generation.fetchAdd(1, .monotonic) +% 1;
     // Generation 0 means no object. Generations repeat only after 2^32 fills.
@@ -164,7 +169,8 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
 }
 
 fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inline: bool) void {
-    object.hits.store(0, .monotonic);
+    slab.hitsOf(object).store(0, .monotonic);
+    object.saved_hits = 0;
     object.rank = .{ .priority = 0, .place = 0, .frequency = 0 };
     object.size_class = class;
     object.marks.store(if (is_inline) 0 else object_module.mark_extents, .monotonic);
@@ -258,8 +264,23 @@ fn writableSpace(slab: *Slab, object: *Object) []u8 {
     return run[0..@min(run.len, bound - filled)];
 }
 
+/// Wait until a frozen file system has thawed, if the caller may block.
+fn awaitThaw(slab: *Slab, blocking: Blocking) error{WouldWait}!void {
+    if (blocking == .waits) return slab.arena.probe.awaitThaw();
+    if (slab.arena.probe.check() == .frozen) return error.WouldWait;
+}
+
+/// Add `data`, which has been written to `target`, to the checksums of the body and its granules.
+fn extendChecksums(slab: *Slab, object: *Object, target: []const u8, data: []const u8) void {
+    object.body_crc32c = if (object.hasExtents() and slab.arena.isFile())
+        slab.arena.checksums.append(slab.arena.residency.offsetOf(target), data, object.body_crc32c)
+    else
+        crc32c.extend(object.body_crc32c, data);
+}
+
 /// Return a nonempty buffer for the next body bytes, allocating an extent if needed.
 pub fn buffer(slab: *Slab, object: *Object, blocking: Blocking) BufferError![]u8 {
+    try awaitThaw(slab, blocking);
     const is_known = object.bodyLength() != length_unknown;
     if (object.state() != .filling) return error.WrongState;
     if (slab.is_detached and object.isDamaged()) return error.NoSpace;
@@ -283,7 +304,10 @@ pub fn advance(slab: *Slab, object: *Object, count: u64) error{ WrongState, Inva
     if (object.state() != .filling) return error.WrongState;
     const present = writableSpace(slab, object);
     if (count > present.len) return error.Invalid;
-    object.body_crc32c = crc32c.extend(object.body_crc32c, present[0..@intCast(count)]);
+    if (count == 0) return;
+    const written = present[0..@intCast(count)];
+    extendChecksums(slab, object, written, written);
+    if (object.hasExtents()) slab.arena.residency.markVerified(written);
     object.setFilled(object.filled() + count);
 }
 
@@ -296,14 +320,19 @@ pub fn write(slab: *Slab, object: *Object, data: *[]const u8, blocking: Blocking
         const part = data.*[0..@min(data.len, present.len)];
         const target = present[0..part.len];
         // A write through the mapping could block on a page fault or on dirty page throttling.
-        if (!object.hasExtents() or (!residency.is_memory_limited and residency.readyLength(target) == target.len)) {
+        if (!object.hasExtents() or (!residency.is_memory_limited and residency.isResident(target))) {
             @memcpy(target, part);
+            extendChecksums(slab, object, target, part);
+            if (object.hasExtents()) residency.markVerified(target);
         } else {
             if (blocking == .none) return error.WouldWait;
+            if (!residency.write(target, part)) return error.NoSpace;
+            // The write may have been slow, and the file system frozen in the meantime.
+            slab.arena.probe.awaitThaw();
+            extendChecksums(slab, object, target, part);
             const is_early = object.filled() + part.len <= early_bytes;
-            if (!residency.store(target, part, .{ .ends_slot = part.len == present.len, .is_early = is_early })) return error.NoSpace;
+            if (!residency.admitWritten(target, .{ .ends_slot = part.len == present.len, .is_early = is_early })) return error.NoSpace;
         }
-        object.body_crc32c = crc32c.extend(object.body_crc32c, part);
         object.setFilled(object.filled() + part.len);
         data.* = data.*[part.len..];
     }
@@ -363,7 +392,8 @@ pub fn completeUnindexed(slab: *Slab, fill: *Object) EndError!void {
     close(slab);
 }
 
-/// Mark a fill DEAD, so that its readers see a failed body, and drop the writer's pin.
+/// Mark a fill DEAD, so that its readers see a failed body, and drop the writer's pin. On a frozen
+/// file system, this takes effect after the thaw.
 pub fn abort(slab: *Slab, fill: *Object) error{WrongState}!void {
     if (fill.state() != .filling) return error.WrongState;
     end(slab, fill);
@@ -371,13 +401,20 @@ pub fn abort(slab: *Slab, fill: *Object) error{WrongState}!void {
 }
 
 fn end(slab: *Slab, fill: *Object) void {
+    const is_frozen = slab.arena.probe.check() == .frozen;
     slab.lock();
     defer slab.unlock();
+    if (is_frozen and deferred.pushAbort(slab, fill)) return;
+    markDead(slab, fill);
+    _ = space.reclaim(slab, 64);
+}
+
+/// End an aborted fill. Requires the slab lock.
+pub fn markDead(slab: *Slab, fill: *Object) void {
     fill.state_word.store(@backingInt(object_module.State.dead), .release);
     space.retire(slab, fill);
     slab.unpin(fill);
     close(slab);
-    _ = space.reclaim(slab, 64);
 }
 
 fn close(slab: *Slab) void {
@@ -416,6 +453,7 @@ fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
 /// passed to `publish` or aborted, or null if copying is not worthwhile or there is no space. On
 /// error.Corrupt the body failed its checksum, and the caller must abort `fill`.
 pub fn compact(slab: *Slab, fill: *Object, blocking: Blocking) error{ WouldWait, WrongState, Corrupt }!?*Object {
+    try awaitThaw(slab, blocking);
     const is_worth_it = fill.hasExtents() and isWorthCompacting(slab, fill);
     if (fill.state() != .filling) return error.WrongState;
     if (!is_worth_it) return null;

@@ -7,6 +7,7 @@ const changes = @import("change_feed.zig");
 const size_class = @import("../size_class.zig");
 const pages_module = @import("../arena/slot_allocator.zig");
 const object_module = @import("../arena/object_layout.zig");
+const deferred = @import("deferred_removals.zig");
 const purge = @import("purge.zig");
 const quarantine = @import("maintenance/corruption_check.zig");
 const checksum = @import("checksum.zig");
@@ -103,16 +104,18 @@ fn demand(slab: *Slab, object: *Object, is_new: bool) void {
     }
 }
 
-/// Delete the object for `key`; durable after `slab.journal.flush()`. The removal is journaled even
+/// Delete the object for `key`; durable after `Slab.flush`. The removal is journaled even
 /// if there is no such object, because an evicted or unscanned copy may be intact on disk.
 pub fn delete(slab: *Slab, key: []const u8) error{NotFound}!void {
     const hash = slab.hashKey(key);
+    const is_frozen = slab.arena.probe.check() == .frozen;
     slab.lock();
     defer slab.unlock();
+    const object = if (slab.findMatch(hash, key)) |found| slab.pages.object(found.ref) else null;
+    if (object != null) slab.counters.deletes.add(1);
+    if (is_frozen and deferred.pushDelete(slab, hash.lo, object)) return if (object == null) error.NotFound;
     defer slab.journal.append(.remove, hash.lo, 0, 0);
-    const found = slab.findMatch(hash, key) orelse return error.NotFound;
-    unlink(slab, slab.pages.object(found.ref));
-    slab.counters.deletes.add(1);
+    unlink(slab, object orelse return error.NotFound);
     _ = space.reclaim(slab, 64);
 }
 
@@ -154,8 +157,10 @@ pub fn acquire(slab: *Slab, key: []const u8, is_access: bool) ?*Object {
     slab.counters.lookups.add(1);
     var effect: purge.Effect = .none;
     const object = findPinned(slab, hash, key, &effect) orelse return null;
-    if (effect == .soft) purge.applySoftPurge(slab, object);
-    if (!quarantine.admit(slab, object)) {
+    // A soft purge and the removal of a corrupt object write to the cache file.
+    const would_block = (effect == .soft or object.isDamaged()) and slab.arena.probe.check() == .frozen;
+    if (effect == .soft and !would_block) purge.applySoftPurge(slab, object);
+    if (would_block or !quarantine.admit(slab, object)) {
         slab.unpin(object);
         return null;
     }
@@ -207,8 +212,10 @@ fn tryPinIndexed(slab: *Slab, object: *Object) ?*Object {
 }
 
 /// Update the freshness of a pinned object after a 304. A shortened lifetime is journaled, because
-/// the header on disk may still hold the longer one after a host crash.
+/// the header on disk may still hold the longer one after a host crash. While the disk accepts no
+/// writes, the object stays as it is.
 pub fn refresh(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, sie_s: u32) void {
+    if (!slab.arena.probe.isWritable()) return;
     slab.lock();
     defer slab.unlock();
     setTimes(slab, pinned, born, expires, swr_s, sie_s);
@@ -226,8 +233,10 @@ pub const Precondition = struct {
     }
 };
 
-/// Like `refresh`, but does nothing and returns false if the condition no longer holds.
+/// Like `refresh`, but does nothing and returns false if the condition no longer holds or the disk
+/// accepts no writes.
 pub fn refreshUnless(slab: *Slab, pinned: *Object, condition: Precondition, born: u32, expires: u32, swr_s: u32, sie_s: u32) bool {
+    if (!slab.arena.probe.isWritable()) return false;
     slab.lock();
     defer slab.unlock();
     if (!condition.holds()) return false;

@@ -306,6 +306,7 @@ fn sweepPage(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report
     var batch: Batch = .{};
     const has_more = gather(slab, rules, is_dry_run, report, page, next, &batch);
     if (batch.count == 0) return has_more;
+    slab.arena.probe.awaitThaw();
     slab.lock();
     for (batch.objects[0..batch.count], batch.effects[0..batch.count]) |object, match| {
         if (!object.isIndexed()) continue;

@@ -20,6 +20,7 @@ const memory = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const arena_module = @import("../arena/arena.zig");
 const recovery = @import("maintenance/recovery_scan.zig");
+const catalog = @import("object_registration.zig");
 const changes = @import("change_feed.zig");
 const crc32c = @import("../crc32c.zig");
 const journal = @import("../arena/removal_journal.zig");
@@ -35,12 +36,14 @@ const epoch = @import("epoch.zig");
 const eviction = @import("maintenance/eviction.zig");
 const purge = @import("purge.zig");
 const relocation = @import("maintenance/relocation.zig");
+const deferred_removals = @import("deferred_removals.zig");
 const stats = @import("stats.zig");
 const space = @import("maintenance/reclaim.zig");
 
 pub const Hash = object_module.Hash;
 pub const Object = object_module.Object;
 pub const State = object_module.State;
+const Pins = @import("../arena/access_counters.zig").Pins;
 const Extent = object_module.Extent;
 const ExtentHeader = object_module.ExtentHeader;
 const unit_bytes = object_module.unit_bytes;
@@ -76,6 +79,7 @@ pub const Slab = struct {
     eviction: eviction.Eviction,
     counters: stats.Counters = .{},
     retired: space.Retired = .{},
+    deferred: deferred_removals.Queue = .{},
     pressure: page_move.Pressure = .{},
     mover: relocation.Mover = .{},
     /// Size classes for heads, chosen by the memory budget because heads stay in memory.
@@ -156,7 +160,7 @@ pub const Slab = struct {
     }
 
     fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
-        if (options.path) |path| try self.arena.manageMemory(&self.failpoint, path, options.memory_bytes, errno);
+        if (self.arena.isFile()) try self.arena.manageMemory(&self.failpoint, options.path.?, options.memory_bytes, errno);
         if (self.arena.previous.isReusable() and self.arena.previous != .clean) self.journal.removed.recordAll();
         if (self.arena.previous.isReusable()) try recovery.prepare(self, &self.failpoint);
         maintenance.start(self) catch return error.NoMemory;
@@ -165,6 +169,7 @@ pub const Slab = struct {
     /// Close and free the slab. Fails with error.Busy while an object is pinned, a fill is open or
     /// a reader is registered.
     pub fn close(self: *Slab) error{Busy}!void {
+        deferred_removals.apply(self);
         if (self.epochs.registeredCount() != 0 or self.fills_open.load(.acquire) != 0) return error.Busy;
         maintenance.stop(self);
         self.lock();
@@ -200,6 +205,8 @@ pub const Slab = struct {
     /// Sync the file and mark it cleanly closed. A failure here is detected at the next start.
     fn leaveFile(self: *Slab) void {
         var errno: i32 = 0;
+        if (self.arena.probe.check() == .read_only) return;
+        self.saveHits();
         self.arena.block.state = @backingInt(superblock.State.closed);
         self.arena.block.attempts = 0;
         self.arena.heartbeat(self.generation.load(.monotonic));
@@ -209,6 +216,24 @@ pub const Slab = struct {
         self.arena.block.state = @backingInt(superblock.State.synced);
         self.arena.commit(&errno) catch return;
         self.arena.sync() catch return;
+    }
+
+    /// Copy the hit counts to the object headers, for the next process.
+    fn saveHits(self: *Slab) void {
+        var cursor: u64 = 0;
+        while (catalog.scan(self, &cursor)) |object| {
+            const hits = self.hitsOf(object).load(.monotonic);
+            if (object.saved_hits != hits) object.saved_hits = hits;
+            self.unpin(object);
+        }
+    }
+
+    /// Make all earlier removals durable. Blocking, but fails instead of waiting for a frozen file
+    /// system.
+    pub fn flush(self: *Slab) error{System}!void {
+        if (!self.deferred.isEmpty() and self.arena.probe.check() == .frozen) return error.System;
+        deferred_removals.apply(self);
+        try self.journal.flush();
     }
 
     /// Return the largest body that may be stored, under both the slab's and the policy's limit.
@@ -262,9 +287,23 @@ pub const Slab = struct {
         return self.index.find(hash.lo, lookups.KeyIs{ .slab = self, .hash = hash.lo, .key = key });
     }
 
-    /// Record a hit for the eviction policy. Once the counter saturates, the object is not written.
+    /// Record a hit for the eviction policy. The cache file is not written.
     pub inline fn touch(self: *Slab, object: *Object) void {
         self.eviction.touch(self, object);
+    }
+
+    /// Clear NC_OBJECT_PREFETCHED. Returns true only for the caller that cleared it.
+    pub fn takePrefetched(self: *Slab, object: *Object) bool {
+        if (object.flags() & object_module.flag_prefetched == 0 or !self.arena.probe.isWritable()) return false;
+        return object.code_word.fetchAnd(~object_module.flag_prefetched, .monotonic) & object_module.flag_prefetched != 0;
+    }
+
+    pub inline fn hitsOf(self: *const Slab, object: *const Object) *Atomic(u8) {
+        return self.pages.counters.hitsAt(self.refOf(object));
+    }
+
+    pub inline fn pinsOf(self: *const Slab, object: *const Object) *Pins {
+        return self.pages.counters.pinsAt(self.refOf(object));
     }
 
     pub fn refOf(self: *const Slab, object: *const Object) u32 {
@@ -291,24 +330,19 @@ pub const Slab = struct {
     /// Pin an object that was found in the current epoch or is known to stay pinned during the
     /// call.
     pub fn pin(self: *Slab, object: *Object) void {
-        _ = self;
-        _ = object.pins.fetchAdd(1, .acquire);
+        _ = self.pinsOf(object).add();
     }
 
     pub fn unpin(self: *Slab, object: *Object) void {
-        _ = self;
-        _ = object.pins.fetchSub(1, .release);
+        self.pinsOf(object).remove();
     }
 
     /// Pin the object of a handle that may be stale, or return null. Call inside an epoch.
     pub fn pinHandle(self: *Slab, handle: u64) ?*Object {
         const object = self.objectOf(handle) orelse return null;
-        const before = object.pins.fetchAdd(1, .acquire);
         // The slot is free or being freed, or it already holds a newer object.
-        if (before & object_module.pins_closed != 0 or
-            object.generation.load(.acquire) != @as(u32, @truncate(handle >> 32)))
-        {
-            _ = object.pins.fetchSub(1, .release);
+        if (!self.pinsOf(object).add() or object.generation.load(.acquire) != @as(u32, @truncate(handle >> 32))) {
+            self.unpin(object);
             return null;
         }
         return object;

@@ -126,7 +126,7 @@ comptime {
     std.debug.assert(@sizeOf(ObjectInfo) == 112);
     std.debug.assert(@offsetOf(ObjectInfo, "status") == 104);
     std.debug.assert(@sizeOf(stats.SizeClassStats) == 48);
-    std.debug.assert(@sizeOf(stats.SlabStats) == 312 + 48 * 48);
+    std.debug.assert(@sizeOf(stats.SlabStats) == 328 + 48 * 48);
 }
 
 pub fn slice(pointer: ?[*]const u8, length: u64) []const u8 {
@@ -179,7 +179,7 @@ const Held = struct {
 fn pinned(slab: *Slab, handle: u64) ?*Object {
     const held = Held.take(slab, handle) orelse return null;
     defer held.drop();
-    return if (held.object.pinCount() == 0) null else held.object;
+    return if (slab.pinsOf(held.object).count() == 0) null else held.object;
 }
 
 fn blockingOf(may_wait: i32) space.Blocking {
@@ -308,7 +308,7 @@ export fn nc_object_describe(slab: *Slab, handle: u64, out: *ObjectInfo) Status 
         .stale_if_error_s = object.staleIfError(),
         .flags = object.flags(),
         .state = @backingInt(state),
-        .pins = object.pinCount(),
+        .pins = slab.pinsOf(object).count(),
         .status = object.status(),
     };
     return .ok;
@@ -353,14 +353,14 @@ export fn nc_object_refresh(slab: *Slab, handle: u64, born: u32, expires: u32, s
 export fn nc_object_set_prefetched(slab: *Slab, handle: u64) Status {
     const object = pinned(slab, handle) orelse return .not_found;
     if (object.state() != .live) return .wrong_state;
-    object.setPrefetched();
+    if (slab.arena.probe.isWritable()) object.setPrefetched();
     return .ok;
 }
 
 export fn nc_object_set_retained(slab: *Slab, handle: u64, is_retained: u32) Status {
     const object = pinned(slab, handle) orelse return .not_found;
     if (object.state() != .live) return .wrong_state;
-    object.setRetained(is_retained != 0);
+    if (slab.arena.probe.isWritable()) object.setRetained(is_retained != 0);
     return .ok;
 }
 
@@ -377,7 +377,7 @@ export fn nc_object_confirm(slab: *Slab, handle: u64) Status {
 }
 
 export fn nc_slab_flush(slab: *Slab) Status {
-    slab.journal.flush() catch return .system;
+    slab.flush() catch return .system;
     return .ok;
 }
 
@@ -424,6 +424,7 @@ export fn nc_slab_hash(slab: *Slab, key: ?[*]const u8, key_length: u64, out: *[2
 }
 
 export fn nc_slab_reclaim(slab: *Slab) u64 {
+    if (!slab.arena.probe.isWritable()) return 0;
     slab.lock();
     defer slab.unlock();
     return space.reclaim(slab, slab.retired.pinned.count);

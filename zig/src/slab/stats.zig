@@ -135,6 +135,8 @@ pub const SlabStats = extern struct {
     disk_written_bytes: u64,
     disk_errors: u64,
     reclaimed_bytes: u64,
+    disk_frozen: u64,
+    disk_read_only: u64,
     size_class_count: u32,
     size_class: [size_class_count_max]SizeClassStats,
 };
@@ -174,6 +176,9 @@ fn readMemory(slab: *Slab, out: *SlabStats) void {
     inline for (@typeInfo(@TypeOf(residency.counters)).@"struct".field_names) |name| {
         @field(out, name) = @field(residency.counters, name).load(.monotonic);
     }
+    const disk_state = slab.arena.probe.peek();
+    out.disk_frozen = @intFromBool(disk_state == .frozen);
+    out.disk_read_only = @intFromBool(disk_state == .read_only);
     out.head_bytes = @as(u64, slab.pages.headPageCount()) * size_class.page_bytes;
     out.memory_bytes_max = if (residency.hasFile()) residency.bytes_max else out.arena_bytes;
     out.memory_bytes = if (residency.hasFile())

@@ -12,8 +12,8 @@ const checksum = @import("../checksum.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = object_module.Object;
 
-/// Bodies up to this size are verified on request. Only the maintenance thread verifies longer
-/// ones.
+/// Bodies up to this size are verified entirely on request. Longer ones are verified granule by
+/// granule as they are read from disk, and entirely by the maintenance thread.
 const inline_bytes_max = 1 << 20;
 /// Bodies up to this size are verified on every hit. The engine copies them, so it reads them
 /// anyway.
@@ -23,8 +23,8 @@ const spot_check_interval = 32;
 /// Maximum quarantined bytes. Beyond it, the slots of corrupt objects are freed normally.
 const withheld_bytes_max = 16 << 20;
 
-/// Whether a body is small enough to be verified by the first request for it. A longer one is
-/// served before verification unless there is reason to suspect it.
+/// Whether a body is small enough to be verified by the first request for it. A longer one relies
+/// on the checksums of its granules, unless the host has crashed.
 pub fn isShort(object: *const Object) bool {
     return object.bodyLength() <= inline_bytes_max;
 }
@@ -37,7 +37,7 @@ pub const Decision = enum {
     rejected,
 };
 
-/// Decide whether a hit may be served. Lock-free and nonblocking. `hit_count` selects the hits to
+/// Decide whether a hit may be served. Never waits for a disk read. `hit_count` selects the hits to
 /// spot-check. A corrupt object is only marked here, and is removed by `admit`.
 pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     const length = object.bodyLength();
@@ -46,8 +46,8 @@ pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     const is_unverified = marks & object_module.mark_unverified != 0;
     if (!isShort(object)) return if (is_unverified) .rejected else .servable;
     if (!is_unverified and length > always_bytes_max and hit_count % spot_check_interval != 0) return .servable;
-    if (object.hasExtents() and !bodies.isInMemory(slab, object)) return if (is_unverified) .needs_load else .servable;
-    if (!checksum.isBodyIntact(slab, object)) {
+    if (object.hasExtents() and !bodies.isResident(slab, object)) return if (is_unverified) .needs_load else .servable;
+    if (!checksum.isBodyIntact(slab, object, if (is_unverified) .granules else .body)) {
         object.markDamaged();
         return .rejected;
     }
@@ -70,7 +70,7 @@ pub fn admit(slab: *Slab, object: *Object) bool {
 
 /// Verify the entire body of a pinned object. If it is corrupt, remove it and return false.
 pub fn verify(slab: *Slab, object: *Object) bool {
-    if (!checksum.isBodyIntact(slab, object)) {
+    if (!checksum.isBodyIntact(slab, object, .granules)) {
         removeCorruptBody(slab, object);
         return false;
     }
@@ -79,6 +79,8 @@ pub fn verify(slab: *Slab, object: *Object) bool {
 }
 
 fn markVerified(slab: *Slab, object: *Object) void {
+    // While the disk accepts no writes, the body is verified again on every hit.
+    if (!slab.arena.probe.isWritable()) return;
     const marks = object.marks.fetchAnd(~object_module.mark_unverified, .release);
     if (marks & object_module.mark_unverified != 0) slab.counters.objects_verified.add(1);
 }

@@ -46,13 +46,13 @@ pub const Store = struct {
         return self.slab.pages.object(ref).evictionNode();
     }
     pub inline fn hits(self: Store, ref: u32) *Atomic(u8) {
-        return &self.slab.pages.object(ref).hits;
+        return self.slab.pages.counters.hitsAt(ref);
     }
     pub inline fn hash(self: Store, ref: u32) u64 {
         return self.slab.pages.object(ref).hash;
     }
     pub inline fn isPinned(self: Store, ref: u32) bool {
-        return self.slab.pages.object(ref).pinCount() != 0;
+        return self.slab.pages.counters.pinsAt(ref).count() != 0;
     }
     pub inline fn bytes(self: Store, ref: u32) u64 {
         return footprint(self.slab, self.slab.pages.object(ref));
@@ -150,8 +150,8 @@ pub const Eviction = struct {
     }
 
     pub inline fn touch(self: *Eviction, slab: *Slab, object: *Object) void {
-        const count = object.hits.load(.monotonic);
-        if (count < @atomicLoad(u8, &self.hits_max, .monotonic)) object.hits.store(count + 1, .monotonic);
+        const count = slab.hitsOf(object).load(.monotonic);
+        if (count < @atomicLoad(u8, &self.hits_max, .monotonic)) slab.hitsOf(object).store(count + 1, .monotonic);
         const mask = @atomicLoad(u64, &self.sample_mask, .monotonic);
         if (Tuner.mix(object.hash) & mask == 0) self.sample(object.hash, footprint(slab, object));
     }
@@ -228,10 +228,10 @@ pub const Eviction = struct {
             }
             const object = slab.pages.object(pages_module.refOf(hand.page, class, hand.slot));
             hand.slot += 1;
-            if (object.generation.load(.acquire) == 0 or !object.isIndexed() or object.pinCount() != 0) continue;
-            const hits = object.hits.load(.monotonic);
+            if (object.generation.load(.acquire) == 0 or !object.isIndexed() or slab.pinsOf(object).count() != 0) continue;
+            const hits = slab.hitsOf(object).load(.monotonic);
             if (hits == 0) return object;
-            object.hits.store(hits / 2, .monotonic);
+            slab.hitsOf(object).store(hits / 2, .monotonic);
             compared += 1;
             if (least != null and hits >= least_hits) continue;
             least = object;
@@ -279,7 +279,7 @@ pub const Eviction = struct {
             const object = slab.pages.object(pages_module.refOf(self.expiry_page, class, self.expiry_slot));
             self.expiry_slot += 1;
             if (object.generation.load(.acquire) == 0 or !object.isIndexed()) continue;
-            if (object.state() == .live and object.pinCount() == 0 and now >= uselessFrom(object)) return object;
+            if (object.state() == .live and slab.pinsOf(object).count() == 0 and now >= uselessFrom(object)) return object;
         }
         return null;
     }

@@ -96,7 +96,7 @@ pub fn reclaim(slab: *Slab, pinned_max: u32) u64 {
 }
 
 fn release(slab: *Slab, object: *Object) u64 {
-    if (!object.tryClosePins()) {
+    if (!slab.pinsOf(object).tryClose()) {
         slab.retired.pinned.push(slab, object);
         return 0;
     }
@@ -174,6 +174,8 @@ pub fn freeSpaceAhead(slab: *Slab) void {
 
 fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
     if (slab.pages.tryAllocate(class)) |ref| return ref;
+    // Eviction writes to the cache file, and must not block on it while it holds the lock.
+    if (slab.arena.probe.check() == .frozen) return error.NoSpace;
     slab.lock();
     defer slab.unlock();
     var waits: u32 = 0;
@@ -194,6 +196,7 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
         waits += 1;
         slab.unlock();
         pause(waits);
+        slab.arena.probe.awaitThaw();
         slab.lock();
     }
 }
@@ -210,6 +213,7 @@ fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
     const bytes = slab.arena.pageBytes(page);
     slab.unlock();
     const is_held = slab.arena.residency.hold(bytes);
+    slab.arena.probe.awaitThaw();
     slab.lock();
     // An unreadable page stays out of the pool until the next restart.
     if (!is_held) return error.NoSpace;
@@ -286,7 +290,7 @@ pub fn anyPinned(slab: *Slab) bool {
             if (!slab.pages.isTaken(@intCast(index), @intCast(slot))) continue;
             const object = slab.pages.object(pages_module.refOf(@intCast(index), class, @intCast(slot)));
             if (object.isQuarantined()) continue;
-            if (object.state() != .free and object.pinCount() != 0) return true;
+            if (object.state() != .free and slab.pinsOf(object).count() != 0) return true;
         }
     }
     return false;

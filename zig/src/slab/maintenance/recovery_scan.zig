@@ -18,6 +18,7 @@ const quarantine = @import("corruption_check.zig");
 const catalog = @import("../object_registration.zig");
 const reopen = @import("../../arena/page_recovery.zig");
 const checksum = @import("../checksum.zig");
+const deferred = @import("../deferred_removals.zig");
 const space = @import("reclaim.zig");
 const superblock = @import("../../arena/superblock.zig");
 const sys = @import("../../sys.zig");
@@ -152,11 +153,14 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
             }
             _ = slab.recovery.torn.fetchAdd(1, .monotonic);
         }
-        if (!object.isFormatted()) object.format();
+        if (!object.isClosed()) object.close();
     }
+    slab.arena.probe.awaitThaw();
+    deferred.apply(slab);
     slab.lock();
     defer slab.unlock();
     if (count == 0) return reopen.adoptEmpty(&slab.pages, index);
+    for (0..slots) |slot| slab.pages.counters.pinsAt(pages_module.refOf(index, class, @intCast(slot))).reset(false);
     reopen.adopt(&slab.pages, index, class, &intact);
     for (0..slots) |slot| {
         if (slot + entries_ahead < slots) {
@@ -167,7 +171,7 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
         const ref = pages_module.refOf(index, class, @intCast(slot));
         const object = slab.pages.object(ref);
         if (restore(slab, object)) continue;
-        object.format();
+        object.close();
         slab.pages.freeSlot(ref);
     }
     // This also unmaps an old index table, which lets the index grow again.
@@ -201,7 +205,8 @@ fn restore(slab: *Slab, object: *Object) bool {
         if (@as(i32, @bitCast(generation -% other)) <= 0) return supersede(self);
     }
     if (!claimAll(slab, object)) return supersede(self);
-    object.pins.store(0, .monotonic);
+    slab.pinsOf(object).reset(true);
+    slab.hitsOf(object).store(object.saved_hits, .monotonic);
     const lasting = object_module.mark_extents | object_module.mark_unverified | object_module.mark_any_cookie | object_module.mark_retained;
     object.marks.store(object.marks.load(.monotonic) & lasting, .monotonic);
     if (self.is_suspect or quarantine.isShort(object)) _ = object.marks.fetchOr(object_module.mark_unverified, .monotonic);

@@ -66,7 +66,7 @@ pub fn begin(slab: *Slab, index: u32) bool {
     for (0..size_class.slotCount(class)) |slot| {
         if (!slab.pages.isTaken(index, @intCast(slot))) continue;
         const object = space.occupant(slab, index, class, @intCast(slot));
-        if (object != null and mayLeave(object.?)) continue;
+        if (object != null and mayLeave(slab, object.?)) continue;
         slab.pages.cancelDrain(index);
         return false;
     }
@@ -79,10 +79,10 @@ pub fn begin(slab: *Slab, index: u32) bool {
 }
 
 /// Whether an object can be moved or evicted: it is indexed or retired, and not pinned.
-fn mayLeave(object: *Object) bool {
+fn mayLeave(slab: *Slab, object: *Object) bool {
     const state = object.state();
     if (object.isQuarantined()) return false;
-    return (state == .live or state == .dead) and object.pins.load(.acquire) == 0;
+    return (state == .live or state == .dead) and slab.pinsOf(object).count() == 0;
 }
 
 /// Whether relocation is allowed now. A recovery scan or purge sweep could miss a moved object, and
@@ -173,7 +173,7 @@ pub fn advance(slab: *Slab) void {
     for (self.first..size_class.slotCount(self.class)) |at| {
         const slot: u32 = @intCast(at);
         const object = indexedOwner(slab, slot) orelse continue;
-        const outcome = if (object.pins.load(.acquire) != 0) .pinned else relocate(slab, object);
+        const outcome = if (slab.pinsOf(object).count() != 0) .pinned else relocate(slab, object);
         if (outcome == .impossible) space.evict(slab, object);
         if (outcome == .pinned or outcome == .no_space) left = left orelse slot;
         // Free slots arrive one at a time, so the rest of the page has to wait too.
@@ -231,8 +231,7 @@ const Slots = struct {
     fn areInMemory(self: *const Slots, slab: *Slab, object: *Object) bool {
         const residency = &slab.arena.residency;
         for (self.extents[0..self.extent_count]) |ref| {
-            const bytes = space.bytesOf(slab, ref);
-            if (residency.readyLength(bytes) < bytes.len) return false;
+            if (!residency.isResident(space.bytesOf(slab, ref))) return false;
         }
         if (self.extent_count != 0 and !bodies.isInMemory(slab, object)) return false;
         return self.table == 0 or residency.tryHold(space.bytesOf(slab, self.table));
@@ -263,7 +262,7 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     }
     const copy = copyHead(slab, object, slots.head);
     if (object.hasExtents()) copyExtents(slab, object, copy, &slots);
-    copy.openPinned();
+    slab.pinsOf(copy).openPinned();
     copy.state_word.store(@backingInt(object_module.State.live), .release);
     copy.generation.store(object.generation.load(.monotonic), .release);
     checksum.update(slab, copy);
@@ -313,11 +312,12 @@ pub fn unpinCopy(slab: *Slab, object: *Object) void {
     slab.unpin(slab.pages.object(object.inline_filled.load(.monotonic)));
 }
 
-/// Copy a head, except for the state, pins and generation, which would expose the copy. Fields are
+/// Copy a head, except for the state and generation, which would expose the copy. Fields are
 /// copied individually because concurrent hits modify some of them.
 fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     const to = slab.pages.object(ref);
-    to.hits.store(from.hits.load(.monotonic), .monotonic);
+    slab.hitsOf(to).store(slab.hitsOf(from).load(.monotonic), .monotonic);
+    to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
     const lasting = object_module.mark_extents | object_module.mark_any_cookie | object_module.mark_retained;
     to.marks.store(from.marks.load(.monotonic) & lasting, .monotonic);
@@ -382,4 +382,10 @@ fn copyExtent(slab: *Slab, from: u32, to: u32) void {
     const source: [*]const u8 = @ptrCast(slab.pages.object(from));
     const target: [*]u8 = @ptrCast(slab.pages.object(to));
     @memcpy(target[0..bytes], source[0..bytes]);
+    const checksums = &slab.arena.checksums;
+    var at: u64 = 0;
+    while (at < bytes) : (at += size_class.granule_bytes) {
+        checksums.set(@as(u64, to) * object_module.unit_bytes + at, checksums.get(@as(u64, from) * object_module.unit_bytes + at));
+    }
+    slab.arena.residency.markVerified(target[0..bytes]);
 }

@@ -8,6 +8,7 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const recovery = @import("recovery_scan.zig");
 const catalog = @import("../object_registration.zig");
+const deferred = @import("../deferred_removals.zig");
 const quarantine = @import("corruption_check.zig");
 const size_class = @import("../../size_class.zig");
 const space = @import("reclaim.zig");
@@ -93,7 +94,7 @@ fn run(slab: *Slab) void {
         const now_us = sys.monotonicMicroseconds();
         if (slab.arena.isFile()) maintainFile(slab, now_us);
         space.freeSpaceAhead(slab);
-        scrub(slab, now_us, now_us - self.last_us);
+        if (slab.arena.probe.peek() == .writable) scrub(slab, now_us, now_us - self.last_us);
         self.last_us = now_us;
         const nap: std.c.timespec = .{ .sec = 0, .nsec = tick_ns };
         _ = std.c.nanosleep(&nap, null);
@@ -116,6 +117,8 @@ fn maintainFile(slab: *Slab, now_us: u64) void {
         slab.arena.residency.audit();
         self.audited_us = now_us;
     }
+    if (!slab.arena.probe.isWritable()) return;
+    deferred.apply(slab);
     if (slab.arena.residency.has_failed.load(.acquire)) slab.journal.has_failed.store(true, .release);
     if (slab.journal.has_failed.load(.acquire) and now_us - self.recovered_us >= recovery_interval_us) {
         recover(slab);
@@ -132,7 +135,7 @@ fn maintainFile(slab: *Slab, now_us: u64) void {
     const generation = slab.generation.load(.monotonic);
     const is_idle = generation == self.beat_generation and self.beat_shift == monotonic_clock.current();
     const interval: u64 = if (is_idle) heartbeat_idle_us else heartbeat_interval_us;
-    if (now_us - self.beat_us >= interval) {
+    if (now_us - self.beat_us >= interval and slab.arena.probe.isWritable()) {
         slab.arena.heartbeat(generation);
         self.beat_us = now_us;
         self.beat_shift = monotonic_clock.current();
@@ -161,6 +164,7 @@ fn checkpoint(slab: *Slab) void {
         slab.journal.has_failed.store(true, .release);
         return;
     };
+    slab.arena.probe.awaitThaw();
     // Count first, so that anyone who sees the journal shrink also sees the checkpoint.
     slab.counters.checkpoints.add(1);
     slab.lock();

@@ -1,0 +1,87 @@
+//! Pin count and hit count of every head slot, in anonymous memory.
+//!
+//! A cache hit changes only these counters. They are outside the cache file, because a write to
+//! its mapping can block on the file system. The tables have one entry per 256 bytes of arena, the
+//! smallest slot size, and use memory only for head pages: at most 2% of their size.
+const std = @import("std");
+const Atomic = std.atomic.Value;
+const memory = @import("../anonymous_mappings.zig");
+const size_class = @import("../size_class.zig");
+const unit_bytes = @import("object_layout.zig").unit_bytes;
+
+const entry_bytes = size_class.slotBytes(0);
+const entries_per_page = size_class.page_bytes / entry_bytes;
+
+pub const Pins = extern struct {
+    word: Atomic(u32),
+
+    /// Set while the slot holds no object. A racing pin leaves the bit set and is undone.
+    const closed: u32 = 1 << 31;
+
+    /// Initialize the count for an empty slot or an unpinned object. No reader may have access.
+    pub fn reset(self: *Pins, has_object: bool) void {
+        self.word.store(if (has_object) 0 else closed, .monotonic);
+    }
+
+    pub fn count(self: *const Pins) u32 {
+        return self.word.load(.acquire) & ~closed;
+    }
+
+    /// Add a pin, and return whether the slot holds an object. Call `remove` in either case.
+    pub fn add(self: *Pins) bool {
+        return self.word.fetchAdd(1, .acquire) & closed == 0;
+    }
+
+    pub fn remove(self: *Pins) void {
+        _ = self.word.fetchSub(1, .release);
+    }
+
+    /// Reopen the closed count, with one pin held by the caller.
+    pub fn openPinned(self: *Pins) void {
+        _ = self.word.fetchSub(closed - 1, .acq_rel);
+    }
+
+    /// Close the count so that no new pin succeeds. Returns false if the object is pinned.
+    pub fn tryClose(self: *Pins) bool {
+        return self.word.cmpxchgStrong(0, closed, .acq_rel, .monotonic) == null;
+    }
+};
+
+pub const AccessCounters = struct {
+    pins: memory.Table(Pins),
+    hits: memory.Table(Atomic(u8)),
+
+    pub const bytes_per_page = entries_per_page * (@sizeOf(Pins) + 1);
+
+    pub fn init(failpoint: *memory.Failpoint, page_count: usize) memory.Error!AccessCounters {
+        var pins = try memory.Table(Pins).initSparse(failpoint, page_count * entries_per_page);
+        errdefer pins.deinit();
+        return .{ .pins = pins, .hits = try .initSparse(failpoint, page_count * entries_per_page) };
+    }
+
+    pub fn deinit(self: *AccessCounters) void {
+        self.pins.deinit();
+        self.hits.deinit();
+    }
+
+    pub inline fn pinsAt(self: *const AccessCounters, ref: u32) *Pins {
+        return &self.pins.items[ref / (entry_bytes / unit_bytes)];
+    }
+
+    /// Return the saturating count of hits since the eviction policy last examined the object.
+    pub inline fn hitsAt(self: *const AccessCounters, ref: u32) *Atomic(u8) {
+        return &self.hits.items[ref / (entry_bytes / unit_bytes)];
+    }
+
+    /// Free the memory of a slab page's counters. No reader may have access to the page.
+    pub fn release(self: *AccessCounters, page: usize) void {
+        // A larger OS page would include the counters of other slab pages.
+        if (getpagesize() > entries_per_page) return;
+        inline for (.{ self.pins.items, self.hits.items }) |items| {
+            const bytes = std.mem.sliceAsBytes(items[page * entries_per_page ..][0..entries_per_page]);
+            _ = std.c.madvise(@ptrCast(@alignCast(bytes.ptr)), bytes.len, std.c.MADV.DONTNEED);
+        }
+    }
+};
+
+extern "c" fn getpagesize() c_int;
