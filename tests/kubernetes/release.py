@@ -93,10 +93,10 @@ class Release:
         """Run `neurocache ctl` in the first pod."""
         return self.kubectl("exec", f"{NAME}-0", "--", "neurocache", "ctl", *args)
 
-    def upgrade(self, **changes: Any) -> None:
+    def upgrade(self, *flags: str, **changes: Any) -> None:
         """Install or upgrade the release, and wait for its pods."""
         values = self.values | changes
-        options = ("--namespace", self.namespace, "--values=-", f"--timeout={DEADLINE_S}s")
+        options = ("--namespace", self.namespace, "--values=-", f"--timeout={DEADLINE_S}s", *flags)
         run("helm", "upgrade", "--install", NAME, CHART, *options, stdin=json.dumps(values))
         self.values = values
         self.wait_for_pods()

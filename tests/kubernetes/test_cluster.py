@@ -152,10 +152,10 @@ def test_scaling_needs_no_commands_and_removed_pods_are_not_failures(release: Re
         release.scale(3)
         assert release.purge(path) == {"applied": [1, 2, 3], "pending": [], "down": []}
         check_cluster(release, 3)
-        release.scale(4)
+        release.upgrade("--force-conflicts", replicas=4)  # kubectl now owns the field.
         assert release.fetch_from_all(path) == {release.origin.version}
         check_cluster(release, 4)
-        release.scale(3)
+        release.upgrade(replicas=3)
 
 
 def test_deleted_pods_return(release: Release) -> None:
