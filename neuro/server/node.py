@@ -421,6 +421,9 @@ class Node:
         assert edge is not None
         assert store is not None
         assert purge_log is not None
+        # This can take a second, so it comes before clients have to wait.
+        if self._admin is not None:
+            await self._admin.stop()
         await edge.drain(HANDOVER_GRACE_S)
         self.last_summary = self._summarize()
         await self._services.aclose()
