@@ -4,18 +4,19 @@ import sys
 import time
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 from urllib.parse import urlencode
 
 import typer
 
 from neuro.cli import exit_codes
+from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.access_log import check_site
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
-from neuro.errors import AdminError, AdminRejected, AdminUnreachable
+from neuro.errors import AdminError, AdminUnreachable
 from neuro.units import format_size_rounded
 
 _RESTART_PATH: Final = "/api/v1/restart"
@@ -137,19 +138,22 @@ def restart(*, node: Node, output: Output) -> None:
         text = "the running version of the node does not support `ctl restart`"
         fail(text, "systemctl restart neurocache", exit_codes.NOT_FOUND)
     while (left_s := started_s + node.timeout_ms / 1_000 - time.monotonic()) > 0:
-        try:
-            status = replace(node, timeout_ms=int(left_s * 1_000) + 1).get("/api/v1/status")
-        except AdminRejected:
-            raise
-        except AdminError as error:
-            fail(
-                f"the node stopped responding during the restart: {error.message}",
-                "see the node's log",
-                exit_codes.UNKNOWN,
-            )
+        status = _read_status(replace(node, timeout_ms=int(left_s * 1_000) + 1))
         # The old process may still respond. It started before this command did.
-        if status["ready"] and status["uptime_s"] < time.monotonic() - started_s:
+        if status and status["ready"] and status["uptime_s"] < time.monotonic() - started_s:
             print_one(output, ("pid", "version"), {"pid": pid, "version": status["version"]})
             return
         time.sleep(_RESTART_POLL_S)
     fail("the node has restarted, but is not ready", "neurocache ctl health", exit_codes.UNHEALTHY)
+
+
+def _read_status(node: AdminClient) -> dict[str, Any] | None:
+    """Return a restarting node's status, or None if the old process closed the connection."""
+    try:
+        return node.get("/api/v1/status")
+    except AdminError as error:
+        if isinstance(error.__cause__, ConnectionRefusedError):
+            fail("the node stopped during the restart", "see the node's log", exit_codes.FAILED)
+        if isinstance(error.__cause__, ConnectionError):
+            return None
+        raise
