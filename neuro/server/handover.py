@@ -8,7 +8,7 @@ pair. The two then exchange one byte for each step:
 2. Old to new: released. The old process has stopped accepting and has unlocked the data directory.
    Connections wait in the kernel's accept queue.
 3. New to old: serving. The old process makes the new one systemd's main process, closes the socket
-   pair, and exits when its own requests have finished.
+   pair, and exits when its requests have finished.
 
 The variable and the messages are shared between versions and must not change.
 
