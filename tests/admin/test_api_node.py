@@ -43,7 +43,8 @@ def test_responses_conform_to_the_openapi_schema(tmp_path: Path) -> None:
         operations = [found.ok() for found in results]
         assert len(operations) > 20
         for operation in operations:
-            if not is_stream(operation):
+            # A restart would start a process that outlives this test.
+            if not is_stream(operation) and operation.path != "/api/v1/restart":
                 fuzz_operation(operation, headers)
 
 
