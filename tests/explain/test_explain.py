@@ -127,6 +127,7 @@ async def test_key_lists_its_components(origin: Any, start_edge: Any) -> None:
         other = explain(edge, b"/k?page=1", b"X-Kind: b", b"Accept-Language: de")
         assert (other["decision"]["reason"], other["stored"]) == ("vary-miss", None)
         assert other["decision"]["source"] == "RFC 9111 section 4.1"
+        assert "variants for other headers: 1" in "\n".join(describe(URL, other | {"node": 1}))
 
 
 async def test_a_lifetime_rule_is_named_with_what_it_did(origin: Any, start_edge: Any) -> None:

@@ -179,6 +179,11 @@ def _describe_key(key: dict[str, Any]) -> list[str]:
 
 def _describe_stored(response: dict[str, Any]) -> list[str]:
     stored = response.get("stored")
+    if stored is None and (count := (response.get("key") or {}).get("variants_known")):
+        return [
+            f"no variant for these request headers; variants for other headers: {count}",
+            "pass the client's headers with -H; for curl's default, pass -H 'Accept-Encoding:'",
+        ]
     if stored is None:
         return ["nothing"] if "stored" in response else []
     size = "length not yet known" if stored["bytes"] is None else f"{stored['bytes']} bytes"
