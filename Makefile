@@ -179,7 +179,7 @@ soak-disk: tools ## run a 20 GiB cache in 2 GiB of memory with mixed traffic and
 	@$(PYTHON) -m tests.soak.disk --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
 
 soak-frozen-disk: tools ## serve hits and misses while the file system is frozen for FREEZE_S (60) seconds; needs root
-	@NEUROCACHE_FREEZE_S=$(or $(FREEZE_S),60) $(PYTHON) -m pytest -q -n 0 -o faulthandler_timeout=0 -k while_the_disk_is_frozen tests/disk/test_faults.py
+	@FREEZE_S=$(or $(FREEZE_S),60) $(PYTHON) -m pytest -q -n 0 -o faulthandler_timeout=0 -k while_the_disk_is_frozen tests/disk/test_faults.py
 
 soak-parts: tools ## send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
 	@$(PYTHON) -m tests.soak.ranges --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-FREEZE_S = float(os.environ.get("NEUROCACHE_FREEZE_S", "0"))
+FREEZE_S = float(os.environ.get("FREEZE_S", "0"))
 """Minimum duration of the freeze. It always lasts until the node has reported it."""
 STORED = [f"/plain/{length}/stored" for length in (500, 40_000, 3_000_000)]
 EXPIRING = "/expiring/500/page"

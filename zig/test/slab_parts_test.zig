@@ -15,6 +15,7 @@ test "checksums match RFC 3720 appendix B.4, and both paths agree at every lengt
     try expectEqual(@as(u32, 0xe3069283), crc32c.of("123456789"));
     var bytes: [1000]u8 = undefined;
     for (&bytes, 0..) |*byte, i| byte.* = @truncate(i *% 31 +% 7);
+    for (crc32c.ofFour(192, bytes[0..768]), 0..) |sum, block| try expectEqual(crc32c.of(bytes[block * 192 ..][0..192]), sum);
     for (0..bytes.len) |length| {
         const whole = crc32c.of(bytes[0..length]);
         try expectEqual(whole, crc32c.extendByTable(0, bytes[0..length]));

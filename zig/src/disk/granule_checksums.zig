@@ -90,10 +90,22 @@ pub const GranuleChecksums = struct {
         return sum;
     }
 
-    /// Whether `granule`, the contents of the granule at `offset`, matches its entry or has none.
-    pub fn matches(self: *const GranuleChecksums, offset: u64, granule: *const [granule_bytes]u8) bool {
-        const entry = self.get(offset);
-        return entry.length <= granule_bytes and crc32c.of(granule[0..entry.length]) == entry.crc32c;
+    /// Verify `bytes`, the contents of up to 64 granules from `offset` on. Returns a mask in which
+    /// bit n is set if granule n has an entry and does not match it.
+    pub fn findCorrupt(self: *const GranuleChecksums, offset: u64, bytes: []const u8) u64 {
+        const count = bytes.len / granule_bytes;
+        var corrupt: u64 = 0;
+        var sums: [4]u32 = undefined;
+        for (0..count) |number| {
+            const entry = self.get(offset + number * granule_bytes);
+            const rest = bytes[number * granule_bytes ..];
+            const is_grouped = number < count / 4 * 4;
+            if (is_grouped and number % 4 == 0) sums = crc32c.ofFour(granule_bytes, rest[0 .. 4 * granule_bytes]);
+            const is_full = entry.length >= granule_bytes;
+            const sum = if (is_grouped and is_full) sums[number % 4] else crc32c.of(rest[0..@min(entry.length, granule_bytes)]);
+            corrupt |= @as(u64, @intFromBool(sum != entry.crc32c)) << @intCast(number);
+        }
+        return corrupt;
     }
 };
 

@@ -308,10 +308,10 @@ pub const Residency = struct {
 
     fn isIntact(self: *const Residency, direct_buffer: *const DirectBuffer) bool {
         var rest = direct_buffer.buffer;
-        for (direct_buffer.parts[0..direct_buffer.part_count]) |part| for (0..part.length / granules.bytes) |at| {
-            if (!self.checksums.matches(part.offset + at * granules.bytes, rest[0..granules.bytes])) return false;
-            rest = rest[granules.bytes..];
-        };
+        for (direct_buffer.parts[0..direct_buffer.part_count]) |part| {
+            if (self.checksums.findCorrupt(part.offset, rest[0..part.length]) != 0) return false;
+            rest = rest[part.length..];
+        }
         return true;
     }
 
@@ -362,10 +362,9 @@ pub const Residency = struct {
     /// Return the mask of the granules of a resident span that fail their checksum.
     fn findCorrupt(self: *const Residency, span: Span) u64 {
         var corrupt: u64 = 0;
-        var left = span.mask;
-        while (left != 0) : (left &= left - 1) {
-            const offset = @as(u64, span.page) * size_class.page_bytes + @as(u64, @ctz(left)) * granules.bytes;
-            if (!self.checksums.matches(offset, self.file.bytes[offset..][0..granules.bytes])) corrupt |= left & -%left;
+        var left = span;
+        while (left.takeRun()) |run| {
+            corrupt |= self.checksums.findCorrupt(run.offset, self.file.bytes[run.offset..][0..run.length]) << @intCast(@ctz(run.mask));
         }
         return corrupt;
     }
