@@ -40,6 +40,10 @@ class LogView(Protocol):
         """
         ...
 
+    def follow_cluster_log(self, filters: Mapping[str, str]) -> AsyncIterator[str] | None:
+        """Like `follow_log`, but merge the streams of all members."""
+        ...
+
 
 def list_log_operations(view: LogView) -> Iterator[Operation]:
     """Yield the admin API operation that streams the access log."""
@@ -47,7 +51,13 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
     async def stream_log(call: Call) -> Response:
         filters = dict(call.request.query_params)
         filters.pop("node", None)
-        body = view.follow_log(filters, call.values["node"])
+        filters.pop("cluster", None)
+        if not call.values["cluster"]:
+            body = view.follow_log(filters, call.values["node"])
+        elif call.values["node"]:
+            return error_response(400, TapInvalid.code, "give either `node` or `cluster`, not both")
+        else:
+            body = view.follow_cluster_log(filters)
         if body is None:
             text = "access log not available: the node is still starting; try again shortly"
             return error_response(409, "access_log_off", text)
@@ -74,6 +84,12 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
                 0,
                 maximum=NODE_ID_MAX,
             ),
+            Parameter(
+                "cluster",
+                "Merge the logs of all members. An `event: excluded` has the `node` and `error` of "
+                "a member whose log is unavailable",
+                default=False,
+            ),
         ),
         response_type=LogLine,
         media_type=EVENT_STREAM_TYPE,
@@ -84,6 +100,7 @@ def list_log_operations(view: LogView) -> Iterator[Operation]:
 class LogLine(TypedDict):
     """One access log entry."""
 
+    node: NotRequired[Annotated[int, "The member that served the request; only with `cluster`"]]
     ts: Annotated[str, "Time at which the request arrived, RFC 3339"]
     client: str | None
     scheme: NotRequired[Literal["http", "https"]]

@@ -22,7 +22,11 @@ from neuro.admin.cache_inspection_routes import (
 from neuro.admin.config_revision_routes import RevisionsView, list_revision_operations
 from neuro.admin.dashboard_event_stream import LiveView, list_live_operations
 from neuro.admin.explain_routes import ExplainView, list_explain_operations
-from neuro.admin.membership_routes import MembersView, list_members_operations
+from neuro.admin.membership_routes import (
+    MembersView,
+    list_members_operations,
+    list_topology_operations,
+)
 from neuro.admin.node_status_routes import HealthView, list_health_operations, list_node_operations
 from neuro.admin.overload_routes import OverloadView, list_overload_operations
 from neuro.admin.prediction_model_routes import ModelsView, list_model_operations
@@ -42,8 +46,8 @@ if TYPE_CHECKING:
     from neuro.http.bearer_auth import Tokens
 
 _CONTENT_SECURITY_POLICY = (
-    b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
-    b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
+    b"img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
 _SECURITY_HEADERS = (
     (b"content-security-policy", _CONTENT_SECURITY_POLICY),
@@ -104,6 +108,7 @@ def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
         *list_policy_operations(view),
         *list_model_operations(lambda: view.models),
         *list_members_operations(view),
+        *list_topology_operations(view),
         *list_session_operations(tokens),
     ]
     return [*operations, make_openapi_operation(operations)]

@@ -10,7 +10,7 @@ from starlette.responses import JSONResponse, Response
 from neuro.admin.api.endpoint_declaration import Access, Call, Operation, Parameter
 from neuro.admin.authorization import error_response
 from neuro.admin.schemas.cache_inspection_and_purge import ObjectList, SlabPages
-from neuro.admin.schemas.stats import Analytics, Settings, Site, Top
+from neuro.admin.schemas.stats import Analytics, Settings, Site, SiteList, Top
 from neuro.telemetry.site_rollups import SPANS
 
 if TYPE_CHECKING:
@@ -20,6 +20,7 @@ TOP_COUNT: Final = 20
 TOP_CACHE_TTL_S: Final = 1.0
 """How long the top URLs response is cached, so that many open dashboards share one computation."""
 SEARCH_LENGTH_MAX: Final = 1_024
+SITES_LISTED_MAX: Final = 1_000
 SLAB_PAGES_DEFAULT: Final = 4_096
 SLAB_PAGES_MAX: Final = 16_384
 """Maximum slab pages per response: about 300 kB of JSON, generated in a few milliseconds."""
@@ -36,6 +37,10 @@ class InspectionView(Protocol):
 
     def describe_site(self, name: str) -> dict[str, Any] | None:
         """Return the hosts and origins of the named site, or None if it does not exist."""
+        ...
+
+    def list_sites(self, count: int) -> dict[str, Any]:
+        """Return the hosts and origins of the first `count` sites."""
         ...
 
     async def describe_analytics(self, span: str, site: str, node: int) -> dict[str, Any]:
@@ -74,6 +79,9 @@ def list_site_operations(view: InspectionView) -> Iterator[Operation]:
             return error_response(404, "no_site", f"site `{name}` does not exist on this node")
         return JSONResponse(found)
 
+    async def list_sites(_: Call) -> Response:
+        return JSONResponse(view.list_sites(SITES_LISTED_MAX))
+
     yield Operation(
         path="/api/v1/analytics",
         text="Get the traffic of the cluster by site, by node and over time",
@@ -88,6 +96,13 @@ def list_site_operations(view: InspectionView) -> Iterator[Operation]:
             Parameter("node", "Node ID; 0 for all nodes", 0, maximum=_PAGE_MAX),
         ),
         response_type=Analytics,
+    )
+    yield Operation(
+        path="/api/v1/sites",
+        text=f"List the first {SITES_LISTED_MAX:,} sites with their hosts and origins",
+        run=list_sites,
+        access=Access.READ,
+        response_type=SiteList,
     )
     yield Operation(
         path="/api/v1/site",

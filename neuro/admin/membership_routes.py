@@ -1,4 +1,4 @@
-"""Admin endpoints for cluster changes: leadership transfer, member removal and draining."""
+"""Admin endpoints for members: join tokens, leadership transfer, removal, draining and latency."""
 
 from __future__ import annotations
 
@@ -34,6 +34,14 @@ class MembersView(Protocol):
 
     async def forget_member(self, node: int, *, by: str) -> dict[str, Any]:
         """Stop counting `node` as a member of a cluster on etcd, and return the remaining IDs."""
+        ...
+
+    async def create_join_token(self, *, by: str) -> dict[str, Any]:
+        """Create a token that admits one new node."""
+        ...
+
+    async def measure_round_trips(self) -> dict[str, Any]:
+        """Measure the round-trip time from this node to the other members."""
         ...
 
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
@@ -107,6 +115,42 @@ def list_members_operations(view: MembersView) -> Iterator[Operation]:
     )
 
 
+def list_topology_operations(view: MembersView) -> Iterator[Operation]:
+    """Yield the admin API operations that create join tokens and measure round-trip times."""
+
+    async def show_round_trips(_: Call) -> Response:
+        return JSONResponse(await view.measure_round_trips())
+
+    yield Operation(
+        path="/api/v1/members/join-token",
+        method="POST",
+        text="Create a token that admits one node within one hour, like `neurocache ctl "
+        "join-token create`. Treat it like a password",
+        run=lambda call: _respond(view.create_join_token(by=call.actor)),
+        access=Access.OPERATE,
+        what="cluster changes",
+        code="members_invalid",
+        response_type=NewJoinToken,
+        errors=_ERRORS,
+    )
+    yield Operation(
+        path="/api/v1/members/round-trips",
+        text="Measure the round-trip time to each other running member that shares its cache, "
+        "with one TCP handshake",
+        run=show_round_trips,
+        access=Access.READ,
+        response_type=RoundTrips,
+    )
+
+
+async def _respond(change: Awaitable[dict[str, Any]]) -> Response:
+    try:
+        return JSONResponse(await change)
+    except ClusterChangeRejected as error:
+        is_outcome_unknown = not error.is_certain or error.reason in _UNKNOWN_OUTCOME_REASONS
+        return error_response(503 if is_outcome_unknown else 409, error.reason, error.message)
+
+
 def _change(
     change: Callable[..., Awaitable[dict[str, Any]]],
 ) -> Callable[[Call], Awaitable[Response]]:
@@ -118,11 +162,7 @@ def _change(
                 "members_invalid",
                 f"invalid field `node`: expected a positive node ID, got {format_value(node)}",
             )
-        try:
-            return JSONResponse(await change(node, by=call.actor))
-        except ClusterChangeRejected as error:
-            is_outcome_unknown = not error.is_certain or error.reason in _UNKNOWN_OUTCOME_REASONS
-            return error_response(503 if is_outcome_unknown else 409, error.reason, error.message)
+        return await _respond(change(node, by=call.actor))
 
     return run
 
@@ -137,6 +177,26 @@ class DrainRequest(TypedDict):
     """Whether to take this node out of rotation."""
 
     drained: Annotated[bool, "True to drain the node, false to put it back into rotation"]
+
+
+class NewJoinToken(TypedDict):
+    """A single-use token for `neurocache join`."""
+
+    token: str
+    expires_at: Annotated[int, "Unix time"]
+
+
+class RoundTrip(TypedDict):
+    """The round-trip time from this node to one member."""
+
+    node: int
+    rtt_s: Annotated[float | None, "Null if the member did not accept the connection within 2 s"]
+
+
+class RoundTrips(TypedDict):
+    """The round-trip times from this node to the other members."""
+
+    members: list[RoundTrip]
 
 
 class Leader(TypedDict):

@@ -11,6 +11,7 @@ import fnmatch
 import ipaddress
 import json
 from collections import deque
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -30,6 +31,9 @@ QUEUE_LINES_MAX: Final = 4_096
 PATTERN_LENGTH_MAX: Final = 256
 HEARTBEAT_INTERVAL_S: Final = 10.0
 """Idle time after which an SSE comment is sent, so that a disconnected client is detected."""
+_MERGED_BLOCKS_MAX: Final = 16
+"""Blocks of all members that wait for the reader. Beyond it, the members drop entries."""
+_EVENT_LENGTH_MAX: Final = 1 << 20
 _NAMES: Final = ("site", "host", "status", "cache_status", "path", "client")
 
 
@@ -209,6 +213,47 @@ async def stream_events(tap: AccessTap, line_filter: LineFilter) -> AsyncGenerat
             yield "".join(events) or ": silence\n\n"
     finally:
         tap.unsubscribe(listener)
+
+
+async def merge_streams(
+    streams: Mapping[int, AsyncGenerator[str, None]], own: int
+) -> AsyncGenerator[str, None]:
+    """Merge the members' streams, which are like that of `stream_events`, by node ID.
+
+    Each event gains the field `node`. If another member's stream fails or ends, an `excluded` event
+    reports it, and the merged stream continues.
+
+    Raises:
+        TapInvalid: The stream of node `own` cannot be opened.
+    """
+    blocks = asyncio.Queue[str](_MERGED_BLOCKS_MAX)
+
+    async def forward(node: int) -> None:
+        reason, rest = "the connection has ended", ""
+        try:
+            async with aclosing(streams[node]) as stream:
+                async for block in stream:
+                    events, end, rest = (rest + block).rpartition("\n\n")
+                    if len(rest) > _EVENT_LENGTH_MAX:
+                        raise TapInvalid("it sent an oversized event")
+                    if end:
+                        labeled = f"\n{events}".replace("\ndata: {", f'\ndata: {{"node":{node},')
+                        await blocks.put(labeled[1:] + end)
+        except TapInvalid as error:
+            reason = error.message
+        document = json.dumps({"node": node, "error": reason})
+        await blocks.put(f"event: excluded\ndata: {document}\n\n")
+
+    first = await anext(streams[own])
+    tasks = [asyncio.create_task(forward(node)) for node in streams]
+    try:
+        await asyncio.sleep(0)  # A task closes its stream only if it has started.
+        yield first
+        while True:
+            yield await blocks.get()
+    finally:
+        for task in tasks:
+            task.cancel()
 
 
 def _format(line: AccessLine) -> str:

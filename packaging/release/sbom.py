@@ -31,8 +31,6 @@ VERSIONS = {
     "ngtcp2": ("ngtcp2/version.h", "NGTCP2_VERSION"),
 }
 """Libraries linked into the engine, and where their headers declare their versions."""
-PAGES = ("react", "react-dom", "uplot")
-"""The npm packages that the dashboard ships to the browser."""
 
 
 def describe(program: Path, frozen: Path) -> dict[str, Any]:
@@ -69,7 +67,7 @@ def _component(
     part: dict[str, Any] = {"type": "library", "name": name, "version": version}
     if license_name:
         part["licenses"] = [{"license": {"name": license_name}}]
-    return part | {"purl": f"pkg:{kind}/{name}@{version}"}
+    return part | {"purl": f"pkg:{kind}/{name.replace('@', '%40')}@{version}"}
 
 
 def _packages(root: str) -> Iterator[dict[str, Any]]:
@@ -118,7 +116,9 @@ def _system(frozen: Path) -> Iterator[dict[str, Any]]:
 
 
 def _pages() -> Iterator[dict[str, Any]]:
+    """Yield the npm packages that the dashboard ships to the browser."""
     locked = json.loads((ROOT / "web" / "package-lock.json").read_text())["packages"]
-    for name in PAGES:
-        facts = locked[f"node_modules/{name}"]
-        yield _component(name, facts["version"], "npm", facts.get("license"))
+    for path, package in locked.items():
+        if path and not package.get("dev") and not package.get("devOptional"):
+            name = path.rpartition("node_modules/")[2]
+            yield _component(name, package["version"], "npm", package.get("license"))

@@ -123,6 +123,18 @@ class FakeView:
     async def transfer_leadership(self, node: int, *, by: str) -> dict[str, Any]:
         return {"leader": node}
 
+    def follow_cluster_log(self, filters: object) -> None:
+        return None
+
+    def list_sites(self, count: int) -> dict[str, Any]:
+        return {"sites": []}
+
+    async def create_join_token(self, *, by: str) -> dict[str, Any]:
+        raise ClusterChangeRejected("no managed CA", reason="invalid_request")
+
+    async def measure_round_trips(self) -> dict[str, Any]:
+        return {"members": []}
+
     async def forget_member(self, node: int, *, by: str) -> dict[str, Any]:
         return {"nodes": []}
 

@@ -62,6 +62,12 @@ class Host:
     def get_json(self, path: str = "/api/v1/status") -> Any:
         return json.loads(request(self.admin, "GET", path)[2])
 
+    def create_token_with_admin_api(self) -> str:
+        path, secret = "/api/v1/members/join-token", (self.place / "data/token").read_text().strip()
+        assert request(self.admin, "POST", path)[0] == 403
+        body = request(self.admin, "POST", path, headers={"Authorization": f"Bearer {secret}"})[2]
+        return str(json.loads(body)["token"])
+
     def list_kinds(self) -> dict[int, str]:
         return {each["node"]: each["kind"] for each in self.get_json()["store"]["members"]}
 
@@ -96,7 +102,8 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         origin.default = lambda requested: requested.send(
             build_response(b"page", b"Cache-Control: max-age=600")
         )
-        for_second, unused = find_tokens(first.up(origin.url))
+        unused, _ = find_tokens(first.up(origin.url))
+        for_second = first.create_token_with_admin_api()
         first.get("/before")
         # An object that was requested only once is not used for cache warming.
         assert "; hit" in first.get("/before")

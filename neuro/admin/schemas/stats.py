@@ -105,6 +105,12 @@ class Site(TypedDict):
     ]
 
 
+class SiteList(TypedDict):
+    """The sites of the active configuration, in its order."""
+
+    sites: list[Site]
+
+
 class Traffic(TypedDict):
     """Statistics of completed responses."""
 
@@ -151,6 +157,7 @@ class Analytics(TypedDict):
 
     schema_version: int
     span: str
+    now: Annotated[int, "Unix time of the query"]
     total: Traffic
     sites: Annotated[
         list[TrafficSite], "All sites, busiest first; restricted to the `node` parameter if given"

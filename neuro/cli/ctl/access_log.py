@@ -1,8 +1,6 @@
 """`neurocache ctl log`: follow a node's access log, which it streams as server-sent events."""
 
 import json
-import queue
-import threading
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Final
 from urllib.parse import urlencode
@@ -15,12 +13,9 @@ from neuro.cli.error_output import print_error, print_warnings
 from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import escape
 from neuro.cli.typer_extensions import App, Shared
-from neuro.errors import AdminError
 
 PATH: Final = "/api/v1/log"
 RENAMED_FILTERS: Final = {"--word": "--cache-status"}
-QUEUED_MAX: Final = 1_024
-"""Entries of all nodes that wait to be printed. Beyond it, the nodes drop entries and say so."""
 
 AllNodes = Annotated[
     bool, typer.Option("--cluster", help="Follow all nodes of the cluster, not just one.")
@@ -97,8 +92,7 @@ def log(
     This also works if the access log is disabled: the node then records requests only while this
     command runs. If the reader is too slow, entries are dropped and their number is reported.
     """
-    follow = follow_cluster_log if all_nodes else follow_log
-    for count, entry in enumerate(follow(node, filters), 1):
+    for count, entry in enumerate(follow_log(node, filters, all_nodes=all_nodes), 1):
         print(json.dumps(entry) if output in ("json", "jsonl") else format_entry(entry), flush=True)
         if limit is not None and count >= limit:
             break
@@ -111,59 +105,33 @@ def check_site(node: AdminClient, site: str | None) -> None:
 
 
 def follow_log(
-    node: AdminClient, filters: Mapping[str, str], *, deadline_s: float | None = None
+    node: AdminClient,
+    filters: Mapping[str, str],
+    *,
+    all_nodes: bool,
+    deadline_s: float | None = None,
 ) -> Iterator[dict[str, Any]]:
-    """Yield log entries, until a monotonic deadline if one is given. Report drops on stderr."""
+    """Yield log entries, until a monotonic deadline if one is given.
+
+    With `all_nodes`, `node` merges the logs of all members, and each entry has the field `node`.
+    Dropped entries and members whose log is unavailable are reported on stderr.
+    """
     check_site(node, filters.get("site"))
-    is_lost = False
-    for line in node.follow(f"{PATH}?{urlencode(filters)}" if filters else PATH, deadline_s):
+    query = urlencode({**filters, "cluster": "true"} if all_nodes else filters)
+    event = ""
+    for line in node.follow(f"{PATH}?{query}" if query else PATH, deadline_s):
         name, _, value = line.partition(": ")
         if name == "event":
-            is_lost = value == "lost"
+            event = value
         elif name == "data":
             document = json.loads(value)
-            if is_lost:
+            if event == "lost":
                 print_error(f"{document['lost']} log entries dropped: the reader is too slow")
+            elif event == "excluded":
+                print_warnings([f"node {document['node']} is not included: {document['error']}"])
             else:
                 yield document
-            is_lost = False
-
-
-def follow_cluster_log(
-    node: AdminClient, filters: Mapping[str, str], *, deadline_s: float | None = None
-) -> Iterator[dict[str, Any]]:
-    """Like `follow_log`, but merge the logs of all members, which `node` relays.
-
-    Each entry gains the field `node`. A member whose stream fails is reported on stderr.
-
-    Raises:
-        AdminError: The stream of `node` itself has failed.
-    """
-    status = node.get("/api/v1/status")
-    members = [each["node"] for each in status["members"] if each["role"] != "witness"]
-    entries = queue.Queue[tuple[int, dict[str, Any] | Exception | None]](QUEUED_MAX)
-
-    def follow(member: int) -> None:
-        try:
-            for entry in follow_log(node, {**filters, "node": str(member)}, deadline_s=deadline_s):
-                entries.put((member, entry))
-        except Exception as error:  # noqa: BLE001 (handled by the consuming thread)
-            entries.put((member, error))
-        else:
-            entries.put((member, None))
-
-    for member in members:
-        threading.Thread(target=follow, args=(member,), daemon=True).start()
-    while members:
-        member, item = entries.get()
-        if isinstance(item, dict):
-            yield {"node": member, **item}
-            continue
-        members.remove(member)
-        if isinstance(item, AdminError) and str(member) != status["id"]:
-            print_warnings([f"node {member} is not included: {item.message}"])
-        elif item is not None:
-            raise item
+            event = ""
 
 
 def format_entry(entry: dict[str, Any]) -> str:

@@ -15,7 +15,6 @@ from neuro.cli.ctl.options import Output
 from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.output_formats import print_one
 from neuro.cli.typer_extensions import App
-from neuro.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient
@@ -44,8 +43,7 @@ def create_token(client: "BlockingClient", **arguments: int) -> "JoinToken":
 
     secret = token.generate_secret()
     made = client.call("invite", invitation=token.derive_token_id(secret), **arguments)
-    endpoint, ca_digest = parse_address(made["door"]), bytes.fromhex(made["authority"])
-    return token.JoinToken(endpoint, ca_digest, secret, made["ends_s"])
+    return token.JoinToken.from_registration(secret, made)
 
 
 def format_expiry(token: "JoinToken") -> str:

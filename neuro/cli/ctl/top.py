@@ -17,13 +17,7 @@ from urllib.parse import urlencode
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.ctl.access_log import (
-    RENAMED_FILTERS,
-    AllNodes,
-    Filters,
-    follow_cluster_log,
-    follow_log,
-)
+from neuro.cli.ctl.access_log import RENAMED_FILTERS, AllNodes, Filters, follow_log
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import unescaped
 from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
@@ -155,10 +149,10 @@ def top(
         return
     if span:
         fail("`--span` requires `--all`", f"neurocache ctl top --all --span {span}")
-    follow = follow_cluster_log if all_nodes else follow_log
     while True:
         started_s, window = time.monotonic(), Window()
-        for entry in follow(node, filters, deadline_s=started_s + interval_ms / _MS_PER_S):
+        deadline_s = started_s + interval_ms / _MS_PER_S
+        for entry in follow_log(node, filters, all_nodes=all_nodes, deadline_s=deadline_s):
             window.add(entry)
         size = shutil.get_terminal_size()
         is_screen = output == "table"

@@ -13,7 +13,7 @@ import hashlib
 import re
 import secrets
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -22,6 +22,8 @@ from neuro.errors import NeuroCacheError
 from neuro.units import Address, parse_address
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from cryptography import x509
 
 PREFIX: Final = "nc1_"
@@ -48,6 +50,12 @@ class JoinToken:
     ca_hash: bytes
     secret: bytes = field(repr=False)
     ends_s: int
+
+    @classmethod
+    def from_registration(cls, secret: bytes, reply: Mapping[str, Any]) -> JoinToken:
+        """Build the token for `secret` from the reply to the `invite` API operation."""
+        endpoint, ca_hash = parse_address(reply["door"]), bytes.fromhex(reply["authority"])
+        return cls(endpoint, ca_hash, secret, reply["ends_s"])
 
     def to_text(self) -> str:
         """Encode the token as one string that needs no shell quoting."""

@@ -1,4 +1,4 @@
-"""Cluster operations of the admin API: transfer leadership, remove a member, drain the node.
+"""Cluster operations of the admin API: leadership transfer, join tokens, removal and draining.
 
 Requests are forwarded to the leader, where `neuro.cluster.member.membership_changes` checks them.
 """
@@ -39,7 +39,7 @@ class MembershipAdmin:
         Raises:
             ClusterChangeRejected: The transfer failed, or its outcome is unknown.
         """
-        return await self._call(by, "transfer", target=node)
+        return await self._change(by, "transfer", target=node)
 
     async def remove(self, node: int, *, by: str) -> dict[str, Any]:
         """Remove a member permanently, logging `by` as the requester. Its ID is never reused.
@@ -47,7 +47,21 @@ class MembershipAdmin:
         Raises:
             ClusterChangeRejected: The removal failed, or its outcome is unknown.
         """
-        return await self._call(by, "member_change", changes=[{"kind": "remove", "node": node}])
+        return await self._change(by, "member_change", changes=[{"kind": "remove", "node": node}])
+
+    async def create_join_token(self, *, by: str) -> dict[str, Any]:
+        """Register a token that admits one node, and return it with its Unix expiry time.
+
+        Raises:
+            ClusterChangeRejected: The cluster has no managed CA, or no quorum.
+        """
+        from neuro.cluster.join import join_token  # noqa: PLC0415 (imports cryptography)
+
+        secret = join_token.generate_secret()
+        reply = await self._call("invite", invitation=join_token.derive_token_id(secret))
+        token = join_token.JoinToken.from_registration(secret, reply)
+        _log.warning("join token created", extra={"by": by})
+        return {"token": token.to_text(), "expires_at": token.ends_s}
 
     async def forget(self, node: int, *, by: str) -> dict[str, Any]:
         """Stop counting a node that is down as a member, until it returns.
@@ -93,7 +107,12 @@ class MembershipAdmin:
         control = self._find_control()
         return cast("RaftControlPlane", control) if hasattr(control, "open_client") else None
 
-    async def _call(self, by: str, op: str, **arguments: Any) -> dict[str, Any]:
+    async def _change(self, by: str, op: str, **arguments: Any) -> dict[str, Any]:
+        response = await self._call(op, **arguments)
+        _log.warning("cluster membership changed", extra={"by": by, "op": op, **arguments})
+        return response
+
+    async def _call(self, op: str, **arguments: Any) -> dict[str, Any]:
         control = self._find_member()
         if control is None:
             raise ClusterChangeRejected(
@@ -107,5 +126,4 @@ class MembershipAdmin:
             raise ClusterChangeRejected(
                 error.message, reason=reason, is_certain=is_certain
             ) from error
-        _log.warning("cluster membership changed", extra={"by": by, "op": op, **arguments})
         return {name: item for name, item in response.items() if name not in ("id", "ok")}

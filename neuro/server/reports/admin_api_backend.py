@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 from datetime import UTC, datetime
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from neuro.cache.purge_rule import PurgeInvalid
@@ -16,8 +17,9 @@ from neuro.errors import RestartFailed
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.purge.request_parser import parse_document
 from neuro.server.reports.alerts import evaluate_alerts
+from neuro.server.reports.member_latency import measure_round_trips
 from neuro.server.reports.stats_sampler import OBJECTS_HOST
-from neuro.telemetry.access_log_tail import parse_filter, stream_events
+from neuro.telemetry.access_log_tail import merge_streams, parse_filter, stream_events
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics
 from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.stat_declarations import copy_stats
@@ -207,6 +209,14 @@ class NodeStatus:
         tap = self.access_tap
         return None if tap is None else self._follow_log(tap, filters, node)
 
+    def follow_cluster_log(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None] | None:
+        """Like `follow_log`, but merge the streams of all members that serve clients."""
+        if (tap := self.access_tap) is None:
+            return None
+        nodes = {row["node"] for row in self.list_members() if row["role"] != "witness"}
+        streams = {node: self._follow_log(tap, filters, node) for node in {self._node_id, *nodes}}
+        return merge_streams(streams, self._node_id)
+
     async def _follow_log(
         self, tap: AccessTap, filters: Mapping[str, str], node: int
     ) -> AsyncGenerator[str, None]:
@@ -331,6 +341,22 @@ class NodeStatus:
         """Stop counting `node`, which is down, as a member of a cluster on etcd."""
         return await self.cluster.forget(node, by=by)
 
+    async def create_join_token(self, *, by: str) -> dict[str, Any]:
+        """Create a token that admits one new node."""
+        return await self.cluster.create_join_token(by=by)
+
+    async def measure_round_trips(self) -> dict[str, Any]:
+        """Measure the round-trip time to each other running member that shares its cache."""
+        control = self._find_control()
+        leases = {} if control is None or control.plane is None else control.plane.list_leases()
+        addresses = {
+            node: lease.address
+            for node, lease in sorted(leases.items())
+            if lease.address and node != self._node_id
+        }
+        found = await measure_round_trips(addresses)
+        return {"members": [{"node": node, "rtt_s": rtt_s} for node, rtt_s in found.items()]}
+
     async def drain(self, *, is_drained: bool, by: str) -> dict[str, Any]:
         """Take the node out of rotation or put it back, and return its resulting readiness."""
         await self.cluster.drain(is_drained=is_drained, by=by)
@@ -390,6 +416,12 @@ class NodeStatus:
         sites = self._find_sites()
         found = None if sites is None else sites.describe(name)
         return None if found is None else {"schema_version": SCHEMA_VERSION, **found}
+
+    def list_sites(self, count: int) -> dict[str, Any]:
+        """Return the hosts and origins of the first `count` sites."""
+        sites = self._find_sites()
+        names = () if sites is None else islice(sites.titles, count)
+        return {"sites": [self.describe_site(name) for name in names]}
 
     def is_host_of(self, site: str, authority: str) -> bool:
         """Whether requests for the host `authority` are routed to `site`. Thread-safe."""

@@ -208,7 +208,7 @@ class _View:
     def __init__(
         self, span: str, now_s: int, titles: Collection[str], site: str, node: int
     ) -> None:
-        self._span, self._titles, self._node = span, titles, node
+        self._span, self._now_s, self._titles, self._node = span, now_s, titles, node
         self._tier = list(SPANS).index(span)
         self._starts = numbers.list_starts(self._tier, now_s)
         self._site = numbers.hash_site_name(site) if site else None
@@ -238,6 +238,7 @@ class _View:
         points = {start_s: add_counts(rows) for start_s, rows in by_time.items()}
         return {
             "span": self._span,
+            "now": self._now_s,
             "total": describe_counts(add_counts(points.values())),
             "sites": self._name_sites(by_site),
             "nodes": [{"node": n, **describe_counts(add_counts(r))} for n, r in by_node.items()],

@@ -46,6 +46,8 @@ export interface Alert {
 export interface Analytics {
   schema_version: number;
   span: string;
+  /** Unix time of the query */
+  now: number;
   total: Traffic;
   /** All sites, busiest first; restricted to the `node` parameter if given */
   sites: TrafficSite[];
@@ -527,6 +529,8 @@ export interface LiveNode {
 
 /** One access log entry. */
 export interface LogLine {
+  /** The member that served the request; only with `cluster` */
+  node?: number;
   /** Time at which the request arrived, RFC 3339 */
   ts: string;
   client: string | null;
@@ -620,6 +624,13 @@ export interface ModelList {
 export interface ModelRequest {
   /** Prefix of the model ID. If empty, `show` returns the active model and `activate` deactivates it */
   model?: string;
+}
+
+/** A single-use token for `neurocache join`. */
+export interface NewJoinToken {
+  token: string;
+  /** Unix time */
+  expires_at: number;
 }
 
 /** Results of prefetching the predicted next requests. */
@@ -1092,6 +1103,18 @@ export interface RollbackRequest {
   keep_cache?: boolean;
 }
 
+/** The round-trip time from this node to one member. */
+export interface RoundTrip {
+  node: number;
+  /** Null if the member did not accept the connection within 2 s */
+  rtt_s: number | null;
+}
+
+/** The round-trip times from this node to the other members. */
+export interface RoundTrips {
+  members: RoundTrip[];
+}
+
 /** A request header that selects a variant. */
 export interface SelectingHeader {
   name: string;
@@ -1179,6 +1202,11 @@ export interface Site {
   hosts: string[];
   /** Origin URLs as in the status document; other sites may use the same origins */
   origins: string[];
+}
+
+/** The sites of the active configuration, in its order. */
+export interface SiteList {
+  sites: Site[];
 }
 
 /** A slab size class: objects of similar size that share slab pages. */

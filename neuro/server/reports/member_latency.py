@@ -1,0 +1,45 @@
+"""Round-trip times from this node to the other members, measured on request.
+
+Each measurement is one TCP handshake with the member's peer port. The time comes from the kernel,
+so a busy event loop on either node does not affect it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import struct
+from typing import TYPE_CHECKING, Final
+
+from neuro.units import parse_address
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+TIMEOUT_S: Final = 2.0
+_TCP_INFO_RTT_US: Final = struct.Struct("=68xI")
+"""`tcpi_rtt` in Linux's `struct tcp_info`."""
+_US_PER_S: Final = 1_000_000
+
+
+async def measure_round_trips(addresses: Mapping[int, str]) -> dict[int, float | None]:
+    """Return the round-trip time in seconds to each `HOST:PORT`, or None if it is unreachable."""
+    found = await asyncio.gather(*map(_measure, addresses.values()))
+    return dict(zip(addresses, found, strict=True))
+
+
+async def _measure(address: str) -> float | None:
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            _, writer = await asyncio.open_connection(*parse_address(address))
+    except (OSError, ValueError):
+        return None
+    try:
+        info = writer.get_extra_info("socket").getsockopt(
+            socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_RTT_US.size
+        )
+    except OSError:
+        return None
+    finally:
+        writer.close()
+    return int(_TCP_INFO_RTT_US.unpack(info)[0]) / _US_PER_S
