@@ -26,8 +26,10 @@ EXTERNAL_PAGES = {
     "bench/README.md": "development/benchmarking.md",
     "CHANGELOG.md": "changelog.md",
     "SECURITY.md": "security-policy.md",
+    "web/src/brand/logo.svg": "logo.svg",
+    "web/src/brand/palette.css": "palette.css",
 }
-"""Documents outside docs/ that the site includes, with their paths on the site."""
+"""Files outside docs/ that the site includes, with their paths on the site."""
 
 _CODE_OR_LINK = re.compile(
     r"```.*?```|`[^`\n]*`|\[(?P<text>[^\]]*)\]\((?P<path>[^)\s#:]+)(?P<fragment>#[^)\s]*)?\)",

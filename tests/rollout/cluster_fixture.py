@@ -23,7 +23,7 @@ STATUSES = {"/wrong": 404, "/crash": 500}
 
 
 class PathOrigin(ThreadingHTTPServer):
-    """Origin that echoes the request path with a one-hour TTL. See also `STATUSES`."""
+    """Origin that echoes the request path with a one-hour TTL, except below `/private`."""
 
     daemon_threads = True
 
@@ -38,7 +38,8 @@ class PathOrigin(ThreadingHTTPServer):
                 requested[self.path] += 1
                 self.send_response(STATUSES.get(self.path[:6], 200))
                 self.send_header("Content-Length", str(len(self.path)))
-                self.send_header("Cache-Control", "max-age=3600")
+                is_private = self.path.startswith("/private")
+                self.send_header("Cache-Control", "private" if is_private else "max-age=3600")
                 self.end_headers()
                 self.wfile.write(self.path.encode())
 

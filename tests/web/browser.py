@@ -8,22 +8,28 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import shutil
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from playwright.async_api import async_playwright
+from playwright.async_api import async_playwright, expect
+
+from neuro.cli.main import main
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
-    from playwright.async_api import Browser, Page
+    from playwright.async_api import Browser, ConsoleMessage, Page
+
+    from tests.nodes.node_process import ServedNode
 
 View = tuple[int, Literal["light", "dark"]]
-VIEWS: Final[tuple[View, ...]] = ((1_400, "light"), (390, "dark"), (390, "light"), (1_400, "dark"))
+VIEWS: Final[tuple[View, ...]] = ((1_440, "light"), (390, "dark"), (390, "light"), (1_440, "dark"))
 """Widths and color schemes. The first two entries cover each value once."""
-SETTLE_S: Final = 0.8
+PAGES: Final = ("overview", "traffic", "cache", "origins", "cluster", "learning", "configuration")
+SETTLE_S: Final = 2.0
 AXE: Final = Path(__file__).parents[2] / "web/node_modules/axe-core/axe.min.js"
 _TIMEOUT_MS: Final = 60_000
 
@@ -39,18 +45,45 @@ async def open_browser(*flags: str) -> AsyncIterator[Browser]:
         await browser.close()
 
 
+def make_login_link(node: ServedNode) -> str:
+    """Return a link from `neurocache ctl dashboard`."""
+    with contextlib.redirect_stdout(io.StringIO()) as output:
+        assert main(["ctl", "dashboard", "--admin", str(node.admin), "--timeout", "60s"]) == 0
+    return output.getvalue().strip()
+
+
 async def open_page(
-    browser: Browser, url: str, *, width: int = 1_400, scheme: str = "light"
+    browser: Browser, url: str, *, width: int = 1_440, scheme: str = "light"
 ) -> Page:
-    """Open a page and wait for the node's metrics. Script errors are collected in `page.faults`."""
+    """Open a page and wait for the node's metrics."""
     page = await browser.new_page(
         viewport={"width": width, "height": 900},
         color_scheme=scheme,  # type: ignore[arg-type]
     )
     page.set_default_timeout(_TIMEOUT_MS)
+    expect.set_options(timeout=_TIMEOUT_MS)
     await page.goto(url)
     await page.wait_for_selector(".badge.live")
     return page
+
+
+def collect_errors(page: Page) -> list[str]:
+    """Return a list that receives the page's script errors and CSP violations."""
+    errors: list[str] = []
+
+    def add_message(message: ConsoleMessage) -> None:
+        if message.type == "error" and not message.text.startswith("Failed to load resource"):
+            errors.append(message.text)
+
+    page.on("pageerror", lambda error: errors.append(str(error)))
+    page.on("console", add_message)
+    return errors
+
+
+async def navigate(page: Page, title: str) -> None:
+    """Open a page of the dashboard through its navigation, and wait for it."""
+    await page.get_by_role("navigation", name="Pages").get_by_role("link", name=title).click()
+    await page.get_by_role("heading", level=1, name=title).wait_for()
 
 
 async def find_accessibility_violations(page: Page) -> list[str]:
@@ -58,12 +91,15 @@ async def find_accessibility_violations(page: Page) -> list[str]:
     # The page's CSP forbids adding scripts, but the developer tools are exempt.
     if not await page.evaluate("'axe' in window"):
         await page.evaluate(AXE.read_text(encoding="utf-8"))
-    found = await page.evaluate(
-        "axe.run({runOnly: ['wcag2a', 'wcag2aa', 'wcag21aa', 'wcag22aa', 'best-practice']})"
+    tags = ["wcag2a", "wcag2aa", "wcag21aa", "wcag22aa", "best-practice"]
+    # Describing and transferring the checks that passed would take much of the time.
+    violations = await page.evaluate(
+        "runOnly => axe.run({runOnly, resultTypes: ['violations']}).then(all => all.violations)",
+        tags,
     )
     barriers = [
         f"{row['id']}: {row['nodes'][0]['html'][:160]} {row['nodes'][0]['failureSummary'][:300]}"
-        for row in found["violations"]
+        for row in violations
     ]
     if await page.evaluate("document.documentElement.scrollWidth > innerWidth"):
         barriers.append("the page is wider than its window")
@@ -76,11 +112,11 @@ async def walk(
     """Show each page in each width and color scheme, and yield a name for it."""
     for name in names:
         await page.goto(f"{root}#/{name}")
-        await page.get_by_role("heading", level=1).wait_for()
+        await page.get_by_role("heading", level=1, name=name.partition("?")[0]).wait_for()
         for width, scheme in views:
             await page.set_viewport_size({"width": width, "height": 900})
             await page.emulate_media(color_scheme=scheme)
-            yield f"{name.partition('?')[0] or 'overview'}-{width}-{scheme}"
+            yield f"{name.partition('?')[0]}-{width}-{scheme}"
 
 
 async def _take_screenshots(url: str, directory: Path, names: Sequence[str]) -> int:
@@ -99,5 +135,7 @@ async def _take_screenshots(url: str, directory: Path, names: Sequence[str]) -> 
 
 if __name__ == "__main__":
     sys.exit(
-        min(1, asyncio.run(_take_screenshots(sys.argv[1], Path(sys.argv[2]), sys.argv[3:] or [""])))
+        min(
+            1, asyncio.run(_take_screenshots(sys.argv[1], Path(sys.argv[2]), sys.argv[3:] or PAGES))
+        )
     )

@@ -20,9 +20,15 @@ WWW = "www.shop.example"
 IMAGES = "img.shop.example"
 PRODUCTS = 997
 WORKERS = 6
-_PAUSE_S = 0.02
+_PAUSE_S = 0.15
 _AGAIN_S = 0.5
-_BROWSER = "User-Agent: Mozilla/5.0\r\nAccept: text/html,*/*\r\n"
+_BROWSERS = (
+    "Mozilla/5.0 (Windows NT 10.0; Win64; x64) AppleWebKit/537.36 Chrome/140.0.0.0 Safari/537.36",
+    "Mozilla/5.0 (iPhone; CPU iPhone OS 18_6 like Mac OS X) AppleWebKit/605.1.15 Safari/604.1",
+    "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
+)
+SCRAPER = "127.66.0.6"
+"""Address of a client that requests the uncacheable search without pause."""
 
 
 async def serve_shop(port: int) -> asyncio.Server:
@@ -89,12 +95,18 @@ async def visit(ports: list[int], *, worker_count: int = WORKERS) -> None:
     async with asyncio.TaskGroup() as cluster:
         for index in range(worker_count):
             cluster.create_task(_browse(ports[index % len(ports)]))
+        cluster.create_task(_browse(ports[0], is_scraper=True))
 
 
-async def _browse(port: int) -> None:
+async def _browse(port: int, *, is_scraper: bool = False) -> None:
     """Run sessions in sequence, each from a different address."""
     while True:
         own = f"127.1.{random.randrange(256)}.{random.randrange(1, 255)}"
+        agent, requests = random.choice(_BROWSERS), wander()
+        if is_scraper:
+            own, agent = SCRAPER, "python-requests/2.32"
+            requests = ((WWW, f"/search?q={number}") for number in range(PRODUCTS))
+        headers = f"User-Agent: {agent}\r\nAccept: text/html,*/*\r\n"
         try:
             reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(own, 0))
         except OSError:
@@ -104,12 +116,12 @@ async def _browse(port: int) -> None:
             contextlib.closing(writer),
             contextlib.suppress(OSError, asyncio.IncompleteReadError, ValueError),
         ):
-            for host, path in wander():
-                writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n{_BROWSER}\r\n".encode())
+            for host, path in requests:
+                writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n".encode())
                 head = (await reader.readuntil(b"\r\n\r\n")).lower()
                 length = int(head.partition(b"content-length: ")[2].partition(b"\r\n")[0])
                 await reader.readexactly(length)
-                await asyncio.sleep(random.expovariate(1 / _PAUSE_S))
+                await asyncio.sleep(0 if is_scraper else random.expovariate(1 / _PAUSE_S))
 
 
 async def _run(ports: list[int]) -> None:

@@ -1,114 +1,147 @@
-"""Browser test of the dashboard against a running node, covering an operator's first tasks.
-
-All steps share one node and one browser because both take seconds to start.
-"""
+"""Browser test of the dashboard on one node with two sites: the selectors, explain and purge."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import signal
-import subprocess
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
+from playwright.async_api import expect
 
-from tests.nodes.node_process import DEADLINE_S, running_origin, served
-from tests.web.browser import open_browser, open_page
+from neuro.admin.cache_inspection_routes import TOP_COUNT
+from neuro.cli.main import main
+from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served
+from tests.rollout.cluster_fixture import PathOrigin, running_origin
+from tests.web import browser as web
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
-    from playwright.async_api import Page
-
-    from tests.nodes.node_process import ServedNode
+    from playwright.async_api import Locator, Page
 
 pytestmark = pytest.mark.slow
 
+SHOP = """[[site]]
+name = "shop"
+hosts = ["b.test", "www.b.test", "*.img.test"]
+origins = ["http://127.0.0.1:{port}"]
+"""
+SHOP_HOSTS = ("b.test", "www.b.test", "x.img.test")
+OTHER = "ab.test"  # contains the shop's first host as a substring
 
-def make_link(node: ServedNode) -> str:
-    """Return a login link from `neurocache ctl dashboard`."""
-    args = ("ctl", "dashboard", "--admin", str(node.admin))
-    command = [sys.executable, "-m", "neuro.cli.main", *args]
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+@contextlib.contextmanager
+def two_sites(directory: Path) -> Iterator[tuple[ServedNode, PathOrigin]]:
+    """Yield the node and the shop's origin. The other site's URLs overflow the top list."""
+    with running_origin() as origin, running_origin() as shop:
+        text = origin.site(host=OTHER) + SHOP.format(port=shop.server_port)
+        (directory / "neurocache.toml").write_text(text)
+        with served(directory, "--no-cluster", "--no-prediction") as node:
+            for host in SHOP_HOSTS * 2:
+                request(node.edge, "GET", "/page", headers={"Host": host})
+            for turn in range(3 * (TOP_COUNT + 1)):
+                request(node.edge, "GET", f"/b.test/{turn // 3}", headers={"Host": OTHER})
+            yield node, shop
 
 
-async def check_learning_pages(page: Page) -> None:
-    """Check what an idle node shows about its policies."""
-    await page.get_by_role("link", name="Prediction").click()
-    await page.get_by_text("Active prefetch policy: baseline").wait_for()
-    await page.get_by_role("link", name="Learning", exact=True).click()
-    await page.get_by_text("No misses avoided yet").wait_for()
-    policies = page.get_by_role("table", name="Learned policies")
-    await policies.get_by_text("Fetch a predicted URL now?").wait_for()
-    budgets = page.get_by_role("table", name="Staleness budgets")
-    assert not await budgets.is_visible()
-    await page.get_by_text("Policy details").click()
-    await budgets.get_by_text("not set; projected for 1 in 1,000").wait_for()
+async def wait_for_shop(table: Locator) -> None:
+    """Wait until the table lists every host of the shop, and check that it omits the other site."""
+    for host in SHOP_HOSTS:
+        await table.get_by_role("link", name=f"{host}/page", exact=True).first.wait_for()
+    assert OTHER not in await table.inner_text()
+
+
+async def select_shop(page: Page) -> None:
+    requests, hit_ratio = (page.locator(".tiles > div > dd:not(.note)").nth(n) for n in (0, 1))
+    await page.get_by_text("No active alerts").wait_for()
+    await expect(requests).to_have_text("69")
+    await page.get_by_label("Time range").select_option("Last 5 minutes")
+    await expect(page.get_by_label("Site", exact=True)).to_be_disabled()
+    await page.get_by_label("Time range").select_option("Last 12 months")
+    await page.get_by_role("link", name="shop").click()
+    await expect(requests).to_have_text("6")
+    await expect(hit_ratio).to_have_text("50.0%")
+
+
+async def check_pages_of_shop(page: Page, shop: PathOrigin) -> None:
+    await web.navigate(page, "Origins")
+    origins = page.get_by_role("table", name="Origin health").get_by_role("rowheader")
+    await expect(origins).to_have_text([f"http://127.0.0.1:{shop.server_port}shop"])
+    await expect(page.get_by_label("Time range")).to_have_value("day")  # its longest range
+    await web.navigate(page, "Learning")
+    await page.get_by_text("Prediction is disabled").wait_for()
+    await web.navigate(page, "Configuration")
+    await page.get_by_role("table", name="settings are set").get_by_text("b.test").first.wait_for()
+    await expect(page.get_by_label("Site", exact=True)).to_have_value("")
+    await web.navigate(page, "Cache")
+    await wait_for_shop(page.get_by_role("table", name="Recent misses"))
+    await page.get_by_role("link", name="Objects").click()
+    await wait_for_shop(page.get_by_role("table", name="3 objects"))
+    await wait_for_shop(page.get_by_role("table", name="Most requested objects"))
+    assert not await web.find_accessibility_violations(page)
+    await page.get_by_role("link", name="Purge").click()
+    await page.get_by_text("ctl purge --host 'b.test' --host 'www.b.test'").wait_for()
+    await page.get_by_text("Everything (all sites)").wait_for()
+
+
+async def explain_live_request(page: Page, node: ServedNode) -> None:
+    await web.navigate(page, "Traffic")
+    await page.get_by_label("Cache status").select_option("HIT")
+    await page.get_by_text("ctl log --site 'shop' --cache-status 'HIT'").wait_for()
+    log = page.get_by_role("table", name="Live requests")
+    async with asyncio.timeout(DEADLINE_S):
+        while await log.get_by_role("link", name="/page").count() < 2 * len(SHOP_HOSTS):
+            for host in (OTHER, *SHOP_HOSTS):  # the page may not be subscribed yet
+                request(node.edge, "GET", "/page", headers={"Host": host})
+            await asyncio.sleep(0.2)
+    await wait_for_shop(log)
+    await log.get_by_role("link", name="www.b.test/page").last.click()
+    await page.get_by_text("The cached response is fresh").wait_for()
+    await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as sent
+
+
+async def purge_after_login(page: Page, node: ServedNode, shop: PathOrigin) -> None:
+    await page.get_by_role("link", name="Purge this URL").click()
+    await expect(page.get_by_role("button", name="Dry run")).to_be_disabled()
+    url = page.url
+    await page.goto(web.make_login_link(node))
+    await page.get_by_role("heading", level=1, name="Overview").wait_for()
+    await page.wait_for_url("**/#/")
+    await page.goto(url)
+    await page.get_by_role("button", name="Dry run").click()
+    await page.get_by_role("button", name="Purge 1 object").click()
+    await page.get_by_text(re.compile("applied.*: 1 object")).wait_for()
+    count = shop.requested["/page"]
+    request(node.edge, "GET", "/page", headers={"Host": "www.b.test"})
+    assert shop.requested["/page"] == count + 1
 
 
 @pytest.mark.needs("chromium")
-async def test_an_operator_finds_what_is_needed(tmp_path: Path) -> None:
-    with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
-        root, site = f"http://{node.admin}/", f"http://{node.edge}"
-        for _ in range(5):
-            assert node.get("/fresh")[0] == 200
-        async with open_browser() as browser:
-            page = await open_page(browser, root)
-            errors: list[str] = []
-            page.on("pageerror", lambda error: errors.append(str(error)))
-            page.on(
-                "console", lambda line: errors.append(line.text) if line.type == "error" else None
-            )
+async def test_the_selected_site_applies_to_every_page(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as (node, shop):
+        async with web.open_browser() as browser:
+            page = await web.open_page(browser, f"http://{node.admin}/")
+            errors = web.collect_errors(page)
+            await select_shop(page)
+            await check_pages_of_shop(page, shop)
+            await explain_live_request(page, node)
+            await purge_after_login(page, node, shop)
 
-            # Check health and hit ratio.
-            await page.get_by_text("No active alerts").wait_for()
-            await page.get_by_role("cell", name="80.0%").first.wait_for()
-
-            await page.get_by_text("now 0/s").wait_for()
-            tiles = page.locator(".tiles > div")
-            await tiles.first.get_by_text(re.compile("^[1-5]$")).wait_for()  # from rounded rates
-            assert "\N{EN DASH}" not in await tiles.filter(has_text="Latency p50").inner_text()
-
-            # Explain the cache status of a request.
-            await page.get_by_role("link", name="Explain").click()
-            await page.get_by_role("table", name="Recent misses").get_by_text("/fresh").wait_for()
-            await page.get_by_role("link", name="Requests").click()
-            await page.get_by_label("Cache status").select_option("HIT")
-            await page.get_by_text("ctl log --cache-status 'HIT'").wait_for()
-            await page.get_by_label("Cache status").select_option("")
-            await page.get_by_text("Waiting for requests").wait_for()
-            await page.get_by_role("link", name="look up its URL").wait_for()
-            line = page.get_by_role("link", name="/fresh").first
-            async with asyncio.timeout(DEADLINE_S):
-                while not await line.is_visible():  # the page may not be subscribed yet
-                    node.get("/fresh")
-                    await asyncio.sleep(0.5)
-            await line.click()
-            await page.get_by_text("The cached response is fresh").wait_for()
-            await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as sent
-
-            # Find the active prefetch policy and the commands that add a second node.
-            await check_learning_pages(page)
-            await page.get_by_role("link", name="Cluster").click()
-            await page.get_by_text("neurocache ctl members add 2").wait_for()
-            await page.goto(f"{root}#/explain?url={site}/fresh")
-
-            # Purging requires a login link.
-            await page.get_by_role("link", name="Purge this URL").click()
-            assert await page.get_by_role("button", name="Dry run").is_disabled()
-            await page.goto(make_link(node))
-            await page.goto(f"{root}#/purge?kind=urls&value={site}/fresh")
-            await page.get_by_role("button", name="Dry run").click()
-            await page.get_by_role("button", name="Purge 1 object").click()
-            await page.get_by_text(re.compile("applied.*: 1 object")).wait_for()
-            count = origin.request_count
-            node.get("/fresh")
-            assert origin.request_count == count + 1
-
+            await web.navigate(page, "Cache")
+            await page.get_by_label("Site", exact=True).select_option(OTHER)
+            await page.get_by_role("link", name=f"{OTHER}/b.test/{TOP_COUNT}").first.wait_for()
+            await page.get_by_label("URL", exact=True).fill("/new")
+            await page.get_by_role("button", name="Explain").click()
+            await page.get_by_text(f"ctl explain 'http://{OTHER}/new'").wait_for()
             assert not errors
 
-            # After the node stops, the page marks its data as old.
-            node.signal(signal.SIGTERM)
-            await page.get_by_text("old").first.wait_for()
+            command = ["ctl", "objects", "--admin", str(node.admin), "--timeout", "60s", "--site"]
+            assert main([*command, "shop"]) == 0
+            assert main([*command, "b.test"]) != 0  # a host is not a site name
+
+            node.signal(signal.SIGKILL)
+            await page.get_by_text("disconnected").wait_for()

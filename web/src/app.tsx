@@ -1,72 +1,87 @@
-// The layout shared by all pages: node name, site selector, connection status and navigation.
+// The layout shared by all pages: navigation, connection status, and the page title with its selectors.
 
 import { useEffect, useState } from "react";
-import type { Site } from "./logic/api_types.ts";
+import logo from "./brand/logo.svg";
+import type { History, LiveEvent, Site, Status } from "./logic/api_types.ts";
 import { age } from "./logic/format.ts";
-import { useLive } from "./logic/node_state_stream.ts";
 import { makeHref, useRoute } from "./logic/hash_router.ts";
+import { useLive } from "./logic/node_state_stream.ts";
+import { resolveScope } from "./logic/scope.ts";
 import { useSession } from "./logic/session.ts";
-import { listPages } from "./pages/index.ts";
-import { SiteSelector, WithSite } from "./components/site_selector.tsx";
+import { type Page, PAGES } from "./pages/index.ts";
+import { ErrorNotice } from "./components/prose.tsx";
+import { ScopeSelector, WithSite } from "./components/scope_selector.tsx";
 import { ThemeButton } from "./components/theme.tsx";
 
 export function App() {
-  const live = useLive();
+  const { event, history } = useLive();
   const { page, query } = useRoute();
   const { errorText } = useSession();
-  const pages = listPages(live.event);
-  const current = pages.find((each) => each.name === page) ?? pages[0]!;
+  const current = PAGES.find(({ name }) => name === page) ?? PAGES[0]!;
   useEffect(() => {
     document.title = `${current.title} · NeuroCache`;
-  }, [current.title]);
+    scrollTo(0, 0);
+  }, [current]);
   useEffect(() => {
     addEventListener("keydown", focusFilterOnSlash);
     return () => removeEventListener("keydown", focusFilterOnSlash);
   }, []);
-  const status = live.event?.status;
-  const selected = query.get("site") ?? "";
-  const show = (site: Site | null) => live.event && live.history && (
-    <>
-      {site && current.scopeNote && <p className="notice">Not limited to <b>{site.name}</b>: {current.scopeNote}.</p>}
-      <current.View live={live.event} history={live.history} query={query} site={site} />
-    </>
-  );
   return (
     <>
       <a className="skip" href="#main" onClick={focusMain}>Skip to content</a>
-      <header>
-        <div className="bar">
-          <a className="name" href={makeHref("")}>NeuroCache</a>
-          {status && (
-            <span className="muted node">
-              node {status.id}
-              <span className="wide-only"> · {status.version} · up {age(status.uptime_s)}</span>
-            </span>
-          )}
-          {((status?.site_count ?? 0) > 1 || selected) && <SiteSelector selected={selected} />}
-          <ConnectionStatus />
-          <ThemeButton />
-        </div>
-        <nav aria-label="Pages">
-          {pages.map(({ name, title }) => (
-            <a key={name} href={makeHref(name)} aria-current={name === current.name ? "page" : undefined}>
-              {title}
-            </a>
-          ))}
-        </nav>
-      </header>
+      <Sidebar current={current} status={event?.status} />
       <main id="main" tabIndex={-1}>
-        {errorText && <p className="notice error" role="alert">{errorText}</p>}
-        {!live.event && <p className="muted">Loading…</p>}
-        {live.event && (selected ? <WithSite key={selected} name={selected} show={show} /> : show(null))}
+        <ErrorNotice text={errorText} />
+        {event && history ? <Content page={current} live={event} history={history} query={query} /> : <p className="muted">Loading…</p>}
       </main>
     </>
   );
 }
 
+function Content({ page, ...props }: { page: Page; live: LiveEvent; history: History; query: URLSearchParams }) {
+  const { id, members, site_count = 0 } = props.live.status;
+  const scope = resolveScope(props.query, page, { ownNode: Number(id), nodeCount: members.length, siteCount: site_count });
+  const show = (site: Site | null) => <page.View {...props} scope={scope} site={site} />;
+  return (
+    <>
+      <div className="heading">
+        <h1>{page.title}</h1>
+        <ScopeSelector scope={scope} coverage={page} members={members} />
+      </div>
+      {scope.site ? <WithSite key={scope.site} name={scope.site} show={show} /> : show(null)}
+    </>
+  );
+}
+
+/** The navigation. On a phone it is a menu that the button opens. */
+function Sidebar({ current, status }: { current: Page; status: Status | undefined }) {
+  const [isOpen, setOpen] = useState(false);
+  const downCount = status?.members.filter(({ state }) => state === "down").length ?? 0;
+  return (
+    <header className={isOpen ? "open" : undefined}>
+      <a className="brand" href={makeHref("")}><img src={logo} alt="" width={28} height={28} />NeuroCache</a>
+      <ConnectionStatus />
+      <button type="button" className="menu" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>Menu</button>
+      <nav aria-label="Pages">
+        {PAGES.map(({ name, title, icon }) => (
+          <a key={name} href={makeHref(name)} aria-current={name === current.name ? "page" : undefined} onClick={() => setOpen(false)}>
+            <svg viewBox="0 0 24 24" aria-hidden="true"><path d={icon} /></svg>
+            {title}
+            {name === "cluster" && downCount > 0 && <span className="count">{downCount} down</span>}
+          </a>
+        ))}
+      </nav>
+      <div className="about">
+        {status && <span>Node {status.id} · {status.version}<br />Up {age(status.uptime_s)}</span>}
+        <ThemeButton />
+      </div>
+    </header>
+  );
+}
+
 /** Focus the first filter of the page when the user presses `/`. */
 function focusFilterOnSlash(event: KeyboardEvent): void {
-  const isTyping = (event.target as HTMLElement).matches("input, textarea, select");
+  const isTyping = (event.target as HTMLElement).matches("input, textarea, select, .editor");
   const filter = document.querySelector<HTMLInputElement>("main form input");
   if (event.key !== "/" || isTyping || !filter) return;
   event.preventDefault();

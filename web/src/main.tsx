@@ -3,6 +3,7 @@ import { App } from "./app.tsx";
 import { keepConnected } from "./logic/node_state_stream.ts";
 import { openSession } from "./logic/session.ts";
 import "uplot/dist/uPlot.min.css";
+import "./brand/palette.css";
 import "./style.css";
 
 void openSession().then(() => keepConnected());

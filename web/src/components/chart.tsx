@@ -3,13 +3,14 @@
 
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
-import { clock, count, day, tick } from "../logic/format.ts";
+import { bandwidth, clock, count, day, tick } from "../logic/format.ts";
+import { roundTicks } from "../logic/ticks.ts";
 import { findIsolatedPoints } from "../logic/time_series.ts";
 import { useTheme } from "./theme.tsx";
 
 export interface Series {
   label: string;
-  color: "blue" | "orange" | "muted";
+  color: "accent" | "teal" | "orange" | "red";
   values: (number | null)[];
   isFilled?: boolean;
 }
@@ -28,9 +29,10 @@ interface Props {
   countName?: string | undefined;
 }
 
-const HEIGHT = 170;
+const HEIGHT = 160;
+const DAY_S = 86_400;
 const TABLE_ROWS = 12;
-const DASHES: Record<Series["color"], number[]> = { blue: [], orange: [7, 4], muted: [2, 3] };
+const DASHES: Record<Series["color"], number[]> = { accent: [], teal: [6, 3], orange: [6, 3], red: [] };
 
 export function Chart({ title, times, series, format, max, isLog, isByDay, countName }: Props) {
   const formatTime = countName ? count : isByDay ? day : clock;
@@ -38,12 +40,12 @@ export function Chart({ title, times, series, format, max, isLog, isByDay, count
   const plot = useRef<uPlot | null>(null);
   const [index, setIndex] = useState<number | null>(null);
   const theme = useTheme();
-  const shape = series.map((each) => each.label).join() + String(max) + String(isLog);
+  const shape = series.map((each) => each.label).join() + String(max) + String(isLog) + String(isByDay);
 
   useEffect(() => {
     const element = container.current!;
     const instance = new uPlot(
-      makeOptions(element, series, format, max, isLog ?? false, !countName, setIndex), [[]], element,
+      makeOptions(element, series, format, max, isLog ?? false, !countName, isByDay ?? false, setIndex), [[]], element,
     );
     plot.current = instance;
     const observer = new ResizeObserver(() => {
@@ -82,6 +84,7 @@ export function Chart({ title, times, series, format, max, isLog, isByDay, count
         <span className="cursor-time">{index === null || !times[at] ? "" : formatTime(times[at])}</span>
       </figcaption>
       <div ref={container} className="plot" aria-hidden="true" />
+      {times.length === 0 && <p className="no-data">The chart starts when the first period with traffic has ended.</p>}
       <details>
         <summary>Table</summary>
         <ChartTable title={title} times={times} series={series} format={format} countName={countName} formatTime={formatTime} />
@@ -120,30 +123,38 @@ function ChartTable({ title, times, series, format, countName, formatTime }: Pro
 
 function makeOptions(
   element: HTMLElement, series: Series[], format: Props["format"], max: number | undefined,
-  isLog: boolean, isTime: boolean, setIndex: (index: number | null) => void,
+  isLog: boolean, isTime: boolean, isByDay: boolean, setIndex: (index: number | null) => void,
 ): uPlot.Options {
   const color = (name: string) => resolveColor(element, `var(--${name})`);
   const axis = { stroke: color("muted"), font: "11px system-ui, sans-serif" };
   const grid = { stroke: color("line"), width: 1 };
+  const findTicks = (low: number, high: number) => (max ? [0, max / 4, max / 2, 0.75 * max, max] : roundTicks(low, high, format === bandwidth));
+  let ticks = findTicks(0, 0);
+  const findRange = (_: uPlot, low: number | null, high: number | null): uPlot.Range.MinMax => {
+    ticks = findTicks(low ?? 0, high ?? 0);
+    return [ticks[0]!, ticks.at(-1)!];
+  };
   return {
+    padding: [8, 14, 0, 0],
     width: Math.max(1, element.clientWidth),
     height: HEIGHT,
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 }, ...(isTime ? { sync: { key: "all" } } : {}) },
     hooks: { setCursor: [(self) => setIndex(self.cursor.idx ?? null)] },
     scales: {
-      x: { time: isTime, range: timeRange },
-      y: isLog ? { distr: 3 } : { range: (_, low, high) => [Math.min(0, low * 1.1), max ?? (high > 0 ? high * 1.1 : 1)] },
+      x: { time: isTime, range: (_, first, last) => findTimeRange(first, last, isByDay ? 3 * DAY_S : 60) },
+      y: isLog ? { distr: 3, range: findLogRange } : { range: findRange },
     },
     axes: [
       {
         ...axis, grid: { show: false }, ticks: { ...grid, size: 4 }, size: 26, gap: 4, space: 64,
+        ...(isByDay ? { incrs: [1, 2, 7, 14, 30, 60, 90, 180].map((days) => days * DAY_S) } : {}),
         values: isTime ? formatTimeTicks : (_, values) => values.map((value) => tick(count(value))),
       },
       {
-        ...axis, grid, ticks: { show: false }, size: 54, gap: 6, space: 34,
-        ...(isLog ? { splits: findDecades } : {}),
-        values: (_, values) => values.map((value) => (value === null ? "" : tick(format(value)))),
+        ...axis, grid, ticks: { show: false }, size: format === bandwidth ? 72 : 54, gap: 6, space: 20,
+        splits: isLog ? findDecades : () => ticks,
+        values: (_, values) => values.map((value) => (value === null ? "" : value === 0 ? "0" : tick(format(value)))),
       },
     ],
     series: [
@@ -151,7 +162,7 @@ function makeOptions(
       ...series.map((each) => ({
         label: each.label,
         stroke: color(each.color),
-        width: 1.75,
+        width: 2,
         dash: DASHES[each.color],
         points: {
           show: false, size: 6, fill: color(each.color),
@@ -163,10 +174,14 @@ function makeOptions(
   };
 }
 
-/** Give a single point a range of one minute. By default, its axis would span days. */
-function timeRange(_: uPlot, first: number | null, last: number | null): uPlot.Range.MinMax {
+/** Give a single point a range of `singleS` seconds. By default, its axis would span years. */
+function findTimeRange(first: number | null, last: number | null, singleS: number): uPlot.Range.MinMax {
   if (first === null || last === null) return [null, null];
-  return last > first ? [first, last] : [first - 60, last];
+  return last > first ? [first, last] : [first - singleS, last];
+}
+
+function findLogRange(_: uPlot, low: number | null, high: number | null): uPlot.Range.MinMax {
+  return [10 ** Math.floor(Math.log10(low || 1e-3)), 10 ** (Math.floor(Math.log10(high || 0.1)) + 1)];
 }
 
 /** Return the powers of ten in a range, for the grid lines of a logarithmic axis. */
@@ -178,7 +193,7 @@ function findDecades(_: uPlot, __: number, low: number, high: number): number[] 
 
 function formatTimeTicks(_: uPlot, values: number[]): string[] {
   const step = (values[1] ?? 0) - (values[0] ?? 0);
-  if (step >= 86_400) return values.map((value) => day(value - 60 * new Date(1000 * value).getTimezoneOffset()));
+  if (step >= DAY_S) return values.map((value) => day(value - 60 * new Date(1000 * value).getTimezoneOffset()));
   return values.map((value) => (step > 0 && step < 60 ? clock(value) : clock(value).slice(0, 5)));
 }
 

@@ -8,9 +8,9 @@ const DEFAULT_ADMIN = "127.0.0.1:9001";
 /**
  * Append `--admin` to a command that uses the admin port, unless this node has the default address.
  */
-export function useCommand(text: string): string {
+function useCommand(text: string): string {
   const admin = useLive().event?.status.admin.address ?? DEFAULT_ADMIN;
-  const usesAdminPort = text.startsWith("neurocache ctl") && !/ members | alarm| --endpoints| --cluster/.test(`${text} `);
+  const usesAdminPort = text.startsWith("neurocache ctl") && !/ members | join-token | alarm| --endpoints/.test(`${text} `);
   return admin === DEFAULT_ADMIN || !usesAdminPort ? text : `${text} --admin ${admin}`;
 }
 
@@ -31,4 +31,9 @@ export function Command({ text }: { text: string }) {
       </button>
     </span>
   );
+}
+
+/** Tell a user without a session how to log in. `purpose` completes "To ... here". */
+export function LoginHint({ purpose }: { purpose: string }) {
+  return <p className="notice">To {purpose} here, open the login link that this command prints: <Command text="neurocache ctl dashboard" /></p>;
 }

@@ -23,7 +23,7 @@ export function LeaderHistory({ terms, now }: Props) {
   const leaders = [...new Set(terms.map(({ leader }) => leader).filter(Boolean))].sort((a, b) => a - b);
   return (
     <section className="card terms">
-      <h2>Leader history, last {age(length)}</h2>
+      <div className="card-head"><h2>Leader history, last {age(length)}</h2></div>
       <div className="band" aria-hidden="true">
         {segments.map(({ at, leader, share }) => (
           <span
@@ -34,16 +34,13 @@ export function LeaderHistory({ terms, now }: Props) {
           </span>
         ))}
       </div>
-      <details>
-        <summary>Table</summary>
-        <Table
-          caption="Leader changes, newest first" columns={["Since", "Leader", "Term", "Duration"]} empty="None"
-          rows={terms.map(({ at, term, leader }, index) => ({
-            key: `${at}-${index}`,
-            cells: [clock(at), leader === 0 ? "none" : `node ${leader}`, count(term), age(ends[index]! - at)],
-          })).reverse().slice(0, ROWS)}
-        />
-      </details>
+      <Table
+        caption="Leader changes, newest first" columns={["Since", "Leader", "Term", "Duration"]} empty="None"
+        rows={terms.map(({ at, term, leader }, index) => ({
+          key: `${at}-${index}`,
+          cells: [clock(at), leader === 0 ? "none" : `node ${leader}`, count(term), age(ends[index]! - at)],
+        })).reverse().slice(0, ROWS)}
+      />
     </section>
   );
 }

@@ -1,52 +1,58 @@
 // The PPO agent: for each decision, the learned policy compared with the baseline policy, as a
 // table and as a learning curve.
 
-import type { Learning } from "../logic/api_types.ts";
-import { count, percent } from "../logic/format.ts";
+import type { LearnedDecision, Learning, Policy } from "../logic/api_types.ts";
+import { capitalize, count, percent, signed } from "../logic/format.ts";
+import { ratio } from "../logic/time_series.ts";
 import { Chart } from "./chart.tsx";
 import { Table } from "./table.tsx";
 
-const QUESTIONS: Record<string, string> = {
+const DESCRIPTIONS: Record<string, string> = {
   duration: "Serve an expired object at once, or wait for the origin?",
   prefetch: "Fetch a predicted URL now?",
   evict: "Keep an expired object, or evict it first?",
 };
 
-const title = (name: string) => name.charAt(0).toUpperCase() + name.slice(1);
-const signed = (value: number) => `${Math.round(value) < 0 ? "−" : ""}${count(Math.abs(value))}`;
+/** Whether the decision's reward is hypothetical, because it needs a staleness budget and there is none. */
+export function isProjected({ name }: LearnedDecision, policy: Policy): boolean {
+  return name !== "prefetch" && !policy.stale?.active.requests;
+}
 
-export function LearnedPolicies({ learning: { is_on, decisions } }: { learning: Learning }) {
-  const measured = decisions.filter(({ curve }) => curve.length > 0);
+export function LearnedPolicies({ learning: { is_on, decisions }, policy }: { learning: Learning; policy: Policy }) {
+  // Each curve ends at the current totals, so that it agrees with the table.
+  const measured = decisions.filter(({ curve }) => curve.length > 0).map(({ name, curve, samples, learned, baseline }) => ({
+    name, curve: [...curve.filter((point) => point.samples < samples), { samples, learned: learned.reward, baseline: baseline.reward }],
+  }));
   return (
     <>
-      <section className="card">
-        <Table
-          caption="Learned policies (PPO) compared with the baseline"
-          columns={["Decision", "In effect", "Outcomes", "Learned reward", "Baseline reward", "Learned in effect", "Updates"]}
-          textColumns={[1]} empty="None"
-          rows={decisions.map((row) => ({
-            key: row.name,
-            cells: [
-              <>{title(row.name)}<span className="muted block">{QUESTIONS[row.name]}</span></>,
-              <b>{row.policy}</b>, count(row.samples), signed(row.learned.reward), signed(row.baseline.reward),
-              percent(row.samples ? row.learned_samples / row.samples : null), count(row.updates),
-            ],
-          }))}
-        />
-        <p className="muted footnote">
-          Reward is client waits avoided, minus their cost. Both policies are scored on the same outcomes.{" "}
-          {is_on ? "The one with the higher recent reward decides." : "The baseline decides, because policy.online_learning is off."}{" "}
-          Duration and Evict avoid waits only with a staleness budget, and Evict only in a full cache.
-        </p>
-      </section>
+      <Table
+        caption="Learned policies (PPO) compared with the baseline" textColumns={[1]} wideColumns={[2, 3, 4, 5]} isProse empty="None"
+        columns={["Decision", "In effect", "Outcomes", "Learned in effect", "Baseline reward", "Learned reward", "Reward gained"]}
+        rows={decisions.map((row) => ({
+          key: row.name,
+          cells: [
+            <>{capitalize(row.name)}<span className="muted block">{DESCRIPTIONS[row.name]}</span></>,
+            row.policy, count(row.samples), percent(ratio(row.learned_samples, row.samples)),
+            signed(row.baseline.reward), signed(row.learned.reward),
+            <><b>{signed(row.chosen.reward - row.baseline.reward)}</b>{isProjected(row, policy) && <span className="muted block">projected</span>}</>,
+          ],
+        }))}
+        footer={
+          <>
+            Reward is client waits avoided, minus their cost. Both policies are scored on the same outcomes.{" "}
+            {is_on ? "The one with the higher recent reward decides." : "The baseline decides, because policy.online_learning is off."}{" "}
+            Without a staleness budget, the rewards of Duration and Evict are a projection. Evict applies only to a full cache.
+          </>
+        }
+      />
       {measured.length > 0 && (
         <div className="charts">
           {measured.map(({ name, curve }) => (
             <Chart
-              key={name} title={`${title(name)}: total reward by outcomes`} countName="Outcomes" format={signed}
+              key={name} title={`${capitalize(name)}: total reward by outcomes`} countName="Outcomes" format={signed}
               times={[0, ...curve.map(({ samples }) => samples)]}
               series={[
-                { label: "learned", color: "blue", values: [0, ...curve.map(({ learned }) => learned)] },
+                { label: "learned", color: "accent", values: [0, ...curve.map(({ learned }) => learned)] },
                 { label: "baseline", color: "orange", values: [0, ...curve.map(({ baseline }) => baseline)] },
               ]}
             />

@@ -45,7 +45,7 @@ export function Graph({ url, makeLink }: { url: string; makeLink: (url: string) 
   );
   return (
     <section className="card graph" aria-label="Navigation paths">
-      <h2>Navigation paths: the next two requests</h2>
+      <div className="card-head"><h2>Navigation paths: the next two requests</h2></div>
       <svg viewBox={`-1 0 ${WIDTH + 2} ${height}`} role="group" aria-label="Graph of likely next requests">
         {steps.map((step, index) => (
           <path key={step.url} d={curve(0, height / 2, position(index, steps.length))} strokeWidth={strokeWidth(step.share)} />

@@ -1,33 +1,36 @@
-// Overload protection status of one origin. It is hidden until the origin has been overloaded.
+// Overload protection status of this node. An origin has details once it has been overloaded.
 
 import type { OriginOverload } from "../logic/api_types.ts";
 import { age, count, latency, percent, rate } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { Command } from "./cli_command.tsx";
+import { State, type Tile, Tiles } from "./tiles.tsx";
 
-type Tile = [name: string, value: string, note: string];
-
-export function OverloadStatus({ origin }: { origin: OriginOverload }) {
-  const { counts, overloaded_for_s } = origin;
-  if (overloaded_for_s === null && counts.requests + counts.would_shed === 0) return null;
-  const name = `Overload protection for ${origin.url.replace("http://", "")}`;
-  return (
-    <section aria-label={name}>
-      <div className="ranges wraps">
-        <b>{name}</b>
-        <span className="muted">
-          {overloaded_for_s === null ? "no longer overloaded" : `overloaded for ${age(overloaded_for_s)}`}; counts since node start
-        </span>
-        <a href={makeHref("requests", { status: "503" })}>View 503 responses</a>
-        <Command text="neurocache ctl overload" />
+export function OverloadStatus({ origins, node }: { origins: OriginOverload[]; node: string }) {
+  const affected = origins.filter(({ counts, overloaded_for_s }) => overloaded_for_s !== null || counts.requests + counts.would_shed > 0);
+  if (affected.length === 0) {
+    const isOff = origins.length > 0 && origins.every(({ mode }) => mode === "off");
+    return (
+      <div className="card card-head">
+        <h2>Overload protection</h2>
+        <State tone={isOff ? "neutral" : "good"} text={isOff ? "off" : "idle"} />
+        {!isOff && <span className="muted">Node {node} has not detected an overloaded origin since it started.</span>}
       </div>
-      <dl className="tiles">
-        {listTiles(origin).map(([title, value, note]) => (
-          <div key={title}><dt>{title}</dt><dd>{value}</dd><dd className="note">{note}</dd></div>
-        ))}
-      </dl>
+    );
+  }
+  return affected.map((origin) => (
+    <section key={origin.url} className="stack">
+      <div className="heading">
+        <h2>Overload protection for {origin.url.replace("http://", "")}</h2>
+        {origin.overloaded_for_s === null
+          ? <State tone="good" text="no longer overloaded" /> : <State tone="warn" text={`overloaded for ${age(origin.overloaded_for_s)}`} />}
+        <span className="muted">Node {node}, since it started</span>
+        <a href={makeHref("traffic", { status: "503" })}>View 503 responses</a>
+        <span className="end"><Command text="neurocache ctl overload" /></span>
+      </div>
+      <Tiles tiles={listTiles(origin)} />
     </section>
-  );
+  ));
 }
 
 function listTiles({ counts, ...origin }: OriginOverload): Tile[] {

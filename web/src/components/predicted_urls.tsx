@@ -27,20 +27,18 @@ export function NextRequests({ url, makeLink, showWhenEmpty }: Props) {
   }, [url]);
   if (found.length === 0 && !showWhenEmpty) return null;
   return (
-    <section className="card">
-      <Table
-        caption={`Predicted next requests after ${url.replace("http://", "")}`}
-        columns={["URL", "Probability", "Cached"]}
-        empty="No predictions yet. Too few clients have made another request after this URL."
-        rows={found.slice(0, ROWS).map((row) => ({
-          key: row.url,
-          cells: [
-            <Url text={row.url} href={makeLink(row.url)} />,
-            <RatioBar ratio={row.share} text={percent(row.share)} />,
-            row.state === "missing" ? "no" : "yes",
-          ],
-        }))}
-      />
-    </section>
+    <Table
+      caption={`Predicted next requests after ${url.replace("http://", "")}`}
+      columns={["URL", "Probability", "Cached"]}
+      empty="No predictions yet. Too few clients have made another request after this URL."
+      rows={found.slice(0, ROWS).map((row) => ({
+        key: row.url,
+        cells: [
+          <Url text={row.url} href={makeLink(row.url)} />,
+          <RatioBar ratio={row.share} text={percent(row.share)} />,
+          row.state === "missing" ? "no" : "yes",
+        ],
+      }))}
+    />
   );
 }

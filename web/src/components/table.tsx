@@ -1,43 +1,52 @@
-// A data table. The first cell of each row is its header; other cells are right-aligned by default.
+// A data table in a card. The first cell of each row is its header; other cells are right-aligned
+// by default.
 
-import type { ReactNode } from "react";
+import { Fragment, type ReactNode } from "react";
 
 interface Props {
   caption: string;
+  /** The period or scope of the data. */
+  note?: ReactNode;
+  /** A control next to the caption. */
+  action?: ReactNode;
+  footer?: ReactNode;
   columns: string[];
   rows: { key: string; cells: ReactNode[] }[];
   empty: string;
   /** Indexes of the columns that are left-aligned. */
   textColumns?: number[];
+  /** Indexes of the columns that are hidden on a phone. */
+  wideColumns?: number[];
+  /** Whether cells wrap. By default, the first column takes the free width and is truncated. */
+  isProse?: boolean;
 }
 
-export function Table({ caption, columns, rows, empty, textColumns = [] }: Props) {
-  const align = (index: number) => (textColumns.includes(index) ? "text" : undefined);
+export function Table({ caption, note, action, footer, columns, rows, empty, textColumns = [], wideColumns = [], isProse }: Props) {
+  const classes = columns.map((_, index) => `${textColumns.includes(index) ? "text" : ""} ${wideColumns.includes(index) ? "wide-only" : ""}`);
   return (
-    <div className="scroll" tabIndex={0} role="region" aria-label={caption}>
-      <table>
-        <caption>{caption}</caption>
-        <thead>
-          <tr>
-            {columns.map((name, index) => (
-              <th key={name} scope="col" className={align(index)}>{name}</th>
+    <div className="card">
+      <div className="card-head">
+        <h2>{caption}</h2>
+        {note && <span className="muted">{note}</span>}
+        {action && <span className="end">{action}</span>}
+      </div>
+      <div className="scroll" tabIndex={0} role="region" aria-label={caption}>
+        <table aria-label={caption} className={isProse ? "prose" : undefined}>
+          <thead>
+            <tr>{columns.map((name, index) => <th key={name} scope="col" className={classes[index]}>{name}</th>)}</tr>
+          </thead>
+          <tbody>
+            {rows.length === 0 && <tr><td colSpan={columns.length} className="empty">{empty}</td></tr>}
+            {rows.map(({ key, cells }) => (
+              <tr key={key}>
+                <th scope="row">{cells[0]}</th>
+                {cells.slice(1).map((cell, index) => <td key={index} className={classes[index + 1]}>{cell}</td>)}
+              </tr>
             ))}
-          </tr>
-        </thead>
-        <tbody>
-          {rows.length === 0 && (
-            <tr><td colSpan={columns.length} className="empty">{empty}</td></tr>
-          )}
-          {rows.map(({ key, cells }) => (
-            <tr key={key}>
-              <th scope="row">{cells[0]}</th>
-              {cells.slice(1).map((cell, index) => (
-                <td key={columns[index + 1]} className={align(index + 1)}>{cell}</td>
-              ))}
-            </tr>
-          ))}
-        </tbody>
-      </table>
+          </tbody>
+        </table>
+      </div>
+      {footer && <div className="footnote">{footer}</div>}
     </div>
   );
 }
@@ -52,4 +61,10 @@ export function RatioBar({ ratio, text }: { ratio: number; text: string }) {
       {text}
     </span>
   );
+}
+
+/** The name of a setting or knob, with line breaks allowed after dots and underscores. */
+export function Name({ text }: { text: string }) {
+  const segments = text.split(/(?<=[._])/);
+  return <code className="setting-name">{segments.map((segment, index) => <Fragment key={index}><wbr />{segment}</Fragment>)}</code>;
 }

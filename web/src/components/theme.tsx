@@ -46,7 +46,7 @@ export function ThemeButton() {
         apply();
       }}
     >
-      {next === "dark" ? "Dark" : "Light"}
+      {next === "dark" ? "Dark mode" : "Light mode"}
     </button>
   );
 }

@@ -3,9 +3,12 @@
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 
-/** Poll `path` while the component is mounted. After an error, `data` keeps its last value. */
+/**
+ * Poll `path` while the component is mounted. After an error, `data` keeps its last value. It is
+ * null until the first response for this path, so that a page never shows data of another scope.
+ */
 export function usePoll<T>(path: string, intervalMs: number): { data: T | null; errorText: string } {
-  const [state, setState] = useState<{ data: T | null; errorText: string }>({ data: null, errorText: "" });
+  const [state, setState] = useState({ path, data: null as T | null, errorText: "" });
   useEffect(() => {
     let isMounted = true;
     let timer = 0;
@@ -15,7 +18,7 @@ export function usePoll<T>(path: string, intervalMs: number): { data: T | null; 
         (error: Error) => ({ data: null, errorText: error.message }),
       );
       if (!isMounted) return;
-      setState((old) => ({ data: next.data ?? old.data, errorText: next.errorText }));
+      setState((old) => ({ path, data: next.data ?? (old.path === path ? old.data : null), errorText: next.errorText }));
       timer = window.setTimeout(load, intervalMs);
     };
     void load();
@@ -24,5 +27,5 @@ export function usePoll<T>(path: string, intervalMs: number): { data: T | null; 
       clearTimeout(timer);
     };
   }, [path, intervalMs]);
-  return state;
+  return state.path === path ? state : { data: null, errorText: "" };
 }

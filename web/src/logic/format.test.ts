@@ -21,7 +21,7 @@ test("percentages are never rounded to 100% or 0%", () => {
 test("numbers have three significant digits and a unit", () => {
   assert.equal(count(999_999), "999,999");
   assert.equal(count(1_234_567), "1.23 M");
-  assert.equal(rate(0.25), "0.3");
+  assert.equal(rate(0.254), "0.25");
   assert.equal(bytes(1023), "1023 B");
   assert.equal(bytes(1536), "1.50 KiB");
   assert.equal(latency(0.0000535), "53.5 µs");

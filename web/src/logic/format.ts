@@ -14,9 +14,27 @@ export function count(value: number): string {
   return rounded < 1e9 ? `${threeDigits(value / 1e6)}${NBSP}M` : `${threeDigits(value / 1e9)}${NBSP}G`;
 }
 
-/** Format a rate, with one decimal below 10. */
+/** Format a rate, with two significant digits below 10. */
 export function rate(value: number): string {
-  return value > 0 && value < 10 ? value.toFixed(1) : count(value);
+  return value < 10 ? String(Number(value.toPrecision(2))) : count(value);
+}
+
+/** Format a count with its sign. */
+export function signed(value: number): string {
+  return `${["−", "", "+"][Math.sign(Math.round(value)) + 1]}${count(Math.abs(value))}`;
+}
+
+export function bandwidth(bytesPerS: number): string {
+  return `${bytes(bytesPerS)}/s`;
+}
+
+/** Format a count with a noun that forms its plural with "s". */
+export function plural(value: number, noun: string): string {
+  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+export function capitalize(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
 export function bytes(value: number): string {
@@ -38,9 +56,9 @@ export function percent(ratio: number | null): string {
   return `${value.toFixed(value === 100 ? 0 : 1)}%`;
 }
 
-/** Remove an all-zero fraction from an axis label: "1.00 ms" becomes "1 ms". */
+/** Remove trailing zeros from an axis label: "1.50 ms" becomes "1.5 ms". */
 export function tick(text: string): string {
-  return text.replace(/\.0+(?=\D|$)/, "");
+  return text.replace(/\.\d+/, (fraction) => fraction.replace(/\.?0+$/, ""));
 }
 
 /** Format a latency in the best-fitting unit, or as a dash if it is 0. */

@@ -4,7 +4,7 @@ import { makeHref, parseRoute } from "./hash_router.ts";
 
 test("a URL parameter keeps its own query string, encoded or not", () => {
   const url = "http://a.test/p?x=1";
-  for (const hash of [`#/purge?kind=urls&value=${url}`, makeHref("purge", { value: url })]) {
+  for (const hash of [`#/cache?kind=urls&value=${url}`, makeHref("cache", { value: url })]) {
     assert.equal(parseRoute(hash).query.get("value"), url);
   }
 });

@@ -1,4 +1,4 @@
-// Hash-based routing. View state lives in the URL, such as `#/requests?status=5xx`, so that views
+// Hash-based routing. View state lives in the URL, such as `#/traffic?status=5xx`, so that views
 // can be bookmarked and shared and the back button works.
 
 import { useSyncExternalStore } from "react";
@@ -15,12 +15,13 @@ export function parseRoute(hash: string): Route {
 }
 
 /**
- * Build a link to a page. It keeps the selected site unless `query` sets `site`; empty values are
- * omitted.
+ * Build a link to a page. It keeps the selected site, node and time range unless `query` sets them.
+ * Empty values are omitted.
  */
 export function makeHref(page: string, query: Record<string, string> = {}): string {
-  const site = parseRoute(globalThis.location?.hash ?? "").query.get("site") ?? "";
-  const given = Object.entries({ site, ...query }).filter(([, value]) => value !== "");
+  const current = parseRoute(globalThis.location?.hash ?? "").query;
+  const scope = Object.fromEntries(["site", "node", "range"].map((name) => [name, current.get(name) ?? ""]));
+  const given = Object.entries({ ...scope, ...query }).filter(([, value]) => value !== "");
   const text = new URLSearchParams(given).toString();
   return `#/${page}${text ? `?${text}` : ""}`;
 }

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { History } from "./api_types.ts";
-import { append, findIsolatedPoints, selectSeries, quantile, offloadRatio, total } from "./time_series.ts";
+import type { History, TrafficPeriod } from "./api_types.ts";
+import {
+  append, findIsolatedPoints, findQuantileBucket, listEndedPeriods, offloadRatio, smoothHistory, sumHistory,
+} from "./time_series.ts";
 
 const columns = [
   "time", "requests", "lookups", "hits", "errors", "sent_bytes", "origin_requests", "origin_bytes",
@@ -24,10 +26,22 @@ test("append skips duplicate points and drops expired ones", () => {
   assert.deepEqual(later.map((each) => each[0]), [1001, 1301]);
 });
 
-test("node downtime becomes a gap in the series", () => {
-  const [times, values] = selectSeries(make(1000, 1001, 1050), "5m", (value) => value("requests"));
-  assert.deepEqual(times, [1000, 1001, 1002, 1050]);
-  assert.deepEqual(values, [10, 10, null, 10]);
+test("smoothing omits the unfinished period, and downtime has no seconds", () => {
+  const found = smoothHistory(make(1000, 1001, 1010, 1015), "5m");
+  assert.deepEqual(found.map(({ time, seconds, requests }) => [time, seconds, requests]), [[1000, 2, 20], [1005, 0, 0], [1010, 1, 10]]);
+  assert.deepEqual(smoothHistory(make(), "5m"), []);
+});
+
+test("analytics omit the periods that some nodes may not have reported yet", () => {
+  const points = [0, 7, 0, 9, 1].map((requests, index) => ({ time: 60 * index, requests }) as TrafficPeriod);
+  const list = (now: number) => listEndedPeriods({ points, now }).map(({ requests, seconds }) => [requests, seconds]);
+  assert.deepEqual(list(241), [[7, 60], [0, 60]]);
+  assert.deepEqual(list(270), [[7, 60], [0, 60], [9, 60]]);
+});
+
+test("a histogram gives the bucket of a quantile", () => {
+  assert.deepEqual([0.5, 0.99].map((share) => findQuantileBucket([90, 0, 8, 2], share)), [0, 3]);
+  assert.equal(findQuantileBucket([0, 0], 0.5), null);
 });
 
 test("values between two gaps are reported as isolated", () => {
@@ -36,22 +50,17 @@ test("values between two gaps are reported as isolated", () => {
 });
 
 test("totals weight each rate by its interval", () => {
-  const found = total(make(1000, 1010), "1h");
-  assert.equal(found.sums.requests, 200);
-  assert.equal(found.hitRatio, 0.5);
-  assert.equal(found.byteRatio, 0.9);
-  assert.equal(found.offloadedRequests, 160);
+  const found = sumHistory(make(1000, 1010), "hour");
+  assert.deepEqual([found.requests, found.hits, found.seconds], [200, 100, 20]);
 });
 
 test("quantiles cover the whole range, not only the last point", () => {
   const timed = (requests: number, s: number) => [0, requests, 0, 0, 0, 0, 0, 0, s, 1.5 * s, 2 * s];
-  const find = (share: number, ...points: number[][]) =>
-    quantile({ ...make(), tiers: [{ interval_s: 1, points }] }, "5m", share);
-  assert.equal(find(0.5, timed(0, 0)), 0);
-  assert.equal(find(0.99, timed(5, 1), timed(0, 0)).toFixed(2), "2.00");
-  const mixed = [timed(98, 0.001), timed(2, 1), timed(0, 0)];
-  assert.equal(find(0.5, ...mixed).toFixed(4), "0.0010");
-  assert.equal(find(0.99, ...mixed).toFixed(2), "1.00");
+  const sum = (...points: number[][]) => sumHistory({ ...make(), tiers: [{ interval_s: 1, points }] }, "5m");
+  assert.equal(sum(timed(0, 0)).p50_s, 0);
+  assert.equal(sum(timed(5, 1), timed(0, 0)).p99_s.toFixed(2), "2.00");
+  const mixed = sum(timed(98, 0.001), timed(2, 1), timed(0, 0));
+  assert.deepEqual([mixed.p50_s.toFixed(4), mixed.p99_s.toFixed(2)], ["0.0010", "1.00"]);
 });
 
 test("offload is 0 if more was fetched than sent, and null without traffic", () => {

@@ -1,24 +1,24 @@
-// Time series helpers for the node's history: column selection, totals and quantile estimates.
+// Conversion of the node's history and the cluster's analytics to the values that charts show.
+// A chart contains only periods that have ended, because an unfinished one looks like a drop.
 
-import type { History } from "./api_types.ts";
+import type { Analytics, History, TrafficPeriod } from "./api_types.ts";
+import type { Range } from "./scope.ts";
 
-export type Column =
-  | "requests" | "lookups" | "hits" | "errors" | "sent_bytes"
-  | "origin_requests" | "origin_bytes" | "p50_s" | "p95_s" | "p99_s";
+const COUNTERS = ["requests", "lookups", "hits", "errors", "sent_bytes", "origin_requests", "origin_bytes"] as const;
 
-export const RANGES = { "5m": 0, "1h": 1, "24h": 2 } as const;
-export type Range = keyof typeof RANGES;
+/** Totals of a period of the node's history. Its percentiles are 0 if there were no requests. */
+export type Sums = Record<(typeof COUNTERS)[number] | "time" | "seconds" | "p50_s" | "p99_s", number>;
 
-export interface Totals {
-  seconds: number;
-  sums: Record<Column, number>;
-  hitRatio: number | null;
-  /** Share of the bytes sent to clients that were not fetched from an origin. */
-  byteRatio: number | null;
-  errorRatio: number | null;
-  offloadedRequests: number;
-  offloadedBytes: number;
-}
+/** Length of each tier of the history. */
+const RETENTION_S = [300, 3600, 86_400];
+/** Length of a chart's periods for each tier, which gives 48 to 60 points. */
+const SMOOTHING_S = [5, 60, 1800];
+/** Time within which all nodes publish a period's counts after it ends. */
+const REPLICATION_S = 5;
+/** Upper bounds of the response time histogram in the analytics. */
+export const DURATION_BOUNDS_MS = [1, 4, 16, 64, 256, 1024];
+
+const findTier = (range: Range) => (range === "5m" ? 0 : range === "hour" ? 1 : 2);
 
 /** Return the history with the newest point of each tier added and expired points removed. */
 export function append(history: History, newest: (number[] | null)[]): History {
@@ -27,80 +27,52 @@ export function append(history: History, newest: (number[] | null)[]): History {
     const last = tier.points.at(-1);
     if (!point || (last && last[0]! >= point[0]!)) return tier;
     const oldest = point[0]! - RETENTION_S[index]!;
-    const points = [...tier.points, point];
-    const first = points.findIndex((each) => each[0]! >= oldest);
-    return { ...tier, points: first > 0 ? points.slice(first) : points };
+    return { ...tier, points: [...tier.points, point].filter((each) => each[0]! >= oldest) };
   });
   return { ...history, tiers };
 }
 
-const RETENTION_S = [300, 3600, 86_400];
-
-/** Return timestamps and computed values. Downtime becomes a null, which charts draw as a gap. */
-export function selectSeries(
-  history: History, range: Range, make: (value: (column: Column) => number) => number | null,
-): [number[], (number | null)[]] {
-  const tier = history.tiers[RANGES[range]]!;
-  const times: number[] = [];
-  const values: (number | null)[] = [];
-  for (const point of tier.points) {
-    const before = times.at(-1);
-    if (before !== undefined && point[0]! - before > 3 * tier.interval_s) {
-      times.push(before + tier.interval_s);
-      values.push(null);
-    }
-    times.push(point[0]!);
-    values.push(make((column) => point[history.columns.indexOf(column)]!));
-  }
-  return [times, values];
+export function sumHistory(history: History, range: Range): Sums {
+  const { points, interval_s } = history.tiers[findTier(range)]!;
+  return sumPoints(history.columns, points, interval_s, points[0]?.[0] ?? 0);
 }
 
-/** Return the indexes of values with a gap on both sides, which charts must draw as dots. */
-export function findIsolatedPoints(values: readonly (number | null | undefined)[]): number[] {
-  return values.flatMap((value, index) =>
-    value != null && values[index - 1] == null && values[index + 1] == null ? [index] : [],
-  );
-}
-
-/**
- * Sum each column over a range. Points are per-second rates, so each is weighted by its interval.
- */
-export function total(history: History, range: Range): Totals {
-  const tier = history.tiers[RANGES[range]]!;
-  const sums = {} as Record<Column, number>;
-  history.columns.forEach((name, index) => {
-    if (name === "time") return;
-    sums[name as Column] = tier.points.reduce(
-      (sum, point) => sum + point[index]! * tier.interval_s, 0,
-    );
+/** Merge the history into periods that suit the range. Periods of downtime have 0 seconds. */
+export function smoothHistory(history: History, range: Range): Sums[] {
+  const { points, interval_s } = history.tiers[findTier(range)]!;
+  const length = SMOOTHING_S[findTier(range)]!;
+  const periods = points.map((point) => Math.floor(point[0]! / length));
+  const first = periods[0] ?? 0;
+  const count = Math.min(RETENTION_S[findTier(range)]! / length, Math.max(0, (periods.at(-1) ?? 0) - first));
+  return Array.from({ length: count }, (_, index) => {
+    const period = periods.at(-1)! - count + index;
+    return sumPoints(history.columns, points.filter((__, at) => periods[at] === period), interval_s, period * length);
   });
+}
+
+/** Points are per-second rates, so each is weighted by its interval. */
+function sumPoints(columns: string[], points: number[][], intervalS: number, time: number): Sums {
+  const column = (name: string) => points.map((point) => point[columns.indexOf(name)]!);
+  const sums = COUNTERS.map((name) => [name, column(name).reduce((sum, value) => sum + value * intervalS, 0)]);
+  const [requests, p50, p95, p99] = [column("requests"), column("p50_s"), column("p95_s"), column("p99_s")];
+  const timed = requests.flatMap((weight, at) => (weight > 0 && p50[at]! > 0
+    ? [{ weight, marks: [p50[at]! / 2, p50[at]!, p95[at]!, p99[at]!, 2 * p99[at]!].map(Math.log) }] : []));
   return {
-    seconds: tier.points.length * tier.interval_s,
-    sums,
-    hitRatio: ratio(sums.hits, sums.lookups),
-    byteRatio: offloadRatio(sums.sent_bytes, sums.origin_bytes),
-    errorRatio: ratio(sums.errors, sums.requests),
-    offloadedRequests: Math.max(0, sums.requests - sums.origin_requests),
-    offloadedBytes: Math.max(0, sums.sent_bytes - sums.origin_bytes),
+    ...Object.fromEntries(sums), time, seconds: points.length * intervalS, p50_s: quantile(timed, 0.5), p99_s: quantile(timed, 0.99),
   };
 }
 
 /**
- * Estimate a response time quantile over a range, in seconds; 0 if there were no requests. Each
- * point only has p50, p95 and p99, so response times are assumed to be log-uniform between them.
+ * Estimate a response time quantile in seconds. Each point only has p50, p95 and p99, so response
+ * times are assumed to be log-uniform between them.
  */
-export function quantile(history: History, range: Range, share: number): number {
-  const at = (["requests", "p50_s", "p95_s", "p99_s"] as const).map((name) => history.columns.indexOf(name));
-  const points = history.tiers[RANGES[range]]!.points
-    .map((point) => at.map((index) => point[index]!) as [number, number, number, number])
-    .filter(([requests, p50]) => requests > 0 && p50 > 0)
-    .map(([requests, p50, p95, p99]) => ({ requests, marks: [p50 / 2, p50, p95, p99, 2 * p99].map(Math.log) }));
+function quantile(points: { weight: number; marks: number[] }[], share: number): number {
   if (points.length === 0) return 0;
-  const wanted = share * points.reduce((sum, { requests }) => sum + requests, 0);
+  const wanted = share * points.reduce((sum, { weight }) => sum + weight, 0);
   let [low, high] = [Math.log(1e-7), Math.log(1e5)];
   while (high - low > 1e-4) {
     const middle = (low + high) / 2;
-    const within = points.reduce((sum, { requests, marks }) => sum + requests * interpolateCdf(marks, middle), 0);
+    const within = points.reduce((sum, { weight, marks }) => sum + weight * interpolateCdf(marks, middle), 0);
     if (within < wanted) low = middle;
     else high = middle;
   }
@@ -114,6 +86,29 @@ function interpolateCdf(marks: number[], value: number): number {
   if (above <= 0) return above === 0 ? 0 : 1;
   const part = (value - marks[above - 1]!) / (marks[above]! - marks[above - 1]!);
   return CUMULATIVE_SHARES[above - 1]! + part * (CUMULATIVE_SHARES[above]! - CUMULATIVE_SHARES[above - 1]!);
+}
+
+/** Return the periods for which all nodes have reported, starting at the first one with traffic. */
+export function listEndedPeriods({ points, now }: Pick<Analytics, "points" | "now">): (TrafficPeriod & { seconds: number })[] {
+  const ended = points.flatMap((point, index) => {
+    const end = points[index + 1]?.time ?? Infinity;
+    return end + REPLICATION_S <= now ? [{ ...point, seconds: end - point.time }] : [];
+  });
+  const first = ended.findIndex(({ requests }) => requests > 0);
+  return first < 0 ? [] : ended.slice(first);
+}
+
+/** Return the index of the histogram bucket that contains a quantile, or null if it is empty. */
+export function findQuantileBucket(histogram: number[], share: number): number | null {
+  let rest = share * histogram.reduce((sum, value) => sum + value, 0);
+  return rest > 0 ? histogram.findIndex((value) => (rest -= value) <= 0) : null;
+}
+
+/** Return the indexes of values with a gap on both sides, which charts must draw as dots. */
+export function findIsolatedPoints(values: readonly (number | null | undefined)[]): number[] {
+  return values.flatMap((value, index) =>
+    value != null && values[index - 1] == null && values[index + 1] == null ? [index] : [],
+  );
 }
 
 export function ratio(part: number, whole: number): number | null {

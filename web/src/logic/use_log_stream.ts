@@ -1,10 +1,10 @@
-// The access log stream for the Requests page: the most recent entries and a count of dropped ones.
+// The access log stream for the Traffic page: the most recent entries, and what is missing from them.
 
-import { useEffect, useRef, useState } from "react";
+import { useEffect, useState } from "react";
 import { ApiError, streamEvents } from "./admin_api_client.ts";
 import type { LogLine } from "./api_types.ts";
 
-export const LINES_MAX = 100;
+const ROWS_MAX = 10_000;
 const IDLE_TIMEOUT_MS = 25_000;
 const RENDER_INTERVAL_MS = 500;
 const RETRY_DELAY_MS = 2_000;
@@ -14,61 +14,63 @@ export interface Row extends LogLine {
 }
 
 interface LogState {
+  /** Newest first. */
   rows: Row[];
-  /** Entries received since the filters last changed, including those no longer in `rows`. */
-  seen: number;
   lost: number;
+  /** Why a member's log is not included, by node ID. */
+  excluded: Record<number, string>;
   errorText: string;
 }
 
-const EMPTY: LogState = { rows: [], seen: 0, lost: 0, errorText: "" };
+const EMPTY: LogState = { rows: [], lost: 0, excluded: {}, errorText: "" };
+let nextId = 0;
 
 /**
  * Stream the entries that match `query`. Streaming stops while the tab is hidden or paused, because
- * the node only records request details while a client is subscribed.
+ * a node only records request details while a client is subscribed. When `members` changes, the
+ * stream is reopened, so that it includes a node that has returned.
  */
-export function useRequests(query: string, isPaused: boolean): LogState {
-  const [lines, setLines] = useState<LogState>(EMPTY);
+export function useRequests(query: string, members: string, isPaused: boolean): LogState {
+  const [state, setState] = useState<LogState>(EMPTY);
   const isHidden = useHidden();
-  const pending = useRef<Row[]>([]);
-  useEffect(() => setLines(EMPTY), [query]);
+  useEffect(() => setState(EMPTY), [query]);
   useEffect(() => {
     if (isPaused || isHidden) return undefined;
     const controller = new AbortController();
+    let pending: Row[] = [];
     let lost = 0;
-    let id = 0;
+    const follow = async () => {
+      let isFirst = true;
+      for await (const event of streamEvents(`log?${query}`, IDLE_TIMEOUT_MS, controller.signal)) {
+        if (isFirst) setState((old) => ({ ...old, excluded: {}, errorText: "" }));
+        isFirst = false;
+        if (event === null) continue;
+        const data = JSON.parse(event.data);
+        if (event.name === "lost") lost += data.lost;
+        else if (event.name === "excluded") setState((old) => ({ ...old, excluded: { ...old.excluded, [data.node]: data.error } }));
+        else pending.push({ ...data, id: nextId++ });
+      }
+    };
     const run = async () => {
       while (!controller.signal.aborted) {
-        try {
-          for await (const event of streamEvents(`log?${query}`, IDLE_TIMEOUT_MS, controller.signal)) {
-            if (event?.name === "lost") lost += (JSON.parse(event.data) as { lost: number }).lost;
-            else if (event) pending.current.push({ ...(JSON.parse(event.data) as LogLine), id: id++ });
-          }
-        } catch (error) {
-          if (error instanceof ApiError) setLines((old) => ({ ...old, errorText: error.message }));
-        }
+        await follow().catch((error) => error instanceof ApiError && setState((old) => ({ ...old, errorText: error.message })));
         await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
       }
     };
     void run();
     const timer = setInterval(() => {
-      const rows = pending.current.splice(0);
-      if (rows.length === 0) return;
-      const lostNow = lost;
-      lost = 0;
-      setLines((old) => ({
-        rows: [...rows.slice(-LINES_MAX).reverse(), ...old.rows].slice(0, LINES_MAX),
-        seen: old.seen + rows.length,
-        lost: old.lost + lostNow,
-        errorText: "",
-      }));
+      if (pending.length === 0) return;
+      // Nodes send their entries in batches, so a merged stream is not in order of time.
+      const [rows, lostNow] = [pending.slice(-ROWS_MAX).sort((a, b) => (a.ts < b.ts ? 1 : -1)), lost];
+      [pending, lost] = [[], 0];
+      setState((old) => ({ ...old, rows: [...rows, ...old.rows].slice(0, ROWS_MAX), lost: old.lost + lostNow }));
     }, RENDER_INTERVAL_MS);
     return () => {
       controller.abort();
       clearInterval(timer);
     };
-  }, [query, isPaused, isHidden]);
-  return lines;
+  }, [query, members, isPaused, isHidden]);
+  return state;
 }
 
 function useHidden(): boolean {

@@ -1,155 +1,155 @@
-// The Cluster page: leader, replication lag, shared cache nodes and membership actions.
+// The Cluster page: the state of each node, the topology, join tokens and membership actions.
 
-import { useState } from "react";
-import type { Member, MemberHealth, Store } from "../logic/api_types.ts";
-import { age, bytes, count, latency, NONE } from "../logic/format.ts";
+import { useEffect, useState } from "react";
+import { callApi } from "../logic/admin_api_client.ts";
+import type { MemberHealth, NewJoinToken, RoundTrips, Status, Store } from "../logic/api_types.ts";
+import { age, bytes, clock, count, latency, NONE, plural } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { Command } from "../components/cli_command.tsx";
-import { type Action, ActionForm } from "../components/confirm_action.tsx";
-import { JoinInstructions } from "../components/join_instructions.tsx";
-import { Table } from "../components/table.tsx";
+import { Command, LoginHint } from "../components/cli_command.tsx";
+import { type Action, ActionDialog, Dialog } from "../components/confirm_action.tsx";
+import { Folded } from "../components/folded.tsx";
 import { LeaderHistory } from "../components/leader_timeline.tsx";
-import { Tile } from "./objects.tsx";
+import { ErrorNotice } from "../components/prose.tsx";
+import { Table } from "../components/table.tsx";
+import { MEMBER_TONES, State, type Tile, Tiles } from "../components/tiles.tsx";
+import { describeRoundTrip, Topology, TOPOLOGY_NODES_MAX } from "../components/topology.tsx";
+import { usePoll } from "../components/use_poll.ts";
 import type { PageProps } from "./index.ts";
 
-export function Cluster({ live }: PageProps) {
-  const { store, shared, reasons, members } = live.status;
+const DNS_LABELS: Record<string, string> = { live: "in rotation", silent: "removed", unready: "removed: not ready", unreached: "removed: unreachable" };
+
+export function Cluster({ live: { status, now } }: PageProps) {
+  const { store, members } = status;
+  const own = Number(status.id);
   const [action, setAction] = useState<Action | null>(null);
+  const [isAdding, setAdding] = useState(false);
   const [done, setDone] = useState("");
   const { can_operate } = useSession();
-  const choose = (next: Action) => { setDone(""); setAction(next); };
+  const measured = usePoll<RoundTrips>("members/round-trips", 5_000).data?.members ?? [];
+  const roundTrips = new Map(measured.map(({ node, rtt_s }) => [node, rtt_s]));
   return (
     <>
-      <div className="heading">
-        <h1>Cluster</h1>
-        <Command text="neurocache ctl members list" />
-      </div>
-      {members.length > 1 && <Health members={members} />}
-      {store && <StoreTiles store={store} />}
-      {store && <Members store={store} health={members} isDrained={reasons.includes("drained")} onAction={can_operate ? choose : null} />}
-      {store?.members.length === 1 && <JoinInstructions first={store.members[0]!} origin={live.status.origins[0]?.url} />}
-      <p className={done ? "notice" : "hidden"} role="status">{done}</p>
-      {action && <ActionForm key={action.title} action={action} onEnd={(text) => { setAction(null); setDone(text); }} />}
-      {store && !can_operate && (
-        <p className="notice">
-          To manage the cluster here, open the login link that this command prints: <Command text="neurocache ctl dashboard" />
-        </p>
-      )}
+      <p className={done ? "notice good" : "hidden"} role="status">{done}</p>
+      <Table
+        caption="Nodes" note={`${members.filter(({ state }) => state === "up").length} of ${members.length} up`}
+        action={store && <button type="button" className="main" onClick={() => setAdding(true)}>Add a node</button>}
+        columns={["Node", "State", "Role", "Region", "Version", "DNS", "Round trip", "Last seen", ...(can_operate ? ["Actions"] : [])]}
+        textColumns={[1, 2, 3, 4, 5]} wideColumns={[2, 4, 5, 6, 7]} isProse empty=""
+        rows={members.map((member) => {
+          const { node, state, role, region, version, dns, last_seen_s, reasons } = member;
+          return {
+            key: String(node),
+            cells: [
+              <><b>node&nbsp;{node}</b>{node === own && <span className="muted"> (this&nbsp;node)</span>}</>,
+              <><State tone={MEMBER_TONES[state]} text={state} />{reasons.length > 0 && <span className="muted block">{reasons.join(", ")}</span>}</>,
+              role, <span className="nowrap">{region ?? NONE}</span>, version ?? NONE, dns === null ? NONE : DNS_LABELS[dns] ?? dns,
+              describeRoundTrip(state, roundTrips.get(node)), last_seen_s === null || node === own ? NONE : `${age(last_seen_s)} ago`,
+              ...(can_operate ? [<Actions status={status} member={member} onAction={setAction} />] : []),
+            ],
+          };
+        })}
+        footer={<Command text="neurocache ctl status" />}
+      />
       <div className="columns">
-        {store && <LeaderHistory terms={store.terms} now={live.now} />}
-        {shared && shared.nodes.length > 0 && (
-          <section className="card">
-            <Table
-              caption={`Shared cache: ${count(shared.entries)} directory entries, ${count(shared.purge_last - shared.purge_position)} purges pending`}
-              columns={["Node", "Peer address", "Load"]} textColumns={[1]} empty=""
-              rows={shared.nodes.map(({ node, content_address, load }) => ({
-                key: String(node),
-                cells: [`node ${node}`, content_address || "–", `${Math.round(load / 10)} %`],
-              }))}
-            />
-          </section>
-        )}
+        {members.length > 1 && members.length <= TOPOLOGY_NODES_MAX && <Topology members={members} own={own} roundTrips={roundTrips} />}
+        {store && <Tiles tiles={listQuorumTiles(status, store)} />}
       </div>
+      {!store && !status.shared && <p className="notice">This node runs without a cluster. To create one, use <code>neurocache up</code> and <code>neurocache join</code>.</p>}
+      {!can_operate && <LoginHint purpose="manage nodes" />}
+      {(store || status.shared) && <Folded title="Replication internals"><Internals status={status} now={now} /></Folded>}
+      {action && <ActionDialog action={action} onEnd={(text) => { setAction(null); setDone(text); }} />}
+      {isAdding && (
+        <Dialog title="Add a node" onClose={() => setAdding(false)}>
+          {can_operate ? <JoinCommand /> : <LoginHint purpose="create a join token" />}
+        </Dialog>
+      )}
     </>
   );
 }
 
-function Health({ members }: { members: MemberHealth[] }) {
-  const upCount = members.filter(({ state }) => state === "up").length;
+function listQuorumTiles({ members, dns, shared }: Status, store: Store): Tile[] {
+  const voters = members.filter(({ role }) => role !== "learner");
+  const running = voters.filter(({ state }) => state !== "down" && state !== "unknown").length;
+  const needed = Math.floor(voters.length / 2) + 1;
+  const spare = Math.max(0, running - needed);
+  const purgeLag = shared ? shared.purge_last - shared.purge_position : 0;
+  return [
+    ["Quorum", store.leader ? "yes" : "lost", `${running} of ${plural(voters.length, "voter")} running, ${needed} needed`, !store.leader],
+    ["Further failures tolerated", count(spare), "before purges and changes stop", spare === 0 && running < voters.length],
+    ["Leader", store.leader ? `node ${store.leader}` : "none", `${plural(store.counts.leader_changes, "change")} since node start`],
+    dns
+      ? ["In DNS rotation", `${dns.nodes.filter(({ state }) => state === "live").length} of ${dns.nodes.length}`, dns.zone]
+      : ["Pending purges", count(purgeLag), "on this node"],
+  ];
+}
+
+function JoinCommand() {
+  const [created, setCreated] = useState<NewJoinToken | null>(null);
+  const [errorText, setErrorText] = useState("");
+  useEffect(() => void callApi<NewJoinToken>("members/join-token", {}).then(setCreated, (error: Error) => setErrorText(error.message)), []);
+  if (errorText) {
+    return (
+      <>
+        <ErrorNotice text={errorText} />
+        <p>A node that was started with <code>neurocache serve</code> can issue join tokens after you stop it and run:</p>
+        <Command text="neurocache up --adopt" />
+      </>
+    );
+  }
+  if (!created) return <p className="muted">Creating a join token…</p>;
   return (
-    <section className="card">
-      <Table
-        caption={`Health: ${upCount} of ${members.length} up`}
-        columns={["Node", "State", "Region", "Version", "DNS", "Last seen"]} textColumns={[1, 2, 3, 4]} empty=""
-        rows={members.map(({ node, state, region, version, dns, last_seen_s }) => ({
-          key: String(node),
-          cells: [
-            `node ${node}`, state === "up" ? state : <b>{state.replace("_", " ")}</b>,
-            region ?? NONE, version ?? NONE, dns ?? NONE, last_seen_s === null ? NONE : `${age(last_seen_s)} ago`,
-          ],
-        }))}
-      />
-    </section>
+    <>
+      <p>Run this command on the new host. Add <code>--region NAME</code> if you use GeoDNS.</p>
+      <Command text={`neurocache join ${created.token}`} />
+      <p className="notice warning">
+        Treat the token like a password. It admits one node until {clock(created.expires_at)}, and gives that node the cluster's private keys.
+      </p>
+      <p className="muted">To revoke all unused tokens: <Command text="neurocache ctl join-token revoke" /></p>
+    </>
   );
 }
 
-function StoreTiles({ store }: { store: Store }) {
-  const leader = store.leader === 0 ? "none" : `node ${store.leader}`;
+function Internals({ status: { store, shared }, now }: { status: Status; now: number }) {
   return (
-    <dl className="tiles">
-      <Tile name="Leader" value={leader} note={`term ${count(store.term)}, leader changes: ${count(store.counts.leader_changes)}`} />
-      <Tile name="This node" value={store.role.replaceAll("_", " ")} note={store.votes ? "voting" : "not voting yet"} />
-      <Tile name="Commit index" value={count(store.commit_index)} note={`${count(store.queues.unapplied)} entries not yet applied`} />
-      <Tile name="KV store keys" value={count(store.keys)} note={`revision ${count(store.revision)}, ${bytes(store.bytes)}`} />
-      <Tile name="WAL fsync p50" value={latency(store.disk.sync_p50_s)} note={`p99 ${latency(store.disk.sync_p99_s)}`} />
-    </dl>
-  );
-}
-
-interface MembersProps {
-  store: Store;
-  health: MemberHealth[];
-  isDrained: boolean;
-  /** Null if the session is not allowed to change the cluster. */
-  onAction: ((action: Action) => void) | null;
-}
-
-function Members({ store, health, isDrained, onAction }: MembersProps) {
-  const isLeader = store.leader === store.node;
-  return (
-    <section className="card members">
-      <Table
-        caption="Members"
-        columns={["Node", "Role", "Raft address", ...(isLeader ? ["Lag (entries)"] : []), ...(onAction ? ["Actions"] : [])]}
-        textColumns={[1, 2]} empty="None"
-        rows={store.members.map((member) => ({
-          key: String(member.node),
-          cells: [
-            `node ${member.node}${member.node === store.node ? " (this node)" : ""}`,
-            <Role member={member} />, member.raft_address,
-            ...(isLeader ? [formatLag(member)] : []),
-            ...(onAction ? [<Actions store={store} health={health} member={member} isDrained={isDrained} onAction={onAction} />] : []),
-          ],
-        }))}
-      />
-      {!isLeader && store.leader !== 0 && (
-        <p className="muted footnote">Replication lag is only available on the leader. See the dashboard of node {store.leader}.</p>
+    <>
+      {store && (
+        <Tiles
+          tiles={[
+            ["Raft term", count(store.term), store.votes ? "this node votes" : "this node does not vote yet"],
+            ["Commit index", count(store.commit_index), `${count(store.queues.unapplied)} entries not yet applied`],
+            ["KV store keys", count(store.keys), `revision ${count(store.revision)}, ${bytes(store.bytes)}`],
+            ["WAL fsync p50", latency(store.disk.sync_p50_s), `p99 ${latency(store.disk.sync_p99_s)}`],
+          ]}
+        />
       )}
-    </section>
+      <div className="columns">
+        {store && (
+          <Table
+            caption="Raft members" note="Only the leader knows the lag" columns={["Node", "Raft address", "Lag (entries)"]} textColumns={[1]} isProse empty="None"
+            rows={store.members.map(({ node, raft_address, lag }) => ({ key: String(node), cells: [`node ${node}`, raft_address, lag === null ? NONE : count(lag)] }))}
+          />
+        )}
+        {shared && (
+          <Table
+            caption="Shared cache" note={`${count(shared.entries)} directory entries, ${count(shared.purge_last - shared.purge_position)} purges pending`}
+            columns={["Node", "Peer address", "Load"]} textColumns={[1]} isProse empty="None"
+            rows={shared.nodes.map(({ node, content_address, load }) => ({ key: String(node), cells: [`node ${node}`, content_address || NONE, `${Math.round(load / 10)}%`] }))}
+          />
+        )}
+      </div>
+      {store && <LeaderHistory terms={store.terms} now={now} />}
+    </>
   );
 }
 
-function formatLag({ lag }: Member): string {
-  return lag === null ? NONE : count(lag);
-}
-
-function Role({ member }: { member: Member }) {
-  return member.leader ? <b>leader</b> : <>{member.kind}</>;
-}
-
-interface ActionsProps extends MembersProps {
-  member: Member;
-  onAction: (action: Action) => void;
-}
-
-function Actions({ store, health, member, isDrained, onAction }: ActionsProps) {
-  const { node } = member;
-  const isOwn = node === store.node;
+function Actions({ status, member: { node, role, state }, onAction }: { status: Status; member: MemberHealth; onAction: (action: Action) => void }) {
   const actions: [string, Action][] = [];
-  const isDown = health.some((each) => each.node === node && each.state === "down");
-  if (member.kind === "voter" && !member.leader && !isDown) actions.push(["Make leader", makeTransfer(node)]);
-  if (isOwn) actions.push(isDrained ? ["Undo drain", makeDrain(node, false)] : ["Drain", makeDrain(node, true)]);
-  if (store.members.length > 1) actions.push(["Remove", makeRemoval(node)]);
+  if (role === "voter" && state !== "down") actions.push(["Make leader", makeTransfer(node)]);
+  if (String(node) === status.id) actions.push(status.reasons.includes("drained") ? ["Undo drain", makeDrain(node, false)] : ["Drain", makeDrain(node, true)]);
+  if (status.store && status.members.length > 1) actions.push(["Remove", makeRemoval(node)]);
   return (
     <span className="buttons">
-      {actions.map(([name, action]) => (
-        <button
-          key={name} type="button" className="quiet" aria-label={`${name}: node ${node}`}
-          onClick={() => onAction(action)}
-        >
-          {name}
-        </button>
-      ))}
+      {actions.map(([name, action]) => <button key={name} type="button" aria-label={`${name}: node ${node}`} onClick={() => onAction(action)}>{name}</button>)}
     </span>
   );
 }

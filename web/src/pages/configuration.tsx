@@ -1,74 +1,84 @@
-// The Configuration page: rollout status, revision history and an editor for the cluster
-// configuration.
+// The Configuration page: rollout status, editor and history of the cluster configuration, and the
+// effective settings of this node.
 
-import { useEffect, useState } from "react";
-import { callApi } from "../logic/admin_api_client.ts";
-import type { Difference, Pushed, RevisionRow, RevisionText, Revisions } from "../logic/api_types.ts";
+import { useState } from "react";
+import type { RevisionRow, Revisions } from "../logic/api_types.ts";
+import { age } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
-import { Command } from "../components/cli_command.tsx";
-import { type Action, ActionForm } from "../components/confirm_action.tsx";
+import { Command, LoginHint } from "../components/cli_command.tsx";
+import { RevisionDiff } from "../components/config_diff.tsx";
+import { ConfigEditor } from "../components/config_editor.tsx";
+import { type Action, ActionDialog, Dialog } from "../components/confirm_action.tsx";
+import { Folded } from "../components/folded.tsx";
+import { ErrorNotice, Prose } from "../components/prose.tsx";
+import { Settings } from "../components/settings.tsx";
 import { Table } from "../components/table.tsx";
+import { State, type Tone } from "../components/tiles.tsx";
 import { usePoll } from "../components/use_poll.ts";
+import type { PageProps } from "./index.ts";
 
-const DIFF_CLASSES: Record<string, string> = { "+": "added", "-": "removed", "@": "muted" };
-const STATE_LABELS: Record<RevisionRow["state"], string> = {
-  active: "active", rolling_out: "rolling out", superseded: "superseded", aborted: "aborted",
-};
+const STATE_TONES: Record<RevisionRow["state"], Tone> = { active: "good", rolling_out: "warn", superseded: "neutral", aborted: "bad" };
 
-export function Configuration() {
+export function Configuration({ live, query }: PageProps) {
+  if (!live.status.revision) {
+    return (
+      <>
+        <p className="notice">
+          This node uses a local configuration. To change it, edit the file and run <Command text="neurocache ctl config reload" />
+          <span className="muted block">
+            The editor, canary rollouts and rollback need the cluster configuration: use <code>neurocache up</code>, or start the node with <code>--shared-config</code>.
+          </span>
+        </p>
+        <Settings query={query} />
+      </>
+    );
+  }
+  return (
+    <>
+      <ClusterConfiguration now={live.now} />
+      <Folded title={`Effective settings of node ${live.status.id}`}><Settings query={query} /></Folded>
+    </>
+  );
+}
+
+function ClusterConfiguration({ now }: { now: number }) {
   const { data, errorText } = usePoll<Revisions>("config/history", 1000);
   const { can_operate } = useSession();
   const [action, setAction] = useState<Action | null>(null);
-  const [compared, setCompared] = useState<Difference | null>(null);
-  const [diffError, setDiffError] = useState("");
-  const compare = (number: number) => {
-    const query = number === data?.stable ? `new=${number}` : `old=${data?.stable ?? 0}&new=${number}`;
-    callApi<Difference>(`config/diff?${query}`).then(
-      (found) => { setCompared(found); setDiffError(""); }, (error: Error) => setDiffError(error.message),
-    );
-  };
-  const actions = (row: RevisionRow) => can_operate && (
+  const [compared, setCompared] = useState(0);
+  const listActions = ({ number, state }: RevisionRow, stable: number) => (
     <span className="buttons">
-      <button type="button" className="quiet" aria-label={`Compare ${row.number}`} onClick={() => compare(row.number)}>Compare</button>
-      {row.state === "superseded" && (
-        <button type="button" className="quiet" aria-label={`Roll back to ${row.number}`} onClick={() => setAction(makeRollback(row.number))}>Roll back</button>
-      )}
-      {row.state === "rolling_out" && <button type="button" className="quiet" onClick={() => setAction(makeAbort(row.number))}>Abort</button>}
+      {state === "superseded" && <button type="button" onClick={() => setAction(makeRollback(stable, number))}>Roll back to {number}</button>}
+      {state === "rolling_out" && <button type="button" onClick={() => setAction(makeAbort(number))}>Abort</button>}
+      <button type="button" aria-label={`Diff of revision ${number}`} onClick={() => setCompared(number)}>Diff</button>
     </span>
   );
   return (
     <>
-      <div className="heading">
-        <h1>Configuration</h1>
-        <Command text="neurocache ctl config history" />
-      </div>
-      {(errorText || diffError) && <p className="notice error" role="alert">{errorText || diffError}</p>}
+      <ErrorNotice text={errorText} />
       {data && <RolloutStatus revisions={data} />}
-      {!can_operate && (
-        <p className="notice">
-          To view and edit the configuration here, open the login link that this command prints: <Command text="neurocache ctl dashboard" />
-        </p>
-      )}
-      {data && can_operate && <Editor revisions={data} />}
-      {action && <ActionForm key={action.title} action={action} onEnd={() => setAction(null)} />}
-      {compared && (
-        <section className="card form">
-          <h2>Changes from revision {compared.old} to {compared.new}</h2>
-          <Diff lines={compared.lines} />
-        </section>
-      )}
+      {!can_operate && <LoginHint purpose="edit or roll back the configuration" />}
       {data && (
-        <section className="card">
+        <div className="columns editing">
+          {can_operate && <ConfigEditor revisions={data} />}
           <Table
-            caption="Revisions" columns={["Revision", "State", "Pushed", "Note", "Result", "Actions"]} textColumns={[1, 2, 3, 4, 5]}
-            empty="No revisions yet"
+            caption="History" columns={["Revision", ...(can_operate ? ["Actions"] : [])]} isProse empty="No revisions yet"
             rows={data.revisions.map((row) => ({
               key: String(row.number),
-              cells: [row.number, STATE_LABELS[row.state], `${new Date(row.at * 1000).toLocaleString()} on node ${row.node}`, row.note, row.decision, actions(row)],
+              cells: [
+                <>
+                  <b>{row.number}</b> <State tone={STATE_TONES[row.state]} text={row.state} /> {row.note}
+                  <span className="muted block" title={new Date(row.at * 1000).toLocaleString()}>{age(now - row.at)} ago on node {row.node}{row.decision && `; ${row.decision}`}</span>
+                </>,
+                ...(can_operate ? [listActions(row, data.stable)] : []),
+              ],
             }))}
+            footer={<Command text="neurocache ctl config history" />}
           />
-        </section>
+        </div>
       )}
+      {action && <ActionDialog action={action} onEnd={() => setAction(null)} />}
+      {compared > 0 && <Dialog title={`Changes in revision ${compared}`} onClose={() => setCompared(0)}><RevisionDiff from={0} to={compared} /></Dialog>}
     </>
   );
 }
@@ -78,85 +88,30 @@ function RolloutStatus({ revisions }: { revisions: Revisions }) {
   const newest = revisions.revisions[0];
   const running = nodes.filter(({ revision }) => revision === stable).length;
   let text = stable ? `Revision ${stable} is active on ${running} of ${nodes.length + unmanaged_nodes.length + down_nodes.length} nodes` : "The cluster has no configuration yet";
-  if (next) text = canary_node ? `Revision ${next} is running on canary node ${canary_node}: ${canary_elapsed_s} of ${newest?.canary_s} s` : `All nodes are validating revision ${next}`;
+  if (next) text = canary_node ? `Revision ${next} is running on canary node ${canary_node}` : `All nodes are validating revision ${next}`;
   return (
-    <section className="card form" aria-live="polite">
-      <h2>{text}</h2>
+    <section className="card form">
+      <h2 aria-live="polite">{text}</h2>
+      {next > 0 && canary_node > 0 && newest && (
+        <label className="block">
+          Canary phase: {canary_elapsed_s} of {newest.canary_s} s. The revision is rolled back if the canary has more errors than the other nodes.
+          <progress value={canary_elapsed_s} max={newest.canary_s} />
+        </label>
+      )}
       {next > 0 && replay.map((line) => <p key={line}>{line}</p>)}
-      {newest?.state === "aborted" && <p className="notice error">Revision {newest.number} was aborted: {newest.decision}</p>}
-      {nodes.map(({ node, error }) => error && <p key={node} className="notice error">Node {node} cannot apply the active revision: {error}</p>)}
-      {down_nodes.map((node) => <p key={node} className="notice error">Node {node} is down. It applies the active revision when it returns.</p>)}
-      {unmanaged_nodes.map((node) => <p key={node} className="notice">Node {node} does not use the cluster configuration</p>)}
+      {newest?.state === "aborted" && <p className="notice error">Revision {newest.number} was aborted: <Prose text={newest.decision} /></p>}
+      {nodes.map(({ node, error }) => error && <p key={node} className="notice error">Node {node} cannot apply the active revision: <Prose text={error} /></p>)}
+      {down_nodes.map((node) => <p key={node}><State tone="bad" text={`node ${node} is down`} /> It applies the active revision when it returns.</p>)}
+      {unmanaged_nodes.map((node) => <p key={node}>Node {node} does not use the cluster configuration.</p>)}
     </section>
   );
 }
 
-function Editor({ revisions: { stable, next } }: { revisions: Revisions }) {
-  const [base, setBase] = useState<RevisionText | null>(null);
-  const [text, setText] = useState("");
-  const [note, setNote] = useState("");
-  const [preview, setPreview] = useState<Pushed | null>(null);
-  const [errorText, setErrorText] = useState("");
-  // Keep unsaved edits when another revision becomes active, unless it has the same text.
-  useEffect(() => {
-    if (base?.number === stable) return undefined; // Loading it again would overwrite edits made meanwhile.
-    let isMounted = true;
-    callApi<RevisionText>(`config/revision?number=${stable}`).then((found) => {
-      if (!isMounted || (base !== null && text !== base.text && text !== found.text)) return;
-      setBase(found);
-      setText(found.text);
-    }, (error: Error) => setErrorText(error.message));
-    return () => { isMounted = false; };
-  }, [stable, base === null]);
-  if (base === null) return errorText ? <p className="notice error" role="alert">{errorText}</p> : null;
-  const push = (dry_run: boolean) => {
-    callApi<Pushed>("config/push", { text, note, base: base.number, name: "line", dry_run }).then(
-      (found) => { setPreview(dry_run ? found : null); setErrorText(""); },
-      (error: Error) => { setPreview(null); setErrorText(error.message); },
-    );
-  };
-  return (
-    <form className="card form" onSubmit={(event) => { event.preventDefault(); push(true); }}>
-      <label className="block">
-        Configuration, based on revision {base.number}
-        <textarea rows={16} value={text} spellCheck={false} onChange={(event) => { setText(event.target.value); setPreview(null); }} />
-      </label>
-      {base.files.length > 0 && <p className="muted">The files of this revision stay unchanged. To change them, use <code>neurocache ctl config push</code>.</p>}
-      {errorText && <pre className="notice error lines" role="alert">{errorText}</pre>}
-      <div className="buttons">
-        <button type="submit" className="main" disabled={text === base.text || next > 0}>Preview changes</button>
-        <button type="button" className="quiet" disabled={text === base.text} onClick={() => { setBase(null); setPreview(null); setErrorText(""); }}>
-          Discard
-        </button>
-      </div>
-      {preview && (
-        <>
-          <Diff lines={preview.lines} />
-          {preview.replay.map((line) => <p key={line}>On this node, {line}</p>)}
-          <label className="block">
-            Note for the revision history
-            <input value={note} maxLength={200} onChange={(event) => setNote(event.target.value)} />
-          </label>
-          <button type="button" className="danger" onClick={() => push(false)}>Push to all nodes</button>
-        </>
-      )}
-    </form>
-  );
-}
-
-function Diff({ lines }: { lines: string[] }) {
-  if (lines.length === 0) return <p>No changes</p>;
-  return (
-    <pre className="lines" tabIndex={0}>
-      {lines.map((line, index) => <span key={index} className={DIFF_CLASSES[line[0] ?? ""]}>{line}{"\n"}</span>)}
-    </pre>
-  );
-}
-
-function makeRollback(number: number): Action {
+function makeRollback(stable: number, number: number): Action {
   return {
     title: `Roll back to revision ${number}`,
     text: "All nodes validate the revision and apply it without a canary phase. Sites whose caching rules change are purged.",
+    details: <RevisionDiff from={stable} to={number} />,
     command: `neurocache ctl config rollback ${number}`,
     button: "Roll back now", path: "config/rollback", body: { to: number },
   };

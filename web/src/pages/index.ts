@@ -1,67 +1,60 @@
-// The page registry, in navigation order. A page is hidden if the node has no data for it.
+// The page registry, in navigation order.
 
 import type { ComponentType } from "react";
 import type { History, LiveEvent, Site } from "../logic/api_types.ts";
+import type { Coverage, Scope } from "../logic/scope.ts";
+import { Cache } from "./cache.tsx";
 import { Cluster } from "./cluster.tsx";
 import { Configuration } from "./configuration.tsx";
-import { Explain } from "./explain.tsx";
 import { Learning } from "./learning.tsx";
-import { Objects } from "./objects.tsx";
+import { Origins } from "./origins.tsx";
 import { Overview } from "./overview.tsx";
-import { Predictions } from "./predictions.tsx";
-import { Purge } from "./purge.tsx";
-import { Requests } from "./requests.tsx";
-import { Settings } from "./settings.tsx";
-import { Sites } from "./sites.tsx";
+import { Traffic } from "./traffic.tsx";
 
 export interface PageProps {
   live: LiveEvent;
   history: History;
   query: URLSearchParams;
-  /** The selected site, or null for all sites. */
+  scope: Scope;
+  /** The site that `scope` names, or null for all sites. */
   site: Site | null;
 }
 
-interface Page {
+export interface Page extends Coverage {
   name: string;
   title: string;
+  /** Path data of a 24 by 24 outline icon. */
+  icon: string;
   View: ComponentType<PageProps>;
-  isAvailable?: (live: LiveEvent) => boolean;
-  /** Shown when a site is selected, to say which content is not filtered by site. */
-  scopeNote?: string;
 }
 
-const PAGES: Page[] = [
-  { name: "overview", title: "Overview", View: Overview },
-  { name: "requests", title: "Requests", View: Requests },
-  { name: "explain", title: "Explain", View: Explain },
-  { name: "purge", title: "Purge", View: Purge },
-  { name: "objects", title: "Objects", View: Objects },
+export const PAGES: Page[] = [
   {
-    name: "cluster", title: "Cluster", View: Cluster, scopeNote: "all sites share these nodes",
-    isAvailable: ({ status: { store, shared } }) => Boolean(store) || (shared?.nodes.length ?? 0) > 1,
+    name: "overview", title: "Overview", View: Overview, icon: "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z",
+    sites: "any", nodes: "any", ranges: ["5m", "hour", "day", "month", "year"],
   },
   {
-    name: "prediction", title: "Prediction", View: Predictions,
-    scopeNote: "the statistics cover the entire node, and only the predicted next requests are specific to this site",
-    isAvailable: ({ prediction }) => prediction?.enabled ?? false,
+    name: "traffic", title: "Traffic", View: Traffic, icon: "M3 12h4l3-8 4 16 3-8h4",
+    sites: "any", nodes: "any", ranges: "Live",
   },
   {
-    name: "learning", title: "Learning", View: Learning, isAvailable: ({ policy }) => (policy?.knobs ?? []).length > 0,
-    scopeNote: "the policy applies to all sites on this node, and only the staleness budget table is specific to this site",
+    name: "cache", title: "Cache", View: Cache, icon: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
+    sites: "any", nodes: "own", ranges: "Now",
   },
   {
-    name: "configuration", title: "Configuration", View: Configuration, isAvailable: ({ status }) => Boolean(status.revision),
-    scopeNote: "a revision applies to all sites and nodes",
+    name: "origins", title: "Origins", View: Origins, icon: "M4 4h16v6H4zM4 14h16v6H4zM8 7h.01M8 17h.01",
+    sites: "any", nodes: "own", ranges: ["5m", "hour", "day"],
   },
-  { name: "settings", title: "Settings", View: Settings, scopeNote: "these settings apply to the entire node" },
+  {
+    name: "cluster", title: "Cluster", View: Cluster, icon: "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM12 9v3M6 15v-3h12v3",
+    sites: "all", nodes: "all", ranges: "Now",
+  },
+  {
+    name: "learning", title: "Learning", View: Learning, icon: "M3 18l6-6 4 3 8-9M15 6h6v6",
+    sites: "all", nodes: "own", ranges: "Since node start",
+  },
+  {
+    name: "configuration", title: "Configuration", View: Configuration, icon: "M4 7h9M17 7h3M4 17h3M11 17h9M13 4h4v6h-4zM7 14h4v6H7z",
+    sites: "all", nodes: "all", ranges: "Now",
+  },
 ];
-
-export function listPages(live: LiveEvent | null): Page[] {
-  const pages = PAGES.filter(({ isAvailable }) => !isAvailable || (live !== null && isAvailable(live)));
-  // With several sites or nodes, the Sites page comes first and is the default page.
-  const status = live?.status;
-  const nodes = status?.store?.members.length ?? status?.shared?.nodes.length ?? 1;
-  pages.splice(nodes > 1 || (status?.site_count ?? 0) > 1 ? 0 : 1, 0, { name: "sites", title: "Sites", View: Sites });
-  return pages;
-}

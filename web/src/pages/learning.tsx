@@ -1,129 +1,131 @@
-// The Learning page: the effect of prefetching and the staleness budget, the learned policies, and
-// the knobs.
+// The Learning page: the misses that prefetching and the staleness budget avoid, and the shares of
+// GPT-2 and PPO in them. The headline number is always the sum of the table below it.
 
 import { useState } from "react";
-import type { Knob, Policy, Stale } from "../logic/api_types.ts";
-import { age, bytes, clock, count, latency, NONE, percent, tick } from "../logic/format.ts";
+import type { LiveEvent, ModelList, Outcomes, Policy, Stale } from "../logic/api_types.ts";
+import { bytes, count, NONE, percent, rate, signed } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
+import { ratio } from "../logic/time_series.ts";
 import { Command } from "../components/cli_command.tsx";
-import { LearnedPolicies } from "../components/learned_policies.tsx";
-import { Name } from "../components/setting_name.tsx";
-import { type Action, ActionForm } from "../components/confirm_action.tsx";
-import { Table } from "../components/table.tsx";
-import { Tile } from "./objects.tsx";
+import { type Action, ActionDialog } from "../components/confirm_action.tsx";
+import { Folded } from "../components/folded.tsx";
+import { isProjected, LearnedPolicies } from "../components/learned_policies.tsx";
+import { PolicyDetails, PredictionDetails } from "../components/learning_details.tsx";
+import { RatioBar, Table } from "../components/table.tsx";
+import { State, Tiles } from "../components/tiles.tsx";
+import { usePoll } from "../components/use_poll.ts";
 import type { PageProps } from "./index.ts";
 
-const DECISION_ROWS = 10;
-const GOALS = { hits: "hits", bytes: "bytes", latency: "latency" } as const;
-const GOAL_NOTES = {
-  hits: "maximize cache hits",
-  bytes: "minimize bytes from origins",
-  latency: "minimize client waiting time",
-} as const;
 /** Turning these knobs off disables prefetching and refresh-ahead. */
 const PREFETCH_KNOBS = ["refresh_threshold", "prefetch_threshold"];
 
-export function Learning({ live, site }: PageProps) {
-  const policy = live.policy!;
-  const { guardrail, stale } = policy;
-  const { can_operate } = useSession();
-  const [action, setAction] = useState<Action | null>(null);
+interface Source {
+  name: string;
+  text: string;
+  avoided: number;
+  prefetches?: Outcomes;
+}
+
+export function Learning({ live, query }: PageProps) {
+  const { prediction } = live;
+  const policy = live.policy?.knobs ? live.policy : null;
+  if (!prediction.enabled && !policy?.stale?.active.requests) {
+    return <p className="notice">Prediction is disabled on this node, and no site has a staleness budget. To enable prediction, start the node without <code>--no-prediction</code>.</p>;
+  }
   return (
     <>
-      <div className="heading">
-        <h1>Learning</h1>
-        <Command text="neurocache ctl policy status" />
-      </div>
-      {guardrail?.is_tripped && (
+      {policy?.guardrail?.is_tripped && (
         <p className="notice warning">
-          The guardrail has suspended prefetching for {count(guardrail.windows_left)} more measurement windows: {guardrail.reason}
+          The guardrail has suspended prefetching for {count(policy.guardrail.windows_left)} more measurement windows: {policy.guardrail.reason}
         </p>
       )}
-      <p className="lead">{summarizeBenefit(policy)}</p>
-      <PrefetchSwitch policy={policy} onAction={can_operate ? setAction : null} />
-      {action && <ActionForm key={action.title} action={action} onEnd={() => setAction(null)} />}
-      {policy.learning && <LearnedPolicies learning={policy.learning} />}
-      {stale && <StalenessAdvice stale={stale} />}
-      {stale && site && <StalenessBudgets rows={stale.budgets.filter((row) => row.site === site.name)} />}
-      <details className="folded">
-        <summary>Policy details</summary>
-        <PolicyTiles policy={policy} />
-        {stale && !site && <StalenessBudgets rows={stale.budgets} />}
-        <Knobs knobs={policy.knobs} now={live.now} />
-        <Decisions policy={policy} />
-      </details>
+      <Gain live={live} policy={policy} />
+      {policy?.stale && <StalenessAdvice stale={policy.stale} />}
+      {policy?.learning && <LearnedPolicies learning={policy.learning} policy={policy} />}
+      {prediction.enabled && <Folded title="Prediction details"><PredictionDetails prediction={prediction} from={query.get("from")} /></Folded>}
+      {policy && <Folded title="Policy details"><PolicyDetails policy={policy} now={live.now} /></Folded>}
     </>
   );
 }
 
-/**
- * Summarize benefit and cost in one sentence. A background revalidation after a stale response is
- * not an extra origin request, because it replaces the one that the client would have waited for.
- */
-function summarizeBenefit({ reward, stale }: Policy): string {
-  const avoided = (reward?.saved ?? 0) + (stale?.active.served_stale ?? 0);
-  if (avoided === 0) return "No misses avoided yet. The node needs to observe a few hundred requests first.";
-  const extra = reward?.requests ? reward.extra / reward.requests : 0;
-  const outdated = stale?.active.served_stale ? `. Outdated responses: ${count(stale.active.outdated)}` : "";
-  const misses = avoided === 1 ? "1 miss" : `${count(avoided)} misses`;
-  return `${misses} avoided. Extra origin requests: ${count(100 * extra)} per 100 client requests${outdated}.`;
+function listSources({ prediction: { refresh, next, from_model, subresources, sequences } }: LiveEvent, policy: Policy | null): Source[] {
+  const withoutModel = next && from_model && Object.fromEntries(
+    Object.entries(from_model).map(([name, value]) => [name, next[name as keyof Outcomes] - value]),
+  ) as unknown as Outcomes;
+  const kinds: [string, string, Outcomes | undefined][] = [
+    ["Refresh-ahead", "Revalidates popular objects before they expire", refresh],
+    ["Next page, statistical", "Fetches the URLs that clients usually request next", withoutModel],
+    ["Next page, GPT-2", "Fetches the URLs that the trained model predicts", from_model],
+    ["Subresources", "Fetches the scripts, stylesheets and images of a page", subresources],
+    ["Sequences", "Fetches the next video segment or numbered page", sequences],
+  ];
+  const sources: Source[] = kinds.flatMap(([name, text, prefetches]) => (prefetches ? [{ name, text, prefetches, avoided: prefetches.saved }] : []));
+  // The reward, which `ctl policy status` reports, is net of the hits that prefetching has cost.
+  const lost = sources.reduce((sum, { avoided }) => sum + avoided, 0) - (policy?.reward?.saved ?? Infinity);
+  if (lost > 0) sources.push({ name: "Hits lost", text: "Misses caused by fetching an object early", avoided: -lost });
+  const stale = policy?.stale?.active;
+  if (stale?.requests) sources.push({ name: "Staleness budget", text: `Serves stale during revalidation; ${count(stale.outdated)} responses were outdated`, avoided: stale.served_stale });
+  return sources;
 }
+
+function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
+  const sources = listSources(live, policy);
+  const avoided = sources.reduce((sum, source) => sum + source.avoided, 0);
+  const { lookups } = live.status.cache;
+  const hasModel = usePoll<ModelList>("models", 30_000).data?.models.some(({ active }) => active);
+  const decisions = policy?.learning?.decisions.filter((each) => !isProjected(each, policy)) ?? [];
+  const fromPpo = decisions.reduce((sum, { chosen, baseline }) => sum + chosen.reward - baseline.reward, 0);
+  const extra = policy?.reward?.extra ?? 0;
+  const most = Math.max(1, ...sources.map((source) => source.avoided));
+  return (
+    <>
+      <Tiles
+        tiles={[
+          ["Misses avoided", formatNet(avoided), lookups ? `${percent(Math.max(0, avoided) / lookups)} of all cache lookups` : "no requests yet"],
+          ["Of these, by GPT-2", count(live.prediction.from_model?.saved ?? 0), hasModel ? "a trained model is active" : "no trained model is active"],
+          ["Reward gained by PPO", signed(fromPpo), "compared with the baseline policy"],
+          ["Extra origin requests", count(extra), `${rate(100 * (ratio(extra, lookups) ?? 0))} per 100 cache lookups`],
+        ]}
+      />
+      <Table
+        caption="Misses avoided by source" action={policy && <PrefetchSwitch policy={policy} />}
+        columns={["Source", "Prefetched", "Used", "Wasted", "Misses avoided"]} wideColumns={[1, 2, 3]} isProse empty=""
+        rows={sources.map(({ name, text, avoided: value, prefetches: each }) => ({
+          key: name,
+          cells: [
+            <>{name}<span className="muted block">{text}</span></>,
+            each ? count(each.fetched) : NONE, each ? percent(ratio(each.used, each.used + each.wasted)) : NONE, each ? bytes(each.wasted_bytes) : NONE,
+            <RatioBar ratio={value / most} text={formatNet(value)} />,
+          ],
+        }))}
+        footer={<>A prefetch counts once its outcome is known. <Command text="neurocache ctl policy status" /></>}
+      />
+    </>
+  );
+}
+
+const formatNet = (value: number) => (value < 0 ? signed(value) : count(value));
 
 /** The projected benefit of a staleness budget for sites that do not have one. */
 function StalenessAdvice({ stale: { projected, projected_one_in } }: { stale: Stale }) {
   const more = Math.min(100, Math.round((100 * projected.served_stale) / Math.max(1, projected.requests)));
   if (more === 0) return null;
   return (
-    <div className="notice good">
-      With a staleness budget of 1 outdated response in {count(projected_one_in)}, <b>another {more}% of requests would not wait for an origin</b>. To enable it, add this to the configuration and reload:
+    <div className="notice advice">
+      With a staleness budget of 1 outdated response in {count(projected_one_in)}, <b>another {more}% of requests would not wait for an origin</b>. To enable it, add this to the configuration:
       <pre>{`[policy]\noutdated_max = "1/${projected_one_in}"`}</pre>
-      <Command text="neurocache ctl config reload" />
     </div>
   );
 }
 
-function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
-  return (
-    <section className="card knobs">
-      <Table
-        caption="Staleness budgets: actual or projected stale responses"
-        columns={["Site", "Budget", "Requests", "Served stale", "Outdated"]} textColumns={[1]} empty="No data yet"
-        rows={rows.map((row) => ({
-          key: `${row.site} ${row.rule}`,
-          cells: [
-            row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
-            row.is_active ? `1 in ${count(row.one_in)}` : `not set; projected for 1 in ${count(row.one_in)}`,
-            count(row.requests), percent(row.requests ? row.served_stale / row.requests : null), count(row.outdated),
-          ],
-        }))}
-      />
-    </section>
-  );
-}
-
-function PolicyTiles({ policy }: { policy: Policy }) {
-  const { reward } = policy;
-  return (
-    <dl className="tiles">
-      <Tile name="Goal" value={GOALS[policy.goal]} note={GOAL_NOTES[policy.goal]} />
-      <Tile name="Origin request cost" value={policy.origin_cost} note={`${policy.cost.now.toPrecision(2)} × the cost of one client miss`} />
-      {policy.guardrail && <Tile name="Guardrail trips" value={count(policy.guardrail.trips)} note="times that prefetching was suspended" />}
-      {reward && (
-        <>
-          <Tile name="Misses avoided" value={count(reward.saved)} note={`${count(reward.unused)} prefetches wasted`} />
-          <Tile name="Waiting time saved" value={latency(reward.total_ms / 1_000)} note="minus the cost of prefetching" />
-        </>
-      )}
-    </dl>
-  );
-}
-
 /** One on/off switch for both prefetching and refresh-ahead. */
-function PrefetchSwitch({ policy, onAction }: { policy: Policy; onAction: ((action: Action) => void) | null }) {
-  const prefetchKnobs = policy.knobs.filter(({ name }) => PREFETCH_KNOBS.includes(name));
-  if (prefetchKnobs.length === 0) return null;
-  const isOff = prefetchKnobs.every(({ is_off_by_operator }) => is_off_by_operator);
-  const names = prefetchKnobs.map(({ name }) => name);
+function PrefetchSwitch({ policy }: { policy: Policy }) {
+  const { can_operate } = useSession();
+  const [isOpen, setOpen] = useState(false);
+  const knobs = policy.knobs.filter(({ name }) => PREFETCH_KNOBS.includes(name));
+  if (knobs.length === 0) return null;
+  const isOff = knobs.every(({ is_off_by_operator }) => is_off_by_operator);
+  const names = knobs.map(({ name }) => name);
   const action: Action = isOff
     ? {
         title: "Enable prefetching",
@@ -138,64 +140,10 @@ function PrefetchSwitch({ policy, onAction }: { policy: Policy; onAction: ((acti
         button: "Disable", path: "policy", body: { set: Object.fromEntries(names.map((name) => [name, "off"])) },
       };
   return (
-    <p className="notice switch">
-      <span>Prefetching is <b>{isOff ? "off" : "on"}</b></span>
-      {onAction
-        ? <button type="button" onClick={() => onAction(action)}>{isOff ? "Enable" : "Disable"}</button>
-        : <Command text={action.command} />}
-    </p>
+    <span className="buttons">
+      <State tone={isOff ? "neutral" : "good"} text={`prefetching is ${isOff ? "off" : "on"}`} />
+      {can_operate && <button type="button" onClick={() => setOpen(true)}>{action.button}</button>}
+      {isOpen && <ActionDialog action={action} onEnd={() => setOpen(false)} />}
+    </span>
   );
-}
-
-function Knobs({ knobs, now }: { knobs: Knob[]; now: number }) {
-  return (
-    <section className="card knobs">
-      <Table
-        caption="Knobs: parameters that can change at run time"
-        columns={["Knob", "Current value", "Operator value", "Set by", "Unchanged for", "Reason"]} textColumns={[3, 5]} empty="None"
-        rows={knobs.map((knob) => ({
-          key: knob.name,
-          cells: [
-            <><Name text={knob.name} /><span className="muted block">{knob.text}</span></>,
-            <b>{formatKnobValue(knob.value, knob.unit)}</b>,
-            knob.is_off_by_operator ? "off" : knob.operator === null ? NONE : formatKnobValue(knob.operator, knob.unit),
-            knob.set_by, age(now - Date.parse(knob.since) / 1_000), knob.reason,
-          ],
-        }))}
-      />
-    </section>
-  );
-}
-
-function Decisions({ policy: { decisions, knobs } }: { policy: Policy }) {
-  const [showAll, setShowAll] = useState(false);
-  const units = new Map(knobs.map(({ name, unit }) => [name, unit]));
-  const shown = showAll ? decisions : decisions.slice(0, DECISION_ROWS);
-  return (
-    <section className="card knobs">
-      <Table
-        caption="Knob changes, newest first"
-        columns={["Knob", "Time", "From", "To", "Set by", "Reason"]} textColumns={[4, 5]}
-        empty="No changes yet. The node needs to observe a few hundred requests first."
-        rows={shown.map((row, index) => ({
-          key: `${row.at}-${row.knob}-${index}`,
-          cells: [
-            <code>{row.knob}</code>, clock(Date.parse(row.at) / 1_000),
-            formatKnobValue(row.from, units.get(row.knob) ?? ""), formatKnobValue(row.to, units.get(row.knob) ?? ""), row.by, row.reason,
-          ],
-        }))}
-      />
-      {shown.length < decisions.length && (
-        <button type="button" className="quiet more" onClick={() => setShowAll(true)}>Show all {decisions.length}</button>
-      )}
-    </section>
-  );
-}
-
-function formatKnobValue(value: number | null, unit: string): string {
-  if (value === null) return "off";
-  if (unit.startsWith("B/")) return `${tick(bytes(value))}${unit.slice(1)}`;
-  const text = Number.isInteger(value) ? count(value) : String(Number(value.toPrecision(3)));
-  if (unit === "x") return `${text}\u00a0×`;
-  return unit === "" ? text : `${text}\u00a0${unit}`;
 }

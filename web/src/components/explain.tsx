@@ -1,19 +1,20 @@
-// The Explain page: the cache decision for a URL, followed by the state and rules behind it.
+// The Explain tab of the Cache page: the cache decision for a URL, followed by the state and rules behind it.
 
-import { useEffect, useState } from "react";
+import { type ReactNode, useEffect, useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 import { completeUrl } from "../logic/absolute_url.ts";
-import type { ExplainedRule, ExplainResponse, Top } from "../logic/api_types.ts";
-import { age, bytes, clock } from "../logic/format.ts";
+import type { ExplainedRule, ExplainResponse, Site, Top } from "../logic/api_types.ts";
+import { age, bytes, capitalize, clock } from "../logic/format.ts";
 import { makeHref, setQuery } from "../logic/hash_router.ts";
 import { quote } from "../logic/shell_quote.ts";
-import { Command } from "../components/cli_command.tsx";
-import { RecentMisses } from "../components/recent_misses.tsx";
-import { NextRequests } from "../components/predicted_urls.tsx";
-import { listPlainHosts, topPath } from "../components/site_selector.tsx";
-import { Table } from "../components/table.tsx";
-import { CacheStatus } from "../components/cache_status_badge.tsx";
-import type { PageProps } from "./index.ts";
+import { Command } from "./cli_command.tsx";
+import { NextRequests } from "./predicted_urls.tsx";
+import { ErrorNotice, Prose } from "./prose.tsx";
+import { listPlainHosts, topPath, useTop } from "./scope_selector.tsx";
+import { Table } from "./table.tsx";
+import { CacheStatus } from "./cache_status_badge.tsx";
+import { Url } from "./url_link.tsx";
+import type { PageProps } from "../pages/index.ts";
 
 const TIMESTAMP_TERMS = /^(date|expires|.*_until)$/;
 
@@ -50,10 +51,6 @@ export function Explain({ live, query, site }: PageProps) {
   };
   return (
     <>
-      <div className="heading">
-        <h1>Explain a URL</h1>
-        {url && <Command text={`neurocache ctl explain ${quote(url)}${flags}`} />}
-      </div>
       <form className="filters" action={submit}>
         <label className="long">
           URL
@@ -61,39 +58,67 @@ export function Explain({ live, query, site }: PageProps) {
         </label>
         <button type="submit" className="main">Explain</button>
       </form>
+      {url && <Command text={`neurocache ctl explain ${quote(url)}${flags}`} />}
       {!url && <RecentMisses site={site} />}
-      {errorText && <p className="notice error" role="alert">{errorText}</p>}
+      <ErrorNotice text={errorText} />
       {site && result?.site && result.site.title !== site.name && (
         <p className="notice">This URL belongs to <b>{result.site.title}</b>, not to {site.name}.</p>
       )}
       {result && <Explanation result={result} url={url} />}
-      {result && live.prediction?.next && <NextRequests url={url} makeLink={(next) => makeHref("explain", { url: next })} />}
+      {result && live.prediction?.next && <NextRequests url={url} makeLink={(next) => makeHref("cache", { url: next })} />}
     </>
   );
 }
 
+function RecentMisses({ site }: { site: Site | null }) {
+  const { data, errorText } = useTop(site, 5000);
+  if (!data) return errorText ? <p className="notice">{errorText}</p> : null;
+  return (
+    <Table
+      caption="Recent misses" note="Select a URL to see why it was not served from the cache"
+      columns={["URL", "Status", "Cacheable", "When"]} wideColumns={[1]} empty="No misses in the last 5 minutes"
+      rows={data.missed.map(({ url, status, is_cacheable, age_s }) => ({
+        key: url,
+        cells: [<Url text={url} />, status, is_cacheable ? "yes" : <b className="warn">no</b>, `${age(age_s)}\u00a0ago`],
+      }))}
+    />
+  );
+}
+
+/** Return the reason that matters most, and its source. For a miss, it is why nothing was stored. */
+function summarize({ decision, stored, storability, uncacheable_for_s, events = [] }: ExplainResponse): [string, string] {
+  if (decision.cache_status === "MISS" && !stored) {
+    if (storability?.cache_status === "NOT-STORED") return [`Not cacheable: ${storability.explanation}`, storability.source];
+    const peer = /^peer-(\d+)$/.exec(events.at(-1)?.reason ?? "")?.[1];
+    if (uncacheable_for_s && peer) {
+      return [`Not cacheable according to node ${peer}, which fetched it. Request the URL from this node once more to see the reason here.`, decision.source];
+    }
+  }
+  return [capitalize(decision.explanation), decision.source];
+}
+
 function Explanation({ result, url }: { result: ExplainResponse; url: string }) {
-  const { decision, stored, freshness, storability, advice, events = [] } = result;
-  const isUncacheable = !stored && storability?.cache_status === "NOT-STORED";
+  const { decision, stored, freshness, advice, events = [] } = result;
+  const [headline, source] = summarize(result);
   return (
     <>
       <section className="notice decision" aria-label="Cache decision">
         <div>
           <p className="large">
-            <CacheStatus status={decision.cache_status} /> {capitalize(decision.explanation)}
-            {isUncacheable && `: ${storability.explanation}`}
+            <CacheStatus status={decision.cache_status} />{" "}
+            <Prose text={headline} />
           </p>
           <p className="muted">
-            {decision.source}
+            {source}
             {decision.then && ` · ${decision.then}`}
           </p>
           {result.overload && <p>Overload protection: {result.overload}</p>}
         </div>
-        {stored && <a href={makeHref("purge", { kind: "urls", value: url })}>Purge this URL…</a>}
+        {stored && <a href={makeHref("cache", { tab: "purge", kind: "urls", value: url })}>Purge this URL…</a>}
       </section>
       {advice && (
         <section className="notice advice" aria-label="Advice">
-          <p>{advice.text}, add these lines to the configuration, above the site's other rules:</p>
+          <p><Prose text={advice.text} />, add these lines to the configuration, above the site's other rules:</p>
           <pre>{advice.lines.join("\n")}</pre>
         </section>
       )}
@@ -107,28 +132,24 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
           <PropertyList rows={describeKey(result)} />
         </section>
       </div>
-      <section className="card prose">
+      <Table
+        caption="Recent cache decisions"
+        columns={["Time", "Cache status", "Reason", "Rule"]} textColumns={[1, 2, 3]} wideColumns={[3]} isProse
+        empty="No recent decisions. Plain cache hits are not recorded."
+        rows={events.toReversed().map((event, index) => ({
+          key: `${event.at_ms}-${index}`,
+          cells: [clock(event.at_ms / 1000), <CacheStatus status={event.cache_status} />, <Prose text={event.explanation} />, event.source],
+        }))}
+      />
+      {freshness && (
         <Table
-          caption="Recent cache decisions"
-          columns={["Time", "Cache status", "Reason", "Rule"]} textColumns={[1, 2, 3]}
-          empty="No recent decisions. Plain cache hits are not recorded."
-          rows={events.toReversed().map((event, index) => ({
-            key: `${event.at_ms}-${index}`,
-            cells: [clock(event.at_ms / 1000), <CacheStatus status={event.cache_status} />, event.explanation, event.source],
+          caption={`Freshness calculation: ${freshness.is_fresh ? "fresh" : "not fresh"}`}
+          columns={["Term", "Value", "Source"]} textColumns={[2]} isProse empty=""
+          rows={freshness.lines.map(({ name, value_s, how }) => ({
+            key: name,
+            cells: [name.replaceAll("_", " "), formatFreshnessTerm(name, value_s), how],
           }))}
         />
-      </section>
-      {freshness && (
-        <section className="card prose">
-          <Table
-            caption={`Freshness calculation: ${freshness.is_fresh ? "fresh" : "not fresh"}`}
-            columns={["Term", "Value", "Source"]} textColumns={[2]} empty=""
-            rows={freshness.lines.map(({ name, value_s, how }) => ({
-              key: name,
-              cells: [name.replaceAll("_", " "), formatFreshnessTerm(name, value_s), how],
-            }))}
-          />
-        </section>
       )}
       {stored && (
         <details className="card">
@@ -140,8 +161,8 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
   );
 }
 
-function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability }: ExplainResponse): [string, string][] {
-  const rows: [string, string][] = [];
+function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability }: ExplainResponse): [string, ReactNode][] {
+  const rows: [string, ReactNode][] = [];
   if (stored) {
     const size = stored.bytes === null ? "download in progress" : bytes(stored.bytes);
     rows.push(["response", `${stored.status}, ${size}, ${age(stored.age_s)} old`]);
@@ -149,7 +170,7 @@ function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s
     if (stored.tags.length) rows.push(["tags", stored.tags.join(" ")]);
   } else {
     rows.push(["response", "not cached"]);
-    if (storability) rows.push(["last response", `${storability.cache_status.toLowerCase().replace("-", " ")}: ${storability.explanation}`]);
+    if (storability) rows.push(["last response", <Prose text={`${storability.cache_status.toLowerCase().replace("-", " ")}: ${storability.explanation}`} />]);
   }
   if (uncacheable_for_s) rows.push(["hit-for-miss", `marked as uncacheable for ${age(uncacheable_for_s)}`]);
   if (purge?.is_soft_purged) rows.push(["purged", "soft purge: stale until revalidated"]);
@@ -182,11 +203,7 @@ function formatFreshnessTerm(name: string, value: number | null): string {
   return TIMESTAMP_TERMS.test(name) ? new Date(1000 * value).toLocaleString("en-GB") : `${value} s`;
 }
 
-function capitalize(text: string): string {
-  return text.charAt(0).toUpperCase() + text.slice(1);
-}
-
-export function PropertyList({ rows }: { rows: [string, string][] }) {
+function PropertyList({ rows }: { rows: [string, ReactNode][] }) {
   return (
     <dl className="facts">
       {rows.map(([name, value], index) => (

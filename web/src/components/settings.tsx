@@ -1,15 +1,14 @@
-// The Settings page: the node's effective configuration and the source of each value.
+// The node's effective configuration and the source of each value.
 
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 import type { Settings as Document } from "../logic/api_types.ts";
 import { setQuery } from "../logic/hash_router.ts";
-import { Command } from "../components/cli_command.tsx";
-import { Name } from "../components/setting_name.tsx";
-import { Table } from "../components/table.tsx";
-import type { PageProps } from "./index.ts";
+import { Command } from "./cli_command.tsx";
+import { ErrorNotice, Prose } from "./prose.tsx";
+import { Name, Table } from "./table.tsx";
 
-export function Settings({ query }: PageProps) {
+export function Settings({ query }: { query: URLSearchParams }) {
   const [found, setFound] = useState<Document["settings"] | null>(null);
   const [errorText, setErrorText] = useState("");
   useEffect(() => {
@@ -24,10 +23,6 @@ export function Settings({ query }: PageProps) {
   );
   return (
     <>
-      <div className="heading">
-        <h1>Settings</h1>
-        <Command text="neurocache ctl config show" />
-      </div>
       <form className="filters" onSubmit={(event) => event.preventDefault()}>
         <label className="long">
           Search
@@ -38,22 +33,21 @@ export function Settings({ query }: PageProps) {
           Include defaults
         </label>
       </form>
-      {errorText && <p className="notice error" role="alert">{errorText}</p>}
+      <ErrorNotice text={errorText} />
       {found && (
-        <section className="card settings">
-          <Table
-            caption={showDefaults || text ? `${shown.length} settings` : `${shown.length} settings are set explicitly`}
-            columns={["Setting", "Value", "Source", "Change requires"]} textColumns={[1, 2, 3]}
-            empty="No settings match"
-            rows={shown.map((row) => ({
-              key: row.path,
-              cells: [
-                <><Name text={row.path} /><span className="muted block">{row.text}</span></>,
-                <code>{row.value}</code>, row.source, row.is_live ? "reload" : "restart",
-              ],
-            }))}
-          />
-        </section>
+        <Table
+          caption={showDefaults || text ? `${shown.length} settings` : `${shown.length} settings are set explicitly`}
+          columns={["Setting", "Value", "Source", "Change requires"]} textColumns={[1, 2, 3]} wideColumns={[2, 3]} isProse
+          action={<Command text="neurocache ctl config show" />}
+          empty="No settings match"
+          rows={shown.map((row) => ({
+            key: row.path,
+            cells: [
+              <><Name text={row.path} /><span className="muted block"><Prose text={row.text} /></span></>,
+              <code>{row.value}</code>, row.source, row.is_live ? "reload" : "restart",
+            ],
+          }))}
+        />
       )}
     </>
   );

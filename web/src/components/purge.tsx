@@ -1,15 +1,16 @@
-// The Purge page. Every purge starts with a dry run, and a large purge must be confirmed by typing
-// the number of objects.
+// The Purge tab of the Cache page. Every purge starts with a dry run, and a large purge must be
+// confirmed by typing the number of objects.
 
 import { useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 import type { PurgeReport } from "../logic/api_types.ts";
-import { bytes, count } from "../logic/format.ts";
+import { bytes, plural } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { quote } from "../logic/shell_quote.ts";
-import { Command } from "../components/cli_command.tsx";
-import { listPlainHosts } from "../components/site_selector.tsx";
-import type { PageProps } from "./index.ts";
+import { Command, LoginHint } from "./cli_command.tsx";
+import { ErrorNotice } from "./prose.tsx";
+import { listPlainHosts } from "./scope_selector.tsx";
+import type { PageProps } from "../pages/index.ts";
 
 const KINDS = {
   urls: { title: "URLs", hint: "http://www.example.org/page", flag: "" },
@@ -28,7 +29,7 @@ export function Purge({ live, query, site }: PageProps) {
   return <PurgeForm key={query.toString()} live={live} query={query} site={site} />;
 }
 
-function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
+function PurgeForm({ live, query, site }: Pick<PageProps, "live" | "query" | "site">) {
   const requestedKind = query.get("kind") ?? (site ? "hosts" : "");
   const [kind, setKind] = useState<Kind>(requestedKind in KINDS ? (requestedKind as Kind) : "urls");
   const [text, setText] = useState(query.get("value") ?? listPlainHosts(site).join("\n"));
@@ -62,15 +63,7 @@ function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
   };
   return (
     <>
-      <div className="heading">
-        <h1>Purge</h1>
-        <Command text={`neurocache ctl purge ${args.join(" ")}${isSoft ? " --soft" : ""}`} />
-      </div>
-      {!can_purge && (
-        <p className="notice">
-          To purge here, open the login link that this command prints: <Command text="neurocache ctl dashboard" />
-        </p>
-      )}
+      {!can_purge && <LoginHint purpose="purge" />}
       <form className="card form" onSubmit={(event) => { event.preventDefault(); run(true); }}>
         <fieldset disabled={!can_purge}>
           <legend className="hidden">What to purge</legend>
@@ -98,10 +91,12 @@ function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
             <input type="checkbox" checked={isSoft} onChange={(event) => change(() => setSoft(event.target.checked))} />
             Soft purge: mark as stale. If the origin allows it, the stale response is served during revalidation.
           </label>
+          {hasPeers && <p className="muted">The purge applies to all nodes. The dry run counts only the objects on this node.</p>}
           <button type="submit" className="main" disabled={!hasSelector}>Dry run</button>
         </fieldset>
+        {hasSelector && <Command text={`neurocache ctl purge ${args.join(" ")}${isSoft ? " --soft" : ""}`} />}
       </form>
-      {errorText && <p className="notice error" role="alert">{errorText}</p>}
+      <ErrorNotice text={errorText} />
       {report && (
         <section className="card form" aria-live="polite">
           <h2>{describeReport(report)}{report.dry_run && hasPeers && " on this node; other nodes may have more"}</h2>
@@ -117,7 +112,7 @@ function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
                 </label>
               )}
               <button type="button" className="danger" disabled={isLarge && typed !== confirmText} onClick={() => run(false)}>
-                {isSoft ? "Soft purge" : "Purge"} {hasPeers ? "on all nodes" : report.objects === null ? "all matching objects" : objects(report.objects)}
+                {isSoft ? "Soft purge" : "Purge"} {hasPeers ? "on all nodes" : report.objects === null ? "all matching objects" : plural(report.objects, "object")}
               </button>
             </>
           )}
@@ -127,13 +122,9 @@ function PurgeForm({ live, query, site }: Omit<PageProps, "history">) {
   );
 }
 
-function objects(number: number): string {
-  return `${count(number)} ${number === 1 ? "object" : "objects"}`;
-}
-
 function describeReport({ dry_run, objects: number, bytes: size, soft, sequence, nodes }: PurgeReport): string {
   if (dry_run && number === 0) return "No cached objects match";
-  const subject = number === null ? "All matching objects (too many to count)" : `${objects(number)}, ${bytes(size ?? 0)},`;
+  const subject = number === null ? "All matching objects (too many to count)" : `${plural(number, "object")}, ${bytes(size ?? 0)},`;
   if (dry_run) return `${subject} would be ${soft ? "marked as stale" : "purged"}`;
   const where = nodes ? ` on ${nodes.applied.length} of ${nodes.applied.length + nodes.pending.length + nodes.down.length} nodes` : "";
   return `Purge ${sequence ?? ""} applied${where}: ${subject} ${soft ? "marked as stale" : "purged"}`;

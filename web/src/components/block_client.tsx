@@ -1,0 +1,64 @@
+// Dialog that blocks a client by adding a deny rule to the configuration.
+
+import { useEffect, useState } from "react";
+import { callApi } from "../logic/admin_api_client.ts";
+import type { Pushed, PushRequest, RevisionText } from "../logic/api_types.ts";
+import { addFirstRule, type BlockTarget, formatDenyRule } from "../logic/config_text.ts";
+import { useSession } from "../logic/session.ts";
+import { Command, LoginHint } from "./cli_command.tsx";
+import { Diff } from "./config_diff.tsx";
+import { ActionForm, Dialog } from "./confirm_action.tsx";
+import { ErrorNotice } from "./prose.tsx";
+
+const NOTE_LENGTH_MAX = 200;
+
+interface Props {
+  target: BlockTarget;
+  /** Site name; empty for all sites. */
+  site: string;
+  hasClusterConfig: boolean;
+  onEnd: (done: string) => void;
+}
+
+export function BlockDialog(props: Props) {
+  const { can_operate } = useSession();
+  return (
+    <Dialog title={`Block ${props.target.value}`} onClose={() => props.onEnd("")}>
+      {props.hasClusterConfig && can_operate && <BlockForm {...props} />}
+      {props.hasClusterConfig && !can_operate && <LoginHint purpose="block a client" />}
+      {!props.hasClusterConfig && (
+        <>
+          <p>This node uses a local configuration file. Add this rule to the site, above its other client rules, and reload:</p>
+          <pre className="lines">{formatDenyRule(props.target)}</pre>
+          <Command text="neurocache ctl config reload" />
+        </>
+      )}
+    </Dialog>
+  );
+}
+
+function BlockForm({ target, site, onEnd }: Props) {
+  const [plan, setPlan] = useState<{ request: PushRequest; preview: Pushed } | null>(null);
+  const [errorText, setErrorText] = useState("");
+  useEffect(() => void planBlock(target, site).then(setPlan, (error: Error) => setErrorText(error.message)), [target, site]);
+  if (!plan) return errorText ? <ErrorNotice text={errorText} /> : <p className="muted">Checking…</p>;
+  const action = {
+    text: `Matching requests to ${site || "any site"} get status 403 on all nodes. The change is a new revision without a canary phase, and you can roll it back on the Configuration page.`,
+    details: <Diff lines={plan.preview.lines} />,
+    command: "neurocache ctl config push FILE --canary 0s",
+    button: "Block on all nodes", path: "config/push", body: plan.request,
+  };
+  return <ActionForm action={action} onDone={() => onEnd(`Pushed a revision that blocks ${target.value}.`)} />;
+}
+
+async function planBlock(target: BlockTarget, site: string) {
+  const active = await callApi<RevisionText>("config/revision");
+  const text = addFirstRule(active.text, site, formatDenyRule(target));
+  if (text.trimEnd() === active.text.trimEnd()) {
+    throw new Error("No matching [[site]] table was found. Add the rule on the Configuration page.");
+  }
+  // A canary would count the new 403 responses as failures.
+  const note = `block ${target.value.replace(/[^ -~]/g, "?")}`.slice(0, NOTE_LENGTH_MAX);
+  const request = { text, base: active.number, canary_s: 0, note };
+  return { request, preview: await callApi<Pushed>("config/push", { ...request, dry_run: true }) };
+}

@@ -1,0 +1,166 @@
+// The folded sections of the Learning page: the state of the predictors, and the knobs.
+
+import type { CSSProperties } from "react";
+import type { Knob, Policy, Prediction, Stale } from "../logic/api_types.ts";
+import { age, bytes, clock, count, NONE, percent, tick } from "../logic/format.ts";
+import { makeHref } from "../logic/hash_router.ts";
+import { ratio } from "../logic/time_series.ts";
+import { Graph } from "./next_requests_graph.tsx";
+import { NextRequests } from "./predicted_urls.tsx";
+import { Prose } from "./prose.tsx";
+import { useTop } from "./scope_selector.tsx";
+import { Name, RatioBar, Table } from "./table.tsx";
+import { Tiles } from "./tiles.tsx";
+
+const KNOB_CHANGES_SHOWN = 20;
+const GOAL_NOTES = { hits: "maximize cache hits", bytes: "minimize bytes from origins", latency: "minimize client waiting time" };
+const BUDGET_LABELS: [string, string][] = [
+  ["extra_requests", "Extra origin requests"], ["origin_growth", "Growth of origin traffic"], ["wasted_bytes", "Wasted bytes"],
+];
+/** Request count buckets, as in neuro/prefetch/predictors/refresh_ahead.py, without that for no requests. */
+const CURRENT_BUCKETS = ["1", "2", "3–5", "6–9", "10–14", "15–24", "25 or more"];
+const PREVIOUS_BUCKETS = ["none", "1–2", "3–6", "7 or more"];
+
+export function PredictionDetails({ prediction: { next, refresh, budgets = {}, threshold = 0 }, from }: { prediction: Prediction; from: string | null }) {
+  return (
+    <>
+      {next && <SuccessorBrowser from={from} />}
+      <div className="columns">
+        {next?.experts && (
+          <Table
+            caption="Next-request accuracy" note={`Over ${count(next.evaluated ?? 0)} requests`}
+            columns={["Predictor", "Top-1", "Top-5", "Top-10"]} empty="No predictions evaluated yet"
+            rows={next.experts.map(({ name, top1, top5, top10 }) => ({
+              key: name, cells: [name.replaceAll("_", " "), percent(top1), percent(top5), percent(top10)],
+            }))}
+          />
+        )}
+        <Table
+          caption="Prefetch budgets" columns={["Budget", "Remaining"]} empty=""
+          rows={BUDGET_LABELS.filter(([name]) => name in budgets).map(([name, text]) => {
+            const left = Math.max(0, budgets[name]!);
+            return { key: name, cells: [text, <RatioBar ratio={left} text={percent(left)} />] };
+          })}
+          footer={`Admission threshold: ${threshold.toPrecision(2)}. It rises as the budgets run out. At 0.05 almost every candidate is prefetched, at 10 almost none.`}
+        />
+      </div>
+      {refresh && <ReuseProbabilities rows={refresh.probabilities.slice(1)} />}
+    </>
+  );
+}
+
+/** The predicted next requests for a URL, starting at the most requested one. */
+function SuccessorBrowser({ from }: { from: string | null }) {
+  const { data } = useTop(null, 60_000);
+  const url = from ?? data?.urls.find(({ name }) => name.startsWith("http"))?.name;
+  if (!url) return <p className="notice">Predicted next requests appear here after the first page request.</p>;
+  const makeLink = (next: string) => makeHref("learning", { from: next });
+  return (
+    <>
+      <Graph url={url} makeLink={makeLink} />
+      <NextRequests url={url} makeLink={makeLink} showWhenEmpty />
+    </>
+  );
+}
+
+function ReuseProbabilities({ rows }: { rows: number[][] }) {
+  return (
+    <section className="card">
+      <div className="scroll heat" tabIndex={0} role="region" aria-label="Probability of another request">
+        <table>
+          <caption>
+            Learned probability that an object is requested again
+            <div className="muted">Rows: requests in the current TTL period. Columns: requests in the previous one.</div>
+          </caption>
+          <thead>
+            <tr>
+              <th scope="col">Requests</th>
+              {PREVIOUS_BUCKETS.map((name) => <th key={name} scope="col">{name}</th>)}
+            </tr>
+          </thead>
+          <tbody>
+            {rows.map((cells, row) => (
+              <tr key={CURRENT_BUCKETS[row]}>
+                <th scope="row">{CURRENT_BUCKETS[row]}</th>
+                {cells.map((probability, column) => (
+                  <td key={PREVIOUS_BUCKETS[column]} style={{ "--share": probability } as CSSProperties}>{percent(probability)}</td>
+                ))}
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+    </section>
+  );
+}
+
+export function PolicyDetails({ policy, now }: { policy: Policy; now: number }) {
+  const units = new Map(policy.knobs.map(({ name, unit }) => [name, unit]));
+  return (
+    <>
+      <Tiles
+        tiles={[
+          ["Goal", policy.goal, GOAL_NOTES[policy.goal]],
+          ["Origin request cost", policy.origin_cost, `${policy.cost.now.toPrecision(2)} × the cost of one client miss`],
+          ["Guardrail trips", count(policy.guardrail?.trips ?? 0), "times that prefetching was suspended"],
+        ]}
+      />
+      {policy.stale && <StalenessBudgets rows={policy.stale.budgets} />}
+      <Knobs knobs={policy.knobs} now={now} />
+      <Table
+        caption="Knob changes" note="Newest first" empty="No changes yet"
+        columns={["Knob", "Time", "From", "To", "Set by", "Reason"]} textColumns={[4, 5]} wideColumns={[1, 2, 4]} isProse
+        rows={policy.decisions.slice(0, KNOB_CHANGES_SHOWN).map((row, index) => ({
+          key: `${row.at}-${row.knob}-${index}`,
+          cells: [
+            <Name text={row.knob} />, clock(Date.parse(row.at) / 1_000),
+            formatKnobValue(row.from, units.get(row.knob) ?? ""), formatKnobValue(row.to, units.get(row.knob) ?? ""), row.by, row.reason,
+          ],
+        }))}
+      />
+    </>
+  );
+}
+
+function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
+  return (
+    <Table
+      caption="Staleness budgets" note="Actual or projected stale responses" empty="No data yet"
+      columns={["Site", "Budget", "Requests", "Served stale", "Outdated"]} textColumns={[1]} wideColumns={[2, 4]} isProse
+      rows={rows.map((row) => ({
+        key: `${row.site} ${row.rule}`,
+        cells: [
+          row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
+          row.is_active ? `1 in ${count(row.one_in)}` : `not set; projected for 1 in ${count(row.one_in)}`,
+          count(row.requests), percent(ratio(row.served_stale, row.requests)), count(row.outdated),
+        ],
+      }))}
+    />
+  );
+}
+
+function Knobs({ knobs, now }: { knobs: Knob[]; now: number }) {
+  return (
+    <Table
+      caption="Knobs" note="Parameters that can change at run time" empty="None"
+      columns={["Knob", "Value", "Operator value", "Set by", "Unchanged for", "Reason"]} textColumns={[3, 5]} wideColumns={[2, 3, 4]} isProse
+      rows={knobs.map((knob) => ({
+        key: knob.name,
+        cells: [
+          <><Name text={knob.name} /><span className="muted block"><Prose text={knob.text} /></span></>,
+          <b>{formatKnobValue(knob.value, knob.unit)}</b>,
+          knob.is_off_by_operator ? "off" : knob.operator === null ? NONE : formatKnobValue(knob.operator, knob.unit),
+          knob.set_by, age(now - Date.parse(knob.since) / 1_000), knob.reason,
+        ],
+      }))}
+    />
+  );
+}
+
+function formatKnobValue(value: number | null, unit: string): string {
+  if (value === null) return "off";
+  if (unit.startsWith("B/")) return `${tick(bytes(value))}${unit.slice(1)}`;
+  const text = Number.isInteger(value) ? count(value) : String(Number(value.toPrecision(3)));
+  if (unit === "x") return `${text}\u00a0×`;
+  return unit === "" ? text : `${text}\u00a0${unit}`;
+}

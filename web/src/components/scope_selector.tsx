@@ -1,0 +1,79 @@
+// The site, node and time range selectors, and helpers for filtering by site.
+
+import type { ReactNode } from "react";
+import type { MemberHealth, Site, SiteList, Top } from "../logic/api_types.ts";
+import { setQuery } from "../logic/hash_router.ts";
+import { type Coverage, RANGES, type Scope } from "../logic/scope.ts";
+import { ErrorNotice } from "./prose.tsx";
+import { usePoll } from "./use_poll.ts";
+
+/** Query parameters that are cleared when another site is selected. */
+const SITE_SPECIFIC_PARAMS = { host: "", url: "", headers: "", kind: "", value: "", from: "" };
+
+interface Props {
+  scope: Scope;
+  coverage: Coverage;
+  members: MemberHealth[];
+}
+
+/** A selector that does not apply to the page is disabled, and shows what the page covers. */
+export function ScopeSelector({ scope, coverage: { ranges }, members }: Props) {
+  const names = [...new Set([...useSites().map(({ name }) => name), scope.site])].filter(Boolean).sort();
+  const nodes = members.filter(({ role, node }) => role !== "witness" || node === scope.node);
+  return (
+    <div className="scope" role="group" aria-label="Scope">
+      <select
+        aria-label="Site" value={scope.site} disabled={!scope.canSelectSite}
+        onChange={(event) => setQuery({ ...SITE_SPECIFIC_PARAMS, site: event.target.value })}
+      >
+        <option value="">All sites</option>
+        {names.map((name) => <option key={name}>{name}</option>)}
+      </select>
+      {members.length > 1 && (
+        <select
+          aria-label="Node" value={scope.node || ""} disabled={!scope.canSelectNode}
+          onChange={(event) => setQuery({ node: event.target.value })}
+        >
+          <option value="">All nodes</option>
+          {nodes.map(({ node }) => <option key={node} value={node}>Node {node}</option>)}
+        </select>
+      )}
+      <select
+        aria-label="Time range" value={scope.range} disabled={typeof ranges === "string"}
+        onChange={(event) => setQuery({ range: event.target.value })}
+      >
+        {typeof ranges === "string"
+          ? <option value={scope.range}>{ranges}</option>
+          : ranges.map((range) => <option key={range} value={range}>{RANGES[range]}</option>)}
+      </select>
+    </div>
+  );
+}
+
+export function useSites(): Site[] {
+  return usePoll<SiteList>("sites", 10_000).data?.sites ?? [];
+}
+
+/** Render `show` once the site is loaded. Rendering earlier would briefly show data of all sites. */
+export function WithSite({ name, show }: { name: string; show: (site: Site) => ReactNode }) {
+  const { data, errorText } = usePoll<Site>(`site?${new URLSearchParams({ name })}`, 10_000);
+  if (data) return show(data);
+  return errorText ? <ErrorNotice text={errorText} /> : <p className="muted">Loading…</p>;
+}
+
+export function topPath(site: Site | null): string {
+  return `top?${new URLSearchParams({ site: site?.name ?? "" })}`;
+}
+
+export function useTop(site: Site | null, intervalMs: number) {
+  return usePoll<Top>(topPath(site), intervalMs);
+}
+
+export function filterOrigins<T extends { url: string }>(origins: T[], site: Site | null): T[] {
+  return origins.filter(({ url }) => site?.origins.includes(url) ?? true);
+}
+
+/** Return the site's hosts that have no wildcard. Only these can be used in a URL or a purge. */
+export function listPlainHosts(site: Site | null): string[] {
+  return site?.hosts.filter((host) => !host.includes("*")) ?? [];
+}

@@ -1,0 +1,17 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { bytes, tick } from "./format.ts";
+import { roundTicks } from "./ticks.ts";
+
+test("ticks are round and enclose the data", () => {
+  assert.deepEqual(roundTicks(3, 487), [0, 200, 400, 600]);
+  assert.deepEqual(roundTicks(0, 0.031), [0, 0.01, 0.02, 0.03, 0.04]);
+  assert.deepEqual(roundTicks(-12, 55), [-20, 0, 20, 40, 60]);
+  assert.deepEqual(roundTicks(0, 0), [0, 0.5, 1]);
+});
+
+test("byte ticks are round in their own unit", () => {
+  const labels = (high: number) => roundTicks(0, high, true).map((value) => tick(bytes(value)).replace("\u00a0", " "));
+  assert.deepEqual(labels(4_000_000), ["0 B", "1 MiB", "2 MiB", "3 MiB", "4 MiB"]);
+  assert.deepEqual(labels(1_040_000), ["0 B", "512 KiB", "1 MiB"]);
+});
