@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 View = tuple[int, Literal["light", "dark"]]
 VIEWS: Final[tuple[View, ...]] = ((1_440, "light"), (390, "dark"), (390, "light"), (1_440, "dark"))
-"""Widths and color schemes. The first two entries cover each value once."""
+"""Widths and color schemes."""
 PAGES: Final = ("overview", "traffic", "cache", "origins", "cluster", "learning", "configuration")
 SETTLE_S: Final = 2.0
 AXE: Final = Path(__file__).parents[2] / "web/node_modules/axe-core/axe.min.js"

@@ -49,14 +49,15 @@ async def explain_uncached_page(page: Page) -> None:
 
 
 async def check_every_page(page: Page, root: str) -> None:
-    """Check accessibility in both widths and themes, and that a phone has a menu."""
-    async for view in web.walk(page, root, web.PAGES, web.VIEWS[:2]):
+    """Check every page on a phone in dark mode. Other steps check the wide, light layout."""
+    async for view in web.walk(page, root, web.PAGES, [(390, "dark")]):
         assert not await web.find_accessibility_violations(page), view
     link = page.get_by_role("link", name="Learning")
     await expect(link).to_be_hidden()
     await page.get_by_role("button", name="Menu").click()
     await link.click()
     await page.set_viewport_size({"width": 1_440, "height": 900})
+    await page.emulate_media(color_scheme="light")
     await page.get_by_role("table", name="Learned policies").get_by_text("Prefetch").wait_for()
     await page.get_by_text("Policy details").click()
     await page.get_by_text("not set; projected for 1 in 1,000").wait_for()
@@ -71,6 +72,7 @@ async def find_dead_node(page: Page, leader: int, dead: int) -> None:
     await expect(rows.nth(leader - 1)).to_contain_text(re.compile(r"up.*\d\s[µm]s"))
     await expect(page.get_by_role("button", name=f"Make leader: node {dead}")).to_have_count(0)
     await page.get_by_role("img", name=f"node {dead} is down").wait_for()
+    assert not await web.find_accessibility_violations(page)
 
 
 async def block_abusive_client(page: Page, cluster: RevisionCluster, other: ServedNode) -> None:
@@ -101,14 +103,18 @@ async def roll_back(page: Page, cluster: RevisionCluster) -> None:
     wait_for_status(cluster, ABUSIVE, 200)
 
 
-async def add_site_with_canary(page: Page, cluster: RevisionCluster) -> None:
-    await page.get_by_text("Based on revision 3").wait_for()
+async def see_inline_error(page: Page) -> None:
+    await web.navigate(page, "Configuration")
     await page.get_by_role("textbox", name="Cluster configuration").press("Control+End")
     await page.keyboard.insert_text("wrong = 1")
     await expect(page.get_by_role("alert")).to_contain_text("Line 4: unknown key")
     await expect(page.locator(".cm-lintRange-error")).to_contain_text(["wrong"])
     await page.get_by_role("button", name="Discard").click()
+    await expect(page.get_by_role("alert")).to_have_count(0)
 
+
+async def add_site_with_canary(page: Page, cluster: RevisionCluster) -> None:
+    await page.get_by_text("Based on revision 3").wait_for()
     await page.get_by_role("button", name="Add a site").click()
     await page.get_by_label("Host names").fill("new.test")
     await page.get_by_label("Origin URLs").fill(f"http://127.0.0.1:{cluster.origin.server_port}")
@@ -136,6 +142,7 @@ async def test_an_operator_handles_an_incident_with_the_dashboard_alone(tmp_path
             page = await web.open_page(browser, link)
             errors = web.collect_errors(page)
             await explain_uncached_page(page)
+            await see_inline_error(page)
             await check_every_page(page, link.partition("#")[0])
             await find_dead_node(page, leader, dead)
             await block_abusive_client(page, cluster, cluster.nodes[leader])
