@@ -161,6 +161,7 @@ def link_archive(extension: Extension, archive: Path) -> None:
     """Link the archive and its libraries into `extension`, and track them and the Zig sources."""
     path = str(archive.relative_to(ROOT))
     extension.extra_objects += [path, *protocol_libraries.link_inputs()]
+    extension.libraries.append("m")  # Brotli calls log2.
     extension.depends += [*extension.extra_objects, *_relative(zig_archive.zig_sources())]
 
 

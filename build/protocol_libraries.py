@@ -1,8 +1,8 @@
-"""Fetches and locates the TLS, HTTP/2 and HTTP/3 libraries that the engine links.
+"""Fetches and locates the TLS, HTTP/2, HTTP/3 and compression libraries that the engine links.
 
-Debian 13's static libnghttp2, libngtcp2 and libnghttp3 are unpacked into build/out/libraries.
-libssl, libcrypto and libgnutls come from the host. apt runs with private lists and a private cache,
-so it needs no root and installs nothing.
+Debian 13's static libnghttp2, libngtcp2, libnghttp3, zlib, libbrotlienc and libzstd are unpacked
+into build/out/libraries. libssl, libcrypto and libgnutls come from the host. apt runs with private
+lists and a private cache, so it needs no root and installs nothing.
 
 The Debian 13 packages are also used on Debian 12, whose libngtcp2 lets a client abort the server.
 No version is pinned, so each fetch picks up security updates; `make clean` forces a fetch. Run as a
@@ -27,8 +27,14 @@ FOLDER_VARIABLE = "NEUROCACHE_LIBRARIES"
 """Names a directory with archives in lib/ and headers in include/, for hosts without apt."""
 
 SUITE = "trixie"
-PACKAGES = ("libnghttp2-dev", "libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libnghttp3-dev")
-ARCHIVES = ("libnghttp2.a", "libngtcp2_crypto_gnutls.a", "libngtcp2.a", "libnghttp3.a")
+PACKAGES = (
+    *("libnghttp2-dev", "libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libnghttp3-dev"),
+    *("zlib1g-dev", "libbrotli-dev", "libzstd-dev"),
+)
+ARCHIVES = (
+    *("libnghttp2.a", "libngtcp2_crypto_gnutls.a", "libngtcp2.a", "libnghttp3.a"),
+    *("libz.a", "libbrotlienc.a", "libbrotlicommon.a", "libzstd.a"),
+)
 """In link order: each library comes before those that it depends on."""
 SHARED = {
     "libssl.so.3": "libssl3",

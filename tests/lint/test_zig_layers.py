@@ -27,7 +27,7 @@ LAYERS = (
     ({"fastpath"},),
     ({"downstream"},),
     ({"upstream"},),
-    ({"proxy"}, {"tls"}),
+    ({"proxy"}, {"tls"}, {"compression"}),
     ({"shared", "rules"},),
     ({"net"},),
     ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance"}),

@@ -13,6 +13,7 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const teardown = @import("../downstream/teardown.zig");
 const Atomic = std.atomic.Value;
+const BufferBudget = @import("../shared/buffer_budget.zig").BufferBudget;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Http2Session = @import("../http2/session.zig").Session;
 const Http3Session = @import("../http3/session.zig").Session;
@@ -102,7 +103,7 @@ const Candidate = struct {
 
 /// The bytes in use according to the last census of each thread. Any thread may call this.
 pub fn usedBytes(threads: []const *Thread) u64 {
-    var sum = threads[0].engine.shared.buffer_budget.encoder_bytes.load(.monotonic);
+    var sum = BufferBudget.encoder_bytes.load(.monotonic);
     for (threads) |thread| sum += thread.census.ownBytes();
     return sum;
 }

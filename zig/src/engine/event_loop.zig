@@ -38,6 +38,7 @@ const Worker = @import("../downstream/thread_state.zig").Worker;
 const tag_commands = 1;
 const tag_datagrams = 2;
 const tag_alarm = 3;
+const tag_completions = 4;
 const event_count_max = 256;
 /// During a burst of fetches, an iteration with fewer events than this is followed by a short
 /// sleep, like interrupt coalescing. Waking for every response costs both ends about 20% more. The
@@ -113,9 +114,7 @@ pub const Thread = struct {
             loop.slab.leave(self.reader);
             if (count < event_count_few and self.fetches.isBurst()) _ = std.c.nanosleep(&coalescing_sleep, null);
         }
-        loop.slab.enter(self.reader);
-        self.closeAll();
-        loop.slab.leave(self.reader);
+        self.shutDown();
     }
 
     /// Flush all scheduled sessions. A flush may end a fill that other sessions read, which
@@ -148,6 +147,7 @@ pub const Thread = struct {
         switch (tag) {
             listeners.tag => self.acceptor.is_due = true,
             tag_commands => self.runCommands(),
+            tag_completions => self.worker.loop.completions.dispatch(),
             tag_datagrams => self.quic.raw.?.receive(),
             tag_alarm => self.quic.raw.?.expire(),
             else => if (tag & tunnel.origin_mark != 0) {
@@ -204,7 +204,26 @@ pub const Thread = struct {
 
     /// Close all connections and discard queued commands. Also called after the thread has exited,
     /// since commands may have arrived in the meantime.
-    pub fn closeAll(self: *Thread) void {
+    pub fn shutDown(self: *Thread) void {
+        const slab = self.worker.loop.slab;
+        slab.enter(self.reader);
+        self.closeAll();
+        slab.leave(self.reader);
+    }
+
+    /// Complete all jobs of this thread, including those that are submitted meanwhile.
+    fn finishJobs(self: *Thread) void {
+        const loop = &self.worker.loop;
+        while (loop.completions.pending_count > 0) {
+            // A job may wait for slab space, which is reclaimed only when the epoch advances.
+            loop.slab.leave(self.reader);
+            loop.completions.wait();
+            loop.slab.enter(self.reader);
+            loop.completions.dispatch();
+        }
+    }
+
+    fn closeAll(self: *Thread) void {
         const worker = &self.worker;
         if (self.quic.load(.acquire)) |endpoint| endpoint.closeAll();
         for (0..worker.sockets.used) |index| {
@@ -214,7 +233,9 @@ pub const Thread = struct {
         }
         miss_state_machine.processEvents(&self.fast_path);
         self.fast_path.templates.deinit();
+        self.finishJobs();
         self.fetches.closeAll();
+        self.finishJobs();
         while (self.commands.pop()) |node| {
             const command: *Command = @fieldParentPtr("node", node);
             python_fetch.discard(&self.fetches, command);
@@ -242,6 +263,10 @@ pub const Thread = struct {
         errdefer self.commands.deinit();
         try self.worker.init(engine.slab, &engine.shared, number);
         errdefer self.worker.deinit();
+        const completions = &self.worker.loop.completions.queue;
+        try completions.init();
+        errdefer completions.deinit();
+        if (!sys.watch(self.worker.epoll, completions.event_fd, sys.EPOLLIN, tag_completions)) return error.System;
         self.fetches = .{ .loop = &self.worker.loop, .pool = .{ .all = &engine.pools, .number = @intCast(number), .epoll = self.worker.epoll } };
         engine.pools.each[number] = &self.fetches.pool;
         var random: [2]u64 = undefined;
@@ -255,6 +280,7 @@ pub const Thread = struct {
     pub fn deinit(self: *Thread) void {
         self.closeAll();
         if (self.quic.load(.acquire)) |endpoint| endpoint.destroy();
+        self.worker.loop.completions.queue.deinit();
         self.worker.deinit();
         self.commands.deinit();
     }

@@ -17,6 +17,7 @@ const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Thread = @import("event_loop.zig").Thread;
 const buffer_census = @import("buffer_budget_enforcement.zig");
+const encoder_abi = @import("../compression/encoder_abi.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const sites_of = @import("../rules/site_table.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
@@ -66,12 +67,14 @@ pub const Engine = struct {
                 .options = options.*,
                 .events = undefined,
                 .rate_limits = @ptrCast(@alignCast(rate_limits)),
+                .buffer_budget = .{ .bytes_max = options.buffer_bytes_max },
                 .waiting = .{ .count_max = options.requests_in_flight_max },
                 .responding = .{ .count_max = options.connections_max },
             },
             .sites = undefined,
             .credentials = undefined,
         };
+        encoder_abi.budget.bytes_max = options.buffer_bytes_max;
         self.shared.rate_limits.secret = std.mem.toBytes(slab.hashKey("rate limits"));
         self.shared.events.init() catch |err| {
             errno.* = sys.errno();
@@ -155,6 +158,7 @@ pub const Engine = struct {
 
     pub fn start(self: *Engine) error{ WrongState, System }!void {
         if (self.state != .created) return error.WrongState;
+        try self.shared.thread_pool.start();
         self.state = .running;
         self.slab.arena.residency.io_threads.addListener(&self.loads);
         try self.spawnThreads();
@@ -182,11 +186,13 @@ pub const Engine = struct {
     }
 
     /// Make the threads exit after their current iteration, leaving all connections as they are.
+    /// Returns once no job of the thread pool uses the slab.
     pub fn pause(self: *Engine) error{WrongState}!void {
         if (self.state != .running) return error.WrongState;
         self.state = .paused;
         self.is_pausing.store(true, .release);
         self.joinThreads();
+        self.shared.thread_pool.waitUntilIdle();
     }
 
     /// Start the threads again after `pause`.
@@ -224,9 +230,10 @@ pub const Engine = struct {
         self.slab.arena.residency.io_threads.removeListener(&self.loads);
         // Release everything in the slab now, because it may be closed after this returns.
         for (self.threads) |thread| {
-            thread.closeAll();
+            thread.shutDown();
             self.slab.unregisterReader(thread.reader);
         }
+        self.shared.thread_pool.stop();
     }
 
     pub fn destroy(self: *Engine) void {

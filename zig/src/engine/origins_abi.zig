@@ -104,7 +104,6 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .forget_uncacheable => cache_locks.forgetUncacheable(key, now_ms),
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
         .encoder_bytes => {
-            shared.buffer_budget.encoder_bytes.store(number, .monotonic);
             var drops: u64 = 0;
             for (engine.threads) |thread| drops += @atomicLoad(u64, &thread.worker.loop.stats.buffer_drops, .monotonic);
             return @intCast(drops);

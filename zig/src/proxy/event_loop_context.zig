@@ -15,6 +15,7 @@ const response_headers = @import("../rules/response_headers.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const sites_of = @import("../rules/site_table.zig");
 const access_log_ring = @import("../shared/access_log_ring.zig");
+const thread_pool = @import("../shared/thread_pool.zig");
 const Link = @import("../net/transport_interface.zig").Link;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
@@ -50,6 +51,7 @@ pub const LoopContext = struct {
 
     /// Events for this thread's fast path, oldest first.
     local_events: std.DoublyLinkedList = .{},
+    completions: thread_pool.Completions = .{},
 
     /// Generation of the site table that this thread has seen; see shared/rcu.zig.
     sites_seen: std.atomic.Value(u64) = .init(0),
@@ -82,6 +84,11 @@ pub const LoopContext = struct {
     /// Finished responses that are recorded after the next flush.
     batch: [batch_count_max]Account = undefined,
     out: [out_bytes]u8 = undefined,
+
+    /// Run `job` on the thread pool. This event loop calls `job.done` afterward, never from here.
+    pub fn submit(self: *LoopContext, job: *thread_pool.Job) void {
+        self.shared.thread_pool.submit(job, &self.completions);
+    }
 
     // ------------------------------------------------------------ clocks
 

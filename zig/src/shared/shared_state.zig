@@ -12,6 +12,7 @@ const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
 const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
 const Queue = @import("queue.zig").Queue;
+const ThreadPool = @import("thread_pool.zig").ThreadPool;
 
 pub const Shared = struct {
     options: types.Options,
@@ -20,7 +21,8 @@ pub const Shared = struct {
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     cache_locks: CacheLocks = .{},
-    buffer_budget: BufferBudget = .{},
+    buffer_budget: BufferBudget,
+    thread_pool: ThreadPool = .{},
     /// Python shadow-checks one in this many fast-path misses; 0 disables the fast path.
     check_every: Atomic(u64) align(64) = .init(0),
     /// Python increments this to invalidate all templates.
