@@ -103,6 +103,8 @@ cdef object decode(const nc_value **cursor):
         return value.as_signed
     if value.kind == NC_VALUE_UNSIGNED:
         return value.as_unsigned
+    if value.kind == NC_VALUE_FLOAT:
+        return value.as_float
     return None
 
 

@@ -33,6 +33,11 @@ cdef class CompiledSite:
         if self.pointer != NULL:
             nc_site_destroy(self.pointer)
 
+    @property
+    def address(self):
+        """The `nc_site *` for `call_caching_rule`. It is valid as long as this object exists."""
+        return <size_t>self.pointer
+
     def query(self, bytes query not None):
         """Return the strings that `nc_site_query` computes for an encoded request.
 

@@ -87,7 +87,7 @@ def _describe_effect(
         return "not applied: an earlier rule matches this response"
     if row.table == "error_page" and not site.error_page[row.index].replaces(stored.status):
         return "not applied: the origin's page is kept"
-    if all(each.has_action for each in rows):
+    if all(each.is_for_delivery for each in rows):
         return "applies to the stored response"
     return "matches the stored response; caching headers change only when it is fetched"
 
@@ -96,4 +96,4 @@ def _applies_to_own(decision: Decision, row: Row, response: SyntheticResponse) -
     if row.table == "error_page" and response.body != row.action[-1]:
         return False
     applied = decision.find(row.table, response.status, response.headers.get(b"content-type"))
-    return row.has_action and any(each is row for each in applied)
+    return row.is_for_delivery and any(each is row for each in applied)

@@ -24,7 +24,7 @@ from neuro.http.proxying.forwarding_headers import (
 from neuro.http.proxying.implicit_vary import normalize_feed_reader
 from neuro.http.proxying.request_header_classification import ADDRESSES, unkeyed_names
 from neuro.overload.admission import Admission
-from neuro.proxy.application_tags import translate_tag_header
+from neuro.rules.application_tags import translate_tag_header
 from neuro.upstream.client_concurrency import ClientConcurrency
 from neuro.upstream.request import METHODS_WITH_CONTENT, UPGRADE, UpstreamRequest
 

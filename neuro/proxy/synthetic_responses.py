@@ -86,7 +86,7 @@ def text_headers(now_s: int, status: CacheStatus, extra_headers: Iterable[Header
 def find_error_page(exchange: ClientExchange, status: int) -> tuple[bytes, bytes] | None:
     """Return the media type and body of the site's page for an error of the node, if it has one."""
     page = exchange.decision.find_error_page(status, b"text/plain") if exchange.decision else None
-    return None if page is None else page.action[1:]
+    return None if page is None else page.action[-2:]
 
 
 def send_text(

@@ -14,7 +14,7 @@ from neuro.cache.purge_rule import (
     parse_selector,
 )
 from neuro.http.caching.surrogate_headers import parse_tags
-from neuro.proxy.application_tags import make_all_tag, make_overflow_tag
+from neuro.rules.application_tags import make_all_tag, make_overflow_tag
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

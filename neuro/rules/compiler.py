@@ -19,6 +19,7 @@ from neuro.config.sites.access import PASSWORD_BYTES_MIN
 from neuro.config.sites.conditions import Conditions, RequestRule, ResponseConditions
 from neuro.config.sites.rules import RESERVED_HEADERS, STORAGE_HEADERS
 from neuro.config.sites.site_value_types import Rate, StatusRange
+from neuro.config.sites.wildcard_values import CLIENT_ADDRESS_VARIABLE
 from neuro.engine.abi_constants import encode
 from neuro.http.methods_and_statuses import CONTENT_STATUSES, HEURISTIC_STATUSES
 from neuro.rules.condition_encoding import PathMode, encode_clauses
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
         RequestHeaderRule,
         RespondRule,
         ResponseHeaderRule,
+        TtlRule,
     )
     from neuro.config.sites.schema import SiteConfig
 
@@ -49,6 +51,8 @@ LIFETIME_HEADERS: Final = frozenset(
 )
 """A header rule that sets one of these may extend caching."""
 
+# Without these, a partial, compressed or negotiated body would pass as the plain response.
+_REMOVED_ONLY_BY_NAME: Final = frozenset(("content-encoding", "content-range", "vary"))
 _NONE: Final[Action] = ("none",)
 _ALL: Final = RequestRule()
 _TEXT: Final = "text/plain; charset=utf-8"
@@ -92,14 +96,14 @@ class Row:
     """Whether the rule affects cached responses, so that it may test only the cache key."""
 
     @property
-    def has_action(self) -> bool:
-        """Whether the row does more than record that it matched."""
-        return self.action is not _NONE
+    def is_for_delivery(self) -> bool:
+        """Whether the row changes responses when they are sent, and not only before storage."""
+        return self.action[0] in ("headers", "cors", "error_page")
 
     @property
     def is_for_engine(self) -> bool:
-        """Whether the engine needs the row. Python applies the others, to origin requests."""
-        return self.has_action or self.bypasses_cache or self.group is not Group.NONE
+        """Whether the engine needs the row. Only Python reads the matches of the others."""
+        return self.action is not _NONE or self.bypasses_cache or self.group is not Group.NONE
 
     def to_bytes(self) -> bytes:
         """Encode the row as `Rule` in zig/src/rules/rule_table.zig."""
@@ -215,7 +219,8 @@ def _error_pages(site: SiteConfig) -> Iterator[Row]:
     for index, page in enumerate(site.error_page):
         media_type = mimetypes.guess_type(page.file.name)[0] or "text/html"
         media_type += "; charset=utf-8" if media_type.startswith("text/") else ""
-        action = ("error_page", media_type.encode("ascii"), page.file.read_bytes())
+        replaces = {None: "gateway_failures", True: "all", False: "none"}[page.replace_origin]
+        action = ("error_page", replaces, media_type.encode("ascii"), page.file.read_bytes())
         yield Row("error_page", index, page, action, PathMode.DECODED, is_shared=True)
 
 
@@ -380,21 +385,40 @@ def _routes(site: SiteConfig) -> Iterator[Row]:
 
 
 def _origin_rules(site: SiteConfig) -> Iterator[Row]:
-    """Yield rows without an action, for the rules that Python applies to origin requests."""
     if site.limits.client_in_flight_max is not None:
         yield Row("limits", 0, _unless_exempt(site))
     for index, rule in enumerate(site.request_headers):
-        row = Row("request_headers", index, rule, path_mode=_header_path_mode(rule))
+        action = ("request_headers", _header_edit(rule, rule.remove_cookies))
+        row = Row("request_headers", index, rule, action, _header_path_mode(rule))
         yield _for_origin(row, rule, site)
     for index, whole in enumerate(site.response_headers):
         if not (edit := whole.split()[0]).is_empty:
-            mode = _header_path_mode(edit)
-            yield Row("response_headers", index, edit, path_mode=mode, is_shared=True)
+            action, mode = ("storage_headers", _header_edit(edit)), _header_path_mode(edit)
+            yield Row("response_headers", index, edit, action, mode, is_shared=True)
+
+
+def _header_edit(
+    rule: RequestHeaderRule | ResponseHeaderRule, removed_cookies: Iterable[str] = ()
+) -> Action:
+    """Return the members of `Edit` in zig/src/rules/origin/header_edit.zig."""
+    removed = [name.lower() for name in rule.remove]
+    protected = RESERVED_HEADERS | _REMOVED_ONLY_BY_NAME.difference(removed)
+    lines = [(name, value, value == CLIENT_ADDRESS_VARIABLE) for name, value in rule.set]
+    return (removed, sorted(protected) if removed else [], list(removed_cookies), lines)
 
 
 def _header_path_mode(rule: RequestHeaderRule | ResponseHeaderRule) -> PathMode:
     extends_caching = any(name.lower() in LIFETIME_HEADERS for name, _ in rule.set)
     return PathMode.STRICT if extends_caching else PathMode.DECODED
+
+
+def _ttl(rule: TtlRule) -> Action:
+    windows_ms = {
+        "stale-while-revalidate": rule.stale_while_revalidate_ms,
+        "stale-if-error": rule.stale_if_error_ms,
+    }
+    grace = ", ".join(f"{name}={ms // 1_000}" for name, ms in windows_ms.items() if ms is not None)
+    return ("ttl", rule.mode, rule.ttl_ms // 1_000, rule.check_content_type, grace)
 
 
 def _ttl_rules(site: SiteConfig) -> Iterator[Row]:
@@ -409,10 +433,10 @@ def _ttl_rules(site: SiteConfig) -> Iterator[Row]:
             PathMode.DECODED if is_cap else PathMode.STRICT,
             () if rule.status else implied,
         )
-        yield Row("ttl", index, rule, path_mode=mode, extra=extra, is_shared=True)
+        yield Row("ttl", index, rule, _ttl(rule), mode, extra=extra, is_shared=True)
     # A rule without `status` never extends the TTL of an error, but it may shorten it.
     errors = statuses(HEURISTIC_STATUSES - CONTENT_STATUSES)
     for index, rule in enumerate(site.ttl):
         if not rule.status and rule.mode in ("override", "force"):
             cap = replace(rule, mode="cap", stale_while_revalidate_ms=None, stale_if_error_ms=None)
-            yield Row("ttl", index, cap, path_mode=PathMode.DECODED, extra=errors, is_shared=True)
+            yield Row("ttl", index, cap, _ttl(cap), PathMode.DECODED, extra=errors, is_shared=True)

@@ -67,7 +67,9 @@ get_edit = functools.lru_cache(maxsize=4_096)(HeaderEdit)
 def list_edits(rows: Iterable[Row]) -> list[HeaderEdit]:
     """Return the edits of `rows`, except those that the engine applies at delivery."""
     return [
-        get_edit(cast("RequestHeaderRule", row.conditions)) for row in rows if not row.has_action
+        get_edit(cast("RequestHeaderRule", row.conditions))
+        for row in rows
+        if not row.is_for_delivery
     ]
 
 

@@ -38,6 +38,20 @@ _IS_CERTAIN: Final = 1 << 31
 _PLAIN_KEY: Final[tuple[object, ...]] = (True, True, [], [], False, [], False, [])
 
 
+class OriginSettings(NamedTuple):
+    """The members of `Settings` in zig/src/rules/origin/settings.zig, which documents them."""
+
+    ignored_headers: Sequence[bytes] = []
+    shares_apps: bool = False
+    has_signed_urls: bool = False
+    set_cookie: str = "no_store"
+    owns_cors: bool = False
+    added_vary: Sequence[str] = []
+    compressed_types: Sequence[str] = []
+    compressed_bytes_min: int = 0
+    tags: tuple[str, bytes, bytes] = ("", b"", b"")
+
+
 class SyntheticResponse(NamedTuple):
     """A response that a rule sends without the cache or an origin."""
 
@@ -116,17 +130,18 @@ class RuleTable:
         key: tuple[object, ...] = _PLAIN_KEY,
         flags: int = 0,
         codings: Sequence[bytes] = (),
+        origin: OriginSettings = OriginSettings(),  # noqa: B008 (immutable)
         ignored_cookies: Sequence[bytes] = (),
     ) -> None:
         """The arguments are the members of `Site` in zig/src/rules/site_table.zig."""
         self.rows = rows
         self.ignored_cookies = tuple(ignored_cookies)
-        self._head = encode((flags, key, list(codings)))
+        self._head = encode((flags, key, list(codings), origin))
         self._encoded_rows = [Encoded(row.to_bytes()) for row in rows]
 
     @functools.cached_property
     def encoded_for_engine(self) -> bytes:
-        """The site without its ignored cookies, and without the rows that Python applies."""
+        """The site without its ignored cookies, and without the rows that only Python reads."""
         pairs = zip(self.rows, self._encoded_rows, strict=True)
         return self._head + encode([encoded for row, encoded in pairs if row.is_for_engine])
 

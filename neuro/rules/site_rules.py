@@ -27,6 +27,7 @@ from neuro.http.proxying.cookie_header_wildcards import NamePatterns, is_listed
 from neuro.http.proxying.ignored_cookies import IgnoredCookies
 from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.record_decorator import record
+from neuro.rules.application_tags import make_all_tag, make_overflow_tag
 from neuro.rules.cache_header_override_limits import (
     CACHING_HEADERS,
     SET_COOKIE_HEADERS,
@@ -53,6 +54,7 @@ from neuro.rules.response_transform import BodySource, EncodedResponse, Replaced
 from neuro.rules.rule_table import (
     COOKIE_HEADER_PREFIX,
     Decision,
+    OriginSettings,
     RuleTable,
     encode_key_rules,
     list_selecting_names,
@@ -201,6 +203,7 @@ class SiteRules:
             key=encode_key_rules(config),
             flags=flags,
             codings=self.compression.codings,
+            origin=self._make_origin_settings(),
             ignored_cookies=self.ignored_cookies.patterns,
         )
         self._strips_set_cookie = config.cache.set_cookie == "strip"
@@ -235,6 +238,28 @@ class SiteRules:
         names += [name for rule in everywhere for name in rule.remove_cookies]
         names = ["*"] if is_cut(b"cookie") else names
         self.ignored_cookies = IgnoredCookies(name.encode("ascii") for name in names)
+
+    def _make_origin_settings(self) -> OriginSettings:
+        config, key, purge = self.config, self.config.key, self.config.purge
+        return OriginSettings(
+            ignored_headers=list(self.ignored_headers),
+            shares_apps=self.shares_apps,
+            has_signed_urls=bool(config.signed.key),
+            set_cookie=(config.cache.set_cookie or "no-store").replace("-", "_"),
+            owns_cors=self._owns_cors,
+            added_vary=[
+                *key.headers,
+                *["Cookie"] * bool(key.cookies),
+                *["User-Agent"] * key.device,
+            ],
+            compressed_types=list(config.compression.types),
+            compressed_bytes_min=config.compression.bytes_min,
+            tags=(
+                (purge.tag_header or "").lower(),
+                make_all_tag(purge.request_header_name),
+                make_overflow_tag(purge.request_header_name),
+            ),
+        )
 
     @property
     def treats_all_alike(self) -> bool:
@@ -415,7 +440,7 @@ class SiteRules:
         configs = self.config.error_page
         page = next((row for row in pages if configs[row.index].replaces(head.status)), None)
         if page is not None:
-            _, media_type, body = page.action
+            media_type, body = page.action[-2:]
             fields = fields.without(*_BODY_FIELDS).append(b"Content-Type", media_type)
             new_head = replace(head, content_length=len(body))
             return ReplacedResponse(response, new_head, body), fields, len(body)

@@ -28,7 +28,7 @@ LAYERS = (
     ({"downstream"},),
     ({"upstream"},),
     ({"proxy"}, {"tls"}, {"compression"}),
-    ({"shared", "rules"},),
+    ({"shared", "rules", "rules/origin"},),
     ({"net"},),
     ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance"}),
     ({"arena"},),

@@ -107,6 +107,7 @@ const Encoder = struct {
             .void => try self.put(.{ .kind = .none }),
             .bool => try self.put(.{ .kind = .boolean, .as = .{ .unsigned = @intFromBool(value) } }),
             .int => try self.put(if (value < 0) .{ .kind = .signed, .as = .{ .signed = @intCast(value) } } else .{ .kind = .unsigned, .as = .{ .unsigned = @intCast(value) } }),
+            .float => try self.put(.{ .kind = .float, .as = .{ .float = value } }),
             .optional => if (value) |present| try self.write(present) else try self.write({}),
             .@"enum" => {
                 const name = try self.scratch.concat(&.{@tagName(value)});

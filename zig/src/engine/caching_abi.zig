@@ -1,7 +1,7 @@
 //! C ABI of the HTTP caching rules: `nc_caching_call` in include/neurocache.h.
 //!
-//! Every public declaration of `rules` can be called by its name. The functions that are defined here
-//! only adapt arguments and results for Python; they contain no rule.
+//! Every public declaration of `rules` and of origin_rules_abi.zig can be called by its name. The
+//! functions that are defined here only adapt arguments and results for Python; they contain no rule.
 
 const std = @import("std");
 const abi_values = @import("abi_values.zig");
@@ -157,7 +157,9 @@ const rules = struct {
 
     pub fn unkeyed_names(scratch: *Scratch, names: Names) !Names {
         var found: std.ArrayList([]const u8) = .empty;
-        for (names) |name| if (header_classes.mayAffectResponse(name, names)) try scratch.append(&found, name);
+        const lines = try scratch.alloc(http.Header, names.len);
+        for (names, lines) |name, *line| line.* = .{ .name = name, .value = "" };
+        for (names) |name| if (header_classes.mayAffectResponse(name, .{ .lines = lines })) try scratch.append(&found, name);
         return found.items;
     }
 
@@ -278,16 +280,20 @@ const DirectiveList = struct {
 
 const Caller = *const fn (*Scratch, []const Value) abi_values.Error![]const Value;
 
-const callers: std.StaticStringMap(Caller) = table: {
-    const names = @typeInfo(rules).@"struct".decl_names;
-    var entries: [names.len]struct { []const u8, Caller } = undefined;
+const callers = std.StaticStringMap(Caller).initComptime(listCallers(rules) ++ listCallers(@import("origin_rules_abi.zig")));
+
+const NamedCaller = struct { []const u8, Caller };
+
+fn listCallers(comptime functions: type) [@typeInfo(functions).@"struct".decl_names.len]NamedCaller {
+    const names = @typeInfo(functions).@"struct".decl_names;
+    var entries: [names.len]NamedCaller = undefined;
     for (names, &entries) |name, *entry| entry.* = .{ name, struct {
         fn call(scratch: *Scratch, arguments: []const Value) abi_values.Error![]const Value {
-            return abi_values.call(@field(rules, name), scratch, arguments);
+            return abi_values.call(@field(functions, name), scratch, arguments);
         }
     }.call };
-    break :table .initComptime(entries);
-};
+    return entries;
+}
 
 export fn nc_caching_call(name: [*:0]const u8, arguments: [*]const Value, count: u64, buffer: [*]u8, buffer_length: u64, result: *[*]const Value) Status {
     const caller = callers.get(std.mem.span(name)) orelse return .not_found;

@@ -21,7 +21,7 @@ const Writer = std.Io.Writer;
 
 const header_count_max = 4096;
 
-const Handle = struct { arena: std.heap.ArenaAllocator, site: Site };
+pub const Handle = struct { arena: std.heap.ArenaAllocator, site: Site };
 const Bytes = extern struct { data: [*]u8, length: u64 };
 const Error = binary.Error || rule_table.Error || Writer.Error;
 

@@ -65,15 +65,36 @@ pub const Headers = struct {
         return false;
     }
 
+    /// Whether the name of any line is in `set`.
+    pub fn hasAny(self: Headers, set: anytype) bool {
+        for (self.lines) |line| if (set.has(line.name)) return true;
+        return false;
+    }
+
     /// Return the lines whose names are in none of `sets`, a tuple of `NameSet` or `staticNames`.
     pub fn without(self: Headers, scratch: *Scratch, sets: anytype) Scratch.Error!Headers {
-        var kept = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, self.lines.len));
-        for (self.lines) |line| {
-            var is_listed = false;
-            inline for (sets) |set| is_listed = is_listed or set.has(line.name);
-            if (!is_listed) kept.appendAssumeCapacity(line);
-        }
+        return self.filter(scratch, sets, false);
+    }
+
+    /// Return the lines whose names are in one of `sets`.
+    pub fn only(self: Headers, scratch: *Scratch, sets: anytype) Scratch.Error!Headers {
+        return self.filter(scratch, sets, true);
+    }
+
+    /// The lines are copied only if one of them is dropped.
+    fn filter(self: Headers, scratch: *Scratch, sets: anytype, keeps_listed: bool) Scratch.Error!Headers {
+        const dropped = for (self.lines, 0..) |line, index| {
+            if (isListed(sets, line.name) != keeps_listed) break index;
+        } else return self;
+        var kept = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, self.lines.len - 1));
+        kept.appendSliceAssumeCapacity(self.lines[0..dropped]);
+        for (self.lines[dropped + 1 ..]) |line| if (isListed(sets, line.name) == keeps_listed) kept.appendAssumeCapacity(line);
         return .{ .lines = kept.items };
+    }
+
+    fn isListed(sets: anytype, name: []const u8) bool {
+        inline for (sets) |set| if (set.has(name)) return true;
+        return false;
     }
 
     pub fn extend(self: Headers, scratch: *Scratch, more: []const Header) Scratch.Error!Headers {

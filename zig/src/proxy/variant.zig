@@ -1,13 +1,13 @@
 //! Selects the cached variant of a URL for a request (Vary, RFC 9111 section 4.1).
 //!
 //! A variant's key combines the Vary marker stored at the primary key with the request's normalized
-//! selecting headers (http/caching/vary.zig). The key format mirrors neuro/cache/key.py, and the choice
-//! of a coding for sites that compress mirrors `Compression.reduce`.
+//! selecting headers (http/caching/vary.zig). The key format mirrors neuro/cache/key.py.
 //!
 //! Very long values fall back to Python. So do headers that are rewritten before they reach the origin:
 //! their marker has no recipe (`MarkerPlan.body`).
 
 const std = @import("std");
+const content_coding = @import("../rules/origin/content_coding.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const scan = @import("../http/char_scan.zig");
 const http = @import("../http/headers.zig");
@@ -158,7 +158,7 @@ pub fn normalValue(request: *const Request, codings: []const []const u8, name: [
         var directives = request.values(.cache_control);
         while (directives.next()) |line| if (std.ascii.findIgnoreCase(line, "no-transform") != null) return error.Unsupported;
         // The site's chosen coding replaces the client's value.
-        return chooseCoding(&scratch, headers, codings) catch error.Unsupported;
+        return content_coding.choose(&scratch, headers, codings) catch error.Unsupported;
     }
     const value = (vary.normalize(&scratch, name, headers) catch return error.Unsupported) orelse return null;
     const readers = if (std.mem.eql(u8, name, "accept")) implicit_vary.feedReaderAccept(value) else null;
@@ -174,35 +174,4 @@ fn linesNamed(scratch: *Scratch, request: *const Request, name: []const u8) Scra
         try scratch.append(&lines, .{ .name = name, .value = header.value(request.head.bytes) });
     }
     return .{ .lines = lines.items };
-}
-
-/// Return the site coding with the highest weight, or null for identity. The site's order breaks ties.
-fn chooseCoding(scratch: *Scratch, request: http.Headers, codings: []const []const u8) !?[]const u8 {
-    const accepted = try vary.WeightedList.parse(scratch, try http.collect(scratch, request.members(encoding_name)), .codings) orelse return error.Unsupported;
-    if (accepted.hasDuplicates()) return error.Unsupported;
-    const anything = accepted.weightOf("*") orelse 0;
-    var best: ?[]const u8 = null;
-    var best_weight: u16 = 0;
-    for (codings) |coding| {
-        const weight = accepted.weightOf(coding) orelse anything;
-        if (weight > best_weight) {
-            best = coding;
-            best_weight = weight;
-        }
-    }
-    return if (best_weight >= accepted.weightOf("identity") orelse 0) best else null;
-}
-
-test "the site coding with the highest weight is chosen" {
-    const codings = [_][]const u8{ "br", "gzip" };
-    for ([_]struct { []const u8, ?[]const u8 }{
-        .{ "gzip, br", "br" },                     .{ "gzip, br;q=0.5", "gzip" }, .{ "", null },
-        .{ "identity, gzip;q=0.5", null },         .{ "*", "br" },                .{ "*;q=0.5,br;q=0", "gzip" },
-        .{ "identity;q=0.5, gzip;q=0.5", "gzip" }, .{ "deflate", null },          .{ "gzip;q=0", null },
-    }) |case| {
-        var buffer: [scratch_bytes]u8 = undefined;
-        var scratch = Scratch.init(&buffer);
-        const chosen = try chooseCoding(&scratch, .{ .lines = &.{.{ .name = encoding_name, .value = case[0] }} }, &codings);
-        if (case[1]) |wanted| try std.testing.expectEqualStrings(wanted, chosen.?) else try std.testing.expect(chosen == null);
-    }
 }

@@ -5,8 +5,11 @@
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const cors = @import("cors.zig");
+const header_edit = @import("origin/header_edit.zig");
 const rate_limit = @import("rate_limit.zig");
 const signed_url = @import("signed_url.zig");
+const statuses = @import("../http/methods_and_statuses.zig");
+const ttl = @import("origin/ttl.zig");
 const url_template = @import("url_template.zig");
 const Evaluation = @import("rule_table.zig").Evaluation;
 const PathPattern = @import("path_pattern.zig").PathPattern;
@@ -46,17 +49,22 @@ pub const Action = union(enum) {
     // These change the origin request.
     rewrite: Rewrite,
     route: Route,
+    request_headers: header_edit.Edit,
+
+    // These change the origin's response before it is stored; see origin/response.zig.
+    storage_headers: header_edit.Edit,
+    ttl: ttl.Rule,
 
     // These change the response when it is sent; see response_headers.zig.
     headers: HeaderEdit,
     cors: cors.Policy,
-    error_page: Content,
+    error_page: ErrorPage,
 
     /// Carry out the action. Returns false if the rule turns out not to apply.
     pub fn run(self: *const Action, evaluation: *Evaluation) Error!bool {
         const request = evaluation.subject.request;
         switch (self.*) {
-            .none, .headers, .error_page => {},
+            .none, .request_headers, .storage_headers, .ttl, .headers, .error_page => {},
             .cors => |*policy| evaluation.decision.allowed_origin = policy.allowedOrigin(request),
             .respond => |*template| evaluation.respond(template),
             .redirect_to_https => |*template| {
@@ -78,6 +86,16 @@ pub const HeaderEdit = struct {
     lines: []const u8,
     /// Whether `lines` is only a default: if a header matches `remove`, nothing changes.
     is_default: bool,
+};
+
+pub const ErrorPage = struct {
+    /// Which of an origin's responses the page replaces, besides those of the node.
+    replaces: enum { none, gateway_failures, all },
+    content: Content,
+
+    pub fn replacesOrigin(self: *const ErrorPage, status: u16) bool {
+        return self.replaces == .all or (self.replaces == .gateway_failures and statuses.isGatewayFailure(status));
+    }
 };
 
 const Redirect = struct {

@@ -9,10 +9,12 @@
 
 const std = @import("std");
 const condition = @import("condition.zig");
+const http = @import("../http/headers.zig");
 const wildcard = @import("wildcard.zig");
 const Header = @import("../http/request_parser.zig").Header;
 const Pattern = wildcard.Pattern;
 const Request = @import("../http/request_semantics.zig").Request;
+const Scratch = @import("../http/scratch.zig").Scratch;
 const Sha256 = std.crypto.hash.sha2.Sha256;
 const Writer = std.Io.Writer;
 
@@ -24,6 +26,21 @@ const cookie_header_prefix = "x-neurocache-cookie-";
 const device_header = "X-Device-Class";
 /// Only this prefix decides the device class. In-app browsers send up to about 400 bytes.
 const user_agent_bytes_max = 1024;
+
+/// The set of the derived headers that carry keyed cookies. No client or origin has a use for them.
+pub const cookie_headers = struct {
+    pub fn has(name: []const u8) bool {
+        return std.ascii.startsWithIgnoreCase(name, cookie_header_prefix);
+    }
+};
+
+/// Return the pattern of the cookies that a derived header carries, or null for any other header. This
+/// is the inverse of `name_cookie_header` in neuro/rules/rule_table.py, except that it is lowercase.
+pub fn cookiePatternOf(name: []const u8) ?[]const u8 {
+    const pattern = std.mem.cutPrefix(u8, name, cookie_header_prefix) orelse return null;
+    const is_marked = std.mem.startsWith(u8, pattern, "~") and std.mem.indexOfScalar(u8, pattern, '*') != null;
+    return pattern[@intFromBool(is_marked)..];
+}
 
 pub const KeyRules = struct {
     /// Whether HTTP and HTTPS have separate keys.
@@ -104,12 +121,12 @@ pub const KeyRules = struct {
         for (request.head.headers) |header| {
             const name = header.name(request.head.bytes);
             const is_device = self.includes_device and std.ascii.eqlIgnoreCase(name, device_header);
-            if (!is_device and !std.ascii.startsWithIgnoreCase(name, cookie_header_prefix)) headers.appendAssumeCapacity(header);
+            if (!is_device and !cookie_headers.has(name)) headers.appendAssumeCapacity(header);
         }
         for (self.cookies) |cookie| {
             const start = out.end;
             try out.writeAll(cookie.header);
-            try if (cookie.name.isLiteral()) writeCookieValues(request, cookie.name, &out) else writeCookieDigest(request, cookie.name, &out);
+            try writeCookies(request.values(.cookie), cookie.name, &out);
             if (out.end > start + cookie.header.len) headers.appendAssumeCapacity(headerAt(start, cookie.header.len, out.end));
         }
         if (self.includes_device) {
@@ -123,6 +140,22 @@ pub const KeyRules = struct {
         copy.head.headers = headers.items;
         copy.indexHeaders();
     }
+
+    /// Like `addDerivedHeaders`, for a list of headers.
+    pub fn withDerivedHeaders(self: *const KeyRules, scratch: *Scratch, request: http.Headers) Scratch.Error!http.Headers {
+        var genuine = try request.without(scratch, .{cookie_headers});
+        var derived: std.ArrayList(http.Header) = .empty;
+        for (self.cookies) |cookie| {
+            var value = Writer.Allocating.init(scratch.fixed.allocator());
+            writeCookies(request.values("cookie"), cookie.name, &value.writer) catch return error.OutOfMemory;
+            if (value.written().len > 0) try scratch.append(&derived, .{ .name = cookie.header, .value = value.written() });
+        }
+        if (self.includes_device) {
+            genuine = try genuine.without(scratch, .{http.staticNames(&.{device_header})});
+            try scratch.append(&derived, .{ .name = device_header, .value = deviceClass(request.first("user-agent") orelse "") });
+        }
+        return genuine.extend(scratch, derived.items);
+    }
 };
 
 fn headerAt(start: usize, name_length: usize, end: usize) Header {
@@ -134,10 +167,15 @@ fn hasLesserName(_: void, left: []const u8, right: []const u8) bool {
     return std.mem.order(u8, std.mem.sliceTo(left, '='), std.mem.sliceTo(right, '=')) == .lt;
 }
 
+/// Write the value of the derived header for the cookies `name`. `lines` iterates over Cookie values.
+fn writeCookies(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
+    return if (name.isLiteral()) writeCookieValues(lines, name, out) else writeCookieDigest(lines, name, out);
+}
+
 /// Write the values in hexadecimal, so that no normalization of header values makes two equal.
-fn writeCookieValues(request: *const Request, name: Pattern, out: *Writer) Writer.Error!void {
+fn writeCookieValues(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
     var separator: u8 = 'v';
-    var cookies = condition.Cookies.of(request);
+    var cookies = condition.cookiesIn(lines);
     while (cookies.next()) |cookie| if (name.matches(.exact, cookie.name)) {
         try out.print("{c}{x}", .{ separator, cookie.value });
         separator = '-';
@@ -145,10 +183,10 @@ fn writeCookieValues(request: *const Request, name: Pattern, out: *Writer) Write
 }
 
 /// Write a digest of the names and values, because any number of cookies may match a pattern.
-fn writeCookieDigest(request: *const Request, name: Pattern, out: *Writer) Writer.Error!void {
+fn writeCookieDigest(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
     var hash = Sha256.init(.{});
     var total: usize = 0;
-    var cookies = condition.Cookies.of(request);
+    var cookies = condition.cookiesIn(lines);
     while (true) {
         var storage: [sorted_cookie_count_max]condition.NameValue = undefined;
         var batch = std.ArrayList(condition.NameValue).initBuffer(&storage);

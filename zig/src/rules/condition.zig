@@ -126,25 +126,27 @@ pub const NameValue = struct {
     }
 };
 
-/// Iterator over the cookies of a request, in order (RFC 6265 section 5.4).
-pub const Cookies = struct {
-    lines: request_of.ValueIterator,
-    rest: []const u8 = "",
+/// Iterate over the cookies in the values of Cookie headers, in order (RFC 6265 section 5.4).
+pub fn cookiesIn(lines: anytype) Cookies(@TypeOf(lines)) {
+    return .{ .lines = lines };
+}
 
-    pub fn of(request: *const Request) Cookies {
-        return .{ .lines = request.values(.cookie) };
-    }
+fn Cookies(comptime Lines: type) type {
+    return struct {
+        lines: Lines,
+        rest: []const u8 = "",
 
-    pub fn next(self: *Cookies) ?NameValue {
-        while (true) {
-            while (self.rest.len == 0) self.rest = self.lines.next() orelse return null;
-            const end = std.mem.indexOfScalar(u8, self.rest, ';') orelse self.rest.len;
-            const cookie = NameValue.split(scan.trim(self.rest[0..end]));
-            self.rest = self.rest[@min(end + 1, self.rest.len)..];
-            if (cookie.name.len > 0) return cookie;
+        pub fn next(self: *@This()) ?NameValue {
+            while (true) {
+                while (self.rest.len == 0) self.rest = self.lines.next() orelse return null;
+                const end = std.mem.indexOfScalar(u8, self.rest, ';') orelse self.rest.len;
+                const cookie = NameValue.split(scan.trim(self.rest[0..end]));
+                self.rest = self.rest[@min(end + 1, self.rest.len)..];
+                if (cookie.name.len > 0) return cookie;
+            }
         }
-    }
-};
+    };
+}
 
 fn matchesPair(pairs: []const Pair, comptime case: wildcard.Case, name: []const u8, value: []const u8) bool {
     for (pairs) |pair| if (pair.name.matches(case, name) and pair.value.matches(case, value)) return true;
@@ -170,7 +172,7 @@ fn hasHeader(request: *const Request, pairs: []const Pair) bool {
 }
 
 fn hasCookie(request: *const Request, pairs: []const Pair) bool {
-    var cookies = Cookies.of(request);
+    var cookies = cookiesIn(request.values(.cookie));
     while (cookies.next()) |cookie| if (matchesPair(pairs, .exact, cookie.name, cookie.value)) return true;
     return false;
 }

@@ -6,6 +6,7 @@
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const wildcard = @import("wildcard.zig");
+const Headers = @import("../http/headers.zig").Headers;
 const Request = @import("../http/request_semantics.zig").Request;
 
 const Name = struct {
@@ -52,6 +53,12 @@ pub const IgnoredCookies = struct {
     pub fn areAllOf(self: IgnoredCookies, request: *const Request) bool {
         var lines = request.values(.cookie);
         while (lines.next()) |line| if (!self.areAllIn(line)) return false;
+        return true;
+    }
+
+    /// Like `areAllOf`, for a list of headers.
+    pub fn areAllAmong(self: IgnoredCookies, request: Headers) bool {
+        for (request.lines) |line| if (line.is("cookie") and !self.areAllIn(line.value)) return false;
         return true;
     }
 

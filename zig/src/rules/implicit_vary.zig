@@ -22,6 +22,9 @@ pub const SiteFlag = struct {
     pub const any_purpose: u32 = 1 << 13;
 };
 
+/// The headers that can make a request differ from a normal page load.
+pub const header_names = [_][]const u8{ "accept", "content-type", "purpose", "sec-purpose", "x-moz", "x-purpose", "x-requested-with" };
+
 /// Suffix of the cache key of such a request. It cannot occur in a request target.
 pub const key_suffix = "#";
 

@@ -89,12 +89,19 @@ pub const Decision = struct {
     /// Return the content of `response`: the first error page for it, or the template's own.
     pub fn responseContent(self: *const Decision) action_of.Content {
         const template = self.response.?;
-        const response = condition.Response{ .status = template.status, .content_type = template.content.media_type };
-        if (template.accepts_page) for (self.matches) |match| {
-            const action = &self.rules[match.index].action;
-            if (action.* == .error_page and match.appliesTo(self.rules, response)) return action.error_page;
-        };
-        return template.content;
+        if (!template.accepts_page) return template.content;
+        var pages = self.actions(.error_page, .{ .status = template.status, .content_type = template.content.media_type });
+        return if (pages.next()) |page| page.content else template.content;
+    }
+
+    /// Iterate over the actions of one kind whose rules match the request, and `response` if it is given.
+    pub fn actions(self: *const Decision, comptime kind: ActionKind, response: ?condition.Response) ActionIterator(kind) {
+        return .{ .rules = self.rules, .rest = self.matches, .response = response };
+    }
+
+    pub fn hasAction(self: *const Decision, comptime kind: ActionKind) bool {
+        var all = self.actions(kind, null);
+        return all.next() != null;
     }
 
     /// Copy what a later response needs into one allocation. It still points into the table.
@@ -115,6 +122,27 @@ pub const Decision = struct {
         sys.free(@constCast(self));
     }
 };
+
+const ActionKind = std.meta.Tag(action_of.Action);
+
+fn ActionIterator(comptime kind: ActionKind) type {
+    return struct {
+        rules: []const Rule,
+        rest: []const Match,
+        response: ?condition.Response,
+
+        pub fn next(self: *@This()) ?*const @FieldType(action_of.Action, @tagName(kind)) {
+            while (self.rest.len > 0) {
+                const match = self.rest[0];
+                self.rest = self.rest[1..];
+                const action = &self.rules[match.index].action;
+                if (action.* != kind) continue;
+                if (self.response == null or match.appliesTo(self.rules, self.response.?)) return &@field(action, @tagName(kind));
+            }
+            return null;
+        }
+    };
+}
 
 /// Working memory for one evaluation at a time.
 pub const Scratch = struct {

@@ -10,6 +10,7 @@ const wildcard = @import("wildcard.zig");
 const IgnoredCookies = @import("ignored_cookies.zig").IgnoredCookies;
 const KeyRules = @import("cache_key.zig").KeyRules;
 const NetworkSet = @import("../net/network_set.zig").NetworkSet;
+const OriginSettings = @import("origin/settings.zig").Settings;
 const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 const row_count = @import("../shared/site_response_counters.zig").row_count;
@@ -31,13 +32,14 @@ pub const Site = struct {
     key: KeyRules = .{},
     /// Codings that the site compresses with, best first.
     codings: []const []const u8 = &.{},
+    origin: OriginSettings = .{},
     rules: []const rule_table.Rule = &.{},
     cookies: IgnoredCookies = .{},
 
     /// Read everything but `cookies`, which is long and the same for most sites.
     pub fn decode(reader: *binary.Reader, memory: std.mem.Allocator) binary.Error!Site {
         var self = Site{};
-        inline for (.{ "flags", "key", "codings", "rules" }) |name| @field(self, name) = try reader.value(@FieldType(Site, name), memory);
+        inline for (.{ "flags", "key", "codings", "origin", "rules" }) |name| @field(self, name) = try reader.value(@FieldType(Site, name), memory);
         try rule_table.validate(self.rules);
         return self;
     }

@@ -13,7 +13,7 @@ const Scratch = @import("../scratch.zig").Scratch;
 
 pub const surrogate_control = "surrogate-control";
 pub const default_targets: []const []const u8 = &.{ "cdn-cache-control", surrogate_control };
-/// The internal targeted header in which a site's TTL rule states a lifetime (neuro/rules/ttl.py).
+/// The internal targeted header in which a site's TTL rule states a lifetime (rules/origin/ttl.zig).
 pub const rule_header = "neurocache-control";
 /// The internal header in which a TTL rule states stale windows, whatever sets the lifetime.
 pub const grace_header = "neurocache-grace";

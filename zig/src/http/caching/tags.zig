@@ -26,23 +26,42 @@ pub fn isTag(text: []const u8) bool {
 /// Return the distinct tags in Surrogate-Key and Cache-Tag, in order. Spaces and commas separate tags
 /// in both headers. Invalid tags and those beyond the limits are ignored.
 pub fn parseTags(scratch: *Scratch, headers: Headers) Scratch.Error![]const []const u8 {
-    var tags: std.ArrayList([]const u8) = .empty;
-    var seen: std.StringHashMapUnmanaged(void) = .empty;
-    var block_bytes: usize = 0;
+    var list = TagList{};
     for ([_][]const u8{ surrogate_key, cache_tag }) |name| {
         var values = headers.values(name);
-        while (values.next()) |value| {
-            var words = std.mem.tokenizeAny(u8, value, " \t,");
-            while (words.next()) |tag| {
-                if (!isTag(tag) or !try scratch.insert(&seen, tag)) continue;
-                block_bytes += tag.len + 1;
-                if (tags.items.len == tags_max or block_bytes > tag_block_bytes_max) return tags.items;
-                try scratch.append(&tags, tag);
+        while (values.next()) |value| try list.add(scratch, value);
+    }
+    return list.tags.items;
+}
+
+/// Whether `parseTags` keeps every tag in this value of Surrogate-Key.
+pub fn areAllStored(scratch: *Scratch, value: []const u8) Scratch.Error!bool {
+    var list = TagList{};
+    try list.add(scratch, value);
+    return !list.has_invalid and !list.has_overflowed;
+}
+
+const TagList = struct {
+    tags: std.ArrayList([]const u8) = .empty,
+    seen: std.StringHashMapUnmanaged(void) = .empty,
+    block_bytes: usize = 0,
+    has_invalid: bool = false,
+    has_overflowed: bool = false,
+
+    fn add(self: *TagList, scratch: *Scratch, value: []const u8) Scratch.Error!void {
+        var words = std.mem.tokenizeAny(u8, value, " \t,");
+        while (!self.has_overflowed) {
+            const tag = words.next() orelse return;
+            if (!isTag(tag)) {
+                self.has_invalid = true;
+            } else if (try scratch.insert(&self.seen, tag)) {
+                self.block_bytes += tag.len + 1;
+                self.has_overflowed = self.tags.items.len == tags_max or self.block_bytes > tag_block_bytes_max;
+                if (!self.has_overflowed) try scratch.append(&self.tags, tag);
             }
         }
     }
-    return tags.items;
-}
+};
 
 /// Return the distinct groups in the header `name`, a list of strings (RFC 9875 section 2). An invalid
 /// header counts as absent. Other members and those beyond the limits are ignored.

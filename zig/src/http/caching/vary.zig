@@ -127,7 +127,8 @@ fn matchesExcept(scratch: *Scratch, names: Names, stored: Values, request: Heade
     return false;
 }
 
-fn areEqual(one: ?[]const u8, other: ?[]const u8) bool {
+/// Whether two header values are equal, or both absent.
+pub fn areEqual(one: ?[]const u8, other: ?[]const u8) bool {
     return if (one == null or other == null) one == null and other == null else std.mem.eql(u8, one.?, other.?);
 }
 
@@ -211,20 +212,30 @@ const Weighted = struct { item: []const u8, weight: u16 };
 /// A list with quality values (RFC 9110 section 12.4.2). item_count_limits.zig bounds its length.
 pub const WeightedList = struct {
     members: []const Weighted,
+    is_malformed: bool = false,
 
     pub const Kind = enum { codings, languages };
 
     /// Returns null if any member is malformed.
     pub fn parse(scratch: *Scratch, texts: []const []const u8, kind: Kind) Scratch.Error!?WeightedList {
+        const list = try parseLeniently(scratch, texts, kind);
+        return if (list.is_malformed) null else list;
+    }
+
+    /// A malformed weight counts as 0, which refuses the item.
+    pub fn parseLeniently(scratch: *Scratch, texts: []const []const u8, kind: Kind) Scratch.Error!WeightedList {
+        var is_malformed = false;
         const members = try scratch.alloc(Weighted, texts.len);
         for (texts, members) |text, *member| {
             const item, const parameter = http.partition(try scratch.lower(text), ';');
             member.item = scan.trim(item);
-            member.weight = if (parameter) |given| parseWeight(scan.trim(given)) orelse return null else weight_max;
+            const weight = if (parameter) |given| parseWeight(scan.trim(given)) else weight_max;
+            member.weight = weight orelse 0;
+            is_malformed = is_malformed or weight == null;
             // These are aliases (RFC 9110 sections 8.4.1.1 and 8.4.1.3).
             if (kind == .codings and http.indexOf(&.{ "x-gzip", "x-compress" }, member.item) != null) member.item = member.item[2..];
         }
-        return .{ .members = members };
+        return .{ .members = members, .is_malformed = is_malformed };
     }
 
     pub fn weightOf(self: WeightedList, item: []const u8) ?u16 {

@@ -156,6 +156,7 @@ fn viaLine(scratch: *Scratch, headers: Headers, cdn_id: []const u8, minor_versio
     return .{ .name = "Via", .value = try appendMember(scratch, headers, "via", try scratch.print("1.{d} {s}", .{ minor_version, cdn_id })) };
 }
 
-fn appendMember(scratch: *Scratch, headers: Headers, name: []const u8, member: []const u8) Scratch.Error![]const u8 {
+/// Return the value of the list header `name` with `member` added at its end.
+pub fn appendMember(scratch: *Scratch, headers: Headers, name: []const u8, member: []const u8) Scratch.Error![]const u8 {
     return try scratch.concat(&.{ try headers.combined(scratch, name) orelse return member, ", ", member });
 }

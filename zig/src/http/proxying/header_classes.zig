@@ -171,16 +171,16 @@ pub fn isIgnored(name: []const u8) bool {
     return !isIdentity(name) and http.startsWithAny(name, vendor_prefixes);
 }
 
-/// Whether a header might affect the response to a request that has the lowercase header `names`.
+/// Whether a header might affect the response to `request`.
 ///
 /// Some headers are ignored only together with the one that selects the kind of response. Legitimate
 /// clients never send them alone, and an origin might then return a page fragment.
-pub fn mayAffectResponse(name: []const u8, names: []const []const u8) bool {
+pub fn mayAffectResponse(name: []const u8, request: http.Headers) bool {
     if (isIgnored(name)) return false;
-    return http.indexOf(names, companion_of.get(name) orelse return true) == null;
+    return !request.has(companion_of.get(name) orelse return true);
 }
 
-const companion_of = std.StaticStringMap([]const u8).initComptime(.{
+const companion_of = std.StaticStringMapWithEql([]const u8, std.static_string_map.eqlAsciiIgnoreCase).initComptime(.{
     .{ "hx-boosted", "hx-request" },
     .{ "hx-current-url", "hx-request" },
     .{ "hx-target", "hx-request" },

@@ -10,7 +10,7 @@ const uri_reference = @import("../uri_reference.zig");
 const Headers = http.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 
-const rewritten = http.staticNames(&.{ "location", "content-location", "refresh" });
+pub const rewritten = http.staticNames(&.{ "location", "content-location", "refresh" });
 
 /// A scheme, host and port (RFC 6454).
 const Origin = struct {

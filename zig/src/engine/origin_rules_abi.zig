@@ -1,0 +1,108 @@
+//! The functions of rules/origin that Python calls by name through `nc_caching_call` (caching_abi.zig).
+//!
+//! They only adapt arguments and results. neuro/rules/site_rules.py has the typed wrappers.
+
+const forwarding = @import("../http/proxying/forwarding.zig");
+const origin_request = @import("../rules/origin/request.zig");
+const origin_response = @import("../rules/origin/response.zig");
+const rule_table = @import("../rules/rule_table.zig");
+const ttl = @import("../rules/origin/ttl.zig");
+const vary = @import("../http/caching/vary.zig");
+const wildcard = @import("../rules/wildcard.zig");
+const CacheRequest = origin_request.CacheRequest;
+const Handle = @import("rules_abi.zig").Handle;
+const Headers = @import("../http/headers.zig").Headers;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const Site = @import("../rules/site_table.zig").Site;
+
+/// Return the site of an `nc_site *`, which the caller keeps alive.
+fn siteAt(address: usize) *const Site {
+    return &@as(*const Handle, @ptrFromInt(address)).site;
+}
+
+/// A site, and the decision that `nc_site_query` has returned for it.
+const Evaluated = struct {
+    site: usize,
+    matches: []const u32,
+    base_path: []const u8,
+    rewritten: []const u8,
+
+    fn decision(self: Evaluated) error{Invalid}!rule_table.Decision {
+        const rules = siteAt(self.site).rules;
+        const matches: []const rule_table.Match = @ptrCast(self.matches);
+        for (matches) |match| if (match.index >= rules.len) return error.Invalid;
+        return .{ .rules = rules, .matches = matches, .base_path = self.base_path, .rewritten = self.rewritten };
+    }
+};
+
+pub fn matches_wildcard(scratch: *Scratch, text: []const u8, patterns: []const []const u8) !bool {
+    for (patterns) |pattern| if ((try wildcard.Pattern.init(scratch.fixed.allocator(), pattern)).matches(.exact, text)) return true;
+    return false;
+}
+
+// -- Requests.
+
+pub const anonymize_request = origin_request.anonymize;
+pub const collapse_key = origin_request.collapseKey;
+
+pub fn variant_collapse_key(scratch: *Scratch, primary: []const u8, names: vary.Names, values: vary.Values) ![]const u8 {
+    return if (names.len == values.len) origin_request.variantCollapseKey(scratch, primary, names, values) else error.Invalid;
+}
+
+pub fn has_session_cookie(site: usize, request: Headers) bool {
+    return !siteAt(site).cookies.areAllAmong(request);
+}
+
+pub fn select_headers(scratch: *Scratch, site: usize, request: Headers) !Headers {
+    return origin_request.select(scratch, siteAt(site), request);
+}
+
+pub fn prepare_request(scratch: *Scratch, rules: Evaluated, method: []const u8, key: []const u8, headers: Headers, hop: forwarding.Hop) !CacheRequest {
+    return origin_request.prepare(scratch, siteAt(rules.site), &try rules.decision(), method, key, headers, hop);
+}
+
+pub fn route_index(rules: Evaluated) !usize {
+    return origin_request.routeIndex(&try rules.decision());
+}
+
+pub fn origin_target(scratch: *Scratch, rules: Evaluated, target: []const u8, key: []const u8, authority: []const u8, is_cached: bool) ![]const u8 {
+    return origin_request.target(scratch, siteAt(rules.site), &try rules.decision(), target, key, authority, is_cached);
+}
+
+pub fn origin_headers(scratch: *Scratch, rules: Evaluated, planned: Headers, options: origin_request.HeaderOptions) !Headers {
+    return origin_request.headers(scratch, siteAt(rules.site), &try rules.decision(), planned, options);
+}
+
+// -- Responses.
+
+pub fn receive_response(scratch: *Scratch, rules: Evaluated, headers: Headers, from: origin_response.Source) !Headers {
+    return origin_response.receive(scratch, siteAt(rules.site), &try rules.decision(), headers, from);
+}
+
+const ResponseHeaders = struct {
+    for_client: Headers,
+    evaluated: Headers,
+
+    fn of(scratch: *Scratch, transformed: origin_response.Transformed) !ResponseHeaders {
+        return .{ .for_client = try transformed.forClient(scratch), .evaluated = transformed.evaluated };
+    }
+};
+
+const Transformed = struct { headers: ResponseHeaders, with_cookies: ?ResponseHeaders, body: origin_response.Body };
+
+pub fn transform_response(scratch: *Scratch, rules: Evaluated, request: CacheRequest, response: origin_response.Response) !Transformed {
+    const result = try origin_response.transform(scratch, siteAt(rules.site), &try rules.decision(), request, response);
+    return .{
+        .headers = try .of(scratch, result),
+        .with_cookies = if (result.unstripped == null) null else try .of(scratch, try result.withCookies(scratch)),
+        .body = result.body,
+    };
+}
+
+/// Return the position in the rule table of the TTL rule that applies to a response.
+pub fn find_ttl_row(scratch: *Scratch, rules: Evaluated, path: []const u8, status: u16, headers: Headers) !?usize {
+    const decision = try rules.decision();
+    const found = try ttl.find(scratch, &decision, path, status, headers) orelse return null;
+    for (decision.rules, 0..) |*rule, index| if (rule.action == .ttl and &rule.action.ttl == found) return index;
+    unreachable;
+}

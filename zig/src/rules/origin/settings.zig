@@ -1,0 +1,34 @@
+//! A site's settings for origin requests and responses that, unlike rules, have no conditions.
+
+const Pattern = @import("../wildcard.zig").Pattern;
+
+/// neuro/rules/site_rules.py encodes the members in this order.
+pub const Settings = struct {
+    /// Lowercase request headers that do not affect the response, besides the built-in ones.
+    ignored_headers: []const Pattern = &.{},
+    /// Whether Android apps, which put their name in X-Requested-With, get the normal response.
+    shares_apps: bool = false,
+    /// Whether the site has signed URLs, whose parameters the origin does not receive.
+    has_signed_urls: bool = false,
+
+    set_cookie: enum { no_store, strip, store } = .no_store,
+    /// Whether the site's CORS rules replace the origin's CORS headers on every response.
+    owns_cors: bool = false,
+    /// The request headers that the cache key depends on. They are added to Vary for downstream caches.
+    added_vary: []const []const u8 = &.{},
+    /// Lowercase media types that are compressed with one of `Site.codings`.
+    compressed_types: []const Pattern = &.{},
+    compressed_bytes_min: u64 = 0,
+    tags: ApplicationTags = .{},
+};
+
+/// An application's own header for surrogate keys (`site.purge.tag_header`). Two implicit tags give
+/// purges the effect that the application expects from a Varnish ban.
+pub const ApplicationTags = struct {
+    /// Lowercase, or empty if the site has none.
+    header: []const u8 = "",
+    /// The tag of every response with that header.
+    all: []const u8 = "",
+    /// The tag of a response whose tags cannot all be stored. Every purge includes it.
+    overflow: []const u8 = "",
+};
