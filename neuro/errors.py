@@ -26,7 +26,7 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     ├── HttpSyntaxError             http_syntax             section
     │   ├── InvalidHeaderError      invalid_field           name, value
     │   └── InvalidTargetError      invalid_target          target
-    ├── UpstreamError               upstream_error          origin, is_retryable
+    ├── UpstreamError               upstream_error          origin, outcome
     │   ├── UpstreamConnectError    upstream_unreachable
     │   ├── UpstreamTimeout         upstream_timeout        phase, timeout_ms
     │   ├── UpstreamProtocolError   upstream_protocol
@@ -246,11 +246,14 @@ class InvalidTargetError(HttpSyntaxError):
 
 
 class UpstreamError(NeuroCacheError):
-    """A request to an origin failed. `is_retryable` is true if no response bytes had arrived."""
+    """A request to an origin failed.
+
+    `outcome` is the engine's `AttemptOutcome`, or None if the origin did not cause the failure.
+    """
 
     code = "upstream_error"
     origin: str = ""
-    is_retryable: bool = False
+    outcome: int | None = None
 
 
 class UpstreamConnectError(UpstreamError):

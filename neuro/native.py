@@ -28,6 +28,7 @@ if TYPE_CHECKING:
         OUTCOME_REVALIDATED,
         OUTCOME_STALE,
         WRITE_HIGH_BYTES,
+        Attempts,
         BodyEvent,
         ClosedEvent,
         Connection,
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
         Event,
         FetchEvent,
         Origin,
+        OriginSet,
         RequestCountTable,
         RequestEvent,
         WritableEvent,
@@ -134,7 +136,7 @@ _MODULE_OF_NAME = {
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES RequestCountTable BodyEvent ClosedEvent Engine RequestEvent "
         "WritableEvent "
-        "Connection FetchEvent Origin count_visits pick_visits"
+        "Attempts Connection FetchEvent Origin OriginSet count_visits pick_visits"
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",

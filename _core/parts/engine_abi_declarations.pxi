@@ -95,6 +95,7 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_origin_stats:
         uint64_t connections_open, connections_idle, connects, reused, retries, unsolicited
+        uint64_t retries_refused, failovers, breaker_opens
         uint64_t bytes_sent, bytes_received
         # The Cython names become dictionary keys.
         uint64_t taken_from_clients "connections_preempted"
@@ -102,6 +103,31 @@ cdef extern from "neurocache.h" nogil:
         uint64_t first_byte_sum_us
         uint64_t status_class[6]
         uint64_t first_byte[27]
+
+    enum:
+        NC_MEMBERS_MAX
+        NC_ATTEMPT_CANCELLED
+
+    ctypedef struct nc_origin_set:
+        pass
+    ctypedef struct nc_attempts:
+        pass
+
+    ctypedef struct nc_origin_set_options:
+        uint32_t retries_max, retry_budget_percent, breaker_failures, breaker_open_ms
+        uint8_t method
+        uint8_t is_failure_status[600]
+
+    ctypedef struct nc_member_options:
+        nc_origin *origin
+        const char *url
+        const char *authority
+        uint32_t weight
+        uint8_t tier, keeps_host, is_shield
+
+    ctypedef struct nc_member_state:
+        uint32_t trip_count
+        uint8_t breaker, allows_request
 
     ctypedef struct Api "nc_engine_api":
         nc_status (*create)(
@@ -144,9 +170,29 @@ cdef extern from "neurocache.h" nogil:
         nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *) noexcept nogil
         nc_status (*origin_secure)(
             nc_origin *, const char *, const char *, const char *) noexcept nogil
-        uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t) noexcept nogil
+        uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t) noexcept nogil
         void (*origin_close)(nc_engine *, nc_origin *) noexcept nogil
         void (*origin_read_stats)(const nc_origin *, nc_origin_stats *) noexcept nogil
+        nc_origin_set *(*origin_set_create)(
+            nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t
+        ) noexcept nogil
+        uint8_t (*origin_set_is_unresponsive)(
+            nc_origin_set *, uint64_t) noexcept nogil
+        void (*member_set_health)(
+            nc_origin_set *, uint32_t, uint8_t, uint64_t) noexcept nogil
+        void (*member_read_state)(
+            nc_origin_set *, uint32_t, uint64_t, nc_member_state *) noexcept nogil
+        uint32_t (*member_take_unreported)(
+            nc_origin_set *, uint32_t, uint8_t) noexcept nogil
+        void (*attempts_init)(
+            nc_attempts *, nc_origin_set *, const char *, uint64_t, uint8_t, uint8_t, uint64_t
+        ) noexcept nogil
+        int32_t (*attempts_first)(
+            nc_attempts *, uint64_t, uint64_t) noexcept nogil
+        void (*attempts_adopt)(
+            nc_attempts *, uint32_t, uint64_t, uint32_t, uint64_t, uint64_t) noexcept nogil
+        int32_t (*attempts_finish)(
+            nc_attempts *, uint8_t, uint16_t, uint64_t) noexcept nogil
         nc_connection *(*connection_create)(
             nc_engine *, nc_origin *, int32_t, uint8_t, const char *) noexcept nogil
         int32_t (*connection_handshake)(nc_connection *, uint8_t *, uint32_t *) noexcept nogil

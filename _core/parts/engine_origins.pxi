@@ -1,4 +1,4 @@
-# The engine's origins, and new connections that Python sets up for them.
+# The engine's origins and origin sets, and new connections that Python sets up for them.
 
 cdef enum:
     HANDSHAKE_BYTES_MAX = 16384
@@ -32,9 +32,9 @@ cdef class Origin:
         return NC_OK == api.origin_secure(
             self.pointer, text_or_null(ca_file), text_or_null(certificate), text_or_null(key))
 
-    def allow(self, uint32_t count, bint is_scarce):
+    def allow(self, uint32_t count, bint is_scarce, uint32_t slow_path_count):
         """Limit concurrent fast-path fetches to `count`, and return the number in progress."""
-        return api.origin_allow(self.pointer, count, is_scarce)
+        return api.origin_allow(self.pointer, count, is_scarce, slow_path_count)
 
     def close(self):
         """Close idle connections and stop pooling."""
@@ -45,6 +45,108 @@ cdef class Origin:
         cdef nc_origin_stats stats
         api.origin_read_stats(self.pointer, &stats)
         return stats
+
+
+cdef class OriginSet:
+    """The engine's load balancer, circuit breakers and retry budget for some origins.
+
+    Each member is an Origin with its OriginMember settings. The other arguments fill
+    nc_origin_set_options.
+    """
+
+    cdef Engine engine
+    cdef nc_origin_set *pointer
+    cdef uint32_t count
+
+    def __init__(self, Engine engine not None, list members not None, *, breaker_failures,
+                 breaker_open_ms, method=0, retries_max=0, retry_budget_percent=0,
+                 failure_statuses=()):
+        cdef nc_origin_set_options options
+        cdef nc_member_options[NC_MEMBERS_MAX] rows
+        cdef size_t index
+        if len(members) > NC_MEMBERS_MAX:
+            raise ValueError(f"too many origins: {len(members)}, at most {NC_MEMBERS_MAX}")
+        options.breaker_failures, options.breaker_open_ms = breaker_failures, breaker_open_ms
+        options.retries_max, options.retry_budget_percent = retries_max, retry_budget_percent
+        options.method = method
+        for index in range(sizeof(options.is_failure_status)):
+            options.is_failure_status[index] = index in failure_statuses
+        texts = [(each.origin.url.encode(), each.origin.authority) for _, each in members]
+        for index, (origin, settings) in enumerate(members):
+            rows[index] = nc_member_options(
+                (<Origin?>origin).pointer, text_or_null(texts[index][0]),
+                text_or_null(texts[index][1]), settings.weight, settings.tier,
+                settings.keeps_host, settings.is_shield)
+        self.engine, self.count = engine, len(members)
+        self.pointer = api.origin_set_create(engine.pointer, &options, rows, self.count)
+        if self.pointer == NULL:
+            raise MemoryError
+
+    cdef int check(self, uint32_t index) except -1:
+        if index >= self.count:
+            raise IndexError(index)
+        return index
+
+    @property
+    def number(self):
+        """The ID that identifies this set in events and site tables."""
+        return <size_t>self.pointer
+
+    def is_unresponsive(self, uint64_t now_ms):
+        """Whether a member hangs, and all others hang or are down."""
+        return api.origin_set_is_unresponsive(self.pointer, now_ms) != 0
+
+    def set_health(self, uint32_t index, uint8_t health, uint64_t now_ms):
+        """Publish the NC_HEALTH_* of a member."""
+        api.member_set_health(self.pointer, self.check(index), health, now_ms)
+
+    def read_state(self, uint32_t index, uint64_t now_ms):
+        """Return the nc_member_state of a member."""
+        cdef nc_member_state state
+        api.member_read_state(self.pointer, self.check(index), now_ms, &state)
+        return state
+
+    def take_unreported(self, uint32_t index, uint8_t outcome):
+        """Return the number of failures that a RETRIED event stands for."""
+        return api.member_take_unreported(self.pointer, self.check(index), outcome)
+
+
+cdef class Attempts:
+    """The attempts of one request. As a context manager, it cancels an unfinished attempt."""
+
+    cdef OriginSet origins
+    cdef bytes key
+    cdef nc_attempts state
+    cdef int32_t index  # The member of the attempt in progress, or -1.
+
+    def __cinit__(self, OriginSet origins not None, bytes key not None=b"", bint is_retryable=False,
+                  bint has_passed_nodes=False, uint64_t avoided=0):
+        self.origins, self.key, self.index = origins, key, -1
+        api.attempts_init(
+            &self.state, origins.pointer, key, len(key), is_retryable, has_passed_nodes, avoided)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *details):
+        self.finish(NC_ATTEMPT_CANCELLED, 0, 0)
+
+    def first(self, uint64_t now_ms, uint64_t full=0):
+        """Begin the first attempt. Returns its member's index, or None if none may be tried."""
+        self.index = api.attempts_first(&self.state, full, now_ms)
+        return None if self.index < 0 else self.index
+
+    def adopt(self, uint32_t index, uint64_t tried, uint32_t retry_count, uint64_t elapsed_ms,
+              uint64_t now_ms):
+        """Continue an attempt of the fast path, instead of beginning the first."""
+        self.index = self.origins.check(index)
+        api.attempts_adopt(&self.state, index, tried, retry_count, elapsed_ms, now_ms)
+
+    def finish(self, uint8_t outcome, uint16_t status, uint64_t now_ms):
+        """End the attempt in progress, if any. Returns the member's index for a retry, or None."""
+        if self.index >= 0:
+            self.index = api.attempts_finish(&self.state, outcome, status, now_ms)
+        return None if self.index < 0 else self.index
 
 
 @cython.no_gc_clear  # __dealloc__ needs the engine

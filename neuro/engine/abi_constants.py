@@ -10,7 +10,9 @@ import struct
 from enum import IntEnum, IntFlag
 
 FetchEventKind = IntEnum(
-    "FetchEventKind", "DIAL INTERIM HEAD BODY SENT FAILED UPCALL LOCK_RELEASED SLOT_FREED", start=0
+    "FetchEventKind",
+    "DIAL INTERIM HEAD BODY SENT FAILED UPCALL LOCK_RELEASED SLOT_FREED RETRIED",
+    start=0,
 )
 FetchCommand = IntEnum(
     "FetchCommand",
@@ -19,9 +21,18 @@ FetchCommand = IntEnum(
 )
 FetchFlag = IntFlag("FetchFlag", "HEAD RETRYABLE UPGRADE CONNECTION_AUTH BODY CONTENT STREAMING")
 Handshake = IntEnum("Handshake", "DONE WANT_READ WANT_WRITE FAILED UNTRUSTED", start=0)
+AttemptOutcome = IntEnum(
+    "AttemptOutcome",
+    "RESPONSE CONNECT_FAILED CONNECT_TIMEOUT UNACKNOWLEDGED CLOSED TIMEOUT INVALID CANCELLED",
+    start=0,
+)
+Balance = IntEnum("Balance", "ROUND_ROBIN LEAST_CONNECTIONS CONSISTENT_HASH", start=0)
+Breaker = IntEnum("Breaker", "CLOSED OPEN HALF_OPEN", start=0)
+Health = IntEnum("Health", "UP DOWN HUNG", start=0)
 Failure = IntEnum(
     "Failure",
-    "CONNECT_FAILED CLOSED PROTOCOL SEND_TIMEOUT HEAD_TIMEOUT BODY_TIMEOUT TOTAL_TIMEOUT",
+    "CONNECT_FAILED CLOSED PROTOCOL SEND_TIMEOUT HEAD_TIMEOUT BODY_TIMEOUT TOTAL_TIMEOUT "
+    "CONNECT_TIMEOUT UNACKNOWLEDGED",
     start=0,
 )
 Control = IntEnum(

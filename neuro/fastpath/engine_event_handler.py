@@ -158,7 +158,7 @@ class FastPath:
         taken_ms = report.first_byte_us // _US_PER_MS
         self._costs.record(key, taken_ms, is_cacheable=is_kept, count=report.weight)
         self._costs.record_miss(key, status, is_cacheable=is_kept)
-        site.origins.own.record_fast_path(Headers.from_bytes(report.lines), report.weight)
+        site.origins.own.record_fast_path(pool, Headers.from_bytes(report.lines))
         if status < _SERVER_ERRORS and not facts.has_body:
             pool.record_fast_path(facts, taken_ms / 1_000, report.weight)
         if is_kept and site.stale_server.find_budget(key) is not None:

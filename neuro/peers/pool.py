@@ -13,9 +13,10 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.settings import OriginSettings, UpstreamTimeouts
+from neuro import native
+from neuro.engine.abi_constants import AttemptOutcome
+from neuro.engine.settings import OriginMember, OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamBusy, UpstreamClosed, UpstreamError, UpstreamTimeout
-from neuro.upstream.circuit_breaker import CircuitBreaker
 from neuro.upstream.clock_skew import ClockSkewMonitor
 from neuro.upstream.dial import dial_address, handshake
 from neuro.upstream.pool import OriginPool
@@ -85,6 +86,12 @@ class PeerPool(OriginPool):
             timeouts=_TIMEOUTS,
         )
         super().__init__(settings, exchanges)
+        self.breaker = native.OriginSet(
+            exchanges.engine,
+            [(self.origin, OriginMember(settings))],
+            breaker_failures=FAILURES_MAX,
+            breaker_open_ms=OPEN_MS,
+        )
         self.node = node
         self.address = address
         self._tls = tls
@@ -140,13 +147,12 @@ class Peer:
     def __init__(self, pool: PeerPool, clock: Clock) -> None:
         self.pool = pool
         self._clock = clock
-        self._breaker = CircuitBreaker(FAILURES_MAX, OPEN_MS)
         self.clock = ClockSkewMonitor(pool.title)
 
     @property
     def is_available(self) -> bool:
         """Whether it has not failed too often just now."""
-        return self._breaker.allows_request(self._clock.monotonic_ms())
+        return bool(self.pool.breaker.read_state(0, self._clock.monotonic_ms())["allows_request"])
 
     async def send_request(self, request: UpstreamRequest, timeout_ms: int) -> UpstreamResponse:
         """The head of its answer.
@@ -159,8 +165,7 @@ class Peer:
         """
         loop = asyncio.get_running_loop()
         started_s, silent_ms = loop.time(), min(SILENT_MS, timeout_ms)
-        is_trial = self._breaker.begin(self._clock.monotonic_ms())
-        is_told = False
+        attempts, outcome = self._begin_attempt(), AttemptOutcome.CANCELLED
         try:
             async with asyncio.timeout_at(started_s + silent_ms / 1_000) as limit:
 
@@ -169,12 +174,10 @@ class Peer:
                         limit.reschedule(started_s + timeout_ms / 1_000)
 
                 response = await self.pool.fetch(replace(request, on_informational=hear))
-            is_told = True
-            self._breaker.record_success(is_trial=is_trial)
+            outcome = AttemptOutcome.RESPONSE
             return response
         except TimeoutError:
-            is_told = True
-            self._fail(is_trial=is_trial)
+            outcome = AttemptOutcome.TIMEOUT
             waited_ms = int(1_000 * (loop.time() - started_s))
             raise UpstreamTimeout(
                 f"node {self.pool.node} did not respond within {waited_ms} ms",
@@ -184,17 +187,17 @@ class Peer:
             ) from None
         except UpstreamError as error:
             if not isinstance(error, UpstreamBusy):
-                is_told = True
-                self._fail(is_trial=is_trial)
+                outcome = AttemptOutcome.INVALID
             raise
         finally:
-            if not is_told:
-                self._breaker.record_cancellation(is_trial=is_trial)
+            attempts.finish(outcome, 0, self._clock.monotonic_ms())
 
     def record_broken_body(self, error: UpstreamError) -> None:
         """A body of it broke off, or was not what it should be."""
         if isinstance(error, UpstreamTimeout | UpstreamClosed):
-            self._fail(is_trial=False)
+            self._begin_attempt().finish(AttemptOutcome.INVALID, 0, self._clock.monotonic_ms())
 
-    def _fail(self, *, is_trial: bool) -> None:
-        self._breaker.record_failure(self._clock.monotonic_ms(), is_trial=is_trial)
+    def _begin_attempt(self) -> native.Attempts:
+        attempts = native.Attempts(self.pool.breaker)
+        attempts.first(self._clock.monotonic_ms())
+        return attempts

@@ -516,7 +516,7 @@ class EdgeService:
                     )
             pools = [self._pools[member.origin] for member in origin_settings.members]
             origins = self._origins[origin_settings] = OriginSet(
-                origin_settings, pools, clock=self._clock
+                origin_settings, pools, self._exchanges, clock=self._clock
             )
             origins.start_probes(self._background.spawn)
         return origins

@@ -1,7 +1,7 @@
 """The HTTP client for origins: load balancing, connection limits, retries and health checks.
 
-`origin_set` and `load_balancer` choose one of a site's origins and retry on failure, using
-`circuit_breaker`. `pool` limits the connections to each origin, `fair_queue` shares them among
+`origin_set` sends a request to the origins that the engine chooses, and runs each one's
+`health_check`. `pool` limits the connections to each origin, `fair_queue` shares them among
 clients, and `dial` opens them. `engine_request_bridge` runs one `request` and `response` through
 the engine, which owns the established connections.
 """

@@ -82,6 +82,28 @@ class Pool(Protocol):
     def record_fast_path(self, info: RequestEvent, elapsed_s: float, count: int) -> None: ...
 
 
+def make_error(
+    pool: Pool, failure: Failure, event: FetchEvent, *, is_live: bool = False
+) -> UpstreamError:
+    """Build the exception for a FAILED or RETRIED event."""
+    origin, timeouts = pool.settings.url, pool.settings.timeouts
+    if failure in (Failure.CONNECT_FAILED, Failure.CONNECT_TIMEOUT):
+        return pool.dial_failure.with_traceback(None)
+    if failure is Failure.PROTOCOL:
+        text = f"origin {origin} sent an invalid HTTP/1.1 response: {event.payload.decode('ascii')}"
+        return UpstreamProtocolError(text, origin=origin)
+    if failure is Failure.CLOSED:
+        text = f"origin {origin} closed the connection before the response was complete"
+        received = event.length or 0
+        return UpstreamClosed(text, origin=origin, received_bytes=received)
+    phase = failure.name.removesuffix("_TIMEOUT").lower()
+    silent_ms = max(timeouts.between_bytes_ms, LIVE_SILENT_MS * is_live)
+    limits_ms = {"head": timeouts.first_byte_ms, "total": timeouts.total_ms}
+    timeout_ms = limits_ms.get(phase, silent_ms)
+    text = f"origin {origin} timed out after {timeout_ms} ms ({describe_phase(phase)})"
+    return UpstreamTimeout(text, origin=origin, phase=phase, timeout_ms=timeout_ms)
+
+
 class Begun(NamedTuple):
     """A fetch that the engine began for a request before it gave both to Python."""
 
@@ -90,6 +112,8 @@ class Begun(NamedTuple):
     elapsed_ms: int  # since then
     flight_key: bytes  # of the flight that it leads; empty: none
     head: bytes  # of the request, as it was sent
+    tried: int  # One bit for each member of the origin set on which an earlier attempt failed.
+    retry_count: int
 
 
 class Exchanges:
@@ -98,6 +122,7 @@ class Exchanges:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self.pools: dict[int, Pool] = {}  # by the number of their origin
+        self.retry_listeners: dict[int, Callable[[FetchEvent], None]] = {}  # By origin set.
         self._going: dict[int, Exchange] = {}
         self._begun: dict[int, Begun] = {}
         self._dials: dict[int, asyncio.Task[None]] = {}  # for fetches of the engine's own
@@ -113,9 +138,15 @@ class Exchanges:
         note = PackedReader(event.payload)
         origin, mark, elapsed_ms = note.read_integers(3)
         exchange = self._enter(self.pools[origin], event.fetch)
-        begun = Begun(exchange, mark, elapsed_ms, note.read_bytes(), note.read_bytes())
+        begun = Begun(
+            exchange, mark, elapsed_ms, note.read_bytes(), note.read_bytes(), *note.read_integers(2)
+        )
         self._begun[event.fetch] = begun
         return begun
+
+    def find_begun(self, fetch: int) -> Begun | None:
+        """Return an adopted fetch without taking it, or None if it has been taken."""
+        return self._begun.get(fetch)
 
     def take_begun(self, fetch: int) -> Begun | None:
         """Once; None: there is none, or somebody has taken it."""
@@ -133,6 +164,9 @@ class Exchanges:
             self._dials[event.fetch].cancel()
         if event.kind == FetchEventKind.SLOT_FREED:
             self.pools[event.number].record_freed()
+        elif event.kind == FetchEventKind.RETRIED:
+            if listener := self.retry_listeners.get(event.number):
+                listener(event)
         elif exchange is not None:
             exchange.handle_event(event)
         elif event.kind == FetchEventKind.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
@@ -141,10 +175,10 @@ class Exchanges:
         elif event.has_socket and event.length is not None:
             os.close(event.length)
 
-    def connect(self, fetch: int, connection: Connection | None) -> None:
+    def connect(self, fetch: int, connection: Connection | None, *, is_timeout: bool) -> None:
         """What has come of dialing for a fetch."""
         verb = FetchCommand.CONNECT_FAILED if connection is None else FetchCommand.CONNECTED
-        self.engine.command(fetch, verb, subject=connection)
+        self.engine.command(fetch, verb, is_timeout, subject=connection)
 
     def forget(self, fetch: int) -> bool:
         """No more news of it are wanted; whether any could have come."""
@@ -307,7 +341,9 @@ class Exchange:
             self._tasks.append(self.pool.dial(self._fetch, timeout_ms))
         else:
             self._exchanges.forget(self._fetch)
-            self._fail(self._make_error(Failure(event.number), event))
+            error = make_error(self.pool, Failure(event.number), event, is_live=self.is_live)
+            error.outcome = event.data[0]
+            self._fail(error)
             self.close()
 
     def _take_response(self, event: FetchEvent) -> None:
@@ -331,29 +367,6 @@ class Exchange:
             self._interims.append((status, fields))
         elif self._request.on_informational is not None:
             self._request.on_informational(status, list(fields))
-
-    def _make_error(self, failure: Failure, event: FetchEvent) -> UpstreamError:
-        origin, timeouts = self.origin, self.pool.settings.timeouts
-        if failure is Failure.CONNECT_FAILED:
-            return self.pool.dial_failure.with_traceback(None)
-        if failure is Failure.PROTOCOL:
-            text = (
-                f"origin {origin} sent an invalid HTTP/1.1 response: "
-                f"{event.payload.decode('ascii')}"
-            )
-            return UpstreamProtocolError(text, origin=origin)
-        if failure is Failure.CLOSED:
-            text = f"origin {origin} closed the connection before the response was complete"
-            received = event.length or 0
-            return UpstreamClosed(
-                text, origin=origin, received_bytes=received, is_retryable=received == 0
-            )
-        phase = failure.name.removesuffix("_TIMEOUT").lower()
-        silent_ms = max(timeouts.between_bytes_ms, LIVE_SILENT_MS * self.is_live)
-        limits_ms = {"head": timeouts.first_byte_ms, "total": timeouts.total_ms}
-        timeout_ms = limits_ms.get(phase, silent_ms)
-        text = f"origin {origin} timed out after {timeout_ms} ms ({describe_phase(phase)})"
-        return UpstreamTimeout(text, origin=origin, phase=phase, timeout_ms=timeout_ms)
 
     # ------------------------------------------------------------- helpers
 

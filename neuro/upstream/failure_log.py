@@ -7,6 +7,7 @@ logged, and the rest are counted.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -25,21 +26,23 @@ class FailureLog:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._counts: dict[str, int] = {}  # By error code, in the current window.
+        # Both are by error code, for the current window.
+        self._logged: Counter[str] = Counter()
+        self._failed: Counter[str] = Counter()
         self._ends_ms = 0
 
-    def record(self, error: UpstreamError) -> None:
-        """Log a failed origin request, or only count it if its error code is over the limit."""
+    def record(self, error: UpstreamError, repeats: int = 1) -> None:
+        """Log one line for `repeats` equal failures, or only count them if over the limit."""
         now_ms = self._clock.monotonic_ms()
         if now_ms >= self._ends_ms:
-            for code, count in self._counts.items():
-                if count > LINES_MAX:
-                    _log.warning(
-                        "origin failures not logged",
-                        extra={"code": code, "suppressed": count - LINES_MAX},
-                    )
-            self._counts.clear()
+            for code, count in (self._failed - self._logged).items():
+                _log.warning(
+                    "origin failures not logged", extra={"code": code, "suppressed": count}
+                )
+            self._logged.clear()
+            self._failed.clear()
             self._ends_ms = now_ms + WINDOW_MS
-        count = self._counts[error.code] = self._counts.get(error.code, 0) + 1
-        if count <= LINES_MAX:
+        self._failed[error.code] += repeats
+        if self._logged[error.code] < LINES_MAX:
+            self._logged[error.code] += 1
             _log.warning("origin request failed", extra={"reason": str(error), "code": error.code})

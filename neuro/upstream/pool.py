@@ -70,7 +70,7 @@ class OriginPool:
         self._queue = FairQueue(settings.connections_max, WAITERS_MAX, controller)
         self._bodies = FairQueue(BODIES_MAX, BODY_WAITERS_MAX)  # Large bodies, which need buffers.
         self._streams = FairQueue(settings.connections_max)  # Live streams, which may never end.
-        self._fast_path_blockers: set[object] = set()
+        self._has_fast_path = True
         self._preempt_timer: asyncio.Handle | None = None
         self._is_secured = self._is_closed = False
         timeouts = settings.timeouts
@@ -92,7 +92,6 @@ class OriginPool:
         exchanges.pools[self.origin.number] = self
         if controller is not None:
             controller.limiter.add_listener(self._on_overload_change)
-            self._on_overload_change()
         self._share_with_engine()
 
     async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
@@ -120,11 +119,6 @@ class OriginPool:
         return self._is_closed
 
     @property
-    def busy_count(self) -> int:
-        """The number of requests in flight to the origin, including those on the fast path."""
-        return len(self._busy) + self.fast_path_count
-
-    @property
     def fast_path_count(self) -> int:
         """The number of origin connections that the engine's fast path is using."""
         self._share_with_engine()
@@ -134,11 +128,10 @@ class OriginPool:
         """Return the origin's counters from Python and the engine combined, for metrics."""
         return self.stats.add_to(self.origin.stats())
 
-    def set_fast_path_blocker(self, reason: object, *, is_active: bool) -> None:
-        """Add or remove a reason to disable the fast path. It stays off while any remains."""
-        if is_active is not (reason in self._fast_path_blockers):
-            self._fast_path_blockers ^= {reason}
-            self._share_with_engine()
+    def disable_fast_path(self) -> None:
+        """Leave all further requests to this origin to Python."""
+        self._has_fast_path = False
+        self._share_with_engine()
 
     def record_freed(self) -> None:
         """Update the slot counts after the engine has released a fast-path connection."""
@@ -186,7 +179,7 @@ class OriginPool:
         finish.
         """
         self._is_closed, self._is_secured = True, False
-        self.set_fast_path_blocker(self, is_active=True)
+        self.disable_fast_path()
         self.origin.close()
 
     # ----------------------------------------------------------- exchanges
@@ -257,10 +250,8 @@ class OriginPool:
 
     def _on_overload_change(self) -> None:
         """Disable the fast path during overload. Even a dry run must see each request."""
-        if self.controller is not None and not self._is_closed:
-            self.set_fast_path_blocker(
-                self.controller, is_active=self.controller.limiter.is_overloaded
-            )
+        if not self._is_closed:
+            self._share_with_engine()
 
     def _share_with_engine(self) -> None:
         """Give the fast path its connection quota, and subtract its usage from Python's limit.
@@ -269,10 +260,10 @@ class OriginPool:
         awaited.
         """
         limit, is_scarce = self.settings.connections_max, self._queue.is_scarce
-        allowed = (
-            0 if self._fast_path_blockers or is_scarce else max(0, limit // 2 - self._queue.count)
-        )
-        in_use = self.origin.allow(allowed, is_scarce)
+        is_overloaded = self.controller is not None and self.controller.limiter.is_overloaded
+        is_off = not self._has_fast_path or is_overloaded or is_scarce
+        allowed = 0 if is_off else max(0, limit // 2 - self._queue.count)
+        in_use = self.origin.allow(allowed, is_scarce, len(self._busy))
         if self.controller is not None:
             self.controller.limiter.engine_in_flight = in_use
         self._queue.resize(limit - in_use)
@@ -366,7 +357,8 @@ class OriginPool:
         try:
             connection = await self._try_open(timeout_ms)
         finally:
-            self._exchanges.connect(fetch, connection)
+            is_timeout = isinstance(self.dial_failure, UpstreamTimeout)
+            self._exchanges.connect(fetch, connection, is_timeout=is_timeout)
 
     async def _try_open(self, timeout_ms: int) -> Connection | None:
         """Return a new connection, or set `dial_failure` and return None."""

@@ -10,13 +10,9 @@ from neuro.errors import RequestShed
 
 @dataclass(slots=True)
 class UpstreamStats:
-    """Cumulative request, retry and health check counters of one origin."""
+    """Cumulative request, error and health check counters of one origin."""
 
     requests: int = 0
-    retries: int = 0
-    failovers: int = 0  # Requests sent here after another origin failed.
-    retries_refused: int = 0  # Because the retry budget was exhausted.
-    breaker_opens: int = 0
     probes: int = 0
     probe_failures: int = 0
     taken_from_clients: int = 0  # Connections preempted from slow clients.
@@ -24,12 +20,12 @@ class UpstreamStats:
     shed: int = 0  # Counted in `requests`, but shed before they were sent.
     reported_requests: int = 0  # Highest reported count of sent requests, so that it never falls.
 
-    def count_error(self, code: str) -> None:
-        """Count a failed origin request by error code. Shed requests are counted separately."""
+    def count_error(self, code: str, count: int = 1) -> None:
+        """Count failed origin requests by error code. Shed requests are counted separately."""
         if code == RequestShed.code:
-            self.shed += 1
+            self.shed += count
         else:
-            self.errors[code] = self.errors.get(code, 0) + 1
+            self.errors[code] = self.errors.get(code, 0) + count
 
     def add_to(self, engine_stats: dict[str, Any]) -> dict[str, Any]:
         """Merge these counters with the engine's `nc_origin_stats`, and return the result for
@@ -39,6 +35,5 @@ class UpstreamStats:
         del stats["reported_requests"], stats["shed"]
         self.reported_requests = max(self.reported_requests, self.requests - self.shed)
         stats["requests"] = self.reported_requests + engine_stats["alone"]
-        for name in ("retries", "taken_from_clients"):
-            stats[name] += engine_stats[name]
+        stats["taken_from_clients"] += engine_stats["taken_from_clients"]
         return stats

@@ -225,6 +225,10 @@ async def test_a_mismatch_suspends_only_what_it_affects_and_only_for_a_time(
         ("FetchFlag", "NC_FETCH_FLAG"),
         ("Handshake", "NC_HANDSHAKE"),
         ("Failure", "NC_FAILURE"),
+        ("AttemptOutcome", "NC_ATTEMPT"),
+        ("Balance", "NC_BALANCE"),
+        ("Breaker", "NC_BREAKER"),
+        ("Health", "NC_HEALTH"),
         ("Control", "NC_CONTROL"),
     ],
 )

@@ -69,7 +69,7 @@ class OverloadedSite:
 
     def leave_to_python(self) -> None:
         for pool in self.edge.service._pools.values():
-            pool.set_fast_path_blocker(self, is_active=True)
+            pool.disable_fast_path()
 
     def overload(self) -> None:
         """Report a normal second and then a slow, busy one, as the engine would."""

@@ -11,6 +11,7 @@ import pytest_asyncio
 
 from neuro.config.sites.origins import BreakerConfig, HealthConfig, RetryConfig
 from neuro.config.sites.site_value_types import StatusRange
+from neuro.engine.abi_constants import Health
 from neuro.engine.settings import (
     OriginMember,
     OriginSettings,
@@ -23,11 +24,12 @@ from neuro.errors import (
     UpstreamOpen,
     UpstreamTimeout,
 )
+from neuro.upstream.health_check import HealthState
 from neuro.upstream.origin_set import OriginSet
 from neuro.upstream.request import UpstreamRequest
 from tests.manual_clock import ManualClock
 from tests.upstream.conftest import ScriptedOrigin
-from tests.upstream.upstream_fixtures import CALM, OK, get, open_pool
+from tests.upstream.upstream_fixtures import CALM, OK, get, get_exchanges, open_pool, read_counts
 
 pytestmark = pytest.mark.usefixtures("engine")
 UNREACHABLE = "http://127.0.0.1:1"
@@ -50,7 +52,9 @@ def make(*urls: str, clock: ManualClock | None = None, **options: Any) -> Origin
         OriginMember(OriginSettings(url, timeouts=CALM)) for url in urls
     )
     pools = [open_pool(member.origin) for member in members]
-    return OriginSet(OriginsSettings(members, **options), pools, clock=clock or ManualClock())
+    return OriginSet(
+        OriginsSettings(members, **options), pools, get_exchanges(), clock=clock or ManualClock()
+    )
 
 
 async def send(origins: OriginSet, request: UpstreamRequest | None = None) -> tuple[int, bytes]:
@@ -81,11 +85,11 @@ async def test_retries_are_bounded(origin: Any) -> None:
 async def test_a_dead_origin_is_hidden_and_then_left_out(origin: Any) -> None:
     origin.says(*[OK] * 10)
     origins = make(UNREACHABLE, origin.url, breaker=BreakerConfig(failures=2, open_ms=1_000))
-    dead, alive = (member.pool.stats for member in origins.members)
     for _ in range(8):
         assert await send(origins) == (200, b"hello")
-    assert dead.errors == {"upstream_unreachable": 2}
-    assert (dead.breaker_opens, alive.failovers) == (1, 2)
+    dead, alive = (member.pool.read_stats() for member in origins.members)
+    assert dead["errors"] == {"upstream_unreachable": 2}
+    assert (dead["breaker_opens"], alive["failovers"]) == (1, 2)
     assert [state for _, state, _ in origins.states()] == ["open", "up"]
 
 
@@ -114,7 +118,7 @@ async def test_backup_is_used_only_if_no_primary_is_available(origin: Any, secon
     )
     origins = make(members=members)
     assert [await send(origins) for _ in range(3)] == [(200, b"first")] * 3
-    origins.members[0].probes.is_up = False
+    origins.native.set_health(0, Health.DOWN, 0)
     assert await send(origins) == (200, b"backup")
 
 
@@ -136,7 +140,7 @@ async def test_avoided_origin_is_used_only_as_a_last_resort(origin: Any, second:
 async def test_health_checks_are_ignored_if_all_origins_are_down(origin: Any) -> None:
     origin.says(OK)
     origins = make(origin.url)
-    origins.members[0].probes.is_up = False
+    origins.native.set_health(0, Health.DOWN, 0)
     assert await send(origins) == (200, b"hello")
 
 
@@ -202,9 +206,18 @@ async def test_retries_end_with_the_budget() -> None:
     for _ in range(3):
         with pytest.raises(UpstreamConnectError):
             await send(origins)
-    stats = origins.members[0].pool.stats
-    assert stats.retries == 10
-    assert stats.retries_refused >= 2
+    retries, refused = read_counts(origins.members[0].pool, "retries", "retries_refused")
+    assert retries == 10
+    assert refused >= 2
+
+
+async def test_consecutive_health_checks_change_the_state() -> None:
+    probes = HealthState(failures=2, successes=2)
+    changes = [
+        probes.record(is_ok=ok) for ok in (False, True, False, False, True, False, True, True)
+    ]
+    assert changes == [False, False, False, True, False, False, False, True]
+    assert probes.is_up
 
 
 async def test_probes_take_an_origin_out_and_bring_it_back(origin: Any, second: Any) -> None:

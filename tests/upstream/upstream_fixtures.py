@@ -48,6 +48,10 @@ def run_engine() -> Iterator[None]:
         slab.close()
 
 
+def get_exchanges() -> Exchanges:
+    return _running[-1]
+
+
 def open_pool(settings: OriginSettings) -> OriginPool:
     return OriginPool(settings, _running[-1])
 

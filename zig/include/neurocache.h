@@ -964,6 +964,9 @@ typedef struct nc_origin_options {
 
 typedef struct nc_origin_stats {
     uint64_t connections_open, connections_idle, connects, reused, retries;
+    uint64_t retries_refused;     /* because the retry budget was exhausted */
+    uint64_t failovers;           /* requests sent here after another origin failed */
+    uint64_t breaker_opens;
     uint64_t unsolicited;         /* idle connections on which the origin sent data */
     uint64_t connections_preempted; /* connections preempted from slow clients while others waited */
     uint64_t bytes_sent, bytes_received;
@@ -979,12 +982,69 @@ nc_origin *nc_origin_create(nc_engine *engine, const nc_origin_options *options)
 nc_status nc_origin_secure(nc_origin *origin, const char *ca_file, const char *certificate, const char *key);
 /*
  * Limit concurrent fast-path fetches to `count`, and return the number in progress. `is_scarce`
- * means that other requests are waiting for this origin.
+ * means that other requests are waiting for this origin. `slow_path_count` is for load balancing.
  */
-uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce);
+uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce, uint32_t slow_path_count);
 /* Close the origin's idle connections and stop pooling. */
 void nc_origin_close(nc_engine *engine, nc_origin *origin);
 void nc_origin_read_stats(const nc_origin *origin, nc_origin_stats *out);
+
+/* The origins of a site or route (upstream/origin_set.zig); freed with its engine. */
+typedef struct nc_origin_set nc_origin_set;
+/* The attempts of one request. */
+typedef struct nc_attempts { uint64_t opaque[10]; } nc_attempts;
+
+enum { NC_MEMBERS_MAX = 64 };
+enum { NC_BALANCE_ROUND_ROBIN, NC_BALANCE_LEAST_CONNECTIONS, NC_BALANCE_CONSISTENT_HASH };
+enum { NC_BREAKER_CLOSED, NC_BREAKER_OPEN, NC_BREAKER_HALF_OPEN };
+enum { NC_HEALTH_UP, NC_HEALTH_DOWN, NC_HEALTH_HUNG };
+enum { /* the outcome of an attempt */
+    NC_ATTEMPT_RESPONSE,
+    NC_ATTEMPT_CONNECT_FAILED,
+    NC_ATTEMPT_CONNECT_TIMEOUT,
+    NC_ATTEMPT_UNACKNOWLEDGED, /* the origin's host sent no TCP ACK for the request */
+    NC_ATTEMPT_CLOSED,         /* before the first byte of a response */
+    NC_ATTEMPT_TIMEOUT,
+    NC_ATTEMPT_INVALID,        /* malformed or incomplete response headers */
+    NC_ATTEMPT_CANCELLED,      /* for a reason that says nothing about the origin */
+};
+
+typedef struct nc_origin_set_options {
+    uint32_t retries_max, retry_budget_percent;
+    uint32_t breaker_failures, breaker_open_ms; /* 0 failures: no circuit breaker */
+    uint8_t method;                             /* NC_BALANCE_* */
+    uint8_t is_failure_status[600];
+} nc_origin_set_options;
+
+typedef struct nc_member_options {
+    nc_origin *origin;
+    const char *url, *authority;
+    uint32_t weight;
+    uint8_t tier, keeps_host, is_shield;
+} nc_member_options;
+
+typedef struct nc_member_state {
+    uint32_t trip_count; /* how often the breaker went from closed to open */
+    uint8_t breaker;     /* NC_BREAKER_* */
+    uint8_t allows_request;
+} nc_member_state;
+
+/* Copies its arguments. `count` is at most NC_MEMBERS_MAX. Returns NULL if out of memory. */
+nc_origin_set *nc_origin_set_create(nc_engine *engine, const nc_origin_set_options *options, const nc_member_options *members, uint32_t count);
+/* Whether a member hangs, and all others hang or are down. */
+uint8_t nc_origin_set_is_unresponsive(nc_origin_set *set, uint64_t now_ms);
+void nc_member_set_health(nc_origin_set *set, uint32_t index, uint8_t health, uint64_t now_ms);
+void nc_member_read_state(nc_origin_set *set, uint32_t index, uint64_t now_ms, nc_member_state *out);
+/* Return the number of failures that a RETRIED event stands for, and enable the next event. */
+uint32_t nc_member_take_unreported(nc_origin_set *set, uint32_t index, uint8_t outcome);
+/* `key` must outlive `attempts`. `avoided`, `full` and `tried` have one bit for each member. */
+void nc_attempts_init(nc_attempts *attempts, nc_origin_set *set, const char *key, uint64_t key_length, uint8_t is_retryable, uint8_t has_passed_nodes, uint64_t avoided);
+/* Begin the first attempt. Returns the index of its member, or -1 if none may be tried. */
+int32_t nc_attempts_first(nc_attempts *attempts, uint64_t full, uint64_t now_ms);
+/* Continue an attempt of the fast path, instead of beginning the first. */
+void nc_attempts_adopt(nc_attempts *attempts, uint32_t index, uint64_t tried, uint32_t retry_count, uint64_t elapsed_ms, uint64_t now_ms);
+/* End an attempt. Returns the index of the member for the next one, or -1 if there is none. */
+int32_t nc_attempts_finish(nc_attempts *attempts, uint8_t outcome, uint16_t status, uint64_t now_ms);
 
 /*
  * Wrap a connected socket and take ownership of it, unless NULL is returned. `name` is the host
@@ -1003,7 +1063,7 @@ enum { /* commands for nc_fetch_command; a finished fetch ignores them */
     NC_FETCH_COMMAND_BEGIN,            /* pointer: the origin; data: the request; number: flags */
     /* pointer: the connection requested by DIAL. On NC_OK the engine owns it. */
     NC_FETCH_COMMAND_CONNECTED,
-    NC_FETCH_COMMAND_CONNECT_FAILED,   /* no connection could be made */
+    NC_FETCH_COMMAND_CONNECT_FAILED,   /* no connection could be made; number 1: timeout */
     NC_FETCH_COMMAND_WRITE, /* data: more request bytes; number 1: request a SENT event */
     NC_FETCH_COMMAND_END,              /* end of the request; number 1: it is truncated */
     NC_FETCH_COMMAND_READ,             /* number: body bytes consumed, at least 64 per event */
@@ -1034,7 +1094,7 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
     NC_FETCH_EVENT_SENT,       /* all request bytes written so far have been sent */
     /*
      * Ends the fetch. number: NC_FAILURE_*; payload: the parse error; content_length: bytes
-     * received.
+     * received; data: one byte, NC_ATTEMPT_*.
      */
     NC_FETCH_EVENT_FAILED,
     /*
@@ -1048,10 +1108,16 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
      */
     NC_FETCH_EVENT_LOCK_RELEASED,
     NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fast-path fetch ended */
+    /*
+     * The fast path retried a failure. number: the origin set; payload: as for FAILED; data: one
+     * byte each for the member's index, NC_ATTEMPT_* and NC_FAILURE_*.
+     */
+    NC_FETCH_EVENT_RETRIED,
 };
 enum {
     NC_FAILURE_CONNECT_FAILED, NC_FAILURE_CLOSED, NC_FAILURE_PROTOCOL, NC_FAILURE_SEND_TIMEOUT,
     NC_FAILURE_HEAD_TIMEOUT, NC_FAILURE_BODY_TIMEOUT, NC_FAILURE_TOTAL_TIMEOUT,
+    NC_FAILURE_CONNECT_TIMEOUT, NC_FAILURE_UNACKNOWLEDGED,
 };
 
 #define NC_DIRECTORY_COUNTER_COUNT 4194304u
@@ -1132,9 +1198,18 @@ typedef struct nc_engine_api {
     nc_status (*listen)(nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *);
     nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *);
     nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *);
-    uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t);
+    uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t);
     void (*origin_close)(nc_engine *, nc_origin *);
     void (*origin_read_stats)(const nc_origin *, nc_origin_stats *);
+    nc_origin_set *(*origin_set_create)(nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t);
+    uint8_t (*origin_set_is_unresponsive)(nc_origin_set *, uint64_t);
+    void (*member_set_health)(nc_origin_set *, uint32_t, uint8_t, uint64_t);
+    void (*member_read_state)(nc_origin_set *, uint32_t, uint64_t, nc_member_state *);
+    uint32_t (*member_take_unreported)(nc_origin_set *, uint32_t, uint8_t);
+    void (*attempts_init)(nc_attempts *, nc_origin_set *, const char *, uint64_t, uint8_t, uint8_t, uint64_t);
+    int32_t (*attempts_first)(nc_attempts *, uint64_t, uint64_t);
+    void (*attempts_adopt)(nc_attempts *, uint32_t, uint64_t, uint32_t, uint64_t, uint64_t);
+    int32_t (*attempts_finish)(nc_attempts *, uint8_t, uint16_t, uint64_t);
     nc_connection *(*connection_create)(nc_engine *, nc_origin *, int32_t, uint8_t, const char *);
     int32_t (*connection_handshake)(nc_connection *, uint8_t *, uint32_t *);
     void (*connection_destroy)(nc_engine *, nc_connection *);

@@ -30,6 +30,7 @@ from neuro.config.value_types import (
 )
 
 RETRIES_DEFAULT = 2
+ORIGINS_MAX, SHIELDS_MAX = 56, 8  # Their sum is the engine's NC_MEMBERS_MAX.
 _HOUR_MS = 3_600_000
 _INHERITED = "inherited from `[origin]`"
 _STATUSES = array(STATUS, plural="statuses")
@@ -191,7 +192,7 @@ class OriginsConfig:
     __slots__ = ()  # Subclasses add the slots, because only one base class may have any.
 
     origins: tuple[OriginEntry, ...] = option(
-        array(ORIGIN, plural="origins"),
+        array(ORIGIN, plural="origins", items_max=ORIGINS_MAX),
         "Origin (upstream) servers, each a URL or `{ url = ..., weight = ..., backup = ... }`. "
         "Requests are distributed by `weight`; 0 disables an origin. A `backup` origin is used "
         "for failover, only while no other origin is available",

@@ -21,7 +21,7 @@ from neuro.config.sites.access import (
     SignedConfig,
 )
 from neuro.config.sites.conditions import Conditions, KeyProblem
-from neuro.config.sites.origins import OriginsConfig, RouteRule
+from neuro.config.sites.origins import SHIELDS_MAX, OriginsConfig, RouteRule
 from neuro.config.sites.overload import OverloadConfig
 from neuro.config.sites.purge import PurgeConfig
 from neuro.config.sites.rules import (
@@ -292,7 +292,7 @@ class SiteConfig(OriginsConfig):
         is_required=True,
     )
     shield: tuple[OriginEntry, ...] = option(
-        array(ORIGIN, plural="nodes"),
+        array(ORIGIN, plural="nodes", items_max=SHIELDS_MAX),
         "Origin shield: other NeuroCache nodes that receive misses instead of the origins, with "
         "the client's `Host` header. If no shield is available, the origins are used. Routes do "
         "not use the shield",

@@ -8,11 +8,13 @@ const types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge.zig");
 const origin_tls = @import("../tls/origin_tls.zig");
 const origin_of = @import("../upstream/origin_limits_and_counters.zig");
+const origin_set = @import("../upstream/origin_set.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Connection = @import("../upstream/connection.zig").Connection;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const Origin = origin_of.Origin;
+const OriginSet = origin_set.OriginSet;
 const Status = types.Status;
 
 const Text = ?[*:0]const u8;
@@ -29,7 +31,8 @@ pub export fn nc_origin_secure(origin: *Origin, authorities: Text, certificate: 
     return types.ok;
 }
 
-pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8) u32 {
+pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8, slow_path_count: u32) u32 {
+    origin.slow_path_count.store(slow_path_count, .monotonic);
     origin.is_scarce.store(is_scarce != 0, .seq_cst);
     origin.allowed.store(count, .seq_cst);
     return origin.fast_path_count.load(.seq_cst);
@@ -42,6 +45,55 @@ pub export fn nc_origin_close(engine: *Engine, origin: *Origin) void {
 
 pub export fn nc_origin_read_stats(origin: *const Origin, out: *origin_of.Stats) void {
     origin.readStats(out);
+}
+
+pub export fn nc_origin_set_create(engine: *Engine, options: *const origin_set.Options, members: [*]const origin_set.MemberOptions, count: u32) ?*OriginSet {
+    const set = OriginSet.create(options, members[0..count]) catch return null;
+    set.next = engine.pools.sets;
+    engine.pools.sets = set;
+    return set;
+}
+
+pub export fn nc_origin_set_is_unresponsive(set: *OriginSet, now_ms: u64) u8 {
+    return @intFromBool(set.isUnresponsive(now_ms));
+}
+
+pub export fn nc_member_set_health(set: *OriginSet, index: u32, health: origin_set.Health, now_ms: u64) void {
+    set.setHealth(index, health, now_ms);
+}
+
+pub export fn nc_member_read_state(set: *OriginSet, index: u32, now_ms: u64, out: *origin_set.MemberState) void {
+    out.* = set.readMember(index, now_ms);
+}
+
+pub export fn nc_member_take_unreported(set: *OriginSet, index: u32, outcome: origin_set.Outcome) u32 {
+    return set.takeUnreported(index, outcome);
+}
+
+pub export fn nc_attempts_init(attempts: *origin_set.Attempts, set: *OriginSet, key: [*]const u8, key_length: u64, is_retryable: u8, has_passed_nodes: u8, avoided: u64) void {
+    attempts.* = .{
+        .set = set,
+        .key = key[0..@intCast(key_length)],
+        .is_retryable = is_retryable != 0,
+        .has_passed_nodes = has_passed_nodes != 0,
+        .is_slow_path = true,
+        .avoided = avoided,
+    };
+}
+
+pub export fn nc_attempts_first(attempts: *origin_set.Attempts, full: u64, now_ms: u64) i32 {
+    attempts.full = full;
+    return if (attempts.first(now_ms) == null) -1 else attempts.index;
+}
+
+pub export fn nc_attempts_adopt(attempts: *origin_set.Attempts, index: u32, tried: u64, retry_count: u32, elapsed_ms: u64, now_ms: u64) void {
+    attempts.tried = tried;
+    attempts.retry_count = retry_count;
+    attempts.adopt(@intCast(index), now_ms -| elapsed_ms, now_ms);
+}
+
+pub export fn nc_attempts_finish(attempts: *origin_set.Attempts, outcome: origin_set.Outcome, status: u16, now_ms: u64) i32 {
+    return if (attempts.finish(outcome, status, now_ms) == null) -1 else attempts.index;
 }
 
 pub export fn nc_connection_create(engine: *Engine, origin: *Origin, descriptor: i32, is_tls: u8, name: Text) ?*Connection {

@@ -229,12 +229,14 @@ pub const FastMiss = struct {
     /// payload.
     fn attach(self: *FastMiss, blob: *events.Blob, fetch: *Fetch) Fallback!void {
         const head = self.sentHead();
-        var payload = Text{ .out = try allocator.alloc(u8, 64 + self.collapse_key.len + head.len) };
+        var payload = Text{ .out = try allocator.alloc(u8, 80 + self.collapse_key.len + head.len) };
         try payload.putWide(@intFromPtr(self.origin));
         try payload.putWide(self.purge_sequence);
         try payload.putWide((self.loop().now_us -| fetch.started_us) / 1000);
         try payload.putText(if (self.is_leader) self.collapse_key else "");
         try payload.putText(head);
+        try payload.putWide(0); // Attempts.tried
+        try payload.putWide(0); // Attempts.retry_count
         blob.event.fetch = try fetch.ensureId();
         blob.attachPayload(payload.written());
         self.is_leader = false;

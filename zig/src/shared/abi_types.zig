@@ -56,7 +56,7 @@ pub const EventKind = struct {
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, failed, upcall, lock_released, slot_freed };
+pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, failed, upcall, lock_released, slot_freed, retried };
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
 pub const FetchCommand = enum(u32) { begin, connected, connect_failed, write, end, read, set_body_timeout, close, install_template };

@@ -55,7 +55,7 @@ pub const FetchFlags = packed struct(u8) {
 };
 
 /// The reason that a fetch failed. Mirrors the constants in neurocache.h.
-pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout };
+pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout, connect_timeout, unacknowledged };
 
 pub const Phase = enum { new, wanting, dialing, exchanging, done, failed };
 

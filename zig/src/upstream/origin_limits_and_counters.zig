@@ -34,6 +34,9 @@ pub const Stats = extern struct {
     connects: u64 = 0,
     reused: u64 = 0,
     retries: u64 = 0,
+    retries_refused: u64 = 0,
+    failovers: u64 = 0,
+    breaker_opens: u64 = 0,
     unsolicited: u64 = 0,
     connections_preempted: u64 = 0,
     bytes_sent: u64 = 0,
@@ -69,8 +72,12 @@ pub const Origin = struct {
     /// Whether Python has requests waiting for a connection.
     is_scarce: Atomic(bool) = .init(false),
     fast_path_count: Atomic(u32) align(64) = .init(0),
+    /// Python's requests in flight.
+    slow_path_count: Atomic(u32) = .init(0),
     open_count: Atomic(u32) = .init(0),
     idle_count: Atomic(u32) = .init(0),
+    /// Counters of rare events, which any thread may increment.
+    shared_stats: Stats = .{},
 
     pub fn create(options: *const Options, thread_count: usize) error{OutOfMemory}!*Origin {
         const self = try std.heap.c_allocator.create(Origin);
@@ -96,8 +103,22 @@ pub const Origin = struct {
         return false;
     }
 
+    pub fn hasFastPathSlot(self: *const Origin) bool {
+        return self.fast_path_count.load(.monotonic) < self.allowed.load(.monotonic);
+    }
+
+    pub fn countInFlight(self: *const Origin) u32 {
+        return self.fast_path_count.load(.monotonic) + self.slow_path_count.load(.monotonic);
+    }
+
+    /// Increment a counter from any thread.
+    pub fn count(self: *Origin, comptime counter: std.meta.FieldEnum(Stats)) void {
+        _ = @atomicRmw(u64, &@field(self.shared_stats, @tagName(counter)), .Add, 1, .monotonic);
+    }
+
     pub fn readStats(self: *const Origin, out: *Stats) void {
         out.* = .{ .connections_open = self.open_count.load(.monotonic), .connections_idle = self.idle_count.load(.monotonic) };
+        types.addCounters(Stats, out, &self.shared_stats);
         for (self.per_thread) |*thread| types.addCounters(Stats, out, &thread.stats);
     }
 };
@@ -105,5 +126,5 @@ pub const Origin = struct {
 // These values must match zig/test/engine_abi_check.c.
 comptime {
     std.debug.assert(@sizeOf(Options) == 48);
-    std.debug.assert(@sizeOf(Stats) == 44 * 8);
+    std.debug.assert(@sizeOf(Stats) == 47 * 8);
 }

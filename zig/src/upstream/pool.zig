@@ -15,6 +15,7 @@ const Connection = connection_of.Connection;
 const Holder = connection_of.Holder;
 const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 const Origin = @import("origin_limits_and_counters.zig").Origin;
+const OriginSet = @import("origin_set.zig").OriginSet;
 
 pub const sweep_interval_ms = 1000;
 
@@ -24,11 +25,16 @@ pub const Pools = struct {
     each: [types.thread_count_max]*Pool = undefined,
     mutex: Mutex = .{},
     free: std.DoublyLinkedList = .{},
-    /// All origins, as a linked list. Used only by Python's thread.
+    /// All origins and origin sets, as linked lists. Used only by Python's thread.
     origins: ?*Origin = null,
+    sets: ?*OriginSet = null,
 
     pub fn deinit(self: *Pools) void {
         while (self.free.pop()) |node| std.heap.c_allocator.destroy(@as(*Connection, @fieldParentPtr("in_origin", node)));
+        while (self.sets) |set| {
+            self.sets = set.next;
+            set.destroy();
+        }
         while (self.origins) |origin| {
             self.origins = origin.next;
             origin.destroy();

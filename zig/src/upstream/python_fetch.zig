@@ -12,6 +12,7 @@ const Command = @import("../shared/python_command.zig").Command;
 const Connection = @import("connection.zig").Connection;
 const Fetch = fetch_of.Fetch;
 const Fetches = fetch_of.Fetches;
+const Outcome = @import("origin_set.zig").Outcome;
 
 /// Minimum bytes charged to the window per event, so that a trickling origin cannot flood the
 /// queue. Python uses the same value.
@@ -23,7 +24,7 @@ pub fn execute(fetches: *Fetches, command: *Command) void {
     if (command.fetch_command == .connected) return connect(fetches, found, @ptrFromInt(command.handle));
     const fetch = found orelse return;
     switch (command.fetch_command) {
-        .connect_failed => if (fetch.phase == .dialing) fetch.fail(.connect_failed),
+        .connect_failed => if (fetch.phase == .dialing) fetch.fail(if (command.count == 0) .connect_failed else .connect_timeout),
         .write => {
             fetch.write(command.data()) catch fetch.fail(.closed);
             fetch.is_sending_awaited = fetch.is_sending_awaited or command.count != 0;
@@ -100,6 +101,7 @@ fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
         .number = @backingInt(fetch.failure),
         .length = fetch.received_bytes,
         .payload = fetch.error_text,
+        .data = &.{@backingInt(Outcome.of(fetch))},
     });
 }
 
