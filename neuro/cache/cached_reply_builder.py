@@ -84,7 +84,7 @@ def build_first_reply(
 
     Args:
         head: the fields for the client
-        (`neuro.http.proxying.forwarding_headers.client_response_fields`);
+        (`Forwarder.response_fields`);
             unlike the stored ones they still hold what is meant for this client only, and what
             caches before this one say of this request (RFC 9211 section 2).
         shown: the part that the origin sent, for a request that asked for a part of its own.

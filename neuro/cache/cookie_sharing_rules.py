@@ -24,22 +24,13 @@ from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 
 RULE_FIELD: Final = b"neurocache-control"
-"""In which the operator's rules speak; it never leaves the node (neuro.rules.ttl)."""
-GRACE_FIELD: Final = b"neurocache-grace"
-"""The same for what they say of stale answers, whoever gives the lifetime."""
-FOR_ALL: Final = b"any-cookie"
-"""Its directive for a lifetime that all may share."""
+"""The internal header in which a TTL rule states a lifetime (zig/src/rules/origin/ttl.zig)."""
 
 
 def is_for_all(fields: Headers, meta: EntryMeta, lifetime_s: int) -> bool:
     """Whether a response may be served to requests with any cookie."""
     lifetime = (meta.freshness_source.encode(), meta.is_explicit, lifetime_s > 0)
     return cast("bool", call_caching_rule("allows_any_cookie", fields, lifetime))
-
-
-def is_static(fields: Headers) -> bool:
-    """Whether the media type is that of a stylesheet, script, font, image, audio or video."""
-    return cast("bool", call_caching_rule("is_static", fields))
 
 
 def includes(request: CacheRequest, stored: StoredResponse) -> bool:

@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import collapse_key, has_implicit_vary
+from neuro.cache.key import has_implicit_vary
 from neuro.http.caching.vary import ENCODING, selecting_values
 from neuro.http.headers import Headers
-from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
 from neuro.native import call_caching_rule
 from neuro.record_decorator import record
 
@@ -33,14 +32,14 @@ TIME_MAX_S: Final = 2**32 - 2
 
 @record(frozen=True, slots=True)
 class CacheRequest:
-    """A request; `key` is its primary cache key, `has_body` its content.
+    """A request as the cache looks it up.
 
-    `fields` are those that the origin sees (neuro.proxy.forwarded_message_builder makes them), so
-    that Vary is matched by what it could choose by. `unkeyed` are the names among them that nobody
-    calls
-    harmless: where the response does not vary by them, it is for this client alone
-    (neuro.cache.cookie_sharing_rules). `has_own_cookie`: one of its cookies may mean a person
-    (neuro.cache.cookie_sharing_rules).
+    Attributes:
+        key: The primary cache key.
+        fields: The headers by which the origin can select a response.
+        unkeyed: The headers that might affect the response. Unless they all select its variant, the
+            response is not shared (`neuro.cache.cookie_sharing_rules`).
+        has_own_cookie: Whether the request has a session cookie.
     """
 
     method: bytes
@@ -56,20 +55,25 @@ class CacheRequest:
         return self.has_own_cookie or b"authorization" in self.fields
 
     @property
-    def flight_key(self) -> bytes:
-        """What requests have in common that may wait for one answer.
+    def native(self) -> tuple[object, ...]:
+        """The members of `CacheRequest` in zig/src/rules/origin/request.zig."""
+        message = (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0)
+        return (self.method, message, sorted(self.unkeyed))
 
-        Who may have signed in waits for his like: strangers' answers may not be for him, nor his
-        for them.
-        """
-        selecting = IMPLICIT_VARY_NAMES if has_implicit_vary(self.key) else frozenset()
-        if not self.unkeyed and not self.has_own_cookie and not selecting:
-            return self.key
-        names = tuple(sorted(self.unkeyed | selecting))
-        values = selecting_values(names, self.fields)
-        if self.has_own_cookie:
-            names, values = (*names, b"cookie"), (*values, None)
-        return collapse_key(self.key, names, values)
+    @classmethod
+    def from_native(cls, members: Any, *, has_body: bool = False) -> CacheRequest:
+        """Build a request from the form that `native` has."""
+        method, (key, headers, has_session_cookie, *_), unkeyed = members
+        return cls(method, key, headers, has_body, frozenset(unkeyed), has_session_cookie)
+
+    @property
+    def flight_key(self) -> bytes:
+        """The key that requests share if they may wait for the same response."""
+        return cast("bytes", call_caching_rule("collapse_key", self.native))
+
+    def anonymize(self, selecting: tuple[bytes, ...]) -> CacheRequest:
+        """Return an anonymous request for the variant that the `selecting` headers select."""
+        return self.from_native(call_caching_rule("anonymize_request", self.native, selecting))
 
     def for_all(self, selecting: Iterable[bytes]) -> CacheRequest:
         """The question that this node asks for whoever comes, where these names select."""

@@ -8,7 +8,6 @@ and compared, never used as file names.
 
 from __future__ import annotations
 
-import hashlib
 from typing import Final
 
 from neuro import native
@@ -25,9 +24,6 @@ _IMPLICIT_VARY_SUFFIX: Final = b"#"
 """Key suffix for XHR, JSON and prefetch requests (implicit Vary). No request target contains it."""
 # No site or object key has this prefix, so a client cannot request a variant key directly.
 _VARIANT_PREFIX: Final = b"vary:"
-# A pseudo-header name that cannot collide with a real header.
-_COLLAPSE_NAME: Final = b":flight"
-_DIGEST_BYTES: Final = 16
 
 BLOB_PATH_PREFIX: Final = b"/cache/.nodes/"
 
@@ -144,16 +140,6 @@ def variant_suffix(names: tuple[bytes, ...], values: SelectingValues) -> bytes:
         parts.append(b"%d:%b" % (len(name), name))
         parts.append(b"-" if value is None else b"%d:%b" % (len(value), value))
     return b"".join(parts)
-
-
-def collapse_key(primary: bytes, names: tuple[bytes, ...], values: SelectingValues) -> bytes:
-    """Build the request collapsing key for one variant of a URL. Nothing is stored under it.
-
-    The header values are hashed, because clients control their length and some keys are retained.
-    """
-    digest = hashlib.blake2b(variant_suffix(names, values), digest_size=_DIGEST_BYTES).digest()
-    suffix = variant_suffix((_COLLAPSE_NAME,), (digest,))
-    return b"%b0:%b%d:%b" % (_VARIANT_PREFIX, suffix, len(primary), primary)
 
 
 def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:

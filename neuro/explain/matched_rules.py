@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
+from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS
 from neuro.proxy.background_request import make_prefetch_request
 from neuro.rules.compiler import Row
 from neuro.rules.condition_encoding import PathMode
 from neuro.rules.rule_table import ConditionList
-from neuro.rules.ttl import describe_outcome
 
 if TYPE_CHECKING:
     from neuro.cache import StoredResponse
@@ -78,7 +78,7 @@ def _describe_effect(
     if stored is None:
         return "no response is cached, so only the request was tested"
     if row.table == "ttl":
-        return describe_outcome(decision, info.target.partition(b"?")[0], row.index, stored)
+        return _describe_ttl_rule(decision, info.target.partition(b"?")[0], row.index, stored)
     content_type = stored.fields.get(b"content-type")
     applied = list(decision.find(row.table, stored.status, content_type))
     if not any(each.index == row.index for each in applied):
@@ -90,6 +90,23 @@ def _describe_effect(
     if all(each.is_for_delivery for each in rows):
         return "applies to the stored response"
     return "matches the stored response; caching headers change only when it is fetched"
+
+
+def _describe_ttl_rule(decision: Decision, path: bytes, index: int, stored: StoredResponse) -> str:
+    """Say whether the TTL rule at `index`, which matches the request, set the TTL of `stored`."""
+    position = decision.call("find_ttl_row", path, stored.status, stored.fields)
+    applied = None if position is None else decision.table.rows[position]
+    if applied is None or applied.index != index:
+        rows = decision.find("ttl", stored.status, stored.fields.get(b"content-type"))
+        is_later = applied and applied.index < index and any(row.index == index for row in rows)
+        other = "an earlier rule matches" if is_later else "the rule does not match"
+        return f"not applied: {other} this response"
+    if RULE_FIELD.decode("ascii") in stored.meta.freshness_source:
+        return "applies to the stored response"
+    *_, stale_windows = applied.action
+    if stale_windows and stored.meta.may_serve_stale:
+        return "only its stale windows apply"
+    return "not applied: the origin's caching headers take precedence"
 
 
 def _applies_to_own(decision: Decision, row: Row, response: SyntheticResponse) -> bool:

@@ -146,7 +146,9 @@ def find_route(site: SiteHandler, way: RequestSignature, nodes: Sequence[int]) -
     request = site.request_origin(facts, Headers(way.lines))
     sent = site.forwarder.request(facts, kind.method, request.fields, is_cached=is_get).fields
     actions = bytes(_find_actions(way, sent))
-    ending = _find_ending(way, actions, sent, compresses=site.rules.compression.is_needed)
+    ending = _find_ending(
+        way, actions, sent, compresses=bool(site.rules.config.compression.encodings)
+    )
     if ending is None:
         return PYTHONS
     if is_get:

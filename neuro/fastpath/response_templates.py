@@ -34,8 +34,8 @@ from neuro.http.caching.surrogate_headers import TAG_FIELDS
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import is_live_stream
+from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.http.proxying.forwarding_headers import remove_own_hop
-from neuro.rules.cache_header_override_limits import SET_COOKIE_HEADERS
 from neuro.upstream.response import HeadAlone, ResponseHead
 
 if TYPE_CHECKING:
@@ -54,6 +54,7 @@ _BY_VALUE: Final = frozenset(
 _BY_VALIDITY: Final = frozenset(
     b"access-control-allow-origin age date etag expires last-modified location".split()
 )
+SET_COOKIE_HEADERS: Final = frozenset((b"set-cookie", b"set-cookie2"))
 _READ_NAMES: Final = frozenset(TAG_FIELDS) | frozenset(
     b"cache-group-invalidation cache-groups content-digest content-location content-range refresh "
     b"repr-digest".split()
@@ -155,8 +156,11 @@ def _check(site: SiteHandler, upcall: ResponseUpcall) -> None:
     _require(upcall.revalidated is None or not fields.has_any(SET_COOKIE_HEADERS))
     _require(not is_live_stream(fields) and (status < 500 or not upcall.is_stale))
     _require(upcall.kind.method == b"GET" or b"location" not in fields)  # it spoils that, too
-    is_confirmed = status == 304 and upcall.revalidated is None and rules.compression.is_needed
-    _require(not is_confirmed and not rules.compression.is_for(status, fields, None))
+    if (compression := rules.config.compression).encodings:
+        _require(status != 304 or upcall.revalidated is not None)
+        media_type = (fields.get(b"content-type") or b"").partition(b";")[0].strip().lower()
+        is_plain = status == 200 and b"content-encoding" not in fields
+        _require(not is_plain or media_type not in NamePatterns(compression.types))
 
 
 class _TemplateBuilder:

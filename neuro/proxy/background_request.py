@@ -21,28 +21,14 @@ from neuro.cache.key import url_of
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, RequestInfo, peer_node_of
 from neuro.errors import UpstreamError
 from neuro.http.caching.cache_control import parse_delta_seconds
-from neuro.http.proxying.cookie_header_wildcards import is_listed
-from neuro.http.proxying.ignored_cookies import parse_cookies
-from neuro.rules.rule_table import COOKIE_HEADER_PREFIX
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from neuro.cache import Fetch, ResponsePlan, Revalidate
     from neuro.engine.internal_request_info import AnyRequest
-    from neuro.http.headers import Headers
     from neuro.rules.response_transform import BodySource
 
 PURPOSE: Final = (b"NeuroCache-Purpose", b"prefetch")
 _OK, _PARTIAL, _NOT_MODIFIED, _TOO_MANY, _SERVER_ERRORS = 200, 206, 304, 429, 500
-# Headers that describe the client software. The other headers identify the user or were added by
-# this node.
-_CLIENT_SOFTWARE_HEADERS: Final = frozenset(
-    (b"accept", b"accept-encoding", b"accept-language", b"user-agent")
-)
-_FORWARDING_HEADERS: Final = frozenset(
-    (b"host", b"via", b"cdn-loop", b"x-forwarded-host", b"x-forwarded-proto")
-)
 # Request IDs of the engine start at 1, and those of peers at 2**62 (neuro.peers.inbound_request).
 _request_ids = itertools.count(1 << 61)
 
@@ -110,26 +96,6 @@ def make_background_request(info: AnyRequest) -> BackgroundRequest:
         scheme=info.scheme,
         peer_node=peer_node_of(info),
     )
-
-
-def anonymize_headers(headers: Headers, selecting: Iterable[bytes]) -> Headers:
-    """Strip a client's request headers down to an anonymous request for the same variant.
-
-    Args:
-        selecting: Lowercase names of the headers that select the variant; these are kept.
-    """
-    names = frozenset(selecting)
-    kept = headers.only(_CLIENT_SOFTWARE_HEADERS | _FORWARDING_HEADERS | names)
-    derived = (name.partition(COOKIE_HEADER_PREFIX) for name in names)
-    keyed = [pattern.removeprefix(b"~") for before, _, pattern in derived if not before]
-    cookies = [
-        b"=".join(pair) for pair in parse_cookies(headers) if is_listed(pair[0].lower(), keyed)
-    ]
-    if cookies:
-        kept = kept.replace(b"Cookie", b"; ".join(cookies))
-    if b"x-forwarded-for" in names:
-        return kept
-    return kept.append(b"X-Forwarded-For", ANONYMOUS_ADDRESS.encode("ascii"))
 
 
 def as_background_request(info: object) -> BackgroundRequest | None:

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final, cast
 from neuro.cache import Role
 from neuro.proxy.background_request import (
     BackgroundFetchRejected,
-    anonymize_headers,
     make_background_request,
 )
 from neuro.proxy.fetch_result import Failed
@@ -106,12 +105,7 @@ class BackgroundRevalidator:
         """One revalidation for all who get the stale answer meanwhile; whether it has begun."""
         names = plan.stored.meta.vary_names
         request = request.for_coding_of(plan.stored.meta)
-        requested = replace(
-            request.for_all(names),
-            method=plan.method,
-            fields=anonymize_headers(request.fields, names),
-            has_own_cookie=False,
-        )
+        requested = replace(request.anonymize(names), method=plan.method)
         plan = replace(plan, fields=requested.fields.extend(plan.fields.only(_OF_THE_PLAN)))
 
         def end(result: FetchResult | None) -> None:

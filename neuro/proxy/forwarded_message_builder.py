@@ -1,30 +1,18 @@
-"""A client's request as it goes to an origin, and an origin's head as it goes to a client.
+"""Builds origin requests from client requests, and end-to-end headers from origin responses.
 
-Owns: framing of forwarded requests and what is added in either direction. Never: which fields are
-hop-by-hop or client claims (neuro.http.proxying.forwarding_headers knows), sending.
+The header rules are in zig/src/rules/origin. This module wraps them, and adds request framing and
+what `neuro.upstream` needs to send a request.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache import CacheRequest
-from neuro.cache.key import has_implicit_vary
-from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS
-from neuro.http.caching.surrogate_headers import capability_line
-from neuro.http.caching.vary import selecting_values
-from neuro.http.dates import format_date
 from neuro.http.proxying.forwarding_headers import (
     Hop,
-    client_response_fields,
-    name_client_side,
-    origin_request_fields,
-    remove_base_path,
 )
-from neuro.http.proxying.implicit_vary import normalize_feed_reader
-from neuro.http.proxying.request_header_classification import ADDRESSES, unkeyed_names
 from neuro.overload.admission import Admission
-from neuro.rules.application_tags import translate_tag_header
 from neuro.upstream.client_concurrency import ClientConcurrency
 from neuro.upstream.request import METHODS_WITH_CONTENT, UPGRADE, UpstreamRequest
 
@@ -40,20 +28,12 @@ if TYPE_CHECKING:
     from neuro.rules.site_rules import SiteRules
 
 _CDN_LOOP = b"cdn-loop"
-_ACCEPT_ENCODING = b"accept-encoding"
-_DATA_FIELD, _DATA_PATH = b"x-nextjs-data", b"/_next/data/"
-"""What routers of Next.js send, and whereto. Elsewhere the field takes `Location` out of redirects,
-and whoever got the stored answer would be led nowhere (CVE-2026-44572)."""
-
-_ANONYMOUS_HEADERS: Final = tuple(
-    (name, ANONYMOUS_ADDRESS.encode("ascii")) for name in sorted(ADDRESSES)
-)
-_OF_CONNECTIONS: Final = (b"ntlm", b"negotiate")
+_CONNECTION_AUTH_SCHEMES: Final = (b"ntlm", b"negotiate")
 """Schemes whose login holds for the connection, not for the request (RFC 4559 section 6)."""
 
 
 class Forwarder:
-    """Writes requests for the origins of one site in the name of one node."""
+    """The builder of one site's origin requests on this node."""
 
     def __init__(
         self, cdn_id: bytes, rules: SiteRules, settings: EdgeSettings, line: PriorityClassifier
@@ -68,7 +48,7 @@ class Forwarder:
     def to_cache_request(
         self, facts: AnyRequest, fields: Headers, *, has_body: bool = False
     ) -> CacheRequest:
-        """A client's request as the cache looks it up: with the fields that the origin will see."""
+        """Return a client's request with the headers by which the origin can select a response."""
         hop = Hop(
             cdn_id=self.cdn_id,
             client_address=facts.client_address.encode("ascii"),
@@ -78,18 +58,9 @@ class Forwarder:
             is_relayed=facts.is_relayed,
             trusts_forwarded_host=self._trusts_forwarded_host,
         )
-        seen = self._rules.select(origin_request_fields(fields, hop))
-        seen = self._rules.without_edited(facts, seen)
-        if facts.method == b"HEAD":  # RFC 9110 section 14.2: a range is for GET, but many an origin
-            seen = seen.without(b"range", b"if-range")  # answers HEAD with that of the part
-        harmless = self._rules.list_ignored_headers(facts)
-        if _DATA_PATH in facts.key.partition(b"?")[0]:
-            harmless = (*harmless, _DATA_FIELD)
-        if has_implicit_vary(facts.key):
-            seen = normalize_feed_reader(seen)
-        unkeyed = unkeyed_names(seen.names(), harmless)
-        is_somebody = not self._rules.ignored_cookies.covers_all(seen)
-        return CacheRequest(facts.method, facts.key, seen, has_body, unkeyed, is_somebody)
+        decision = self._rules.decide(facts)
+        prepared = decision.call("prepare_request", facts.method, facts.key, fields, hop)
+        return CacheRequest.from_native(prepared, has_body=has_body)
 
     def request(
         self,
@@ -100,24 +71,13 @@ class Forwarder:
         *,
         is_cached: bool = True,
     ) -> UpstreamRequest:
-        """A request for the origin, with `fields` of the plan, which `ask` has made.
+        """Build the origin request from the headers that the cache has planned.
 
-        Host is the client's; neuro.upstream.origin_set puts that of the chosen origin in its place.
-        What the client asked for travels in X-Forwarded-Host. Accept-Encoding is sent as the
-        variant key sees it, so equal keys mean equal requests.
+        Host is still the client's; `neuro.upstream.origin_set` may replace it.
         """
         client = facts.client_address
-        if client == ANONYMOUS_ADDRESS and self._is_behind_proxies:
-            # The origin may know clients by a field of theirs: without it, it sees this machine.
-            fields = fields.extend(line for line in _ANONYMOUS_HEADERS if line[0] not in fields)
-        if is_cached and not has_implicit_vary(facts.key) and self._rules.shares_apps:
-            # Many an application only looks whether it is there, and gives a part of the page.
-            fields = fields.without(b"x-requested-with")
-        final = self._rules.origin_fields(facts, fields)
-        if _ACCEPT_ENCODING in final:
-            (normalised,) = selecting_values((_ACCEPT_ENCODING,), final)
-            final = final.replace(b"Accept-Encoding", normalised or b"identity")
-        final = final.replace(*capability_line(final))
+        options = (facts.key, client.encode("ascii"), is_cached, self._is_behind_proxies)
+        final: Headers = self._rules.decide(facts).call("origin_headers", fields, options)
         if body is not None:
             if facts.content_length is None:
                 final = final.append(b"Transfer-Encoding", b"chunked")
@@ -148,27 +108,14 @@ class Forwarder:
         )
 
     def response_fields(self, facts: RequestEvent, response: BodySource, now_s: int) -> Headers:
-        """The end-to-end fields of a response with Via and a Date; Content-Length still among them.
-
-        What names the origin names the client's side instead; the scheme and host that it asked
-        for are in the key, so that this is right for stored responses too.
-        Source: RFC 9110 sections 6.6.1 (a recipient adds a missing Date) and 7.6.3.
-        """
-        head = response.head
-        fields = client_response_fields(head.fields, self.cdn_id, head.minor_version)
-        fields = translate_tag_header(fields, self._rules.config.purge)
-        if facts.authority:
-            client_side = facts.scheme + b"://" + facts.authority
-            route = self._rules.find_route(facts)
-            own_name = self._rules.config.origin_sets[route].origin_host
-            fields = name_client_side(fields, response.origin, own_name, client_side)
-            if route and (base_path := self._rules.decide(facts).base_path):
-                fields = remove_base_path(fields, base_path, client_side)
-        if b"date" not in fields:
-            fields = fields.append(b"Date", format_date(now_s))
-        return fields
+        """Return a response's end-to-end headers, with Via, Date and the site's own URLs."""
+        head, rules = response.head, self._rules
+        host = rules.config.origin_sets[rules.find_route(facts)].origin_host
+        origin = (response.origin.encode(), None if host is None else host.encode())
+        source = (self.cdn_id, head.minor_version, *origin, facts.scheme, facts.authority, now_s)
+        return cast("Headers", rules.decide(facts).call("receive_response", head.fields, source))
 
 
 def _logs_in(fields: Headers) -> bool:
     credentials = fields.get(b"authorization")
-    return credentials is not None and credentials.lower().startswith(_OF_CONNECTIONS)
+    return credentials is not None and credentials.lower().startswith(_CONNECTION_AUTH_SCHEMES)

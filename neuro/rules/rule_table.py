@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import struct
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from neuro import native
 from neuro.engine.abi_constants import Encoded, encode
@@ -41,7 +41,7 @@ _PLAIN_KEY: Final[tuple[object, ...]] = (True, True, [], [], False, [], False, [
 class OriginSettings(NamedTuple):
     """The members of `Settings` in zig/src/rules/origin/settings.zig, which documents them."""
 
-    ignored_headers: Sequence[bytes] = []
+    ignored_headers: Sequence[str] = []
     shares_apps: bool = False
     has_signed_urls: bool = False
     set_cookie: str = "no_store"
@@ -87,8 +87,6 @@ class Decision:
     base_path: bytes = b""
     rewritten: bytes = b""
     """The path after a rewrite, which may have a query of its own; empty without a rewrite."""
-    unsigned_query: bytes = b""
-    """The client's query without the parameters of a signed URL."""
 
     def find(
         self, table: str | None = None, status: int = 0, content_type: bytes | None = None
@@ -104,6 +102,11 @@ class Decision:
                 not status or self.table.site.applies(match, status, content_type or b"")
             ):
                 yield row
+
+    def call(self, name: str, *arguments: object) -> Any:
+        """Call a function of zig/src/engine/origin_rules_abi.zig with this decision."""
+        evaluated = (self.table.site.address, self.matches, self.base_path, self.rewritten)
+        return native.call_caching_rule(name, evaluated, *arguments)
 
     def find_responder(self) -> Row | None:
         """Return the row that sends `response`, or None."""
@@ -189,11 +192,6 @@ class RuleTable:
             InvalidArgument: The authority is too long.
         """
         return self._query((b"GET", scheme, authority, target), (), ("key",))[0]
-
-    def derive_headers(self, headers: Headers) -> Headers:
-        """Return request headers with those that carry keyed cookies and the device class."""
-        texts = self._query((b"GET", b"http", b"", b"/"), headers, ("derived_headers",))
-        return Headers(list(zip(texts[::2], texts[1::2], strict=True)))
 
     def _query(
         self, line: tuple[bytes, ...], headers: Iterable[Header], query: tuple[object, ...]

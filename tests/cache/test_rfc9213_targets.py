@@ -6,8 +6,8 @@ import pytest
 
 from neuro.http.caching.cache_control import response_directives
 from neuro.http.caching.freshness import Freshness
-from neuro.http.caching.surrogate_headers import capability_line
 from neuro.http.headers import Headers
+from neuro.rules.rule_table import Decision, RuleTable
 from tests.http.caching_rules import compute_freshness, evaluate_storability
 
 NOW_S = 1_700_000_000
@@ -112,10 +112,12 @@ def test_edge_architecture_2_2_surrogate_control(
 ) -> None:
     directives = response_directives(make(("Surrogate-Control", value)))
     assert directives.source == (b"" if expected is None else b"surrogate-control")
-    found = {name: directive.seconds for name, directive in directives.members}
+    found = dict(directives.members)
     assert found == {name: int(argument or 0) for name, argument in expected or ()}
 
 
 def test_edge_architecture_2_2_a_capability_is_added_to_the_operators() -> None:
     request = make(("Surrogate-Capability", 'abc="Surrogate/1.0"'))
-    assert capability_line(request)[1] == b'abc="Surrogate/1.0", NeuroCache="Surrogate/1.0"'
+    options = (b"http://h/", b"192.0.2.1", True, False)
+    sent = Decision(RuleTable([])).call("origin_headers", request, options)
+    assert sent.get(b"surrogate-capability") == b'abc="Surrogate/1.0", NeuroCache="Surrogate/1.0"'

@@ -29,9 +29,10 @@ from neuro.errors import (
 )
 from neuro.http.content.digest import stated_digest
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding_headers import Hop, is_loop, origin_request_fields
+from neuro.http.proxying.forwarding_headers import Hop, is_loop
 from neuro.http.proxying.proxy_status import proxy_status
 from neuro.proxy.synthetic_responses import error_type_of
+from tests.http.caching_rules import origin_request_fields
 from tests.http.structured_values import Item, Token, parse_list
 
 NOW_S = 1_700_000_000

@@ -16,7 +16,7 @@ from neuro.cache import (
     plan_request,
     plan_response,
 )
-from neuro.cache.cookie_sharing_rules import FOR_ALL, RULE_FIELD
+from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.cache.http_messages import ANY_COOKIE
 from neuro.http.headers import Headers
 
@@ -43,7 +43,7 @@ def store(*lines: tuple[bytes, bytes], request: CacheRequest = ALL) -> StoredRes
         (((b"Cache-Control", b"public"),), False),
         (((RULE_FIELD, b"max-age=60"),), False),
         (((RULE_FIELD, b"max-age=60"), (b"Cache-Control", b"max-age=5")), False),
-        (((RULE_FIELD, b"max-age=60, " + FOR_ALL),), True),
+        (((RULE_FIELD, b"max-age=60, any-cookie"),), True),
         (((b"Cache-Control", b"max-age=5"),), True),
         (((b"Cache-Control", b"no-cache"), (b"ETag", b'"1"')), False),
         (((b"Cache-Control", b"max-age=0"), (b"ETag", b'"1"')), False),

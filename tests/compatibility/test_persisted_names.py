@@ -47,7 +47,6 @@ CONSTANTS = {
     "peers.protocol:RESPONSE_KIND_HEADER": b"NeuroCache-Answer",  # dialect: ok
     "peers.protocol:HASH": b"NeuroCache-Hash",
     "cache.cookie_sharing_rules:RULE_FIELD": b"neurocache-control",
-    "cache.cookie_sharing_rules:GRACE_FIELD": b"neurocache-grace",
     # Join protocol
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache answer\x00",  # dialect: ok
     "cluster.join.join_token:PREFIX": "nc1_",  # dialect: ok

@@ -34,6 +34,7 @@ from neuro.rules.site_rules import SiteRules
 from neuro.storage import ObjectHead
 from tests.engine.engine_driver import HOST, Client, EngineDriver, Response
 from tests.engine.test_sites import install
+from tests.http.caching_rules import select_headers
 
 CODINGS = st.lists(st.sampled_from(["gzip", "br", "zstd"]), max_size=3, unique=True)
 ITEM = st.sampled_from(
@@ -102,7 +103,7 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
             install(driver, encode_sites([rules]))
             put_marker(driver, path, names, count)
             sent = Headers((name.encode(), value.strip().encode()) for name, value in lines)
-            values = selecting_values(names, rules.select(sent))
+            values = selecting_values(names, select_headers(rules.table, sent))
             key = variant_key(f"http://{HOST}{path}".encode(), count, variant_suffix(names, values))
             assert key is not None
             driver.put(key=key, body=b"right")

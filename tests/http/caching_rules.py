@@ -8,7 +8,9 @@ from neuro.cache import SharedCachePolicy
 from neuro.http.caching.cache_control import DEFAULT_TARGETS
 from neuro.http.caching.freshness import Freshness
 from neuro.http.headers import Headers
+from neuro.http.proxying.forwarding_headers import Hop
 from neuro.native import call_caching_rule
+from neuro.rules.rule_table import OriginSettings, RuleTable
 
 GROUPS_MAX = 64
 GROUP_BYTES_MAX = 128
@@ -47,3 +49,30 @@ def compute_freshness(
 
 def parse_groups(headers: Headers) -> tuple[bytes, ...]:
     return cast("tuple[bytes, ...]", call_caching_rule("parse_groups", headers, b"cache-groups"))
+
+
+def is_deceptive(target_uri: bytes, content_type: bytes | None) -> bool:
+    return cast("bool", call_caching_rule("is_deceptive", target_uri, content_type))
+
+
+def origin_request_fields(request: Headers, hop: Hop) -> Headers:
+    return cast("Headers", call_caching_rule("forward_request", request, hop))
+
+
+def client_response_fields(response: Headers, cdn_id: bytes) -> Headers:
+    return cast("Headers", call_caching_rule("forward_response", response, cdn_id, 1))
+
+
+def rewrite_locations(response: Headers, origin: str, host: str, public_url: bytes) -> Headers:
+    names = (origin.encode(), host.encode(), public_url)
+    return cast("Headers", call_caching_rule("rewrite_locations", response, *names))
+
+
+def select_headers(table: RuleTable, request: Headers) -> Headers:
+    return cast("Headers", call_caching_rule("select_headers", table.site.address, request))
+
+
+def unkeyed_names(names: tuple[bytes, ...], ignored: tuple[bytes, ...] = ()) -> frozenset[bytes]:
+    table = RuleTable([], origin=OriginSettings(ignored_headers=[n.decode() for n in ignored]))
+    request = [(name, b"") for name in names]
+    return frozenset(call_caching_rule("unkeyed_names", table.site.address, request))

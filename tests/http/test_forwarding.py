@@ -9,11 +9,13 @@ from neuro.http.caching.freshness import with_date
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import (
     Hop,
-    client_response_fields,
     is_client_claim,
     is_loop,
-    name_client_side,
+)
+from tests.http.caching_rules import (
+    client_response_fields,
     origin_request_fields,
+    rewrite_locations,
 )
 
 HOPS_MAX = 64
@@ -155,5 +157,5 @@ def test_only_what_names_the_origin_is_changed(
     origin: str, name: str, value: str, expected: str | None
 ) -> None:
     headers = Headers(((b"Server", b"x"), (name.encode(), value.encode())))
-    result = name_client_side(headers, origin, "own.example", SHOP)
+    result = rewrite_locations(headers, origin, "own.example", SHOP)
     assert list(result) == [(b"Server", b"x"), (name.encode(), (expected or value).encode())]

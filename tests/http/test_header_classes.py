@@ -13,8 +13,8 @@ from neuro.http.proxying.request_header_classification import (
     is_ignored_header,
     is_internal,
     is_proxy_header,
-    unkeyed_names,
 )
+from tests.http.caching_rules import unkeyed_names
 
 CLIENTS = {
     "Chrome, navigation": "Host Connection Cache-Control sec-ch-ua sec-ch-ua-mobile "

@@ -8,12 +8,11 @@ from hypothesis import strategies as st
 
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.cache_control import response_directives
-from neuro.http.caching.cache_deception import is_deceptive
 from neuro.http.caching.vary import best_language
 from neuro.http.content.digest import stated_digest
 from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.headers import Headers, is_header_value, is_token, split_list
-from tests.http.caching_rules import GROUP_BYTES_MAX, GROUPS_MAX, parse_groups
+from tests.http.caching_rules import GROUP_BYTES_MAX, GROUPS_MAX, is_deceptive, parse_groups
 from tests.ranges import parse_range
 
 # Near-valid input. Purely random bytes would never get past the first grammar.

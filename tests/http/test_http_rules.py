@@ -33,9 +33,9 @@ from neuro.http.caching.vary import is_match, parse_vary, selecting_values
 from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.dates import format_date, parse_date_s
 from neuro.http.headers import Headers, is_token, split_list
-from neuro.http.proxying.forwarding_headers import Hop, is_loop, origin_request_fields
+from neuro.http.proxying.forwarding_headers import Hop, is_loop
 from neuro.http.structured_fields import serialize_string
-from tests.http.caching_rules import compute_freshness
+from tests.http.caching_rules import compute_freshness, origin_request_fields
 from tests.http.structured_values import Item, parse_dictionary, parse_list
 from tests.ranges import parse_range
 
@@ -125,7 +125,7 @@ def test_members_of_a_list_hold_no_outer_blanks_and_are_not_empty(data: bytes) -
 def test_directives_survive_formatting(members: dict[bytes, int]) -> None:
     text = b", ".join(b"%b=%d" % member for member in members.items())
     parsed = response_directives(Headers(((b"Cache-Control", text),)))
-    assert {name: directive.seconds for name, directive in parsed.members} == members
+    assert dict(parsed.members) == members
 
 
 @given(st.binary(max_size=30), st.sampled_from([b"no-store", b"private"]), st.binary(max_size=30))

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding_headers import Hop, origin_request_fields
+from neuro.http.proxying.forwarding_headers import Hop
 from neuro.http.proxying.ignored_cookies import IgnoredCookies
+from tests.http.caching_rules import origin_request_fields
 
 
 def test_former_queue_cookies_are_ignored_and_not_forwarded() -> None:

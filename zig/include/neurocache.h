@@ -884,7 +884,7 @@ typedef struct nc_bytes {
 nc_status nc_site_create(const uint8_t *bytes, uint64_t length, nc_site **out);
 void nc_site_destroy(nc_site *site);
 /*
- * Compute a request's cache key, the headers derived for that key, or the decision of the rules. The
+ * Compute a request's cache key, or the decision of the rules. The
  * result is a sequence of strings, each after its 32-bit length. NC_INVALID: a limit is exceeded.
  */
 nc_status nc_site_query(const nc_site *site, const uint8_t *query, uint64_t length, nc_bytes *out);

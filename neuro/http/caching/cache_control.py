@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL
 from neuro.http.headers import Headers
@@ -13,54 +13,29 @@ DEFAULT_TARGETS: Final = (b"cdn-cache-control", SURROGATE_CONTROL)
 """Targeted headers (RFC 9213), in order of precedence."""
 
 
-class _Directive(NamedTuple):
-    seconds: int
-    is_unqualified: bool
-    header_names: tuple[bytes, ...]
-
-
 @record(frozen=True, slots=True)
 class Directives:
     """The known directives in effect for a message. Names are lowercase.
 
     `source` is the header that was read, or empty. `is_empty` also considers unknown directives.
-    `allows_authorized` says whether a response may be reused across credentials.
     """
 
     source: bytes = b""
     is_empty: bool = True
-    allows_authorized: bool = False
-    members: tuple[tuple[bytes, _Directive], ...] = ()
+    members: tuple[tuple[bytes, int], ...] = ()
 
     def __contains__(self, name: bytes) -> bool:
-        return self._find(name) is not None
+        return self.seconds(name) is not None
 
     def seconds(self, name: bytes) -> int | None:
         """Return a directive's argument: None if it is absent, 0 if malformed or repeated."""
-        found = self._find(name)
-        return None if found is None else found.seconds
-
-    def is_unqualified(self, name: bytes) -> bool:
-        """Whether `no-cache` or `private` is present and applies to the whole response."""
-        found = self._find(name)
-        return found is not None and found.is_unqualified
-
-    def named_fields(self, name: bytes) -> frozenset[bytes]:
-        """Return the lowercase header names that `no-cache` or `private` lists."""
-        found = self._find(name)
-        return frozenset(() if found is None else map(bytes.lower, found.header_names))
-
-    def _find(self, name: bytes) -> _Directive | None:
-        for known, directive in self.members:
-            if known == name:
-                return directive
-        return None
+        return dict(self.members).get(name)
 
 
 def _to_directives(result: Any) -> Directives:
-    source, is_empty, allows_authorized, members = result
-    named = tuple((name.encode("ascii"), _Directive(*rest)) for name, *rest in members)
-    return Directives(source, is_empty, allows_authorized, named)
+    source, is_empty, members = result
+    named = tuple((name.encode("ascii"), seconds) for name, seconds in members)
+    return Directives(source, is_empty, named)
 
 
 def response_directives(

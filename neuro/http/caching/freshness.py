@@ -14,7 +14,6 @@ HEURISTIC: Final = "heuristic"
 BY_REQUESTS: Final = "heuristic by requests"
 CLOCKS_APART_S: Final[int] = call_caching_rule("clock_skew_s_max")
 """Clocks that differ by more than this are considered unsynchronized."""
-WINDOWS: Final = (b"stale-while-revalidate", b"stale-if-error")
 
 
 class HeuristicRule(NamedTuple):

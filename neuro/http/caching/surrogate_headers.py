@@ -1,25 +1,15 @@
-"""Surrogate-Capability, and the surrogate keys of zig/src/http/caching/tags.zig."""
+"""Surrogate keys. Wraps zig/src/http/caching/tags.zig."""
 
 from __future__ import annotations
 
 from typing import Final, cast
 
-from neuro.http.headers import Header, Headers
+from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 
 SURROGATE_CONTROL: Final = b"surrogate-control"
 TAG_FIELDS: Final = (b"surrogate-key", b"cache-tag")
 TAG_BYTES_MAX: Final[int] = call_caching_rule("tag_bytes_max")
-CAPABILITY: Final = b'NeuroCache="Surrogate/1.0"'
-
-
-def capability_line(request: Headers) -> Header:
-    """Return Surrogate-Capability with this cache added to what the site's rules have set.
-
-    Source: W3C Note "Edge Architecture Specification" 1.0, section 2.2.
-    """
-    known = request.combined(b"surrogate-capability")
-    return (b"Surrogate-Capability", CAPABILITY if known is None else known + b", " + CAPABILITY)
 
 
 def is_tag(text: bytes) -> bool:

@@ -7,8 +7,6 @@ from typing import Final, cast
 from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 
-OLD_CODINGS: Final = {b"x-gzip": b"gzip", b"x-compress": b"compress"}
-"""Aliases of content codings. Source: RFC 9110 sections 8.4.1.1 and 8.4.1.3."""
 ENCODING: Final = b"accept-encoding"
 AS_BROWSERS: Final = b"gzip, deflate, br, zstd"
 """The Accept-Encoding of most browsers."""
@@ -19,11 +17,6 @@ SelectingValues = tuple[bytes | None, ...]
 def parse_vary(fields: Headers) -> tuple[bytes, ...] | None:
     """Return the sorted, lowercase names in Vary, or None if it has `*` or a malformed name."""
     return cast("tuple[bytes, ...] | None", call_caching_rule("parse_vary", fields))
-
-
-def add_vary(fields: Headers, *names: bytes) -> Headers:
-    """Return the headers with `names`, in any case, added to Vary unless it covers them."""
-    return cast("Headers", call_caching_rule("add_vary", fields, names))
 
 
 def selecting_values(names: tuple[bytes, ...], request: Headers) -> SelectingValues:

@@ -5,17 +5,15 @@ not depend on them. Any other cookie is treated as a session cookie, because a l
 cookie names would never be complete. `neuro.cache.cookie_sharing_rules` decides what that means for
 caching.
 
-The engine receives this list with each site: zig/src/rules/ignored_cookies.zig.
+zig/src/rules/ignored_cookies.zig matches cookies against this list.
 
 Source: each product's documentation of its cookie names.
 """
 
 from __future__ import annotations
 
-import re
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
@@ -63,9 +61,6 @@ _INFRASTRUCTURE: Final = (
     b"__cf_bm __cflb __cfruid _cfuvid cf_clearance _abck ak_bmsc bm_lso bm_mi bm_s bm_so bm_ss "
     b"bm_sv bm_sz incap_ses_* nlbi_* visid_incap_* datadome aws-waf-token "
 ).split()
-_INVALID_CHARACTER: Final = re.compile(rb"[^\x21\x23-\x2b\x2d-\x3a\x3c-\x5b\x5d-\x7e]")
-"""Matches a character that is not allowed in a cookie value (RFC 6265 section 4.1.1)."""
-
 
 OWN_COOKIE_PREFIX: Final[bytes] = call_caching_rule("own_cookie_prefix")
 """Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
@@ -76,42 +71,30 @@ port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 class IgnoredCookies:
     """The set of cookie names that do not affect caching: the built-in list plus the operator's."""
 
-    __slots__ = ("_names", "_prefixes", "_wildcards", "patterns")
+    __slots__ = ("patterns",)
 
     def __init__(self, more: Iterable[bytes] = ()) -> None:
         wanted = {*_ANALYTICS, *_CONSENT, *_INFRASTRUCTURE, OWN_COOKIE_PREFIX + b"*", *more}
         wildcards = sorted(name for name in wanted if b"*" in name[:-1])
         wanted.difference_update(wildcards)
-        self._wildcards = NamePatterns(wildcards)
         prefixes = {name[:-1] for name in wanted if name.endswith(b"*")}
         # Drop prefixes that another one covers, so that the engine needs only one lookup per name.
-        self._prefixes = tuple(
+        shortest = tuple(
             start
             for start in prefixes
             if not any(start != other and start.startswith(other) for other in prefixes)
         )
-        self._names = frozenset(
-            name
-            for name in wanted
-            if not name.endswith(b"*") and not name.startswith(self._prefixes)
+        names = frozenset(
+            name for name in wanted if not name.endswith(b"*") and not name.startswith(shortest)
         )
-        sortable = [(start, b"*") for start in self._prefixes]
-        sortable += [(name, b"") for name in self._names]
+        sortable = [(start, b"*") for start in shortest]
+        sortable += [(name, b"") for name in names]
         self.patterns = (*(name + end for name, end in sorted(sortable)), *wildcards)
         """Names and prefixes, sorted without their `*`, followed by patterns with an inner `*`."""
 
-    def __contains__(self, name: object) -> bool:
-        return isinstance(name, bytes) and (
-            name in self._names or name.startswith(self._prefixes) or name in self._wildcards
-        )
-
     def covers_all(self, headers: Headers) -> bool:
         """Whether every cookie in the request headers is ignored, so there is no session cookie."""
-        return all(self._is_ignored(part) for part in _parts_of(headers))
-
-    def _is_ignored(self, part: bytes) -> bool:
-        name, _, value = part.partition(b"=")
-        return not part or (name in self and not _hides_cookie(value))
+        return cast("bool", call_caching_rule("are_cookies_ignored", self.patterns, headers))
 
 
 def parse_cookies(headers: Headers) -> list[tuple[bytes, bytes]]:
@@ -126,12 +109,3 @@ def parse_cookies(headers: Headers) -> list[tuple[bytes, bytes]]:
 def _parts_of(headers: Headers) -> list[bytes]:
     lines = headers.get_all(b"cookie")
     return [part.strip(b" \t") for line in lines for part in line.split(b";")]
-
-
-def _hides_cookie(value: bytes) -> bool:
-    """Whether a lenient parser could find a second cookie, perhaps a session cookie, in `value`.
-
-    That is possible if `=` follows a character that is not allowed in a cookie.
-    """
-    odd = _INVALID_CHARACTER.search(value)
-    return odd is not None and value.find(b"=", odd.end()) >= 0

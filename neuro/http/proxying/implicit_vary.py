@@ -34,11 +34,5 @@ def is_browser_prefetch(fields: Headers, groups: Container[bytes] = GROUPS) -> b
     return cast("bool", call_caching_rule("is_browser_prefetch", fields, _exemptions(groups)))
 
 
-def normalize_feed_reader(fields: Headers) -> Headers:
-    """Give a feed reader's request the canonical Accept, so that all readers share one copy."""
-    accept = call_caching_rule("feed_reader_accept", fields)
-    return fields if accept is None else fields.replace(b"Accept", accept)
-
-
 def _exemptions(groups: Container[bytes]) -> list[bool]:
     return [name not in groups for name in GROUPS]

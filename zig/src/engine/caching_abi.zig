@@ -47,7 +47,6 @@ const rules = struct {
     pub const find_invalidation = invalidation.find;
     pub const current_entity_tag = invalidation.currentEntityTag;
     pub const resolve_same_origin = invalidation.resolveSameOrigin;
-    pub const is_static = sharing.isStatic;
     pub const allows_any_cookie = sharing.allowsAnyCookie;
     pub const audience_includes = sharing.Audience.includes;
     pub const is_deceptive = content_type.isDeceptive;
@@ -119,7 +118,6 @@ const rules = struct {
 
     // -- Vary.
     pub const parse_vary = vary.parse;
-    pub const add_vary = vary.add;
     pub const selecting_names = vary.selectingNames;
     pub const selecting_values = vary.selectingValues;
     pub const acceptable_values = vary.acceptableValues;
@@ -136,16 +134,11 @@ const rules = struct {
         return implicit_vary.isBrowserPrefetch(&try toRequest(scratch, request), exemptions.toSiteFlags());
     }
 
-    pub fn feed_reader_accept(scratch: *Scratch, request: Headers) !?[]const u8 {
-        return implicit_vary.feedReaderAccept(try vary.normalize(scratch, "accept", request) orelse return null);
-    }
-
     // -- Forwarding.
     pub const forward_request = forwarding.requestHeaders;
     pub const forward_response = forwarding.responseHeaders;
     pub const without_origin_hop = forwarding.withoutOriginHop;
     pub const rewrite_locations = location_rewrite.apply;
-    pub const remove_base_path = location_rewrite.removeBasePath;
     pub const is_loop = forwarding.isLoop;
     pub const max_forwards = forwarding.maxForwards;
     pub const is_client_claim = forwarding.isClientClaim;
@@ -154,14 +147,6 @@ const rules = struct {
     pub const is_proxy_header = header_classes.isProxyHeader;
     pub const is_ignored_header = header_classes.isIgnored;
     pub const identifies_client = header_classes.identifiesClient;
-
-    pub fn unkeyed_names(scratch: *Scratch, names: Names) !Names {
-        var found: std.ArrayList([]const u8) = .empty;
-        const lines = try scratch.alloc(http.Header, names.len);
-        for (names, lines) |name, *line| line.* = .{ .name = name, .value = "" };
-        for (names) |name| if (header_classes.mayAffectResponse(name, .{ .lines = lines })) try scratch.append(&found, name);
-        return found.items;
-    }
 
     // -- Syntax.
     pub const parse_date = date.parseSigned;
@@ -195,10 +180,6 @@ const rules = struct {
             .is_server_failure = statuses.isServerFailure(status),
             .is_gateway_failure = statuses.isGatewayFailure(status),
         };
-    }
-
-    pub fn address_headers() Names {
-        return header_classes.addresses.keys();
     }
 
     pub fn own_cookie_prefix() []const u8 {
@@ -257,24 +238,17 @@ fn toRequest(scratch: *Scratch, headers: Headers) !semantics.Request {
 const DirectiveList = struct {
     source: []const u8,
     is_empty: bool,
-    allows_authorized: bool,
     members: []const Member,
 
-    const Member = struct { name: cache_control.Name, seconds: u32, is_unqualified: bool, header_names: Names };
+    const Member = struct { name: cache_control.Name, seconds: u32 };
 
     fn of(scratch: *Scratch, directives: cache_control.Directives) !DirectiveList {
         var members: std.ArrayList(Member) = .empty;
         for (std.enums.values(cache_control.Name)) |name| try scratch.append(&members, .{
             .name = name,
             .seconds = directives.seconds(name) orelse continue,
-            .is_unqualified = directives.isUnqualified(name),
-            .header_names = switch (name) {
-                .no_cache => directives.no_cache_names.items,
-                .private => directives.private_names.items,
-                else => &.{},
-            },
         });
-        return .{ .source = directives.source, .is_empty = directives.is_empty, .allows_authorized = directives.allowsAuthorized(), .members = members.items };
+        return .{ .source = directives.source, .is_empty = directives.is_empty, .members = members.items };
     }
 };
 

@@ -1,6 +1,6 @@
 //! The functions of rules/origin that Python calls by name through `nc_caching_call` (caching_abi.zig).
 //!
-//! They only adapt arguments and results. neuro/rules/site_rules.py has the typed wrappers.
+//! They only adapt arguments and results. `Decision.call` in neuro/rules/rule_table.py passes `Evaluated`.
 
 const forwarding = @import("../http/proxying/forwarding.zig");
 const origin_request = @import("../rules/origin/request.zig");
@@ -12,6 +12,7 @@ const wildcard = @import("../rules/wildcard.zig");
 const CacheRequest = origin_request.CacheRequest;
 const Handle = @import("rules_abi.zig").Handle;
 const Headers = @import("../http/headers.zig").Headers;
+const IgnoredCookies = @import("../rules/ignored_cookies.zig").IgnoredCookies;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Site = @import("../rules/site_table.zig").Site;
 
@@ -45,12 +46,12 @@ pub fn matches_wildcard(scratch: *Scratch, text: []const u8, patterns: []const [
 pub const anonymize_request = origin_request.anonymize;
 pub const collapse_key = origin_request.collapseKey;
 
-pub fn variant_collapse_key(scratch: *Scratch, primary: []const u8, names: vary.Names, values: vary.Values) ![]const u8 {
-    return if (names.len == values.len) origin_request.variantCollapseKey(scratch, primary, names, values) else error.Invalid;
+pub fn are_cookies_ignored(scratch: *Scratch, patterns: []const []const u8, request: Headers) !bool {
+    return (try IgnoredCookies.init(scratch.fixed.allocator(), patterns)).areAllAmong(request);
 }
 
-pub fn has_session_cookie(site: usize, request: Headers) bool {
-    return !siteAt(site).cookies.areAllAmong(request);
+pub fn unkeyed_names(scratch: *Scratch, site: usize, request: Headers) !vary.Names {
+    return origin_request.findUnkeyed(scratch, siteAt(site), &.{}, "", request);
 }
 
 pub fn select_headers(scratch: *Scratch, site: usize, request: Headers) !Headers {

@@ -10,7 +10,6 @@ const scan = @import("../http/char_scan.zig");
 const dot_segments = @import("../http/dot_segments.zig");
 const request_of = @import("../http/request_semantics.zig");
 const rule_table = @import("../rules/rule_table.zig");
-const signed_url = @import("../rules/signed_url.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Allocator = std.mem.Allocator;
@@ -36,7 +35,6 @@ const EncodedRequest = struct {
 
 const Query = union(enum) {
     key,
-    derived_headers,
     decision: struct { address: []const u8, skipped_tags: u8, now_s: u64, is_miss: bool },
 };
 
@@ -79,7 +77,6 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     const key = site.writeKey(&request, try memory.alloc(u8, bytes.len + 16)) orelse return error.Invalid;
     const options = switch (try reader.value(Query, memory)) {
         .key => return pack(&.{key}),
-        .derived_headers => return deriveHeaders(site, &request, memory),
         .decision => |options| options,
     };
     // The allocator would fill all of this in a safe build, and little of it is used.
@@ -99,7 +96,6 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     const decision: *const rule_table.Decision = &evaluation.decision;
     const response = synthetic.allocate(decision, synthetic.describe) orelse return error.OutOfMemory;
     defer sys.free(response.ptr);
-    const query = rule_table.queryOf(request.target);
     return pack(&.{
         key,
         std.mem.sliceAsBytes(decision.matches),
@@ -107,7 +103,6 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
         if (decision.bypasses_cache) "1" else "",
         decision.base_path,
         decision.rewritten,
-        signed_url.withoutSignature(query, try memory.alloc(u8, query.len)),
     });
 }
 
@@ -130,19 +125,6 @@ fn readRequest(site: *const Site, reader: *binary.Reader, memory: Allocator) Err
     if (request.has(.content_length)) request.content_length = scan.parseDecimal(request.value(.content_length)) orelse 0;
     request.has_session_cookie = !site.cookies.areAllOf(&request);
     return request;
-}
-
-/// Return the names and values of all headers, as the cache key sees them.
-fn deriveHeaders(site: *const Site, request: *const Request, memory: Allocator) Error![]u8 {
-    const derived_count = site.key.cookies.len + 1;
-    const table = try memory.alloc(request_of.Header, request.head.headers.len + derived_count);
-    // Each cookie appears in hexadecimal at most once, and a derived name or digest is short.
-    const bytes = try memory.alloc(u8, 3 * request.head.bytes.len + 256 * derived_count);
-    var copy: Request = undefined;
-    try site.key.addDerivedHeaders(request, &copy, bytes, table);
-    var texts: std.ArrayList([]const u8) = .empty;
-    for (copy.head.headers) |header| try texts.appendSlice(memory, &.{ header.name(copy.head.bytes), header.value(copy.head.bytes) });
-    return pack(texts.items);
 }
 
 fn pack(texts: []const []const u8) Error![]u8 {

@@ -1,7 +1,7 @@
 //! Matches request cookies against a site's list of cookies that do not affect the response.
 //!
 //! Most browser hits run this check, so it makes a single pass. proxy/credentialed_request_check.zig uses the
-//! result. Mirrored in neuro/http/proxying/ignored_cookies.py.
+//! result. The list is in neuro/http/proxying/ignored_cookies.py.
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");

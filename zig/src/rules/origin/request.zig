@@ -63,7 +63,8 @@ pub fn select(scratch: *Scratch, site: *const Site, request: Headers) Scratch.Er
     return content_coding.negotiate(scratch, try site.key.withDerivedHeaders(scratch, request), site.codings);
 }
 
-fn findUnkeyed(scratch: *Scratch, site: *const Site, decision: *const Decision, key: []const u8, request: Headers) Scratch.Error!Names {
+/// Return the request headers that neither the built-in list nor the site ignores.
+pub fn findUnkeyed(scratch: *Scratch, site: *const Site, decision: *const Decision, key: []const u8, request: Headers) Scratch.Error!Names {
     var found: std.ArrayList([]const u8) = .empty;
     for (request.lines) |line| {
         if (!classes.mayAffectResponse(line.name, request)) continue;
