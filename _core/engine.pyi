@@ -48,6 +48,7 @@ class RequestEvent:
     received_ms: int
     serial: int
     is_report: bool
+    is_revalidation: bool
     fetch: int
     payload: bytes
     remainder: tuple[int, int, int, int] | None

@@ -62,7 +62,7 @@ cdef struct Shard:
 
 
 # Counting filter over the keys of all tables in this process. Engine threads cannot read the
-# tables, so they rely on a 0 to mean that no node holds a key (zig/src/fastpath/eligibility.zig).
+# tables, so they rely on a 0 to mean that no node holds a key (zig/src/fetch/lookup.zig).
 cdef uint8_t key_counters[KEY_COUNTERS]
 KEY_COUNTERS_ADDRESS = <size_t> key_counters
 

@@ -197,7 +197,6 @@ def soak(
     node = Node(
         origin.folder.parent / "node", faulty_origin.server_address[1], (), options.core,
         binary=options.program, threads=options.threads, extra_args=("--purge-from", "127.0.0.1"),
-        config="[edge]\nshadow_check_every = 1\n",
     )  # fmt: skip
     start(stack, node)
     run = Soak(node.port, faulty_origin)

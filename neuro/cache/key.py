@@ -12,6 +12,7 @@ from typing import Final
 
 from neuro import native
 from neuro.http.caching.vary import SelectingValues
+from neuro.native import call_caching_rule
 
 SITE_PREFIX: Final = b"http://"
 SITE_PREFIXES: Final = (SITE_PREFIX, b"https://")
@@ -135,11 +136,7 @@ def variant_suffix(names: tuple[bytes, ...], values: SelectingValues) -> bytes:
 
     Each item is length-prefixed, so that no value can imitate a separator.
     """
-    parts: list[bytes] = []
-    for name, value in zip(names, values, strict=True):
-        parts.append(b"%d:%b" % (len(name), name))
-        parts.append(b"-" if value is None else b"%d:%b" % (len(value), value))
-    return b"".join(parts)
+    return bytes(call_caching_rule("variant_suffix", names, values))
 
 
 def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:

@@ -13,6 +13,7 @@ from neuro.cache.http_messages import StoredResponse
 from neuro.cache.slices.partial_content import JoinPlan
 from neuro.http.content.ranges import Span
 from neuro.http.headers import Headers
+from neuro.native import call_caching_rule
 from neuro.record_decorator import record
 
 
@@ -146,9 +147,8 @@ class MarkerPlan:
     @property
     def body(self) -> bytes:
         """How the key of a variant is made, for the native engine (zig/src/proxy/variant.zig)."""
-        if not self.is_native:
-            return b"0"
-        return b"1 %d %b" % (self.meta.nonce, b",".join(self.meta.vary_names))
+        arguments = (self.meta.nonce, self.meta.vary_names, self.is_native)
+        return bytes(call_caching_rule("marker_body", *arguments))
 
 
 @record(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from neuro.cache.http_messages import (
 )
 from neuro.cache.key import has_implicit_vary
 from neuro.cache.site_cache_settings import SharedCachePolicy
-from neuro.http.caching.freshness import Freshness, Terms
+from neuro.http.caching.freshness import Freshness
 from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 
@@ -74,21 +74,6 @@ def evaluate_update(
         policy.native,
     )
     return is_storable, _to_evaluation(reason, entry, times, stored.meta)
-
-
-def measure_terms(
-    request: CacheRequest,
-    status: int,
-    fields: Headers,
-    now_s: int,
-    policy: SharedCachePolicy,
-    *,
-    is_public: bool = False,
-) -> Terms:
-    """Return the terms of a response's freshness. With `is_public`, it is already in the cache."""
-    response = _pack_response(OriginResponse(status, fields), (now_s, now_s))
-    packed = _pack_request(request, policy)
-    return Terms(*call_caching_rule("find_terms", packed, response, policy.native, is_public))
 
 
 def with_ancient_age(fields: Headers, born_s: int, response_time_s: int) -> Headers:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from neuro.config.flags_and_env_vars import OLD_CLUSTER_TLS_FLAGS, RENAMED_FLAGS
 from neuro.config.option_declaration import COMMON
-from neuro.config.renamed_settings import ALIASES, CHECK_EVERY, FAST_PATH, RenamedValue
+from neuro.config.renamed_settings import ALIASES, RenamedValue
 from neuro.config.schema import OPTIONS, SECTIONS
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import SITES_KEY, describe_values, list_tables, render_tables
@@ -221,7 +221,6 @@ def _render_deprecated() -> str:
         else (each.old_path, each.path)
         for each in ALIASES
     ]
-    names.append((f"{CHECK_EVERY} = 0", f"{FAST_PATH} = false"))
     names += [(flag, flags[key.path]) for flag, key in RENAMED_FLAGS.items()]
     names += [(flag, flags[path]) for flag, path in OLD_CLUSTER_TLS_FLAGS.items()]
     rows = [f"| `{old}` <!-- dialect: ok --> | `{new}` |" for old, new in names]

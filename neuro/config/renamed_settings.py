@@ -56,7 +56,7 @@ class RenamedValue(NamedTuple):
 
 ALIASES: Final = (
     RenamedKey("edge", "also", "extra_binds"),
-    RenamedKey("edge", "check_every", "shadow_check_every"),
+    RenamedKey("edge", "check_every", "fast_path"),
     RenamedKey("dns", "answers_per_s", "responses_per_s"),  # dialect: ok
     RenamedValue("cache.profile", "careful", "strict"),
     RenamedKey("cluster", "enrolled", "managed_ca", "--enrolled"),  # dialect: ok
@@ -90,8 +90,7 @@ _RENAMED_VALUES: Final = {
     (each.path, each.old): each.new for each in ALIASES if isinstance(each, RenamedValue)
 }
 CHECK_EVERY: Final = "edge.check_every"
-"""The only key that was split in two: its value 0 became `edge.fast_path = false`."""
-FAST_PATH: Final = "edge.fast_path"
+"""The only key whose type has changed: 0 became `false`, and any other number `true`."""
 
 
 class Setting(NamedTuple):
@@ -136,23 +135,18 @@ def resolve_aliases(
             continue
         path = RENAMED_KEYS[written].path if written in RENAMED_KEYS else written
         if path != written:
-            is_off = written == CHECK_EVERY and type(value) in (int, str) and str(value) == "0"
-            both = [each for each in (path, FAST_PATH if is_off else path) if each in given]
-            if both:
+            if path in given:
                 diagnostics.errors.append(
                     f"{source_of(written)}: both `{spell(written)}` and its replacement "
-                    f"`{spell(both[0])}` are set; remove `{spell(written)}`"
+                    f"`{spell(path)}` are set; remove `{spell(written)}`"
                 )
                 continue
-            if written == CHECK_EVERY and FAST_PATH not in given:
-                switch = not is_off if type(value) is int else str(not is_off)
-                resolved[FAST_PATH] = Setting(switch, written)
-            old, new = f"`{spell(written)}`", f"`{spell(path)}`"
-            if is_off:
-                old, new = f"{old} set to 0", f"`{spell(FAST_PATH)}` set to `false`"
             if written not in diagnostics.warnings:
+                old, new = f"`{spell(written)}`", f"`{spell(path)}`"
                 warn_deprecated(diagnostics, written, source_of(written), old, new)
-            if is_off:
+            if written == CHECK_EVERY and str(value).isdigit():
+                is_on = str(value) != "0"
+                resolved[path] = Setting(str(is_on) if isinstance(value, str) else is_on, written)
                 continue
         if isinstance(value, str) and (path, value) in REMOVED_VALUES:
             warning = describe_removed_value(source_of(written), path, value)

@@ -153,15 +153,6 @@ class EdgeConfig:
         reason="a miss on the slow path costs about 10 times as much CPU",
         default=True,
     )
-    shadow_check_every: int = option(
-        INTEGER,
-        "Re-evaluate 1 in N fast-path misses in Python and compare the results. A mismatch "
-        "temporarily suspends the fast path",
-        reason="one check costs as much CPU as 20 misses",
-        default=1_000,
-        minimum=1,
-        maximum=1_000_000,
-    )
     request_line_bytes_max: int = option(
         SIZE,
         "Maximum length of the request line. Longer requests get a 414",

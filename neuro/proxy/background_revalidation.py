@@ -50,6 +50,11 @@ class BackgroundRevalidator:
         self._number = 0
         self._running = 0
 
+    @property
+    def is_full(self) -> bool:
+        """Whether the site's limit on concurrent background requests is reached."""
+        return self._running >= self._count_max
+
     def start(
         self,
         facts: RequestEvent,
@@ -63,11 +68,12 @@ class BackgroundRevalidator:
         Args:
             on_end: Gets the result, which is settled already; None: it broke off.
         """
-        if self._running >= self._count_max:
+        if self.is_full:
             return False
         key = request.flight_key
         self._number += 1
-        number = -self._number
+        # A fetch that the engine has handed over holds the cache lock under its request ID.
+        number = facts.request if facts.fetch else -self._number
         role = self._flights.join(key, number)
         if role is not Role.LEADER:
             if role is Role.FOLLOWER:
@@ -101,6 +107,8 @@ class BackgroundRevalidator:
         plan: Revalidate,
         found: LookupResult,
         on_end: Callable[[], None] = lambda: None,
+        *,
+        adopts_fetch: bool = False,
     ) -> bool:
         """One revalidation for all who get the stale answer meanwhile; whether it has begun."""
         names = plan.stored.meta.vary_names
@@ -115,5 +123,7 @@ class BackgroundRevalidator:
                 found.end_grace()
             on_end()
 
-        own = cast("RequestEvent", make_background_request(facts))  # it has what a GET is asked for
-        return self.start(own, requested, plan, found, end)
+        own = make_background_request(facts)
+        if adopts_fetch and facts.fetch:
+            own.fetch, own.request = facts.fetch, facts.request
+        return self.start(cast("RequestEvent", own), requested, plan, found, end)

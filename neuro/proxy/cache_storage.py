@@ -26,7 +26,7 @@ from neuro.storage.async_slab_io import EARLY_BYTES
 from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
     from neuro.cache import CacheRequest, Freshen, MarkerPlan, SharedCachePolicy, StorePlan
     from neuro.cache.cache_group_index import CacheGroup
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from neuro.cache.purge_rule import Purge
     from neuro.http.headers import Headers
     from neuro.native import Fill, Object
+    from neuro.proxy.active_fills import ActiveFills
     from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.proxy.cache_fill import FillRun
     from neuro.proxy.url_origin_stats import OriginCosts
@@ -51,18 +52,15 @@ LANGUAGE_LOOKS_MAX: Final = 32
 VARIANT_SAMPLE_HALF: Final = 16
 """This many of a URL's oldest variants, and of its newest, are read to represent all of them."""
 
-FILLING_EIGHTHS: Final = 4
-"""Of the slab: what a slow origin sends cannot leave before it is whole, so without a bound a few
-hundred cold URLs take the place of everything that is asked for."""
-SMALL_SHARE: Final = 1_024
-"""Up to this part of the slab a body is a small one: these have another eighth."""
-
 
 class CacheStorage:
     """The slab as the life of a request sees it."""
 
-    def __init__(self, store: ObjectStore, decisions: DecisionLog, costs: OriginCosts) -> None:
+    def __init__(
+        self, store: ObjectStore, fills: ActiveFills, decisions: DecisionLog, costs: OriginCosts
+    ) -> None:
         self._store = store
+        self._fills = fills
         self.transfers = store.transfers
         self.decisions = decisions
         self.costs = costs
@@ -73,11 +71,14 @@ class CacheStorage:
         self.on_purge: Callable[[Purge], None] = lambda _: None
         self.refused_rules: bytes | None = None  # the digest of those that were taken back
         self.fill_count = 0  # fills in progress, joinable or not
-        self._slab_bytes = store.arena_bytes
-        self._filling_bytes = 0
 
     def find(
-        self, request: CacheRequest, *, joins_fills: bool = True, selects_language: bool = False
+        self,
+        request: CacheRequest,
+        *,
+        joins_fills: bool = True,
+        is_for_peer: bool = False,
+        selects_language: bool = False,
     ) -> LookupResult | None:
         """The response to plan with; the caller releases it.
 
@@ -88,13 +89,15 @@ class CacheStorage:
             meta = run.stored.meta
             if run.is_shared and is_match(meta.vary_names, meta.vary_values, request.fields):
                 return LookupResult(run.stored, run.handle, None, run.marker, self.purges.mark)
-        found = self.acquire(request.key, None)
+        # The engine does not notify Python of its fills' progress, which a peer's request needs.
+        acquire = self._acquire_newest if joins_fills and not is_for_peer else self.acquire
+        found = acquire(request.key, None)
         if found is None or not found.stored.meta.is_marker:
             return found
         found.release()
         marker = found.stored
         for key in variant_keys_for(request, marker):
-            if (variant := self.acquire(key, marker)) is not None:
+            if (variant := acquire(key, marker)) is not None:
                 return variant
         variant = self._find_by_language(request, marker) if selects_language else None
         return variant if variant is not None else LookupResult(marker, 0, None, marker, found.mark)
@@ -147,6 +150,7 @@ class CacheStorage:
     def delete(self, keys: Iterable[bytes]) -> None:
         """Drops keys; fills in progress for them are not joined any more, nor published."""
         for key in keys:
+            self._fills.invalidate(key)  # First, because the engine may be about to publish it.
             self._store.delete(key)
             for run in self._runs.pop(key, ()):
                 run.invalidate()
@@ -165,6 +169,9 @@ class CacheStorage:
         self.purges.add(purge.selectors)
         self.purges_of_late.append(purge)
         self.on_purge(purge)
+        for stored in self._list_fills():
+            if purge.matches(primary_of(stored.key), stored.meta.tags):
+                self._fills.invalidate(primary_of(stored.key))
         for key, runs in list(self._runs.items()):
             for run in [run for run in runs if purge.matches(key, run.stored.meta.tags)]:
                 run.invalidate()
@@ -205,14 +212,7 @@ class CacheStorage:
         Raises:
             SlabFull: it may not have as many.
         """
-        if size > before:
-            self._check_part(before, size)
-        self._filling_bytes += size - before
-
-    def _check_part(self, before: int, size: int) -> None:
-        others = self._filling_bytes - before
-        eighths = FILLING_EIGHTHS + (size <= self._slab_bytes // SMALL_SHARE)
-        if others and others + size > self._slab_bytes * eighths // 8:
+        if not self._fills.try_charge(before, size):
             raise SlabFull("cache fills in progress already use their maximum share of the cache")
 
     def end(self) -> None:
@@ -232,7 +232,8 @@ class CacheStorage:
 
     def run_count(self, primary_key: bytes) -> int:
         """Fills in progress that requests for this key may join."""
-        return len(self._runs.get(primary_key, ()))
+        listed = (primary_of(stored.key) == primary_key for stored in self._list_fills())
+        return len(self._runs.get(primary_key, ())) or sum(listed)
 
     def remove_run(self, primary_key: bytes, run: FillRun, *, is_stored: bool = True) -> None:
         """Ends that. Idempotent."""
@@ -365,6 +366,21 @@ class CacheStorage:
     def acquire(self, key: bytes, marker: StoredResponse | None) -> LookupResult | None:
         """The response stored at this very key; the caller releases it."""
         return self._read(self._store.slab.acquire(key), marker)
+
+    def _acquire_newest(self, key: bytes, marker: StoredResponse | None) -> LookupResult | None:
+        """Like `acquire`, but prefer a fill that the engine is writing."""
+        handle = self._fills.find(key)
+        found = None if handle is None else self._read(self._store.slab.pin(handle), marker)
+        if found is None:
+            return self.acquire(key, marker)
+        found.is_filling = True
+        return found
+
+    def _list_fills(self) -> Iterator[StoredResponse]:
+        for handle in self._fills:
+            if (found := self.acquire_handle(handle)) is not None:
+                found.release()
+                yield found.stored
 
     def acquire_handle(self, handle: int) -> LookupResult | None:
         """Return the response with this handle, even if it is purged. The caller releases it."""

@@ -21,9 +21,9 @@ from neuro.proxy.client_exchange import ClientExchange
 from neuro.proxy.request_handler_wrapper import run_handler
 
 if TYPE_CHECKING:
-    from neuro.fastpath.engine_event_handler import FastPath
     from neuro.http.headers import Headers
     from neuro.native import Engine, Event
+    from neuro.proxy.engine_fetches import EngineFetches
     from neuro.proxy.request_handler_wrapper import Handler
 
 _log = logging.getLogger("neuro.edge")
@@ -47,14 +47,14 @@ class Dispatcher:
         self,
         engine: Engine,
         handler: Handler,
-        fast_path: FastPath,
+        fetches: EngineFetches,
         *,
         error_headers: Headers,
         log_reasons: dict[int, str] | None = None,
     ) -> None:
         self._engine = engine
         self._handler = handler
-        self._fast_path = fast_path
+        self._fetches = fetches
         self._error_headers = error_headers
         self.log_reasons = log_reasons  # Access log reasons by request serial number.
         self._request_type = native.RequestEvent
@@ -121,15 +121,17 @@ class Dispatcher:
 
     def _dispatch(self, event: Event) -> None:
         if isinstance(event, self._fetch_event_type):
-            self._fast_path.handle_event(event)
+            self._fetches.handle_event(event)
             return
         if isinstance(event, self._request_type):
-            if not event.is_report:
+            if event.is_revalidation:
+                self._fetches.revalidate(event)
+            elif event.is_report:
+                reason = self._fetches.record_report(event)
+                if self.log_reasons is not None:
+                    self.log_reasons[event.serial] = reason
+            else:
                 self._enqueue(ClientExchange(self._engine, event))
-                return
-            reason = self._fast_path.take_report(event)
-            if self.log_reasons is not None:
-                self.log_reasons[event.serial] = reason
             return
         if isinstance(event, self._closed_type):
             self._end(event.request, event.is_complete)
@@ -150,7 +152,7 @@ class Dispatcher:
         if exchange.request.remainder is not None:
             exchange.resume(*exchange.request.remainder)
         if exchange.request.fetch:
-            self._fast_path.take_over(exchange)
+            self._fetches.take_over(exchange)
 
     def _requeue(self, exchange: ClientExchange) -> None:
         self._queue.add(exchange)
@@ -189,7 +191,7 @@ class Dispatcher:
                 exchange.abandon()
 
     def _release_fetch(self, exchange: ClientExchange, _task: object = None) -> None:
-        self._fast_path.let_go(exchange.request)
+        self._fetches.release(exchange.request)
 
     async def _run(self, exchange: ClientExchange) -> None:
         if not await run_handler(self._handler, exchange, self._error_headers):

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class LookupResult:
     """A stored response and the pin that keeps its body. `release` as often as `hold` plus one."""
 
-    __slots__ = ("_holders", "handle", "mark", "marker", "pinned", "stored")
+    __slots__ = ("_holders", "handle", "is_filling", "mark", "marker", "pinned", "stored")
 
     def __init__(
         self,
@@ -33,16 +33,15 @@ class LookupResult:
         self.pinned = pinned  # None: a fill in progress, or a marker
         self.marker = marker
         self._holders = 1
-
-    @property
-    def is_filling(self) -> bool:
-        """Whether this is a fill in progress: its handle is good for this turn of the loop only."""
-        return self.pinned is None and self.handle != 0
+        self.is_filling = pinned is None and handle != 0
+        """Whether this is a fill. Without a pin, its handle is valid only in this iteration."""
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether its body has to come from the disk and be checked before it is served."""
-        return self.pinned is not None and not is_resident(self.pinned, 0, 0)
+        return (
+            self.pinned is not None and not self.is_filling and not is_resident(self.pinned, 0, 0)
+        )
 
     def hold(self) -> LookupResult:
         """One more holder."""

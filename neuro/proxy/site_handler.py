@@ -51,10 +51,12 @@ from neuro.upstream.response import SWITCHING_PROTOCOLS
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Callable
 
     from neuro.cache import CacheRequest, Plan, SharedCachePolicy
     from neuro.clock import Clock
     from neuro.http.headers import Header
+    from neuro.native import RequestEvent
     from neuro.prefetch.early_hints import SiteHints
     from neuro.proxy.background_revalidation import BackgroundRevalidator
     from neuro.proxy.cache_storage import CacheStorage
@@ -97,9 +99,9 @@ class SiteHandler:
         responder: Responder,
         revalidator: BackgroundRevalidator,
         hints: SiteHints,
-        is_plain: bool,
+        is_canary: bool,
     ) -> None:
-        self.is_plain = is_plain  # whether the engine may be taught to fetch for it
+        self.is_canary = is_canary  # Whether its rules are in the canary phase of a rollout.
         self.hints = hints
         self.revalidator = revalidator
         self.stale_server = fetcher.stale_server
@@ -139,6 +141,25 @@ class SiteHandler:
                     return
         finally:
             self.forwarder.concurrency.leave(facts.request)
+
+    def revalidate(self, event: RequestEvent, on_end: Callable[[], None]) -> bool:
+        """Revalidate in the background what the engine has served stale.
+
+        Returns False, and never calls `on_end`, if that is unnecessary or too many are running.
+        """
+        if self.revalidator.is_full:
+            return False
+        request = self.request_origin(event, Headers(event.headers))
+        found, plan = self.look_up(request, joins_fills=not event.fetch, may_take_page=False)
+        if found is None:
+            return False
+        try:
+            refresh = plan.refresh if isinstance(plan, Serve) else None
+            return refresh is not None and self.revalidator.refresh(
+                event, request, refresh, found, on_end, adopts_fetch=True
+            )
+        finally:
+            found.release()
 
     async def resume(self, exchange: ClientExchange) -> None:
         """Send the remainder of a sliced response for which the engine found no next slice."""
@@ -202,7 +223,11 @@ class SiteHandler:
         is_client = peer_operation(facts) is None
         # Who has an answer of its own on the way does not follow a fill, which may break off.
         return self.look_up(
-            request, joins_fills=not facts.fetch, has_slices=not is_last, may_take_page=is_client
+            request,
+            joins_fills=not facts.fetch,
+            has_slices=not is_last,
+            may_take_page=is_client,
+            is_for_peer=not is_client,
         )
 
     def look_up(
@@ -212,6 +237,7 @@ class SiteHandler:
         joins_fills: bool = True,
         has_slices: bool = True,
         may_take_page: bool = True,
+        is_for_peer: bool = False,
     ) -> tuple[LookupResult | None, Plan]:
         """What is stored for a request, and what is to be done with it now; the caller releases.
 
@@ -226,7 +252,9 @@ class SiteHandler:
             if found is not None:
                 found.release()
         languages = self.policy.selects_language
-        found = self._storage.find(request, joins_fills=joins_fills, selects_language=languages)
+        found = self._storage.find(
+            request, joins_fills=joins_fills, is_for_peer=is_for_peer, selects_language=languages
+        )
         plan = plan_request(
             request,
             None if found is None else found.stored,
@@ -237,6 +265,7 @@ class SiteHandler:
         )
         if found is not None and found.is_filling and not isinstance(plan, Serve):
             # Only a stored object can be validated or fallen back to.
+            found.release()
             return self.look_up(
                 request, joins_fills=False, has_slices=has_slices, may_take_page=False
             )

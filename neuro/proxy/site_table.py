@@ -136,6 +136,10 @@ class SiteTable:
         wanted = (site for site in self._sites if site.handler or site.rules)
         return [site.handler or self._open(site) for site in wanted]
 
+    def list_open(self) -> list[SiteHandler]:
+        """Return the request handlers that have been created so far."""
+        return [site.handler for site in self._sites if site.handler]
+
     def encode(self, text_every: int) -> bytes:
         """Serialize the site table in the engine's binary format.
 

@@ -186,11 +186,12 @@ class SiteRules:
         config = self.config
         everywhere = [rule for rule in config.request_headers if rule.is_unconditional]
         removed = NamePatterns(name.lower() for rule in everywhere for name in rule.remove)
-        self.edited_names = NamePatterns(
+        self.edited_patterns = [
             name.lower()
             for rule in config.request_headers
             for name in (*rule.remove, *dict(rule.set), *["cookie"] * bool(rule.remove_cookies))
-        )
+        ]
+        self.edited_names = NamePatterns(self.edited_patterns)
         ignored = NamePatterns(name.lower() for name in config.key.ignored_headers)
         self.vary_names = [
             group
@@ -225,20 +226,6 @@ class SiteRules:
                 make_all_tag(purge.request_header_name),
                 make_overflow_tag(purge.request_header_name),
             ),
-        )
-
-    @property
-    def treats_all_alike(self) -> bool:
-        """Whether Python handles all misses with the same header names alike, whatever their path
-        and client. Only then may the fast path reuse its result."""
-        config = self.config
-        return not (
-            (config.request_headers or config.rewrite or config.ttl or config.signed.paths)
-            or (config.limits.client_in_flight_max or config.cors.origins or self.selecting_names)
-            or (
-                config.early_hints or config.speculation_rules or config.route or not config.origins
-            )
-            or not all(rule.is_unconditional for rule in (*self._storage_edits, *config.error_page))
         )
 
     def decide(self, info: AnyRequest) -> Decision:

@@ -22,7 +22,6 @@ from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.explain.request_dry_run import Explainer
-from neuro.fastpath.engine_event_handler import FastPath
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.learning.agent import Agent
 from neuro.objects.api import ObjectApi
@@ -32,11 +31,13 @@ from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.peers.service import PeerService
 from neuro.prefetch.early_hints import SiteHints
 from neuro.prefetch.scheduler import PrefetchScheduler
+from neuro.proxy.active_fills import ActiveFills
 from neuro.proxy.background_revalidation import BackgroundRevalidator
 from neuro.proxy.cache_decision_log import DecisionLog
 from neuro.proxy.cache_storage import CacheStorage
 from neuro.proxy.collapsed_requests import CollapsedRequests
 from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
+from neuro.proxy.engine_fetches import EngineFetches
 from neuro.proxy.fair_concurrency_limit import FairSlots
 from neuro.proxy.fill_notifier import FillNotifier
 from neuro.proxy.forwarded_message_builder import Forwarder
@@ -129,7 +130,9 @@ class EdgeService:
         self._tunnel_slots = FairSlots(settings.listen.tunnels_max, self._engine.abort)
         self._background = BackgroundTasks()
         self.costs = OriginCosts(clock)
-        self._storage = CacheStorage(store, DecisionLog(clock), self.costs)
+        self._storage = CacheStorage(
+            store, ActiveFills(self._engine), DecisionLog(clock), self.costs
+        )
         self._storage.purges.on_mark = partial(
             self._engine.control, Control.SET_PURGE_SEQUENCE, b""
         )
@@ -155,13 +158,13 @@ class EdgeService:
             clock=clock,
             purge_method=self._purge_method,
         )
-        self._fast_path = FastPath(
+        self._engine_fetches = EngineFetches(
             self._exchanges,
             self._collapser,
             self._handler,
-            costs=self.costs,
+            storage=self._storage,
             background=self._background,
-            check_every=settings.listen.shadow_check_every if settings.listen.fast_path else 0,
+            is_enabled=settings.listen.fast_path,
         )
         self._notices = FillNotifier(self._engine.notify_fill)
         self.peers: PeerService | None = None
@@ -218,8 +221,8 @@ class EdgeService:
             flights=self._collapser,
             exchanges=self._exchanges,
         )
-        self._fast_path.find_nodes = self.peers.sources.find_nodes
-        self.peers.sources.on_epoch = self._fast_path.update_cluster
+        self._engine_fetches.find_nodes = self.peers.sources.find_nodes
+        self.peers.sources.on_epoch = self._engine_fetches.update_cluster
         self.explainer.find_peers = self.peers.sources.find_holders
         if self.purger is not None:
             self._object_api.cluster = PeerObjects(
@@ -241,11 +244,11 @@ class EdgeService:
         self._bridge = Dispatcher(
             self._engine,
             self._handler,
-            self._fast_path,
+            self._engine_fetches,
             error_headers=error_headers.without(b"date"),
             log_reasons=self._notes if self._text_every else None,
         )
-        self._fast_path.start()
+        self._engine_fetches.start()
         self._bridge.start()
         self._buffer_monitor.start()
         self.agent.start()
@@ -345,7 +348,7 @@ class EdgeService:
         if self.peers is not None:
             # The cluster already knows that this node is leaving, so peers send no new requests.
             await self.peers.server.drain(PEERS_DRAIN_S)
-        self._fast_path.stop()
+        self._engine_fetches.stop()
         await self._bridge.stop()
         if self.peers is not None:
             await self.peers.stop()
@@ -364,13 +367,9 @@ class EdgeService:
         stats: dict[str, Any] = dict(self._engine.stats())
         stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
         stats["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
-        stats["fast_path_fetches"] = self._fast_path.count_served()
-        stats["questions"] = self._fast_path.upcall_count
-        stats["shadow_checks"] = self._fast_path.check_count
-        stats["shadow_mismatches"] = self._fast_path.difference_count
-        stats["fast_path_suspensions"] = len(self._fast_path.suspensions)
+        stats["fast_path_fetches"] = self._engine_fetches.count_served()
         stats["overload_shed"] = self.overload.clients.shed_count
-        stats["background_tasks"] = self._background.count
+        stats["background_tasks"] = self._background.count + self._engine_fetches.count_background()
         stats["tunnels_open"] = len(self._tunnel_slots)
         stats["tunnels_joined"] = self._tunnel_slots.taken_count
         stats["tunnels_dropped"] = self._tunnel_slots.dropped_count
@@ -401,6 +400,7 @@ class EdgeService:
         """
         self._text_every = every
         self._engine.set_sites(self._handler.sites.encode(every))
+        self._publish_fetch_settings()
         self._notes.clear()
         if self._bridge is not None:
             self._bridge.log_reasons = self._notes if every else None
@@ -477,7 +477,7 @@ class EdgeService:
         # Update the engine first: Python can serve slow-path requests under either set of rules.
         self._engine.set_sites(table.encode(self._text_every))
         self._handler.sites, self._settings, self._checked = table, settings, table
-        self._fast_path.begin_era()
+        self._publish_fetch_settings()
         handlers = table.open()
         self.overload.install((handler.rules, handler.origins.urls) for handler in handlers)
         self.stale_budget.retain({handler.rules.title for handler in handlers})
@@ -498,13 +498,21 @@ class EdgeService:
             )
         self._handler.objects_require_https = settings.requires_client_certificates
 
+    def _publish_fetch_settings(self) -> None:
+        """Complete the engine's new site table. `_open_site` adds the sites that open later."""
+        self._engine_fetches.publish_nodes()
+        for handler in self._handler.sites.list_open():
+            self._engine_fetches.publish_site(handler, self._settings)
+
     def _make_stale_registry(self) -> StaleRegistry:
         slab = self._store.slab
         return StaleRegistry(slab, self.agent, self.access, self._clock, lambda: self.sites)
 
     def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
         origins = SiteOrigins(rules, [self._open_origins(each) for each in site.origin_sets])
-        return self._make_site(site, rules, origins)
+        handler = self._make_site(site, rules, origins)
+        self._engine_fetches.publish_site(handler, self._settings)
+        return handler
 
     def _open_origins(self, origin_settings: OriginsSettings) -> OriginSet:
         if (origins := self._origins.get(origin_settings)) is None:
@@ -575,7 +583,7 @@ class EdgeService:
             slices=slices,
             tunnels=tunnels,
             hints=hints,
-            is_plain=rules.treats_all_alike and not site.canary_hash and not stale_server.is_active,
+            is_canary=bool(site.canary_hash),
             revalidator=BackgroundRevalidator(
                 fetcher, self._collapser, self._background, self._settings.limits.background_max
             ),

@@ -429,7 +429,13 @@ class SiteStaleness:
             self.withhold(found.stored)
 
     def record_fast_path_fetch(
-        self, request: CacheRequest, weight: int, latency_s: float, *, was_stale: bool
+        self,
+        request: CacheRequest,
+        weight: int,
+        latency_s: float,
+        *,
+        was_stale: bool,
+        is_background: bool,
     ) -> None:
         """Update the estimates of how often content changes, from a fetch that the engine made
         itself.
@@ -440,6 +446,7 @@ class SiteStaleness:
         Args:
             weight: Number of fetches that this sample stands for.
             was_stale: Whether the fetch replaced or revalidated an expired object.
+            is_background: Whether no client waited for the fetch.
         """
         budget, seen = self.find_budget(request.key), self._registry.peek(request)
         if budget is None or seen is None or not may_use_stale_budget(seen[0], self._policy):
@@ -448,7 +455,7 @@ class SiteStaleness:
         before = known.get(hash(stored.key))
         _put_lru(known, stored.key, (_to_cached_copy(stored), version))
         if before is not None and was_stale:
-            waited = weight * may_borrow(request)
+            waited = weight * (may_borrow(request) and not is_background)
             is_changed = version.differs(before[1])
             self._learn(budget, stored.key, before[0], waited, latency_s, is_changed=is_changed)
         if weight == 1:  # Otherwise the object's next fetch is likely to be missed.

@@ -77,21 +77,6 @@ _ENGINE_COUNTERS = (
         "Requests fetched from an origin on the fast path, without Python",
     ),
     (
-        "questions",
-        "fast_path_upcalls",
-        "Upcalls from the fast path to Python for a request or response template",
-    ),
-    (
-        "shadow_checks",
-        "fast_path_checks",
-        "Fast-path misses that Python re-evaluated in a shadow check",
-    ),
-    (
-        "shadow_mismatches",
-        "fast_path_mismatches",
-        "Shadow checks in which Python and the fast path disagreed; each indicates a bug",
-    ),
-    (
         "handler_failures",
         "handler_failures",
         "Requests whose handler raised an exception; each indicates a bug",
@@ -318,12 +303,6 @@ def _engine_gauges(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "buffer_pressure",
         "1 while the node is reducing connection buffers to stay within the budget",
         stats["buffer_pressure"],
-    )
-    yield gauge(
-        "fast_path_suspensions",
-        "Sites or request signatures whose misses bypass the fast path after a shadow "
-        "check mismatch",
-        stats["fast_path_suspensions"],
     )
     yield gauge(
         "background_tasks", "Background revalidations in progress", stats["background_tasks"]

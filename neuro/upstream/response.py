@@ -73,24 +73,3 @@ class UpstreamResponse:
         if exchange is not None:
             self.is_clean = not exchange.has_extra_bytes
             exchange.close()
-
-
-class HeadAlone:
-    """A response that is only judged: nobody reads its body."""
-
-    is_clean = True
-
-    def __init__(self, head: ResponseHead, origin: str) -> None:
-        self.head = head
-        self.origin = origin
-
-    async def read(self) -> bytes:
-        """Nothing."""
-        return b""
-
-    def take_whole(self) -> bytes | None:
-        """Nothing."""
-        return b""
-
-    def close(self) -> None:
-        """Nothing is to be given up."""

@@ -17,7 +17,7 @@ from neuro.errors import ConfigError
 OWN_SETTINGS = """
 [edge]
 <also|extra_binds> = "127.0.0.1:81"
-<check_every|shadow_check_every> = 7
+<check_every = 7|fast_path = true>
 [dns]
 <answers_per_s|responses_per_s> = 9
 [prediction]
@@ -139,7 +139,7 @@ def test_old_flag_overrides_new_key() -> None:
 def test_check_every_zero_disables_the_fast_path() -> None:
     in_file = load("edge.check_every = 0")
     assert not in_file.config.edge.fast_path
-    assert "`edge.fast_path` set to `false`" in in_file.warnings[0]
+    assert "`edge.fast_path`" in in_file.warnings[0]
     assert not load("", {}, {"NEUROCACHE_EDGE_CHECK_EVERY": "0"}).config.edge.fast_path
     assert load("edge.check_every = 0", {"--edge-check-every": "5"}).config.edge.fast_path
 

@@ -30,7 +30,7 @@ BOOKS = (
         "cache/response_store_decision.py",
         "cache/cookie_sharing_rules.py",
     ),
-    *("cache/slices/partial_content.py", "cache/variants.py"),
+    "cache/slices/partial_content.py",
 )
 TAKES_REASON = {
     "Fetch": 3,
@@ -44,7 +44,7 @@ TAKES_REASON = {
     "Revalidate": 4,
 }
 """Position of the reason argument in each call."""
-GIVES_REASON = {"take_part", "place_variant"}
+GIVES_REASON = {"take_part"}
 """Functions that return a reason."""
 
 

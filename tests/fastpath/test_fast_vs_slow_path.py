@@ -100,8 +100,8 @@ async def play(edge: Edge, origin: Origin, seed: int, attempt: int) -> list[obje
 @pytest.mark.parametrize("start", [0, CASE_COUNT])
 async def test_fast_and_slow_path_are_indistinguishable(origin: Origin, start: int) -> None:
     async with (
-        run_edge(origin.url, check_every=1) as fast,
-        run_edge(origin.url, check_every=0) as slow,
+        run_edge(origin.url, fast_path=True) as fast,
+        run_edge(origin.url, fast_path=False) as slow,
     ):
         for seed in range(start, start + CASE_COUNT):
             for attempt in range(1, ATTEMPTS_MAX + 1):

@@ -82,7 +82,7 @@ async def test_the_self_check_finds_no_mismatch_for_odd_header_values(origin: Or
         body, status = (b"", b"304") if is_current else (b"body", b"200")
         await request.respond(body, *response_lines, status=status)
 
-    async with run_edge(origin.url, check_every=1) as edge:
+    async with run_edge(origin.url, fast_path=True) as edge:
         for seed in range(SEEDS_MAX):
             if edge.count("shadow_checks") >= CHECKED_COUNT:
                 break
@@ -111,8 +111,8 @@ async def test_hits_and_misses_evaluate_odd_conditionals_like_python(origin: Ori
         b'If-None-Match: "x\r\nIf-None-Match: "abc"': 200,
         b"If-Modified-Since: " + MODIFIED.lower(): 304,
     }
-    for check_every in (0, 1):
-        async with run_edge(origin.url, check_every=check_every) as edge:
+    for fast_path in (False, True):
+        async with run_edge(origin.url, fast_path=fast_path) as edge:
             for number, (line, status) in enumerate(cases.items()):
                 replies = [await edge.get(b"/a?%d" % number, line) for _ in range(2)]
                 assert [reply.status for reply in replies] == [status, status], line

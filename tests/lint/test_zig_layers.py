@@ -24,7 +24,7 @@ LAYERS = (
     ({"engine"},),
     ({"http3"},),
     ({"http2"},),
-    ({"fastpath"},),
+    ({"fetch"},),
     ({"downstream"},),
     ({"upstream"},),
     ({"proxy"}, {"tls"}, {"compression"}),

@@ -40,8 +40,8 @@ CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
 """Long timeouts for tests that do not test them. Origin, node and clients share a loop that may
 stall.
 """
-CHECK_EVERY = int(os.environ.get("NEUROCACHE_EDGE_FAST_PATH") != "false")
-"""Shadow-check every fast-path miss. With 0, Python fetches everything."""
+FAST_PATH = os.environ.get("NEUROCACHE_EDGE_FAST_PATH") != "false"
+"""If False, Python performs every origin fetch."""
 Handler = Callable[["OriginRequest"], Awaitable[None]]
 
 
@@ -254,7 +254,7 @@ class Edge:
 
     async def connect(self, **options: Any) -> Client:
         # Tests change the membership faster than a node polls it.
-        self.service._fast_path.update_cluster()
+        self.service._engine_fetches.update_cluster()
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
     async def request(
@@ -300,7 +300,7 @@ async def run_edge(
     listen: ListenSettings | None = None,
     prediction: PredictionSettings | None = None,
     clock: Clock | None = None,
-    check_every: int = CHECK_EVERY,
+    fast_path: bool = FAST_PATH,
     purge_log: LocalPurgeLog | None = None,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
@@ -314,11 +314,7 @@ async def run_edge(
         site_options.setdefault("origins", origin_settings)
         sites = (SiteSettings(**site_options),)
     settings = EdgeSettings(
-        listen=replace(
-            listen or listen_settings(),
-            fast_path=check_every > 0,
-            shadow_check_every=check_every or 1,
-        ),
+        listen=replace(listen or listen_settings(), fast_path=fast_path),
         sites=sites,
         limits=limits or EdgeLimits(),
         prediction=prediction,
@@ -338,7 +334,6 @@ async def run_edge(
     try:
         edge = Edge(service, slab)
         yield edge
-        assert edge.count("shadow_mismatches") == 0, "the engine and the rules differ"
     finally:
         await service.stop()
         store.close()  # This raises if a pin leaked.
@@ -352,9 +347,9 @@ async def origin() -> AsyncIterator[Origin]:
     await server.stop()
 
 
-@pytest_asyncio.fixture(params=[1, 0], ids=["engine", "python"])
+@pytest_asyncio.fixture(params=[True, False], ids=["engine", "python"])
 async def edge(origin: Origin, request: pytest.FixtureRequest) -> AsyncIterator[Edge]:
-    async with run_edge(origin.url, check_every=request.param) as running:
+    async with run_edge(origin.url, fast_path=request.param) as running:
         yield running
 
 

@@ -118,7 +118,7 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
 ) -> None:
     origin.gives(b"/page", b"here", b"Cache-Control: no-store")
     trusted = ("127.0.0.1",) if is_behind_proxy else ()
-    async with start_edge(origin.url, trusted_proxies=trusted, check_every=0) as edge:
+    async with start_edge(origin.url, trusted_proxies=trusted, fast_path=False) as edge:
         clients = []
         for number in range(CROWD_COUNT):
             # An IPv6 network counts as one client, however many addresses it uses.
@@ -165,7 +165,7 @@ async def test_collapsed_requests_resume_in_turns(
         await request.respond(b"here", b"Cache-Control: no-store")
 
     limits = EdgeLimits(collapse_wait_ms=60_000)
-    async with start_edge(origin.url, limits=limits, check_every=0) as edge:
+    async with start_edge(origin.url, limits=limits, fast_path=False) as edge:
         clients = [send_request(edge, b"/page") for _ in range(CROWD_COUNT)]
         await until(lambda: edge.begun_count == CROWD_COUNT)
         clients.append(send_request(edge, b"/page", address="127.0.0.2"))

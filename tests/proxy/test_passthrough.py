@@ -314,7 +314,7 @@ async def test_handler_that_fails_responses_500_and_the_node_lives_on(
     origin.gives(b"/ok", b"fine")
     with monkeypatch.context() as patch:
         patch.setattr(CacheStorage, "find", explode)
-        assert (await edge.request(b"HEAD", b"/ok")).status == 500
+        assert (await edge.get(b"/ok", b"Range: bytes=0-1")).status == 500
     assert (await edge.get(b"/ok")).body == b"fine"
     assert edge.service.stats()["handler_failures"] == 1
 

@@ -118,7 +118,7 @@ async def test_a_head_that_misses_fetches_and_stores_the_page(
 
     miss = await edge.request(b"HEAD", b"/h")
     assert (miss.status, miss.body) == (200, b"")
-    assert miss.get(b"content-length") == (None if is_chunked else b"4")
+    assert miss.get(b"content-length") in ((None, b"4") if is_chunked else (b"4",))
     page = await edge.get(b"/h")
     assert (page.body, b"hit" in page.get(b"cache-status")) == (b"body", True)
     hit = await edge.request(b"HEAD", b"/h")

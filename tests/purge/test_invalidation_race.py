@@ -74,9 +74,9 @@ async def test_move_destination_is_invalidated(
     assert (await edge.get(b"/file")).body == expected
 
 
-@pytest.mark.parametrize("check_every", [1, 0], ids=["engine", "python"])
+@pytest.mark.parametrize("fast_path", [True, False], ids=["engine", "python"])
 async def test_object_revalidated_during_a_pending_purge_is_purged(
-    start_edge: Any, origin: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, check_every: int
+    start_edge: Any, origin: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fast_path: bool
 ) -> None:
     """Operators purge content that has changed under the same ETag."""
     text = [b"old"]
@@ -94,7 +94,7 @@ async def test_object_revalidated_during_a_pending_purge_is_purged(
     log, has_written = LocalPurgeLog(tmp_path / "purges"), threading.Event()
     append = log.append
     monkeypatch.setattr(log, "append", lambda *words: has_written.wait(60) and append(*words))
-    async with start_edge(origin.url, purge_log=log, check_every=check_every) as edge:
+    async with start_edge(origin.url, purge_log=log, fast_path=fast_path) as edge:
         for _ in range(2):
             assert (await edge.get(b"/page")).body == b"old"
         text[0] = b"new"

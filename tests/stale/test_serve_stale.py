@@ -233,15 +233,15 @@ async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("has_tag", "check_every"), [(True, 1), (False, 1), (False, 0)])
+@pytest.mark.parametrize(("has_tag", "fast_path"), [(True, True), (False, True), (False, False)])
 async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
-    origin: Origin, has_tag: bool, check_every: int
+    origin: Origin, has_tag: bool, fast_path: bool
 ) -> None:
     Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
     prediction = PredictionSettings(
         PrefetchParameters(refresh_threshold=math.inf), PredictionConfig(next_pages=False)
     )
-    async with run_edge(origin.url, prediction=prediction, check_every=check_every) as edge:
+    async with run_edge(origin.url, prediction=prediction, fast_path=fast_path) as edge:
         await fill_budget(edge, origin, 3_000, "projected")
         async with asyncio.timeout(DEADLINE_S):
             while count(edge, "projected")["served_stale"] < 50:
@@ -249,7 +249,7 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
                 for number in range(100):
                     assert STALE_DETAIL not in (await edge.get(b"/a?%d" % number)).cache_status
         assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
-        assert (edge.count("fast_path_fetches") > 150) == bool(check_every), "who has asked"
+        assert (edge.count("fast_path_fetches") > 150) == fast_path, "who has asked"
         state = TuningController(PolicySettings(), 0).describe() | {
             "stale": edge.service.stale_budget.describe()
         }

@@ -23,7 +23,6 @@ COMPONENTS = {
     "Configuration and rollouts": ("neuro/rollout/", "neuro/server/reload.py"),
     "Edge and cache": (
         "neuro/engine/",
-        "neuro/fastpath/",
         "neuro/objects/",
         "neuro/proxy/",
         "neuro/server/edge_service.py",

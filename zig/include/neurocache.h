@@ -648,9 +648,11 @@ enum { /* nc_event.kind */
     NC_EVENT_FETCH = 5,    /* origin-side event; status is an NC_FETCH_EVENT_* */
     /*
      * Like REQUEST, but reports a miss that the fast path has already served
-     * (fastpath/miss_report.zig).
+     * (fetch/report.zig).
      */
     NC_EVENT_REPORT = 6,
+    /* Like REQUEST, for a stale hit that has been served and that Python must revalidate. */
+    NC_EVENT_REVALIDATE = 7,
 };
 enum { /* nc_event.flags */
     NC_EVENT_LAST = 1u << 0,
@@ -719,8 +721,8 @@ typedef struct nc_event {
     /* FETCH: its nc_fetch. REQUEST: the fetch that the fast path already started, or 0. */
     uint64_t fetch;
     /*
-     * Payload of FETCH and REPORT events, and of a REQUEST with a fetch (see `attach` in
-     * fastpath/miss_context.zig).
+     * Payload of FETCH and REPORT events, and of a REQUEST with a fetch (see `attachFetch` in
+     * fetch/miss.zig).
      */
     const uint8_t *payload;
     uint64_t payload_length;
@@ -1069,7 +1071,6 @@ enum { /* commands for nc_fetch_command; a finished fetch ignores them */
     NC_FETCH_COMMAND_READ,             /* number: body bytes consumed, at least 64 per event */
     NC_FETCH_COMMAND_SET_BODY_TIMEOUT, /* number: timeout between body bytes, in ms */
     NC_FETCH_COMMAND_CLOSE,
-    NC_FETCH_COMMAND_INSTALL_TEMPLATE, /* data: an upcall of `number` bytes, then its template */
 };
 enum {
     NC_FETCH_FLAG_HEAD = 1,       /* the method is HEAD */
@@ -1098,10 +1099,10 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
      */
     NC_FETCH_EVENT_FAILED,
     /*
-     * The fast path needs a template. payload: a request or response signature
-     * (fastpath/request_template.zig, response_template.zig).
+     * A body that the engine was streaming has failed or was not stored. payload: the primary key,
+     * if it was a cache fill; data: the name of the fetch's failure, if any.
      */
-    NC_FETCH_EVENT_UPCALL,
+    NC_FETCH_EVENT_BODY_ABORTED,
     /*
      * A cache lock that Python waits for was released. payload: its key; number 0: repeat the
      * lookup, 1: each waiter fetches for itself.
@@ -1126,9 +1127,18 @@ enum {
  * (shared/cache_lock.zig).
  */
 enum {
-    /* Enable the fast path and shadow-check one in `number` misses; 0 disables it. */
-    NC_CONTROL_SET_FAST_PATH,
-    NC_CONTROL_INVALIDATE_TEMPLATES, /* invalidate all templates; returns the new generation */
+    /*
+     * Add to the current site table; `key` is the encoded value (rules/site_table.zig). Returns -1
+     * if it is invalid.
+     */
+    NC_CONTROL_SET_FETCH_SETTINGS, NC_CONTROL_SET_SHARING_NODES,
+    /* Fills in progress (shared/active_fills.zig). The first two return a handle, or -1. */
+    NC_CONTROL_FIND_FILL,            /* the readable fill with this key */
+    NC_CONTROL_NEXT_FILL,            /* the smallest handle above `number` */
+    NC_CONTROL_INVALIDATE_FILLS,     /* those of this primary key */
+    /* Resize a fill from `key` (8 bytes, little-endian) to `number` bytes. Returns 0 if refused. */
+    NC_CONTROL_CHARGE_FILL,
+    NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */
     NC_CONTROL_SET_PURGE_SEQUENCE,   /* number: sequence number of the newest purge */
     /* number 1: a purge has its sequence number but is not enforced in the slab yet. */
     NC_CONTROL_SET_PURGING,

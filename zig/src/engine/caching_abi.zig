@@ -19,6 +19,7 @@ const freshness = @import("../http/caching/freshness.zig");
 const http = @import("../http/headers.zig");
 const invalidation = @import("../http/caching/invalidation.zig");
 const location_rewrite = @import("../http/proxying/location_rewrite.zig");
+const metadata = @import("../http/caching/metadata.zig");
 const range = @import("../http/caching/range.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const sharing = @import("../http/caching/sharing.zig");
@@ -28,6 +29,7 @@ const structured_fields = @import("../http/structured_fields.zig");
 const tags = @import("../http/caching/tags.zig");
 const types = @import("../http/caching/types.zig");
 const validation = @import("../http/caching/validation.zig");
+const variant_placement = @import("../http/caching/variant_placement.zig");
 const vary = @import("../http/caching/vary.zig");
 const Headers = http.Headers;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -59,10 +61,6 @@ const rules = struct {
     // -- Freshness.
     pub const parse_age = freshness.parseAge;
     pub const with_date = freshness.withDate;
-
-    pub fn find_terms(scratch: *Scratch, request: types.Request, response: types.Response, policy: *const types.Policy, is_shared: bool) !freshness.Terms {
-        return freshness.findTerms(scratch, request, response, &try cache_control.ofResponse(scratch, response.headers, policy.targets), policy, is_shared);
-    }
 
     pub fn compute_freshness(scratch: *Scratch, request: types.Request, response: types.Response, policy: *const types.Policy) !freshness.Freshness {
         return freshness.compute(scratch, request, response, &try cache_control.ofResponse(scratch, response.headers, policy.targets), policy, false);
@@ -117,6 +115,9 @@ const rules = struct {
     }
 
     // -- Vary.
+    pub const place_variant = variant_placement.place;
+    pub const variant_suffix = variant_placement.suffixOf;
+    pub const marker_body = @import("../proxy/variant.zig").markerBody;
     pub const parse_vary = vary.parse;
     pub const selecting_names = vary.selectingNames;
     pub const selecting_values = vary.selectingValues;
@@ -149,6 +150,8 @@ const rules = struct {
     pub const identifies_client = header_classes.identifiesClient;
 
     // -- Syntax.
+    pub const encode_metadata = metadata.encode;
+    pub const decode_metadata = metadata.decode;
     pub const parse_date = date.parseSigned;
     pub const parse_delta_seconds = cache_control.parseDeltaSeconds;
     pub const parse_structured_list = structured_fields.parseList;

@@ -17,7 +17,7 @@ const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
 const session_of = @import("../downstream/multiplexed_session.zig");
 const tunnel = @import("../downstream/tunnel.zig");
-const miss_state_machine = @import("../fastpath/miss_state_machine.zig");
+const fetch_phases = @import("../fetch/phases.zig");
 const connection_of = @import("../upstream/connection.zig");
 const python_fetch = @import("../upstream/python_fetch.zig");
 const deadlines = @import("timeout_scan.zig");
@@ -28,7 +28,7 @@ const BufferCensus = @import("buffer_budget_enforcement.zig").BufferCensus;
 const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
-const FastPath = @import("../fastpath/miss_context.zig").FastPath;
+const MissContext = @import("../fetch/miss.zig").Context;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
 const Session = @import("../http2/session.zig").Session;
@@ -72,7 +72,7 @@ pub const Thread = struct {
     census: BufferCensus = .{},
     worker: Worker,
     fetches: Fetches,
-    fast_path: FastPath,
+    misses: MissContext,
 
     pub fn run(self: *Thread) void {
         threads.begin("nc-edge");
@@ -91,8 +91,9 @@ pub const Thread = struct {
                 self.census.runIfDue(self);
             }
             // Clients were served first to keep hits fast. Now do a bounded amount of origin work.
-            miss_state_machine.processEvents(&self.fast_path);
+            fetch_phases.processEvents(&self.misses);
             self.fetches.work();
+            fetch_phases.runQueues(&self.misses);
             // Accept last. An event of this iteration may still refer to a socket closed above, and
             // must not reach a new client that reuses the record.
             if (self.acceptor.is_due) self.acceptor.acceptClients(worker);
@@ -108,7 +109,7 @@ pub const Thread = struct {
             self.census.runIfDue(self);
             self.flushSessions();
             while (loop.local_events.first != null) {
-                miss_state_machine.processEvents(&self.fast_path);
+                fetch_phases.processEvents(&self.misses);
                 self.flushSessions();
             }
             loop.slab.leave(self.reader);
@@ -139,8 +140,9 @@ pub const Thread = struct {
         const own: ?u64 = if (self.acceptor.resumes_ms != 0)
             scan_interval_ms_min
         else if (self.worker.loop.stats.connections_open == 0 and self.census.ownBytes() == 0) null else self.scan_interval_ms;
-        const fetch_sleep_ms = self.fetches.sleepMs() orelse return if (own) |sleep_ms| @intCast(sleep_ms) else -1;
-        return @intCast(@min(fetch_sleep_ms, own orelse std.math.maxInt(c_int)));
+        const never = std.math.maxInt(c_int);
+        const sleep_ms = @min(never, own orelse never, self.fetches.sleepMs() orelse never, fetch_phases.sleepMs(&self.misses) orelse never);
+        return if (sleep_ms == never) -1 else sleep_ms;
     }
 
     fn serve(self: *Thread, ready: u32, tag: u64) void {
@@ -169,7 +171,7 @@ pub const Thread = struct {
                 commands.execute(&self.worker, command);
                 continue;
             }
-            if (command.fetch_command == .install_template) miss_state_machine.install(&self.fast_path, command) else python_fetch.execute(&self.fetches, command);
+            python_fetch.execute(&self.fetches, command);
             command.destroy();
         }
     }
@@ -231,9 +233,9 @@ pub const Thread = struct {
             if (socket.isOpen()) teardown.closeSocket(worker, socket);
             if (socket.phase == .closing) teardown.releaseSocket(worker, socket);
         }
-        miss_state_machine.processEvents(&self.fast_path);
-        self.fast_path.templates.deinit();
+        fetch_phases.processEvents(&self.misses);
         self.finishJobs();
+        fetch_phases.closeAll(&self.misses);
         self.fetches.closeAll();
         self.finishJobs();
         while (self.commands.pop()) |node| {
@@ -256,7 +258,7 @@ pub const Thread = struct {
             .commands = undefined,
             .worker = undefined,
             .fetches = undefined,
-            .fast_path = undefined,
+            .misses = undefined,
             .scan_interval_ms = std.math.clamp(shortest / 4, scan_interval_ms_min, scan_interval_ms_max),
         };
         try self.commands.init();
@@ -269,10 +271,10 @@ pub const Thread = struct {
         if (!sys.watch(self.worker.epoll, completions.event_fd, sys.EPOLLIN, tag_completions)) return error.System;
         self.fetches = .{ .loop = &self.worker.loop, .pool = .{ .all = &engine.pools, .number = @intCast(number), .epoll = self.worker.epoll } };
         engine.pools.each[number] = &self.fetches.pool;
-        var random: [2]u64 = undefined;
+        var random: u64 = undefined;
         if (!sys.fillRandom(std.mem.asBytes(&random))) return error.System;
         // A random start keeps the nonces of different threads and process runs far apart.
-        self.fast_path = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random[0] >> 2, .templates = .{ .hashing = .{ .seed = random[1] } } };
+        self.misses = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random >> 2 };
         if (!sys.watch(self.worker.epoll, self.commands.event_fd, sys.EPOLLIN, tag_commands)) return error.System;
     }
 

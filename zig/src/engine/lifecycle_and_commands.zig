@@ -66,6 +66,7 @@ pub const Engine = struct {
             .shared = .{
                 .options = options.*,
                 .events = undefined,
+                .wake = wakeThreads,
                 .rate_limits = @ptrCast(@alignCast(rate_limits)),
                 .buffer_budget = .{ .bytes_max = options.buffer_bytes_max },
                 .waiting = .{ .count_max = options.requests_in_flight_max },
@@ -275,9 +276,10 @@ pub const Engine = struct {
 
     pub fn freeEvent(self: *Engine, event: *types.Event) void {
         const blob: *events.Blob = @fieldParentPtr("event", event);
+        if (event.kind == types.EventKind.revalidate) _ = self.shared.background_count.fetchSub(1, .seq_cst);
         switch (event.kind) {
             types.EventKind.closed => blob.slot.release(),
-            types.EventKind.report => _ = self.shared.report_count.fetchSub(1, .monotonic),
+            types.EventKind.report, types.EventKind.revalidate => _ = self.shared.unread_events.fetchSub(1, .monotonic),
             types.EventKind.body => if (blob.exchange) |exchange| {
                 const before = exchange.seen.bodies_out.fetchSub(1, .seq_cst);
                 if (before == exchange_of.bodies_out_max) self.resumeBody(event.request);
@@ -448,6 +450,12 @@ pub const Engine = struct {
 
     pub fn notifyFill(self: *Engine, handle: u64) void {
         for (self.threads) |thread| thread.worker.followers.notify(handle, &thread.commands);
+    }
+
+    fn wakeThreads(shared: *Shared, fill: ?u64) void {
+        const self: *Engine = @alignCast(@fieldParentPtr("shared", shared));
+        if (fill) |handle| return self.notifyFill(handle);
+        for (self.threads) |thread| thread.commands.wake();
     }
 
     fn notifyLoad(listener: *Listener, job: u32) void {

@@ -142,15 +142,24 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
     const key = LockKey{ .collapse = engine.slab.hashKey(text).lo, .url = engine.slab.hashKey(purge.primaryOf(text)).lo };
     const now_ms = sys.monotonicMicroseconds() / 1000;
     switch (std.enums.fromInt(types.ControlOperation, operation) orelse return -1) {
-        .set_fast_path => shared.check_every.store(number, .monotonic),
-        .invalidate_templates => return shared.template_generation.fetchAdd(1, .release) +% 1,
+        .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch return -1,
+        .set_sharing_nodes => engine.sites.current.load(.monotonic).setSharingNodes(text) catch return -1,
+        .find_fill => {
+            const object = shared.active_fills.find(engine.slab, engine.slab.hashKey(text), text) orelse return -1;
+            defer engine.slab.unpin(object);
+            return @bitCast(engine.slab.handleOf(object));
+        },
+        .next_fill => return @bitCast(shared.active_fills.next(number) orelse return -1),
+        .invalidate_fills => shared.active_fills.invalidate(engine.slab, text),
+        .charge_fill => return @intFromBool(shared.active_fills.charge(engine.slab, std.mem.readVarInt(u64, text, .little), number)),
+        .count_background => return shared.background_count.load(.seq_cst),
         .set_purge_sequence => cache_locks.purge_sequence.store(number, .seq_cst),
         .set_purging => cache_locks.is_purging.store(number != 0, .seq_cst),
         .set_directory => shared.directory_counters.store(@ptrFromInt(number), .release),
         .hold => cache_locks.hold(key),
         .release_hold => cache_locks.releaseHold(key),
         .subscribe => return @intCast(cache_locks.subscribe(key) orelse return -1),
-        .take_over => _ = cache_locks.unlock(key),
+        .take_over => _ = shared.unlock(key),
         .is_fetching => return @intFromBool(cache_locks.isFetching(key)),
         .remember_uncacheable => cache_locks.rememberUncacheable(key, now_ms),
         .forget_uncacheable => cache_locks.forgetUncacheable(key, now_ms),

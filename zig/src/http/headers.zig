@@ -21,6 +21,23 @@ pub const Header = struct {
 pub const Headers = struct {
     lines: []const Header = &.{},
 
+    /// Split lines that each end in CRLF, as the response parser and the slab hold them.
+    pub fn parse(scratch: *Scratch, text: []const u8) Scratch.Error!Headers {
+        var lines = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, std.mem.countScalar(u8, text, '\n')));
+        var rest = Lines{ .rest = text };
+        while (rest.next()) |line| try lines.appendBounded(.{ .name = line.name, .value = line.value });
+        return .{ .lines = lines.items };
+    }
+
+    /// Return the lines as HTTP/1.1 text.
+    pub fn serialize(self: Headers, scratch: *Scratch) Scratch.Error![]u8 {
+        var length: usize = 0;
+        for (self.lines) |line| length += line.name.len + line.value.len + ": \r\n".len;
+        var text = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, length));
+        for (self.lines) |line| inline for (.{ line.name, ": ", line.value, "\r\n" }) |part| text.appendSliceAssumeCapacity(part);
+        return text.items;
+    }
+
     pub fn has(self: Headers, name: []const u8) bool {
         return self.first(name) != null;
     }
@@ -231,6 +248,12 @@ fn isBefore(_: void, left: []const u8, right: []const u8) bool {
 pub fn indexOf(texts: []const []const u8, text: []const u8) ?usize {
     for (texts, 0..) |other, index| if (std.mem.eql(u8, other, text)) return index;
     return null;
+}
+
+/// Whether every one of `wanted` is in `texts`.
+pub fn containsAll(texts: []const []const u8, wanted: []const []const u8) bool {
+    for (wanted) |text| if (indexOf(texts, text) == null) return false;
+    return true;
 }
 
 /// Split `text` at the first `separator`. The second part is null if there is none.

@@ -67,6 +67,8 @@ pub const Source = struct {
     end: u64 = 0,
     /// For a body that spans several slices: the slices after `object`.
     walk: ?*Walk = null,
+    /// Whether the fill `object` was aborted, and the rest of the body follows as a stream.
+    continues_as_stream: bool = false,
 
     first: ?*Command = null,
     last: ?*Command = null,
@@ -103,6 +105,7 @@ pub const Source = struct {
     pub fn gather(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
         self.awaited.mask = 0;
         if (self.position == self.end and self.hasMoreSlices()) self.nextSlice(slab);
+        if (self.continues_as_stream and self.position == self.object.?.filled() and self.frameRest().len == 0) self.becomeStream(slab);
         if (self.read_ahead.isDue()) self.requestReadAhead(slab);
         return switch (self.kind) {
             .none => .finished,
@@ -133,6 +136,18 @@ pub const Source = struct {
         self.position = part.first;
         self.run_end = part.first;
         self.end = part.end;
+    }
+
+    /// End the last chunk of an aborted fill, and then ask for the rest with a WRITABLE event.
+    fn becomeStream(self: *Source, slab: *Slab) void {
+        if (self.has_run) {
+            self.has_run = false;
+            return self.setFrame(&.{"\r\n"});
+        }
+        const rest = if (self.end == types.length_unknown) self.end else self.end - self.position;
+        const stream = Source{ .kind = .stream, .is_chunked = self.is_chunked, .declared_length = rest, .sent = self.sent, .since_writable = types.write_low_bytes + 1 };
+        self.release(slab);
+        self.* = stream;
     }
 
     fn gatherObject(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {

@@ -110,7 +110,7 @@ pub const Exchange = struct {
 
     /// Keep `decision` for a response in a later event loop iteration, until `releaseDecision`.
     pub fn retainDecision(self: *Exchange, table: *const Table) error{OutOfMemory}!void {
-        self.decision = try (self.decision orelse return).copyForDelivery();
+        self.decision = try (self.decision orelse return).createCopy();
         self.decision_table = table.retain();
     }
 

@@ -40,6 +40,8 @@ const derived_header_count_max = 128;
 /// What the cache can do for a request.
 pub const Lookup = enum {
     served,
+    /// A stale response has been served, and the caller must start its revalidation.
+    served_stale,
     /// A stale response may be served, and Python does so while it revalidates.
     stale,
     /// Something is stored under the key, but the engine cannot use it.
@@ -47,8 +49,8 @@ pub const Lookup = enum {
     absent,
 };
 
-/// Serve the request from the cache if the engine can.
-pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: *const Site, key: []const u8, hash: Hash, serial: u64) Lookup {
+/// Serve the request from the cache if the engine can. `can_fetch` says whether it can also revalidate.
+pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: *const Site, key: []const u8, hash: Hash, serial: u64, can_fetch: bool) Lookup {
     const found = loop.slab.find(hash, key);
     if (!isNative(loop, site, request)) return if (found == null) .absent else .unusable;
     if (browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return .served;
@@ -56,8 +58,11 @@ pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: 
         .python => {},
         .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return .served,
         .stale => {
-            if (mayRevalidate(loop, exchange, request, site, object)) return .stale;
-            if (serveHit(loop, exchange, request, object, hash, site, serial, true)) return .served;
+            const is_own = can_fetch and object.flags() & object_of.flag_needs_python == 0;
+            if (!is_own and mayRevalidate(loop, exchange, request, site, object)) return .stale;
+            if (serveHit(loop, exchange, request, object, hash, site, serial, true)) {
+                return if (is_own and loop.shared.leases.tryTake(object.hash, loop.now_ms)) .served_stale else .served;
+            }
         },
     };
     // A fill that began before a reload may lack what the key now selects by.

@@ -17,6 +17,7 @@ const synthetic = @import("synthetic.zig");
 const Decision = @import("../rules/rule_table.zig").Decision;
 const Disposition = @import("exchange_state.zig").Disposition;
 const Exchange = @import("exchange.zig").Exchange;
+const FetchSettings = @import("../rules/fetch_settings.zig").FetchSettings;
 const Hash = @import("../arena/object_layout.zig").Hash;
 const Limiter = rate_limit.Limiter;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
@@ -50,16 +51,18 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
 
     // Look up the cache, and apply the rules that count only misses.
     const may_use_cache = decision.response == null and !decision.bypasses_cache;
-    const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial) else .absent;
+    const fetch_settings = findFetchSettings(loop, &host, request);
+    const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null) else .absent;
+    if (lookup == .served_stale) return revalidate(loop, exchange, request, key, hash, site, fetch_settings.?);
     if (lookup == .served) return;
     if (lookup != .stale) evaluation.evaluateMiss() catch return synthetic.reject(loop, exchange, 414);
 
-    // Send the response of a rule, or fetch one.
+    // Send the response of a rule, or fetch one (fetch/phases.zig).
     if (decision.response != null and !mayBeForNode(request, decision, &limiter)) {
         synthetic.discardBody(exchange, request);
         return synthetic.respond(loop, exchange, decision, site.flags & site_table.Flag.x_cache != 0, serial);
     }
-    dispatch(loop, exchange, request, key, hash, site, lookup != .absent, serial);
+    dispatch(loop, exchange, request, key, hash, site, if (decision.response == null) fetch_settings else null, lookup != .absent, serial);
 }
 
 /// Identify the client and the host, and normalize the target. Returns null if that is too long.
@@ -110,16 +113,13 @@ fn mayBeForNode(request: *const Request, decision: *const Decision, limiter: *co
 // ---------------------------------------------------------------- dispatch
 
 /// Pass the request to the fast path or to Python.
-fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, is_known: bool, serial: u64) void {
-    const decision = &loop.evaluation.decision;
+fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, fetch_settings: ?*FetchSettings, is_known: bool, serial: u64) void {
     exchange.slot = loop.shared.waiting.take(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
         return synthetic.shed(loop, exchange, request, hash, serial);
     exchange.decoder = if (request.is_chunked)
         body.Decoder.initChunked()
     else
         body.Decoder.initLength(request.content_length);
-    exchange.is_fast_path = !decision.bypasses_cache and decision.response == null and mayUseFastPath(loop, site, request);
-    exchange.credit = if (exchange.is_fast_path) request.content_length else 0;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
@@ -136,7 +136,18 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
         exchange.releaseDecision();
         return synthetic.reject(loop, exchange, 503);
     };
+    // Without memory for a snapshot, Python gets the request.
+    if (fetch_settings) |settings| blob.attachSnapshot(loop, request, site, settings) catch {};
+    exchange.is_fast_path = blob.snapshot != null;
+    exchange.credit = if (exchange.is_fast_path) request.content_length else 0;
     events.sendRequest(loop, exchange, blob);
+}
+
+/// Start a background revalidation for a stale hit. If that fails, a later hit tries again.
+fn revalidate(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: *FetchSettings) void {
+    const blob = events.createRequest(loop, exchange, request, key, hash, true) orelse return;
+    blob.attachSnapshot(loop, request, site, settings) catch return blob.destroy();
+    events.sendRevalidation(loop, blob);
 }
 
 /// Create the REQUEST event, and keep what the response will need. Returns null if out of memory.
@@ -153,11 +164,11 @@ fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request,
     return blob;
 }
 
-/// Whether the request tries the fast path first (fastpath/miss_state_machine.zig).
-fn mayUseFastPath(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
-    if (loop.shared.check_every.load(.monotonic) == 0 or request.is_object_api or request.is_upgrade) return false;
-    if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return false;
+/// Return the settings with which the engine may fetch for this request, or null if only Python can.
+fn findFetchSettings(loop: *const LoopContext, host: *const site_table.Host, request: *const Request) ?*FetchSettings {
+    if (request.is_object_api or request.is_upgrade or hit.needsPython(loop, host.site, request)) return null;
+    if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return null;
     // Paths that start with `/.` include those that the node serves itself.
-    if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return false;
-    return !hit.needsPython(loop, site, request);
+    if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return null;
+    return host.fetch_settings.load(.acquire);
 }

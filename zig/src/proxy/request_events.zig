@@ -10,10 +10,23 @@ const Node = @import("../shared/queue.zig").Node;
 const Field = @import("../http/request_parser.zig").Header;
 const request_of = @import("../http/request_semantics.zig");
 const Request = request_of.Request;
+const site_table = @import("../rules/site_table.zig");
+const Decision = @import("../rules/rule_table.zig").Decision;
+const FetchSettings = @import("../rules/fetch_settings.zig").FetchSettings;
 const Hash = @import("../slab/slab.zig").Hash;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 const Slot = @import("../shared/in_flight_request_limit.zig").Slot;
+
+/// A request with its site and rules, for the engine's own fetch. A reload does not affect it.
+pub const Snapshot = struct {
+    /// Points into the event, because the connection's buffer is reused before the next step.
+    request: Request,
+    table: *site_table.Table,
+    site: *const site_table.Site,
+    settings: *FetchSettings,
+    decision: *const Decision,
+};
 
 pub const Blob = struct {
     node: Node = .{},
@@ -25,15 +38,26 @@ pub const Blob = struct {
     slot: Slot = .{},
     miss: ?*anyopaque = null,
     owns_payload: bool = false,
+    snapshot: ?*Snapshot = null,
 
     pub fn destroy(self: *Blob) void {
         if (self.owns_payload) sys.free(@constCast(self.event.payload));
+        if (self.snapshot) |snapshot| {
+            snapshot.decision.destroyCopy();
+            snapshot.table.release();
+            std.heap.c_allocator.destroy(snapshot);
+        }
         sys.free(self);
     }
 
-    /// Return the parsed request stored in the REQUEST event of a fast-path exchange.
-    pub fn parsedRequest(self: *Blob) *Request {
-        return @ptrCast(@alignCast(self.tail(0).ptr));
+    /// Attach the current request and its decision to its REQUEST event.
+    pub fn attachSnapshot(self: *Blob, loop: *const LoopContext, request: *const Request, site: *const site_table.Site, settings: *FetchSettings) error{OutOfMemory}!void {
+        const decision = try loop.evaluation.decision.createCopy();
+        errdefer decision.destroyCopy();
+        const snapshot = try std.heap.c_allocator.create(Snapshot);
+        snapshot.* = .{ .request = request.*, .table = loop.sites.retain(), .site = site, .settings = settings, .decision = decision };
+        rebaseRequest(&snapshot.request, &self.event);
+        self.snapshot = snapshot;
     }
 
     /// Attach a malloc'd payload, which the event then owns.
@@ -85,11 +109,10 @@ pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Re
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
     const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
     const name = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | generation;
-    const parsed_bytes: usize = if (exchange.is_fast_path) @sizeOf(Request) else 0;
-    const blob = Blob.create(types.EventKind.request, exchange, parsed_bytes + header_table_bytes + data_bytes) orelse return null;
+    const blob = Blob.create(types.EventKind.request, exchange, header_table_bytes + data_bytes) orelse return null;
     exchange.generation = generation;
     const event = &blob.event;
-    const tail = blob.tail(parsed_bytes + header_table_bytes + data_bytes)[parsed_bytes..];
+    const tail = blob.tail(header_table_bytes + data_bytes);
     @memcpy(tail[0..header_table_bytes], std.mem.sliceAsBytes(head.headers));
     const data = tail[header_table_bytes..];
     const key_at = head.bytes.len;
@@ -127,15 +150,12 @@ pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Re
         .client_family = exchange.client.address.family,
         .client_address = exchange.client.address.bytes,
     };
-    if (exchange.is_fast_path) copyRequest(blob.parsedRequest(), request, event);
     return blob;
 }
 
-/// Copy the parsed request so that it points into the event. The connection's buffer is reused
-/// before the next step.
-fn copyRequest(parsed: *Request, request: *const Request, event: *const types.Event) void {
+/// Make a parsed request point into its event.
+fn rebaseRequest(parsed: *Request, event: *const types.Event) void {
     const data = event.data.?;
-    parsed.* = request.*;
     parsed.target = data[event.target_offset..][0..event.target_length];
     parsed.head = .{
         .bytes = data[0..event.key_offset],
@@ -228,10 +248,12 @@ pub fn popLocal(loop: *LoopContext) ?*Blob {
     return @fieldParentPtr("in_local", loop.local_events.popFirst() orelse return null);
 }
 
-/// Whether the next event holds the complete request body, as it does for most form posts.
-pub fn isCompleteBodyNext(loop: *const LoopContext, exchange: *const Exchange) bool {
-    const next: *const Blob = @fieldParentPtr("in_local", loop.local_events.first orelse return false);
-    return next.exchange == exchange and next.event.kind == types.EventKind.body and next.event.flags & types.EventFlag.last != 0;
+/// Queue a REQUEST event with a snapshot as a background revalidation, which has no client.
+pub fn sendRevalidation(loop: *LoopContext, blob: *Blob) void {
+    _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
+    blob.exchange = null;
+    blob.event.serial = types.serial_unlogged;
+    loop.local_events.append(&blob.in_local);
 }
 
 /// Queue an event for Python.

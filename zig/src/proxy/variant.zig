@@ -1,10 +1,10 @@
 //! Selects the cached variant of a URL for a request (Vary, RFC 9111 section 4.1).
 //!
 //! A variant's key combines the Vary marker stored at the primary key with the request's normalized
-//! selecting headers (http/caching/vary.zig). The key format mirrors neuro/cache/key.py.
+//! selecting headers (http/caching/vary.zig). The key format is that of http/caching/variant_placement.zig.
 //!
 //! Very long values fall back to Python. So do headers that are rewritten before they reach the origin:
-//! their marker has no recipe (`MarkerPlan.body`).
+//! their marker has no recipe (`markerBody`).
 
 const std = @import("std");
 const content_coding = @import("../rules/origin/content_coding.zig");
@@ -24,10 +24,8 @@ const Unsupported = @import("head_writer.zig").Unsupported;
 /// Prefix of a marker's body. The nonce, a space and the comma-separated header names follow.
 const marker_prefix = "1 ";
 const marker_bytes_max = 1024;
-const key_prefix = "vary:";
+const key_prefix = @import("../http/caching/variant_placement.zig").key_prefix;
 pub const value_bytes_max = 1024;
-/// Limit on the header names and values in a key. The marker's metadata stores them too.
-pub const suffix_bytes_max = 2048;
 /// Working memory for normalizing one header: enough for a value of `value_bytes_max` with about 30 members.
 const scratch_bytes = 4096;
 const encoding_name = vary.accept_encoding;
@@ -81,7 +79,7 @@ fn writeKey(request: *const Request, encoding: ?[]const u8, recipe: []const u8, 
 
 /// Write each comma-separated header name with its normalized value. `encoding` is the value for
 /// Accept-Encoding.
-pub fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encoding: ?[]const u8) Unsupported!void {
+fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encoding: ?[]const u8) Unsupported!void {
     var names = std.mem.splitScalar(u8, joined, ',');
     var scratch: [value_bytes_max]u8 = undefined;
     while (names.next()) |name| {
@@ -91,60 +89,10 @@ pub fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encodi
     }
 }
 
-/// Write the key under which a response in `coding` is stored, and return its suffix. Mirrored in
-/// neuro/cache/variants.py.
-pub fn putStorageKey(key: *Text, request: *const Request, site: *const Site, names: []const u8, coding: []const u8, nonce: u64, primary: []const u8) Unsupported![]const u8 {
-    var scratch: [value_bytes_max]u8 = undefined;
-    const encoding = vary.storageEncoding(try normalValue(request, site.codings, encoding_name, &scratch), coding);
-    try key.put(key_prefix);
-    try key.putNumber(nonce);
-    try key.put(":");
-    const start = key.at;
-    try putSuffix(key, request, names, encoding);
-    const suffix = key.written()[start..];
-    try key.putSized(primary);
-    return suffix;
-}
-
-/// Write the body of a Vary marker.
-pub fn putRecipe(out: *Text, nonce: u64, names: []const u8) Unsupported!void {
-    try out.put(marker_prefix);
-    try out.putNumber(nonce);
-    try out.putAll(&.{ " ", names });
-}
-
-/// Iterator over the header names and values in a key suffix.
-pub const Selecting = struct {
-    rest: []const u8,
-
-    pub fn next(self: *Selecting) ?struct { name: []const u8, value: ?[]const u8 } {
-        const name = self.takeSized() orelse return null;
-        if (!std.mem.startsWith(u8, self.rest, "-")) return .{ .name = name, .value = self.takeSized() orelse return null };
-        self.rest = self.rest[1..];
-        return .{ .name = name, .value = null };
-    }
-
-    fn takeSized(self: *Selecting) ?[]const u8 {
-        const colon = std.mem.indexOfScalar(u8, self.rest, ':') orelse return null;
-        const length = scan.parseDecimal(self.rest[0..colon]) orelse return null;
-        if (length > self.rest.len - colon - 1) return null;
-        defer self.rest = self.rest[colon + 1 + length ..];
-        return self.rest[colon + 1 ..][0..length];
-    }
-};
-
-/// Return the nonce in a variant key, or null for any other key.
-pub fn nonceOf(key: []const u8) ?u64 {
-    if (!std.mem.startsWith(u8, key, key_prefix)) return null;
-    return std.fmt.parseInt(u64, std.mem.sliceTo(key[key_prefix.len..], ':'), 10) catch null;
-}
-
-/// Return the Accept-Encoding value in a variant key, if any.
-pub fn codingsOf(key: []const u8) ?[]const u8 {
-    _ = nonceOf(key) orelse return null;
-    var pairs = Selecting{ .rest = key[(std.mem.indexOfScalarPos(u8, key, key_prefix.len, ':') orelse return null) + 1 ..] };
-    while (pairs.next()) |pair| if (std.mem.eql(u8, pair.name, encoding_name)) return pair.value;
-    return null;
+/// Return the body of a Vary marker. Unless the origin receives the selecting headers as clients send
+/// them, it has no recipe.
+pub fn markerBody(scratch: *Scratch, nonce: u64, names: vary.Names, is_selected_as_sent: bool) Scratch.Error![]const u8 {
+    return if (is_selected_as_sent) scratch.print(marker_prefix ++ "{d} {s}", .{ nonce, try scratch.join(",", names) }) else "0";
 }
 
 /// Return the normalized value of a selecting header as the origin receives it, or null if it is absent.

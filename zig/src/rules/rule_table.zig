@@ -104,17 +104,17 @@ pub const Decision = struct {
         return all.next() != null;
     }
 
-    /// Copy what a later response needs into one allocation. It still points into the table.
-    pub fn copyForDelivery(self: *const Decision) error{OutOfMemory}!*const Decision {
-        const match_bytes = std.mem.sliceAsBytes(self.matches);
-        const size = @sizeOf(Decision) + match_bytes.len + self.allowed_origin.len;
-        const bytes: [*]align(@alignOf(Decision)) u8 = @ptrCast(@alignCast(sys.malloc(size) orelse return error.OutOfMemory));
-        const matches = bytes[@sizeOf(Decision)..][0..match_bytes.len];
-        const origin = bytes[@sizeOf(Decision) + match_bytes.len .. size];
-        @memcpy(matches, match_bytes);
-        @memcpy(origin, self.allowed_origin);
-        const copy: *Decision = @ptrCast(bytes);
-        copy.* = .{ .rules = self.rules, .matches = @alignCast(std.mem.bytesAsSlice(Match, matches)), .allowed_origin = origin, .body_limit = self.body_limit };
+    /// Copy what a later fetch and response need into one allocation. It still points into the table.
+    pub fn createCopy(self: *const Decision) error{OutOfMemory}!*const Decision {
+        const size = @sizeOf(Decision) + self.matches.len * @sizeOf(Match) + self.allowed_origin.len + self.rewritten.len;
+        var block = std.heap.FixedBufferAllocator.init(@as([*]u8, @ptrCast(sys.malloc(size) orelse return error.OutOfMemory))[0..size]);
+        const memory = block.allocator();
+        const copy = try memory.create(Decision);
+        copy.* = self.*;
+        copy.response, copy.response_lines = .{ null, "" };
+        copy.matches = try memory.dupe(Match, self.matches);
+        copy.allowed_origin = try memory.dupe(u8, self.allowed_origin);
+        copy.rewritten = try memory.dupe(u8, self.rewritten);
         return copy;
     }
 

@@ -7,6 +7,8 @@ const binary = @import("../shared/binary_reader.zig");
 const implicit_vary = @import("implicit_vary.zig");
 const rule_table = @import("rule_table.zig");
 const wildcard = @import("wildcard.zig");
+const Atomic = std.atomic.Value;
+const FetchSettings = @import("fetch_settings.zig").FetchSettings;
 const IgnoredCookies = @import("ignored_cookies.zig").IgnoredCookies;
 const KeyRules = @import("cache_key.zig").KeyRules;
 const NetworkSet = @import("../net/network_set.zig").NetworkSet;
@@ -64,12 +66,16 @@ pub const Host = struct {
     site: *const Site,
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
+    /// Holds null while Python performs all fetches for this host.
+    fetch_settings: *const Atomic(?*FetchSettings),
 
     /// Return a number that identifies the site across reloads, even if it shares `site` with others.
     pub fn siteId(self: *const Host) u64 {
         return if (self.row != 0) self.row else std.hash.Wyhash.hash(0, self.name);
     }
 };
+
+const Nodes = []const []const u8;
 
 /// The table as Python encodes it.
 const Encoded = struct {
@@ -91,6 +97,8 @@ pub const Table = struct {
     hosts: []Host = &.{},
     default: ?*const Site = &plain,
     default_row: u16 = 0,
+    default_fetch_settings: Atomic(?*FetchSettings) = .init(null),
+    sharing_nodes: Atomic(?*const Nodes) = .init(null),
     /// One in this many requests is sampled for the access log; 0 disables it.
     text_every: u32 = 0,
     /// Networks of trusted proxies.
@@ -148,7 +156,7 @@ pub const Table = struct {
                 if (self.lookUp(host[dot..])) |entry| return entry.*;
             }
         }
-        return .{ .site = self.default orelse &unknown, .row = self.default_row };
+        return .{ .site = self.default orelse &unknown, .row = self.default_row, .fetch_settings = &self.default_fetch_settings };
     }
 
     /// Whether the request is for the object API: under /cache/, on a host that is listed for it or
@@ -158,6 +166,33 @@ pub const Table = struct {
         if (site == &unknown or site == &plain) return true;
         const host = hostOf(request.authority.slice());
         return wildcard.matchesAny(self.object_hosts, .exact, host);
+    }
+
+    /// Let the engine fetch for some hosts. Only Python's thread may call this and `setSharingNodes`.
+    pub fn setFetchSettings(self: *Table, bytes: []const u8) binary.Error!void {
+        const decoded = try self.decode(struct { patterns: []const []const u8, settings: FetchSettings }, bytes);
+        for (decoded.patterns) |pattern| {
+            const slot = if (std.mem.eql(u8, pattern, "*")) &self.default_fetch_settings else (self.lookUp(nameOf(pattern)) orelse return error.Invalid).fetch_settings;
+            @constCast(slot).store(&decoded.settings, .release);
+        }
+    }
+
+    pub fn setSharingNodes(self: *Table, bytes: []const u8) binary.Error!void {
+        self.sharing_nodes.store(if (bytes.len == 0) null else try self.decode(Nodes, bytes), .release);
+    }
+
+    /// Return the IDs of the nodes that share their caches, this one first. The list is empty on a
+    /// single node, and null while the owners of keys are changing.
+    pub fn sharingNodes(self: *const Table) ?Nodes {
+        return (self.sharing_nodes.load(.acquire) orelse return null).*;
+    }
+
+    fn decode(self: *Table, comptime T: type, bytes: []const u8) binary.Error!*T {
+        const memory = self.arena.allocator();
+        var reader = binary.Reader{ .bytes = try memory.dupe(u8, bytes) };
+        const value = try memory.create(T);
+        value.* = try reader.value(T, memory);
+        return if (reader.isAtEnd()) value else error.Invalid;
     }
 
     fn lookUp(self: *const Table, name: []const u8) ?*Host {
@@ -191,9 +226,10 @@ pub const Table = struct {
                     if (self.default != null) return error.Invalid;
                     self.default, self.default_row = .{ &entry.site, host.row };
                 } else try hosts.append(memory, .{
-                    .name = if (std.mem.startsWith(u8, host.pattern, "*.")) host.pattern[1..] else host.pattern,
+                    .name = nameOf(host.pattern),
                     .site = &entry.site,
                     .row = host.row,
+                    .fetch_settings = &(try memory.dupe(Atomic(?*FetchSettings), &.{.init(null)}))[0],
                 });
             }
         }
@@ -209,6 +245,10 @@ pub const Table = struct {
         return std.mem.order(u8, left.name, right.name) == .lt;
     }
 };
+
+fn nameOf(pattern: []const u8) []const u8 {
+    return if (std.mem.startsWith(u8, pattern, "*.")) pattern[1..] else pattern;
+}
 
 /// Strip the port from a normalized authority. IPv6 brackets are kept.
 fn hostOf(authority: []const u8) []const u8 {

@@ -53,18 +53,24 @@ pub const EventKind = struct {
     pub const closed: u16 = 4;
     pub const fetch_event: u16 = 5;
     pub const report: u16 = 6;
+    pub const revalidate: u16 = 7;
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, failed, upcall, lock_released, slot_freed, retried };
+pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, failed, body_aborted, lock_released, slot_freed, retried };
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
-pub const FetchCommand = enum(u32) { begin, connected, connect_failed, write, end, read, set_body_timeout, close, install_template };
+pub const FetchCommand = enum(u32) { begin, connected, connect_failed, write, end, read, set_body_timeout, close };
 
 /// NC_CONTROL_* in neurocache.h.
 pub const ControlOperation = enum(u32) {
-    set_fast_path,
-    invalidate_templates,
+    set_fetch_settings,
+    set_sharing_nodes,
+    find_fill,
+    next_fill,
+    invalidate_fills,
+    charge_fill,
+    count_background,
     set_purge_sequence,
     set_purging,
     set_directory,

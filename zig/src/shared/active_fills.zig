@@ -1,58 +1,93 @@
-//! Table of cache fills that are open for read-while-write.
+//! Table of the cache fills in progress, for read-while-write and invalidation, and their space limit.
 //!
-//! FILLING objects are not in the slab index, so Python lists the eligible ones here: cacheable,
-//! shareable, fresh and without variants. Only Python's thread writes the table, which holds only
-//! handles. An engine thread pins the object and then compares its key. A stale handle fails the
-//! generation check.
+//! FILLING objects are not in the slab index, so their writers list them here. The table holds only
+//! handles. A reader pins the object and then compares its key; a stale handle fails the generation
+//! check. An engine thread publishes its fill only if it is still listed, so removing a fill from the
+//! table invalidates it.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
+const purge = @import("../slab/purge.zig");
 const slab_of = @import("../slab/slab.zig");
 const Slab = slab_of.Slab;
 const Object = slab_of.Object;
 const Hash = slab_of.Hash;
 
-/// Twice the number of fills that Python may have open. Readers of a fill that gets no slot go
-/// through Python.
+/// Twice the default limit on fills.
 const slot_count = 1024;
 const probe_count = 8;
+/// A fill cannot be evicted, so a few hundred slow responses could otherwise displace the whole cache.
+const filling_eighths_max = 4;
+/// Bodies up to 1/1024 of the slab may use one more eighth.
+const small_body_divisor = 1024;
+
+pub const Slot = struct {
+    /// 0 if the slot is free.
+    handle: Atomic(u64) = .init(0),
+    /// Equal to `handle` once other requests may read the fill.
+    readable: Atomic(u64) = .init(0),
+};
 
 pub const ActiveFills = struct {
     count: Atomic(u32) align(64) = .init(0),
-    slots: [slot_count]Atomic(u64) = @splat(.init(0)),
+    charged_bytes: Atomic(u64) = .init(0),
+    slots: [slot_count]Slot = @splat(.{}),
 
-    /// Add or remove a fill. Called by Python's thread, which holds the fill.
+    /// List a fill, without admitting readers yet. Returns null if there is no free slot for its key.
+    pub fn add(self: *ActiveFills, slab: *Slab, object: *Object) ?*Slot {
+        _ = self.count.fetchAdd(1, .seq_cst);
+        for (0..probe_count) |step| {
+            const slot = self.slotOf(object.hash, step);
+            if (slot.handle.cmpxchgStrong(0, slab.handleOf(object), .seq_cst, .monotonic) == null) return slot;
+        }
+        _ = self.count.fetchSub(1, .seq_cst);
+        return null;
+    }
+
+    /// Free a slot if it still lists this fill.
+    pub fn remove(self: *ActiveFills, slot: *Slot, handle: u64) void {
+        if (slot.handle.cmpxchgStrong(handle, 0, .seq_cst, .monotonic) == null) _ = self.count.fetchSub(1, .seq_cst);
+    }
+
+    /// Open or close one of Python's fills for readers. When it is closed, its object may be gone.
     pub fn set(self: *ActiveFills, slab: *Slab, handle: u64, is_open: bool) void {
-        if (!is_open) return self.close(handle);
-        const hash = if (slab.objectOf(handle)) |object| object.hash else return;
-        for (0..probe_count) |step| {
-            const slot = self.slotOf(hash, step);
-            if (slot.load(.monotonic) != 0) continue;
-            slot.store(handle, .release);
-            _ = self.count.fetchAdd(1, .monotonic);
-            return;
-        }
+        if (is_open) {
+            if (self.add(slab, slab.objectOf(handle) orelse return)) |slot| slot.readable.store(handle, .release);
+        } else if (handle != 0) for (&self.slots) |*slot| {
+            if (slot.handle.load(.monotonic) == handle) self.remove(slot, handle);
+        };
     }
 
-    /// Remove a handle by scanning the table, because its object may be gone.
-    fn close(self: *ActiveFills, handle: u64) void {
+    /// Remove the fills of a primary key and of its variants.
+    pub fn invalidate(self: *ActiveFills, slab: *Slab, primary_key: []const u8) void {
+        if (self.count.load(.seq_cst) == 0) return;
         for (&self.slots) |*slot| {
-            if (slot.load(.monotonic) != handle) continue;
-            slot.store(0, .release);
-            _ = self.count.fetchSub(1, .monotonic);
+            const handle = slot.handle.load(.seq_cst);
+            if (handle == 0) continue;
+            const object = slab.pinHandle(handle) orelse continue;
+            defer slab.unpin(object);
+            if (std.mem.eql(u8, purge.primaryOf(object.key()), primary_key)) self.remove(slot, handle);
         }
     }
 
-    fn slotOf(self: *ActiveFills, hash: u64, step: usize) *Atomic(u64) {
-        return &self.slots[@intCast((hash +% step) % slot_count)];
+    /// Return the smallest listed handle above `previous`, or null.
+    pub fn next(self: *const ActiveFills, previous: u64) ?u64 {
+        if (self.count.load(.seq_cst) == 0) return null;
+        var smallest: ?u64 = null;
+        for (&self.slots) |*slot| {
+            const handle = slot.handle.load(.seq_cst);
+            if (handle > previous) smallest = @min(handle, smallest orelse handle);
+        }
+        return smallest;
     }
 
-    /// Pin and return the active fill for a key, or null if there is none.
+    /// Pin and return the readable fill for a key, or null if there is none.
     pub fn find(self: *ActiveFills, slab: *Slab, hash: Hash, key: []const u8) ?*Object {
-        if (self.count.load(.monotonic) == 0) return null;
+        if (self.count.load(.acquire) == 0) return null;
         for (0..probe_count) |step| {
-            const handle = self.slotOf(hash.lo, step).load(.acquire);
-            if (handle == 0) continue;
+            const slot = self.slotOf(hash.lo, step);
+            const handle = slot.handle.load(.acquire);
+            if (handle == 0 or slot.readable.load(.acquire) != handle) continue;
             const object = slab.pinHandle(handle) orelse continue;
             const state = object.state();
             const is_readable = state == .filling or state == .live;
@@ -60,5 +95,20 @@ pub const ActiveFills = struct {
             slab.unpin(object);
         }
         return null;
+    }
+
+    /// Change the size that is counted for one fill. Returns false, and changes nothing, if it would
+    /// grow beyond the space for fills. A single fill may have any size.
+    pub fn charge(self: *ActiveFills, slab: *const Slab, old_bytes: u64, new_bytes: u64) bool {
+        const others = self.charged_bytes.fetchAdd(new_bytes -% old_bytes, .monotonic) -% old_bytes;
+        const slab_bytes = slab.arena.bytes.len;
+        const eighths: u64 = filling_eighths_max + @as(u64, @intFromBool(new_bytes <= slab_bytes / small_body_divisor));
+        if (new_bytes <= old_bytes or others == 0 or others +| new_bytes <= slab_bytes / 8 * eighths) return true;
+        _ = self.charged_bytes.fetchSub(new_bytes - old_bytes, .monotonic);
+        return false;
+    }
+
+    fn slotOf(self: *ActiveFills, hash: u64, step: usize) *Slot {
+        return &self.slots[@intCast((hash +% step) % slot_count)];
     }
 };

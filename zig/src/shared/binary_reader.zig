@@ -24,10 +24,6 @@ pub const Reader = struct {
         return std.mem.readInt(u64, (try self.take(8))[0..8], .little);
     }
 
-    pub fn member(self: *Reader, comptime Enum: type) error{Invalid}!Enum {
-        return std.enums.fromInt(Enum, try self.word()) orelse error.Invalid;
-    }
-
     pub fn text(self: *Reader) error{Invalid}![]const u8 {
         return self.take(try self.word());
     }
@@ -38,6 +34,7 @@ pub const Reader = struct {
 
     /// Read a value of any type, as `encode` in neuro/engine/abi_constants.py writes it.
     ///
+    /// An optional is a list of at most one item.
     /// An integer or bool takes 8 bytes. An enum is its name, a union is its name and its payload,
     /// and a struct or array is its members in order. A type can define `decode` instead. The
     /// result points into the input and into `memory`, which must be an arena.
@@ -49,6 +46,7 @@ pub const Reader = struct {
             .bool => return try self.wide() != 0,
             .int => return std.math.cast(T, try self.wide()) orelse error.Invalid,
             .@"enum" => return std.meta.stringToEnum(T, try self.text()) orelse error.Invalid,
+            .optional => |info| return if (try self.word() == 0) null else try self.value(info.child, memory),
             .@"union" => switch (try self.value(std.meta.Tag(T), memory)) {
                 inline else => |tag| return @unionInit(T, @tagName(tag), try self.value(@FieldType(T, @tagName(tag)), memory)),
             },

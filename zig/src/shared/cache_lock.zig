@@ -1,8 +1,7 @@
 //! Cache locks shared by the engine threads and Python, so that only one of them fetches a key.
 //!
-//! Also holds the hit-for-miss table and the newest purge's sequence number. The engine never waits
-//! for a lock: a request that finds one taken goes to Python, which collapses it
-//! (neuro/cache/request_collapsing.py).
+//! Also holds the hit-for-miss table and the newest purge's sequence number. Requests wait for a
+//! lock in the engine (fetch/lookup.zig) or in Python (neuro/cache/request_collapsing.py).
 //!
 //! The tables are fixed-size, lock-free and indexed by hash. A collision only sends a request to
 //! the slow path. A thread takes its slot and then checks for Python's hold; Python sets its hold
@@ -17,13 +16,15 @@ const slot_count = 16384;
 const uncacheable_ms = 120_000;
 const tick_ms = 100;
 
+/// Where requests are waiting for the release of a lock.
+pub const Waiters = packed struct(u2) { python: bool = false, engine: bool = false };
+
 const Slot = packed struct(u64) {
-    /// Whether a request in Python is waiting for the release.
-    is_awaited: bool = false,
+    waiters: Waiters = .{},
     /// Low bits of the newest purge's sequence number when the fetch began.
     purge_sequence: u23 = 0,
     /// Bits of the key's hash; 0 if the slot is free.
-    tag: u40 = 0,
+    tag: u39 = 0,
 };
 
 const HitForMiss = packed struct(u64) { until_tick: u32 = 0, tag: u32 = 0 };
@@ -33,8 +34,8 @@ pub const Key = struct {
     collapse: u64,
     url: u64,
 
-    fn tag(self: Key) u40 {
-        return @as(u40, @truncate(self.collapse >> 24)) | 1;
+    fn tag(self: Key) u39 {
+        return @as(u39, @truncate(self.collapse >> 25)) | 1;
     }
 };
 
@@ -42,8 +43,10 @@ pub const CacheLocks = struct {
     purge_sequence: Atomic(u64) = .init(0),
     /// Whether objects matched by a purge up to `purge_sequence` may still be found.
     is_purging: Atomic(bool) = .init(false),
+    /// Number of releases that requests in the engine were waiting for.
+    wake_count: Atomic(u64) = .init(0),
     slots: [slot_count]Atomic(Slot) = @splat(.init(.{})),
-    /// Per URL: the number of locks held by threads, and of fetches and fills in Python.
+    /// Per URL: the number of locks and fetches of engine threads, and of fetches and fills in Python.
     urls: [slot_count]struct { fetching: Atomic(u16) = .init(0), held: Atomic(u16) = .init(0) } = @splat(.{}),
     uncacheable: [slot_count]Atomic(HitForMiss) = @splat(.init(.{})),
 
@@ -53,7 +56,7 @@ pub const CacheLocks = struct {
         if (self.isHeld(key)) return false;
         const own = Slot{ .tag = key.tag(), .purge_sequence = @truncate(purge_sequence) };
         if (self.slots[key.collapse % slot_count].cmpxchgStrong(.{}, own, .seq_cst, .monotonic) != null) return false;
-        _ = self.urls[key.url % slot_count].fetching.fetchAdd(1, .seq_cst);
+        self.beginFetch(key);
         return true;
     }
 
@@ -63,10 +66,21 @@ pub const CacheLocks = struct {
         return self.urls[key.url % slot_count].held.load(.seq_cst) != 0;
     }
 
-    /// Release a lock, and return whether Python must be notified.
-    pub fn unlock(self: *CacheLocks, key: Key) bool {
+    /// Release a lock, and return which waiters the caller must wake.
+    pub fn unlock(self: *CacheLocks, key: Key) Waiters {
+        self.endFetch(key);
+        const waiters = self.slots[key.collapse % slot_count].swap(.{}, .seq_cst).waiters;
+        if (waiters.engine) _ = self.wake_count.fetchAdd(1, .seq_cst);
+        return waiters;
+    }
+
+    /// Count a fetch that may store the key's URL, until `endFetch`, so that invalidations notice it.
+    pub fn beginFetch(self: *CacheLocks, key: Key) void {
+        _ = self.urls[key.url % slot_count].fetching.fetchAdd(1, .seq_cst);
+    }
+
+    pub fn endFetch(self: *CacheLocks, key: Key) void {
         _ = self.urls[key.url % slot_count].fetching.fetchSub(1, .seq_cst);
-        return self.slots[key.collapse % slot_count].swap(.{}, .seq_cst).is_awaited;
     }
 
     pub fn isFetching(self: *const CacheLocks, key: Key) bool {
@@ -85,15 +99,29 @@ pub const CacheLocks = struct {
     /// Subscribe Python to the release of a lock. Returns the holder's purge sequence number, or
     /// null if no thread holds it.
     pub fn subscribe(self: *CacheLocks, key: Key) ?u64 {
+        const slot = self.addWaiter(key, "python") orelse return null;
+        const newest = self.purge_sequence.load(.monotonic);
+        return newest - (@as(u23, @truncate(newest)) -% slot.purge_sequence);
+    }
+
+    /// Register a waiter in the engine. Returns false if no thread holds the lock.
+    pub fn wait(self: *CacheLocks, key: Key) bool {
+        return self.addWaiter(key, "engine") != null;
+    }
+
+    /// Whether the lock is held, and its release will wake the engine's waiters.
+    pub fn isAwaited(self: *const CacheLocks, key: Key) bool {
+        const slot = self.slots[key.collapse % slot_count].load(.seq_cst);
+        return slot.tag == key.tag() and slot.waiters.engine;
+    }
+
+    fn addWaiter(self: *CacheLocks, key: Key, comptime side: []const u8) ?Slot {
         const slot = &self.slots[key.collapse % slot_count];
         var seen = slot.load(.seq_cst);
         while (seen.tag == key.tag()) {
             var awaited = seen;
-            awaited.is_awaited = true;
-            seen = slot.cmpxchgWeak(seen, awaited, .seq_cst, .seq_cst) orelse {
-                const newest = self.purge_sequence.load(.monotonic);
-                return newest - (@as(u23, @truncate(newest)) -% seen.purge_sequence);
-            };
+            @field(awaited.waiters, side) = true;
+            seen = slot.cmpxchgWeak(seen, awaited, .seq_cst, .seq_cst) orelse return seen;
         }
         return null;
     }
@@ -126,11 +154,11 @@ test "a lock is exclusive, and notifies Python only if it is waiting" {
     try testing.expectEqual(null, cache_locks.subscribe(key));
     try testing.expect(cache_locks.tryLock(key, 5) and !cache_locks.tryLock(key, 5) and cache_locks.isFetching(key));
     try testing.expectEqual(null, cache_locks.subscribe(.{ .collapse = 9 << 40, .url = 3 }));
-    try testing.expect(!cache_locks.unlock(key) and !cache_locks.isFetching(key));
+    try testing.expect(!cache_locks.unlock(key).python and !cache_locks.isFetching(key));
     try testing.expect(cache_locks.tryLock(key, (1 << 23) - 2));
     cache_locks.hold(key);
     try testing.expectEqual((1 << 23) - 2, cache_locks.subscribe(key));
-    try testing.expect(cache_locks.unlock(key) and !cache_locks.tryLock(key, 5));
+    try testing.expect(cache_locks.unlock(key).python and !cache_locks.tryLock(key, 5));
     cache_locks.releaseHold(key);
     try testing.expect(cache_locks.tryLock(key, 5));
 }

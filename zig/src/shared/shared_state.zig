@@ -7,6 +7,7 @@ const types = @import("abi_types.zig");
 const Atomic = std.atomic.Value;
 const BufferBudget = @import("buffer_budget.zig").BufferBudget;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
+const LockKey = @import("cache_lock.zig").Key;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
@@ -23,17 +24,28 @@ pub const Shared = struct {
     cache_locks: CacheLocks = .{},
     buffer_budget: BufferBudget,
     thread_pool: ThreadPool = .{},
-    /// Python shadow-checks one in this many fast-path misses; 0 disables the fast path.
-    check_every: Atomic(u64) align(64) = .init(0),
-    /// Python increments this to invalidate all templates.
-    template_generation: Atomic(u32) = .init(0),
     /// Object directory counters, indexed by key digest. 0 means that no node in the cluster has
     /// the key (_core/object_location_table.pyx).
     directory_counters: Atomic(?*const [types.directory_counter_count]u8) = .init(null),
-    long_count: Atomic(u32) align(64) = .init(0),
-    report_count: Atomic(u32) = .init(0),
+    /// REPORT and REVALIDATE events that Python has not freed.
+    unread_events: Atomic(u32) align(64) = .init(0),
+    /// Background revalidations, including those on their way to Python, and streaming fills.
+    background_count: Atomic(u32) = .init(0),
     connection_count: Atomic(u32) align(64) = .init(0),
     /// Quotas for requests awaiting a response, and for those whose response has started.
     waiting: RequestQuota,
     responding: RequestQuota,
+    /// Wakes every thread, or with a handle, those that have readers of that fill. Thread-safe.
+    wake: *const fn (*Shared, fill: ?u64) void,
+
+    pub fn notifyFill(self: *Shared, handle: u64) void {
+        self.wake(self, handle);
+    }
+
+    /// Release a cache lock and wake its waiters in the engine. Returns whether Python waits for it.
+    pub fn unlock(self: *Shared, key: LockKey) bool {
+        const waiters = self.cache_locks.unlock(key);
+        if (waiters.engine) self.wake(self, null);
+        return waiters.python;
+    }
 };

@@ -344,12 +344,28 @@ pub const EndError = error{ WrongState, Incomplete };
 /// `copy` (from `compact`) is given, it is stored instead, and `fill` stays readable for those who
 /// have pinned it.
 pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
+    _ = try tryPublish(slab, fill, copy, null);
+    return copy orelse fill;
+}
+
+/// Like `publish`, but returns false and leaves the fill open if it is incomplete or the condition no
+/// longer holds.
+pub fn publishIf(slab: *Slab, fill: *Object, copy: ?*Object, condition: catalog.Precondition) bool {
+    return tryPublish(slab, fill, copy, condition) catch false;
+}
+
+fn tryPublish(slab: *Slab, fill: *Object, copy: ?*Object, condition: ?catalog.Precondition) EndError!bool {
     if (copy) |one| if (one.state() != .filling or one.filled() != fill.filled()) return error.WrongState;
     try finish(slab, fill);
     const stored = copy orelse fill;
     checksum.update(slab, stored);
     slab.lock();
     defer slab.unlock();
+    if (condition != null and !condition.?.holds()) {
+        // With a valid checksum, the recovery scan would restore the object after `completeUnindexed`.
+        checksum.invalidate(stored);
+        return false;
+    }
     enter(slab, stored);
     if (stored != fill) {
         fill.state_word.store(@backingInt(object_module.State.live), .release);
@@ -358,20 +374,7 @@ pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
         close(slab);
     }
     _ = space.reclaim(slab, 64);
-    return stored;
-}
-
-/// Like `publish`, for a complete body of known length. If the condition no longer holds, aborts
-/// the fill and returns false.
-pub fn publishUnless(slab: *Slab, fill: *Object, condition: catalog.Precondition) bool {
-    checksum.update(slab, fill);
-    slab.lock();
-    const holds = condition.holds();
-    if (holds) enter(slab, fill);
-    _ = space.reclaim(slab, 64);
-    slab.unlock();
-    if (!holds) abort(slab, fill) catch unreachable;
-    return holds;
+    return true;
 }
 
 /// Mark an object LIVE and index it. Requires the slab lock.

@@ -8,6 +8,7 @@
 //! of the cache file format.
 
 const std = @import("std");
+const msgpack = @import("../msgpack.zig");
 const object_of = @import("../arena/object_layout.zig");
 const purge = @import("purge.zig");
 const Slab = @import("slab.zig").Slab;
@@ -17,7 +18,7 @@ const key_prefix = "vary:";
 /// The selecting header of a slice key, with its length. No real header name has a colon.
 const key_name = "6::slice";
 
-/// Version of `EntryMeta` in neuro/cache/entry_meta.py, and the index of its `complete_length`,
+/// Version of `Metadata` in http/caching/metadata.zig, and the index of its `complete_length`,
 /// which `slice_bytes` and `slice_nonce` follow.
 const meta_version = 4;
 const meta_layout_index = 15;
@@ -36,8 +37,8 @@ pub const Layout = struct {
     }
 
     fn parse(meta: []const u8) error{Invalid}!Layout {
-        var reader = MsgpackReader{ .rest = meta };
-        if (try reader.unsigned(1) != 0xdc or try reader.unsigned(2) < meta_layout_index + 3) return error.Invalid;
+        var reader = msgpack.Reader{ .rest = meta };
+        if (try reader.arrayLength() < meta_layout_index + 3) return error.Invalid;
         if (try reader.number() != meta_version) return error.Invalid;
         try reader.skip(meta_layout_index - 1);
         const self = Layout{ .total_bytes = try reader.number(), .slice_bytes = try reader.number(), .nonce = try reader.number() };
@@ -74,45 +75,6 @@ pub fn nonceOf(key: []const u8) ?u64 {
     if (!std.mem.startsWith(u8, key[colon + 1 ..], key_name)) return null;
     return std.fmt.parseInt(u64, key[key_prefix.len..colon], 10) catch null;
 }
-
-/// Bounds-checked reader for the msgpack types that occur in object metadata.
-const MsgpackReader = struct {
-    rest: []const u8,
-
-    fn take(self: *MsgpackReader, count: u64) error{Invalid}![]const u8 {
-        if (count > self.rest.len) return error.Invalid;
-        defer self.rest = self.rest[count..];
-        return self.rest[0..count];
-    }
-
-    fn unsigned(self: *MsgpackReader, byte_count: u64) error{Invalid}!u64 {
-        return std.mem.readVarInt(u64, try self.take(byte_count), .big);
-    }
-
-    fn number(self: *MsgpackReader) error{Invalid}!u64 {
-        const tag = try self.unsigned(1);
-        return switch (tag) {
-            0x00...0x7f => tag,
-            0xcc...0xcf => self.unsigned(@as(u64, 1) << @intCast(tag - 0xcc)),
-            else => error.Invalid,
-        };
-    }
-
-    /// Skip `count` values, including the items of arrays.
-    fn skip(self: *MsgpackReader, count: u64) error{Invalid}!void {
-        var left = count;
-        while (left > 0) : (left -= 1) switch (try self.unsigned(1)) {
-            0x00...0x7f, 0xc0, 0xc2, 0xc3, 0xe0...0xff => {},
-            0x90...0x9f => |tag| left += tag - 0x90,
-            0xdc => left += try self.unsigned(2),
-            0xa0...0xbf => |tag| _ = try self.take(tag - 0xa0),
-            0xc4, 0xd9 => _ = try self.take(try self.unsigned(1)),
-            0xc5, 0xda => _ = try self.take(try self.unsigned(2)),
-            0xcc...0xd3 => |tag| _ = try self.take(@as(u64, 1) << @intCast(tag & 3)),
-            else => return error.Invalid,
-        };
-    }
-};
 
 export fn nc_slice_key(manifest_key: [*]const u8, key_length: u64, nonce: u64, number: u64, out: *[object_of.key_bytes_max]u8) u64 {
     return (writeKey(manifest_key[0..key_length], nonce, number, out) orelse return 0).len;

@@ -5,7 +5,7 @@
 //! says nothing about the origin's health. A connection is reused only after a completely clean
 //! exchange.
 //!
-//! The response goes to a listener, either Python (python_fetch.zig) or the fast path (fastpath/).
+//! The response goes to a listener, either Python (python_fetch.zig) or the fast path (fetch/).
 //! The listener can change at any time.
 
 const std = @import("std");

@@ -39,7 +39,7 @@ pub fn execute(fetches: *Fetches, command: *Command) void {
         },
         .set_body_timeout => fetch.body_timeout_ms = command.count,
         .close => return fetch.destroy(),
-        .begin, .connected, .install_template => unreachable,
+        .begin, .connected => unreachable,
     }
     fetch.wake();
 }

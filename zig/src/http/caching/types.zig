@@ -1,5 +1,6 @@
 //! The inputs of the caching rules, and the reason codes of their decisions.
 
+const std = @import("std");
 const cache_control = @import("cache_control.zig");
 const Headers = @import("../headers.zig").Headers;
 
@@ -95,6 +96,8 @@ pub const Reason = enum {
     too_large,
     no_freshness_no_validator,
     cookie_without_freshness,
+    vary_names,
+    vary_values,
 
     // A 304 does or does not identify the stored response.
     etag,
@@ -121,6 +124,19 @@ pub const Reason = enum {
     must_revalidate,
     stale_if_error,
     disconnected,
+
+    /// Return the name with hyphens.
+    pub fn code(self: Reason) []const u8 {
+        @setEvalBranchQuota(10_000);
+        switch (self) {
+            inline else => |reason| return comptime name: {
+                var text = @tagName(reason)[0..].*;
+                std.mem.replaceScalar(u8, &text, '_', '-');
+                const final = text;
+                break :name &final;
+            },
+        }
+    }
 };
 
 /// Whether something is allowed, with the rule that decided.

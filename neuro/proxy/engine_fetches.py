@@ -1,0 +1,266 @@
+"""Python's side of the fetches that the engine performs itself (zig/src/fetch).
+
+It publishes each site's origins and cache policy, records the engine's reports, and takes over the
+requests that the engine hands over. Such a request goes through the site's handler like any other,
+and finds its origin fetch already in progress.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro import native
+from neuro.cache import WORDS, Outcome
+from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
+from neuro.http.headers import Headers
+from neuro.proxy.client_exchange import ClientExchange
+from neuro.telemetry.spans import is_tracing
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.engine.background_tasks import BackgroundTasks
+    from neuro.engine.settings import EdgeSettings
+    from neuro.native import FetchEvent, RequestEvent
+    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.collapsed_requests import CollapsedRequests
+    from neuro.proxy.router import Router
+    from neuro.proxy.site_handler import SiteHandler
+    from neuro.upstream.engine_request_bridge import Exchanges
+
+_log = logging.getLogger("neuro.edge")
+CLUSTER_POLL_S: Final = 0.2
+"""How soon the engine learns that keys have other owners."""
+_SERVER_ERRORS: Final = 500
+
+
+class Report(NamedTuple):
+    """One fetch of the engine, as zig/src/fetch/report.zig writes it."""
+
+    origin: int
+    weight: int
+    """The number of fetches that this one represents; 0 if it is only for the access log."""
+    first_byte_us: int
+    origin_status: int
+    status: int
+    outcome: int
+    is_stored: int
+    was_stale: int
+    is_background: int
+    forward_reason: str
+    storage_reason: str
+    header_lines: bytes
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Report:
+        """Decode the payload of a REPORT event."""
+        reader = PackedReader(data)
+        numbers = reader.read_integers(len(cls._fields) - 3)
+        reasons = reader.read_bytes().decode("ascii"), reader.read_bytes().decode("ascii")
+        return cls._make((*numbers, *reasons, reader.read_bytes()))
+
+    @property
+    def reason(self) -> str:
+        """The reason code for the access log."""
+        return self.forward_reason if self.is_stored else self.storage_reason
+
+
+class EngineFetches:
+    """Coordinates one engine's fetches with those of Python."""
+
+    def __init__(
+        self,
+        exchanges: Exchanges,
+        collapser: CollapsedRequests,
+        router: Router,
+        *,
+        storage: CacheStorage,
+        background: BackgroundTasks,
+        is_enabled: bool,
+    ) -> None:
+        self._exchanges = exchanges
+        self._engine = exchanges.engine
+        self._collapser = collapser
+        self._router = router
+        self._storage = storage
+        self._background = background
+        self._is_enabled = is_enabled
+        self._nodes: tuple[int, ...] | None = ()
+        self._timer: asyncio.TimerHandle | None = None
+        self._held_locks: dict[int, bytes] = {}  # Request collapsing keys, by request ID.
+        self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
+        """Returns the nodes that share their caches, this one first; None while that changes."""
+
+    def start(self) -> None:
+        """Start following the cluster's membership, if there is a cluster."""
+        if self.find_nodes is not None:
+            self._engine.control(Control.SET_DIRECTORY, number=native.KEY_COUNTERS_ADDRESS)
+            self._watch_cluster()
+
+    def stop(self) -> None:
+        """Stop following the cluster's membership. Idempotent."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def count_served(self) -> int:
+        """Return the number of client requests that the engine has fetched without Python."""
+        return sum(pool.origin.stats()["alone"] for pool in self._exchanges.pools.values())
+
+    def count_background(self) -> int:
+        """Return the number of background revalidations and streaming fills in the engine."""
+        return max(0, self._engine.control(Control.COUNT_BACKGROUND))
+
+    # ---------------------------------------------------------- publishing
+
+    def publish_site(self, site: SiteHandler, settings: EdgeSettings) -> None:
+        """Let the engine fetch for a site, unless it uses a feature that only Python has.
+
+        This and `publish_nodes` must be repeated whenever the engine gets a new site table.
+        """
+        config = site.rules.config
+        uses_hints = config.early_hints or config.speculation_rules
+        needs_python = uses_hints or config.limits.client_in_flight_max or site.is_canary
+        if self._is_enabled and not needs_python and not is_tracing():
+            encoded = encode((list(site.rules.hosts), _list_fetch_settings(site, settings)))
+            status = self._engine.control(Control.SET_FETCH_SETTINGS, encoded)
+            if status < 0:
+                _log.error("cannot enable the fast path", extra={"site": site.rules.title})
+
+    def publish_nodes(self) -> None:
+        """Tell the engine which nodes own keys."""
+        encoded = b"" if self._nodes is None else encode([str(node) for node in self._nodes])
+        self._engine.control(Control.SET_SHARING_NODES, encoded)
+
+    def update_cluster(self) -> None:
+        """Publish the cluster's nodes if they have changed."""
+        if self.find_nodes is not None and (nodes := self.find_nodes()) != self._nodes:
+            self._nodes = nodes
+            self.publish_nodes()
+
+    def _watch_cluster(self) -> None:
+        self.update_cluster()
+        self._timer = asyncio.get_running_loop().call_later(CLUSTER_POLL_S, self._watch_cluster)
+
+    # ----------------------------------------------------------- handovers
+
+    def take_over(self, exchange: ClientExchange) -> None:
+        """Adopt the fetch and the cache lock that came with a request, until `release`."""
+        if self._adopt(exchange.request):
+            exchange.keep = functools.partial(self._continue_for_waiters, exchange.request.request)
+
+    def revalidate(self, event: RequestEvent) -> None:
+        """Start or continue the background revalidation of a stale hit."""
+        if event.fetch:
+            self._adopt(event)
+        site, release = self._router.sites.find(event.authority), lambda: self.release(event)
+        is_started = False
+        try:
+            is_started = site is not None and site.revalidate(event, release)
+        except Exception:  # noqa: BLE001  (the other events of this batch must be dispatched)
+            _log.exception("request failed", extra={"method": event.method, "target": event.target})
+        if not is_started:
+            release()
+
+    def release(self, event: RequestEvent) -> None:
+        """Release whatever came with a request and has not been used by its handler."""
+        self._exchanges.drop_begun(event.fetch)
+        if (key := self._held_locks.pop(event.request, None)) is not None:
+            self._collapser.share(key, event.request)
+            self._collapser.end_lead(key, event.request)
+
+    def _adopt(self, event: RequestEvent) -> bool:
+        """Returns whether other requests may wait for this one."""
+        begun = self._exchanges.adopt(event)
+        key = begun.flight_key
+        if key and self._collapser.take_over(key, event.request, begun.mark):
+            self._held_locks[event.request] = key
+        return event.request in self._held_locks
+
+    def _continue_for_waiters(self, request: int, task: asyncio.Task[None]) -> None:
+        self._collapser.record_leader_left(request)
+        self._background.adopt(task)
+
+    # ------------------------------------------------------------- reports
+
+    def handle_event(self, event: FetchEvent) -> None:
+        """Handle an event that belongs to no request."""
+        if event.kind == FetchEventKind.LOCK_RELEASED:
+            self._collapser.record_completion(event.payload, is_shared=event.number == 0)
+        elif event.kind == FetchEventKind.BODY_ABORTED:
+            if event.payload:
+                self._storage.decisions.record(event.payload, "NOT-STORED", "incomplete")
+            if event.data:
+                _log.info("origin response interrupted", extra={"reason": event.data.decode()})
+        else:
+            self._exchanges.handle_event(event)
+
+    def record_report(self, event: RequestEvent) -> str:
+        """Record a fetch of the engine, and return its reason code for the access log."""
+        report = Report.from_bytes(event.payload)
+        if report.weight and (site := self._router.sites.find(event.authority)) is not None:
+            self._record_fetch(site, event, report)
+            if not report.is_background:
+                self._record_response(event, report)
+        return report.reason
+
+    def _record_fetch(self, site: SiteHandler, event: RequestEvent, report: Report) -> None:
+        key, status, is_stored = event.key, report.origin_status, bool(report.is_stored)
+        pool, latency_ms = self._exchanges.pools[report.origin], report.first_byte_us // 1_000
+        action = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
+        action = action if is_stored else "NOT-STORED"
+        site.decisions.record(key, action, report.storage_reason, status, pool.settings.url)
+        self._storage.costs.record(key, latency_ms, is_cacheable=is_stored, count=report.weight)
+        headers = Headers.from_bytes(report.header_lines)
+        for origins in site.origins.sets:
+            origins.record_fast_path(pool, headers)
+        if status < _SERVER_ERRORS and not event.has_body:
+            pool.record_fast_path(event, latency_ms / 1_000, report.weight)
+        if is_stored and site.stale_server.find_budget(key) is not None:
+            site.stale_server.record_fast_path_fetch(
+                site.request_origin(event, Headers(event.headers)),
+                report.weight,
+                latency_ms / 1_000,
+                was_stale=bool(report.was_stale),
+                is_background=bool(report.is_background),
+            )
+
+    def _record_response(self, event: RequestEvent, report: Report) -> None:
+        cache_status, storage = WORDS[report.outcome].decode("ascii"), self._storage
+        storage.decisions.record(event.key, cache_status, report.reason, report.status)
+        is_stored = bool(report.is_stored)
+        storage.costs.record_miss(event.key, report.origin_status, is_cacheable=is_stored)
+        if self._router.on_response is not None:
+            exchange = ClientExchange(self._engine, event)
+            exchange.sent, exchange.reason = (report.status, report.outcome), report.reason
+            self._router.on_response(exchange)
+
+
+def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[object, ...]:
+    """Return the members of `FetchSettings` in zig/src/rules/fetch_settings.zig."""
+    policy = site.policy
+    routes = zip(site.origins.sets, site.rules.config.origin_sets, strict=True)
+    return (
+        [(origins.native.number, config.origin_host or "") for origins, config in routes],
+        tuple(
+            _to_encodable(value, is_optional=value is policy.heuristic) for value in policy.native
+        ),
+        policy.rules_digest,
+        site.rules.edited_patterns,
+        policy.vary_names_max,
+        policy.variants_max,
+        site.forwarder.cdn_id,
+        bool(settings.trusted_proxies),
+        policy.find_rate is not None,
+        site.stale_server.is_active,
+        settings.limits.fills_max,
+        settings.limits.background_max,
+    )
+
+
+def _to_encodable(value: object, *, is_optional: bool) -> object:
+    if is_optional:
+        return [] if value is None else [value]
+    return list(value) if isinstance(value, tuple | frozenset) else value

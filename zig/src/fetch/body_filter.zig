@@ -1,0 +1,108 @@
+//! The body of an origin's response as clients get it: unchanged, compressed, or replaced by an error
+//! page.
+//!
+//! Compression runs in bounded steps, for which the misses of a thread take turns, so that it never
+//! delays cache hits for long.
+
+const std = @import("std");
+const Encoder = @import("../compression/encoder.zig").Encoder;
+const Miss = @import("miss.zig").Miss;
+const Transformed = @import("../rules/origin/response.zig").Transformed;
+
+const allocator = std.heap.c_allocator;
+
+/// Input of one compression step, which takes up to about 1 ms.
+const step_bytes_max = 32 << 10;
+/// How long the encoder may hold bytes back while the origin pauses.
+const flush_after_ms = 20;
+
+pub const State = enum { open, ended, failed };
+
+pub const BodyFilter = struct {
+    /// The length after filtering, if it is known.
+    length: ?u64 = null,
+    /// The whole body, if it was available in `open`. Then `read` must not be called.
+    complete: ?[]const u8 = null,
+    /// Bytes from `read` that the caller has not cleared yet.
+    output: std.ArrayList(u8) = .empty,
+    encoder: ?*Encoder = null,
+    /// Whether it is this miss's turn for one compression step.
+    may_compress: bool = false,
+    flush_at_ms: ?u64 = null,
+    state: State = .open,
+
+    pub fn deinit(self: *BodyFilter) void {
+        if (self.encoder) |encoder| encoder.destroy();
+        self.output.deinit(allocator);
+        self.* = .{};
+    }
+
+    /// Set up the filter. This consumes nothing, so the fetch can still be handed over to Python.
+    pub fn open(self: *BodyFilter, miss: *Miss, action: @FieldType(Transformed, "body")) error{OutOfMemory}!void {
+        self.deinit();
+        const fetch = miss.fetch.?;
+        const arrived: ?[]const u8 = if (fetch.phase == .done) fetch.reading.body.items else null;
+        const declared = fetch.reading.head.content_length;
+        switch (action) {
+            .unchanged => self.complete = arrived,
+            .replaced => |page| {
+                try self.output.appendSlice(allocator, page);
+                self.complete = self.output.items;
+            },
+            .encoded => |coding| {
+                self.encoder = try Encoder.create(coding, if (arrived) |body| body.len else declared, &miss.loop().shared.buffer_budget);
+                if (arrived == null or arrived.?.len > step_bytes_max) return;
+                try self.encoder.?.write(arrived.?, .finish, &self.output);
+                self.complete = self.output.items;
+            },
+        }
+        self.length = if (self.complete) |body| body.len else declared;
+    }
+
+    /// Append the bytes that are ready to `output`, and update `state`.
+    pub fn read(self: *BodyFilter, miss: *Miss) void {
+        if (self.state != .open) return;
+        const fetch = miss.fetch.?;
+        const input = &fetch.reading.body;
+        const had_bytes = input.items.len;
+        const is_drained = (if (self.encoder != null) self.compress(miss) else self.move(input)) catch {
+            self.state = .failed;
+            return;
+        };
+        if (is_drained and fetch.phase == .done) self.state = .ended;
+        if (is_drained and fetch.phase == .failed) self.state = .failed;
+        if (self.state == .open and input.items.len < had_bytes) fetch.wake();
+    }
+
+    pub fn clearOutput(self: *BodyFilter) void {
+        self.output.clearAndFree(allocator);
+    }
+
+    fn move(self: *BodyFilter, input: *std.ArrayList(u8)) error{OutOfMemory}!bool {
+        if (self.output.items.len == 0) std.mem.swap(std.ArrayList(u8), &self.output, input) else try self.output.appendSlice(allocator, input.items);
+        input.clearAndFree(allocator);
+        return true;
+    }
+
+    /// Do one compression step, or queue for one. Returns whether no work is left.
+    fn compress(self: *BodyFilter, miss: *Miss) error{OutOfMemory}!bool {
+        const fetch = miss.fetch.?;
+        const input = &fetch.reading.body;
+        const now_ms = miss.loop().now_ms;
+        const is_flush_due = self.flush_at_ms != null and now_ms >= self.flush_at_ms.?;
+        if (input.items.len == 0 and fetch.phase != .done and !is_flush_due) return true;
+        if (self.may_compress) {
+            self.may_compress = false;
+            const count = @min(input.items.len, step_bytes_max);
+            const is_last = count == input.items.len;
+            const flushes = is_last and is_flush_due;
+            try self.encoder.?.write(input.items[0..count], if (is_last and fetch.phase == .done) .finish else if (flushes) .flush else .more, &self.output);
+            if (is_last) input.clearAndFree(allocator) else input.replaceRangeAssumeCapacity(0, count, &.{});
+            self.flush_at_ms = if (flushes) null else self.flush_at_ms orelse now_ms + flush_after_ms;
+            if (self.flush_at_ms) |at_ms| fetch.setAlarm(at_ms -| now_ms);
+            if (is_last) return true;
+        }
+        miss.enqueue(&miss.context.compressing);
+        return false;
+    }
+};

@@ -1,0 +1,322 @@
+//! State of one request that needs an origin, and the per-thread context. phases.zig has the steps.
+//!
+//! A miss consumes the same events and issues the same commands as Python does, so the client side
+//! treats its response like any other. It keeps the request event until the response starts. Until
+//! then it can be handed over to Python at any step, together with its fetch and its cache lock.
+//!
+//! A miss may have no client: a background revalidation never has one, and a cache fill continues
+//! after its client has left.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const events = @import("../proxy/request_events.zig");
+const commands = @import("../downstream/response_commands.zig");
+const origin_set = @import("../upstream/origin_set.zig");
+const python = @import("../upstream/python_fetch.zig");
+const BodyFilter = @import("body_filter.zig").BodyFilter;
+const CacheFill = @import("cache_fill.zig").CacheFill;
+const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
+const Command = @import("../shared/python_command.zig").Command;
+const CommandKind = @import("../shared/python_command.zig").Kind;
+const Exchange = @import("../proxy/exchange.zig").Exchange;
+const Fetch = @import("../upstream/fetch.zig").Fetch;
+const Fetches = @import("../upstream/fetch.zig").Fetches;
+const List = std.DoublyLinkedList;
+const LockKey = @import("../shared/cache_lock.zig").Key;
+const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+const Object = @import("../arena/object_layout.zig").Object;
+const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const Text = @import("../proxy/head_writer.zig").Text;
+const Worker = @import("../downstream/thread_state.zig").Worker;
+
+const allocator = std.heap.c_allocator;
+
+/// Errors that hand a miss over to Python. They do not mean that the request has failed.
+pub const Handover = error{ Unsupported, OutOfMemory };
+
+/// Working memory for one step. A typical request needs about 10 KiB.
+const scratch_bytes = 256 << 10;
+/// Limit on the events without a client that Python has not consumed yet, in case it stalls.
+const unread_events_max = 4096;
+
+pub const Context = struct {
+    worker: *Worker,
+    fetches: *Fetches,
+    /// Nonce of the newest Vary marker.
+    nonce: u64,
+    all: List = .{},
+    /// Misses that wait for another request's fetch, oldest first.
+    waiting: List = .{},
+    /// The value of `CacheLocks.wake_count` when `waiting` was last checked.
+    seen_wake_count: u64 = 0,
+    /// Misses with body bytes to compress, in round-robin order.
+    compressing: List = .{},
+    /// Misses whose fill is in the thread pool, oldest first.
+    writing: List = .{},
+    /// Rate limiter state; see report.zig.
+    report_debt_ms: u64 = 0,
+    unreported: u32 = 0,
+    scratch_buffer: [scratch_bytes]u8 = undefined,
+
+    /// Return empty working memory. Earlier results in it become invalid.
+    pub fn scratch(self: *Context) Scratch {
+        return .init(&self.scratch_buffer);
+    }
+};
+
+pub const Stage = enum {
+    /// Buffering the request body, or waiting for another request's fetch.
+    preparing,
+    /// Waiting for the response headers.
+    fetching,
+    /// Waiting briefly for the rest of a small cacheable body.
+    buffering,
+    /// Writing the response to the cache.
+    filling,
+    /// Streaming a response that is not stored.
+    passing,
+    finished,
+};
+
+/// Why a request was forwarded: the `fwd` parameter of RFC 9211 section 2.2.
+pub const Forward = enum { method, bypass, @"uri-miss", @"vary-miss", stale, request };
+
+/// What the requests that wait in Python do when a cache lock is released.
+pub const LockResult = enum(u8) { retry_lookup, fetch_separately };
+
+pub const Miss = struct {
+    context: *Context,
+    /// Memory that lives as long as the miss.
+    arena: std.heap.ArenaAllocator = .init(allocator),
+    stage: Stage = .preparing,
+    in_all: List.Node = .{},
+    /// One of the context's queues, and when the miss entered it.
+    queue: ?*List = null,
+    in_queue: List.Node = .{},
+    queued_ms: u64 = 0,
+
+    /// The client's exchange, until its CLOSED event has been consumed.
+    exchange: ?*Exchange,
+    request_id: u64,
+    is_background: bool,
+    /// The request event. Null once Python has it, as a request or a report.
+    event: ?*events.Blob,
+    /// Both point into `event`, and are valid while that is not null.
+    snapshot: *events.Snapshot,
+    request: CacheRequest = undefined,
+    upload: std.ArrayList(u8) = .empty,
+    is_upload_complete: bool,
+    is_handed_over: bool = false,
+    has_background_slot: bool = false,
+
+    forward: Forward = .@"uri-miss",
+    /// The reason code for going to the origin.
+    reason: []const u8 = "",
+    /// Whether the response may be cached. If so, the miss counts among the fetches of its URL.
+    uses_cache: bool = false,
+    /// Sequence number of the newest purge before the cache lookup.
+    purge_sequence: u64 = 0,
+    lock_key: LockKey = undefined,
+    collapse_key: []const u8 = "",
+    may_collapse: bool = false,
+    has_lock: bool = false,
+    wait_count: u8 = 0,
+    /// The pinned response that is being revalidated or replaced.
+    stale: ?*Object = null,
+    /// Whether the origin request has the validators of `stale`.
+    is_conditional: bool = false,
+
+    /// The origin request without its Host header, which depends on the origin.
+    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8 } = undefined,
+    attempts: ?origin_set.Attempts = null,
+    member: *const origin_set.Member = undefined,
+    /// The origin toward whose connection limit this miss counts.
+    counted_origin: ?*Origin = null,
+    fetch: ?*Fetch = null,
+    body: BodyFilter = .{},
+    fill: ?*CacheFill = null,
+
+    pub fn create(context: *Context, event: *events.Blob) ?*Miss {
+        const self = allocator.create(Miss) catch return null;
+        self.* = .{
+            .context = context,
+            .exchange = event.exchange,
+            .request_id = event.event.request,
+            .is_background = event.exchange == null,
+            .event = event,
+            .snapshot = event.snapshot.?,
+            .is_upload_complete = event.event.content_length == 0,
+        };
+        if (event.exchange) |exchange| exchange.miss = self;
+        context.all.append(&self.in_all);
+        return self;
+    }
+
+    /// Free the miss if it has finished and no event can refer to it any more.
+    pub fn destroyIfDone(self: *Miss) void {
+        if (self.stage != .finished or self.exchange != null) return;
+        if (self.is_background and !self.is_handed_over) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
+        self.context.all.remove(&self.in_all);
+        if (self.event) |event| event.destroy();
+        self.upload.deinit(allocator);
+        self.arena.deinit();
+        allocator.destroy(self);
+    }
+
+    /// Release all locks, pins and slots, and abort the fetch and the fill. Idempotent.
+    pub fn finish(self: *Miss) void {
+        self.stage = .finished;
+        self.dequeue();
+        self.endFill();
+        self.releaseLock(.retry_lookup);
+        self.endFetch();
+        self.body.deinit();
+        self.releaseBackgroundSlot();
+        if (self.attempts) |*attempts| attempts.cancel();
+        self.stopUsingCache();
+    }
+
+    /// Record that this miss will neither read nor write the cache any more.
+    pub fn stopUsingCache(self: *Miss) void {
+        if (self.stale) |object| self.loop().slab.unpin(object);
+        self.stale = null;
+        if (self.uses_cache) self.loop().shared.cache_locks.endFetch(self.lock_key);
+        self.uses_cache = false;
+    }
+
+    pub fn endFill(self: *Miss) void {
+        if (self.fill) |fill| fill.deinit();
+        self.fill = null;
+    }
+
+    /// Destroy the fetch and release its slot at the origin.
+    pub fn endFetch(self: *Miss) void {
+        if (self.fetch) |fetch| fetch.destroy();
+        self.fetch = null;
+        const origin = self.counted_origin orelse return;
+        self.counted_origin = null;
+        _ = origin.fast_path_count.fetchSub(1, .seq_cst);
+        if (origin.is_scarce.load(.seq_cst)) self.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
+    }
+
+    fn releaseBackgroundSlot(self: *Miss) void {
+        if (self.has_background_slot) _ = self.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
+        self.has_background_slot = false;
+    }
+
+    /// Release the cache lock if this miss holds it, and wake the requests that wait for it.
+    pub fn releaseLock(self: *Miss, result: LockResult) void {
+        if (!self.has_lock) return;
+        self.has_lock = false;
+        if (self.loop().shared.unlock(self.lock_key)) self.notifyPython(.{ .fetch_event = .lock_released, .number = @backingInt(result), .payload = self.collapse_key });
+    }
+
+    pub fn enqueue(self: *Miss, queue: *List) void {
+        if (self.queue == queue) return;
+        self.dequeue();
+        self.queue = queue;
+        self.queued_ms = self.loop().now_ms;
+        queue.append(&self.in_queue);
+    }
+
+    pub fn dequeue(self: *Miss) void {
+        if (self.queue) |queue| queue.remove(&self.in_queue);
+        self.queue = null;
+    }
+
+    /// Return the first miss in one of the context's queues.
+    pub fn firstIn(queue: *const List) ?*Miss {
+        return @alignCast(@fieldParentPtr("in_queue", queue.first orelse return null));
+    }
+
+    pub fn loop(self: *const Miss) *LoopContext {
+        return &self.context.worker.loop;
+    }
+
+    /// Whether a client is waiting for the response or receiving it.
+    pub fn hasClient(self: *const Miss) bool {
+        return (self.exchange orelse return false).request == self.request_id;
+    }
+
+    pub fn primaryKey(self: *const Miss) []const u8 {
+        const event = &self.event.?.event;
+        return event.data.?[event.key_offset..][0..event.key_length];
+    }
+
+    /// Return `bytes` in memory that outlives the current step.
+    pub fn keep(self: *Miss, bytes: []const u8) error{OutOfMemory}![]const u8 {
+        const is_in_scratch = @intFromPtr(bytes.ptr) -% @intFromPtr(&self.context.scratch_buffer) < scratch_bytes;
+        return if (is_in_scratch) try self.arena.allocator().dupe(u8, bytes) else bytes;
+    }
+
+    pub fn keepAll(self: *Miss, texts: []const []const u8) error{OutOfMemory}![]const []const u8 {
+        const kept = try self.arena.allocator().alloc([]const u8, texts.len);
+        for (texts, kept) |text, *copy| copy.* = try self.keep(text);
+        return kept;
+    }
+
+    pub fn command(self: *const Miss, kind: CommandKind, bytes: []const u8) error{OutOfMemory}!*Command {
+        return Command.create(kind, self.request_id, bytes) orelse error.OutOfMemory;
+    }
+
+    /// Execute a response command, or discard it if there is no client.
+    pub fn execute(self: *const Miss, made: *Command) void {
+        if (self.exchange == null) return commands.discard(self.context.worker, made);
+        commands.execute(self.context.worker, made);
+    }
+
+    pub fn notifyPython(self: *const Miss, fetch_event: events.FetchEvent) void {
+        events.pushFetchEvent(self.loop(), fetch_event) catch @panic("out of memory queuing an event for Python");
+    }
+
+    /// Whether Python has room for a REPORT or REVALIDATE event.
+    pub fn mayNotifyPython(self: *const Miss) bool {
+        return self.loop().shared.unread_events.load(.monotonic) < unread_events_max;
+    }
+
+    /// Give the request event to Python, as an event of this kind.
+    pub fn sendEvent(self: *Miss, kind: u16) void {
+        const event = self.event.?;
+        self.releaseBackgroundSlot();
+        self.event = null;
+        event.event.kind = kind;
+        if (kind != types.EventKind.request) _ = self.loop().shared.unread_events.fetchAdd(1, .monotonic);
+        events.sendToPython(self.loop(), event);
+    }
+
+    /// Pass the request, its buffered body, its fetch and its cache lock to Python, and finish.
+    pub fn handOver(self: *Miss) void {
+        defer self.finish();
+        if (if (self.is_background) !self.mayNotifyPython() else self.exchange == null) return;
+        const fetch = self.fetch;
+        if (fetch) |one| self.attachFetch(one) catch @panic("out of memory handing a fetch over to Python");
+        self.releaseLock(.retry_lookup);
+        if (self.attempts) |*attempts| attempts.cancel();
+        self.is_handed_over = true;
+        self.sendEvent(if (self.is_background) types.EventKind.revalidate else types.EventKind.request);
+        if (self.upload.items.len > 0) events.sendBodyToPython(self.loop(), self.request_id, self.upload.items, self.is_upload_complete);
+        if (fetch) |one| python.adopt(one);
+        if (!self.hasClient()) return; // Its CLOSED event still refers to this miss.
+        self.exchange.?.miss = null;
+        self.exchange = null;
+    }
+
+    /// Attach the fetch in progress to the request event, as neuro/upstream/engine_request_bridge.py
+    /// reads it. The cache lock stays taken until Python has registered the fetch.
+    fn attachFetch(self: *Miss, fetch: *Fetch) Handover!void {
+        const head = fetch.request.items[0 .. fetch.request.items.len - self.upload.items.len];
+        var payload = Text{ .out = try allocator.alloc(u8, 64 + self.collapse_key.len + head.len) };
+        try payload.putWide(@intFromPtr(fetch.origin));
+        try payload.putWide(self.purge_sequence);
+        try payload.putWide((self.loop().now_us -| fetch.started_us) / 1000);
+        try payload.putText(if (self.has_lock) self.collapse_key else "");
+        try payload.putText(head);
+        try payload.putWide(self.attempts.?.tried);
+        try payload.putWide(self.attempts.?.retry_count);
+        self.event.?.event.fetch = try fetch.ensureId();
+        self.event.?.attachPayload(payload.written());
+        self.has_lock = false;
+        self.fetch = null;
+    }
+};

@@ -1,0 +1,175 @@
+//! Builds the origin request of a miss, sends it, and fails over to another origin.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const http = @import("../http/headers.zig");
+const forwarding = @import("../http/proxying/forwarding.zig");
+const validation = @import("../http/caching/validation.zig");
+const vary = @import("../http/caching/vary.zig");
+const request_rules = @import("../rules/origin/request.zig");
+const origin_set = @import("../upstream/origin_set.zig");
+const lookup = @import("lookup.zig");
+const Fetch = @import("../upstream/fetch.zig").Fetch;
+const Handover = @import("miss.zig").Handover;
+const Headers = http.Headers;
+const Miss = @import("miss.zig").Miss;
+const Route = @import("../rules/fetch_settings.zig").Route;
+const Scratch = @import("../http/scratch.zig").Scratch;
+
+const Listener = *const fn (*Fetch) void;
+
+/// Browsers send about 20 headers. Python shares its time fairly among clients that send far more.
+const header_count_max = 64;
+const methods_without_content = [_][]const u8{ "GET", "HEAD", "DELETE", "OPTIONS" };
+const methods_with_content = [_][]const u8{ "POST", "PUT", "PATCH" };
+const client_conditionals = http.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
+
+/// Set `miss.request` to the client's request as the cache and the origin see it.
+pub fn prepare(miss: *Miss, scratch: *Scratch) Handover!void {
+    const snapshot = miss.snapshot;
+    const request = &snapshot.request;
+    const head = &request.head;
+    if (head.headers.len > header_count_max) return error.Unsupported;
+    if (!hasContent(head.method) and (request.hasBody() or http.indexOf(&methods_without_content, head.method) == null)) return error.Unsupported;
+    const lines = try scratch.alloc(http.Header, head.headers.len);
+    for (head.headers, lines) |header, *line| line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
+    const headers = Headers{ .lines = lines };
+
+    // Python responds to loops and to Max-Forwards, and warns of a local proxy that is not trusted.
+    const flags = miss.event.?.event.flags;
+    const is_relayed = flags & types.EventFlag.relayed != 0;
+    if (forwarding.isLoop(headers, snapshot.settings.cdn_id) or headers.has("max-forwards")) return error.Unsupported;
+    if (flags & types.EventFlag.peer_loopback != 0 and !is_relayed and headers.has("x-forwarded-proto")) return error.Unsupported;
+
+    miss.request = try request_rules.prepare(scratch, snapshot.site, snapshot.decision, head.method, miss.primaryKey(), headers, .{
+        .cdn_id = snapshot.settings.cdn_id,
+        .client_address = try clientAddress(miss, scratch),
+        .scheme = @tagName(request.scheme),
+        .authority = request.authority.slice(),
+        .minor_version = head.minor_version,
+        .is_relayed = is_relayed,
+        .trusts_forwarded_host = snapshot.table.trusts_forwarded_host,
+    });
+}
+
+/// Start the fetch that lookup.zig has planned.
+pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
+    const snapshot = miss.snapshot;
+    const now_ms = miss.loop().now_ms;
+    const set: *origin_set.OriginSet = @ptrFromInt(routeOf(miss).origin_set);
+    // Python serves the stale response at once.
+    if (miss.stale != null and !miss.is_background and set.isUnresponsive(now_ms)) return error.Unsupported;
+    if (miss.is_background) {
+        miss.has_background_slot = true;
+        if (snapshot.settings.background_slots.fetchSub(1, .monotonic) <= 0) return miss.finish();
+    }
+    try serialize(miss, scratch, try planHeaders(miss, scratch));
+    try keepRequest(miss);
+    const method = miss.origin_request.method;
+    miss.attempts = .{
+        .set = set,
+        .key = miss.primaryKey(),
+        .is_retryable = !snapshot.request.hasBody() and http.indexOf(&.{ "POST", "PATCH" }, method) == null,
+        .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
+    };
+    try sendTo(miss, miss.attempts.?.first(now_ms) orelse return error.Unsupported, listener);
+}
+
+/// Whether the origin gave no response, or one whose status counts as a failure.
+pub fn hasFailed(miss: *const Miss) bool {
+    const fetch = miss.fetch.?;
+    return if (fetch.hasHead()) miss.attempts.?.isFailure(fetch.reading.head.status) else fetch.phase == .failed;
+}
+
+/// Send a failed request to the next origin. Without one, Python serves stale or sends the error.
+pub fn retry(miss: *Miss, listener: Listener) Handover!void {
+    const member = miss.attempts.?.retry(miss.fetch.?, miss.loop().now_ms) orelse return error.Unsupported;
+    miss.endFetch();
+    try sendTo(miss, member, listener);
+}
+
+pub fn routeOf(miss: *const Miss) Route {
+    return miss.snapshot.settings.routes[request_rules.routeIndex(miss.snapshot.decision)];
+}
+
+fn sendTo(miss: *Miss, member: *const origin_set.Member, listener: Listener) Handover!void {
+    // Python queues the request if the origin is overloaded or short of connections.
+    if (!member.origin.tryAcquireFastPathSlot()) return error.Unsupported;
+    miss.counted_origin = member.origin;
+    miss.member = member;
+    const fetch = try miss.context.fetches.create(member.origin, listener);
+    errdefer fetch.destroy();
+    const request = &miss.origin_request;
+    const host = if (member.host.len > 0) member.host else miss.snapshot.request.authority.slice();
+    fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, "\r\n", miss.upload.items }));
+    fetch.context = miss;
+    fetch.start(.{
+        .is_head_method = std.mem.eql(u8, request.method, "HEAD"),
+        .is_repeatable = miss.attempts.?.is_retryable,
+        .has_body = miss.upload.items.len > 0,
+        .has_content = hasContent(request.method),
+    });
+    miss.fetch = fetch;
+    miss.stage = .fetching;
+}
+
+/// Return the request headers with the cache's preconditions in place of the client's, if the cache
+/// needs the complete response or revalidates one (RFC 9111 section 4.3.1).
+fn planHeaders(miss: *Miss, scratch: *Scratch) Handover!Headers {
+    var headers = miss.request.message.headers;
+    var validators = Headers{};
+    if (miss.stale) |stale| {
+        validators = try validation.preconditions(scratch, try .parse(scratch, stale.headers()), @intCast(miss.loop().wall_s));
+        miss.is_conditional = validators.lines.len > 0;
+        // Request the stored coding, or the origin would validate another representation.
+        const meta = try lookup.readMetadata(scratch, stale);
+        for (meta.vary_values, meta.vary_names[0..meta.vary_values.len]) |value, name| {
+            if (std.mem.eql(u8, name, vary.accept_encoding)) headers = try headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value orelse break });
+        }
+    }
+    if (miss.may_collapse or miss.is_conditional) headers = try headers.without(scratch, .{client_conditionals});
+    return headers.extend(scratch, validators.lines);
+}
+
+fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
+    const snapshot = miss.snapshot;
+    // A HEAD is sent as a GET if the response may be stored for later requests.
+    const method = if (miss.may_collapse) "GET" else miss.request.method;
+    if (miss.uses_cache and !std.mem.eql(u8, method, "GET")) return error.Unsupported;
+    var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, planned, .{
+        .key = miss.primaryKey(),
+        .client_address = if (miss.is_background) request_rules.anonymous_address else try clientAddress(miss, scratch),
+        .is_cached = miss.uses_cache,
+        .is_behind_proxies = snapshot.settings.is_behind_proxies,
+    });
+    // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
+    if (http.startsWithAny(headers.first("authorization") orelse "", &.{ "ntlm", "negotiate" })) return error.Unsupported;
+    headers = try headers.without(scratch, .{http.staticNames(&.{"host"})});
+    if (hasContent(method)) headers = try headers.extend(scratch, &.{.{ .name = "Content-Length", .value = try scratch.print("{d}", .{miss.upload.items.len}) }});
+    const target = try request_rules.target(scratch, snapshot.site, snapshot.decision, snapshot.request.target, miss.primaryKey(), snapshot.request.authority.slice(), miss.uses_cache);
+    miss.origin_request = .{
+        .method = method,
+        .line = try miss.keep(try scratch.concat(&.{ method, " ", target, " HTTP/1.1\r\n" })),
+        .headers = try miss.keep(try headers.serialize(scratch)),
+    };
+}
+
+/// Move `miss.request` out of the working memory, because the response is evaluated in a later step.
+fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
+    const request = &miss.request;
+    const lines = try miss.arena.allocator().dupe(http.Header, request.message.headers.lines);
+    for (lines) |*line| line.* = .{ .name = try miss.keep(line.name), .value = try miss.keep(line.value) };
+    request.message.headers.lines = lines;
+    request.unkeyed = try miss.keepAll(request.unkeyed);
+}
+
+fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
+    const event = &miss.event.?.event;
+    return sys.writeAddress(event.client_family, &event.client_address, (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes]);
+}
+
+/// Whether the method requires Content-Length even with an empty body.
+fn hasContent(method: []const u8) bool {
+    return http.indexOf(&methods_with_content, method) != null;
+}

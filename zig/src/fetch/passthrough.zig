@@ -1,0 +1,104 @@
+//! Streams a response that is not stored from the origin to one client.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const fetch_of = @import("../upstream/fetch.zig");
+const client_response = @import("client_response.zig");
+const report = @import("report.zig");
+const Handover = @import("miss.zig").Handover;
+const Miss = @import("miss.zig").Miss;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const Socket = @import("../downstream/socket.zig").Socket;
+const Transformed = @import("../rules/origin/response.zig").Transformed;
+
+/// A client that stalls the origin for longer loses its origin connection if another request needs
+/// one.
+const slow_client_ms = 2000;
+const poll_interval_ms = 500;
+/// A complete body up to this size is sent together with the headers.
+const inline_bytes_max = 16384;
+
+/// Send the response head and start streaming. `reason` says why the response is not stored.
+pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, reason: []const u8) Handover!void {
+    const fetch = miss.fetch.?;
+    const origin_head = &fetch.reading.head;
+    const response = if (transformed.unstripped != null) try transformed.withCookies(scratch) else transformed.*;
+    const has_content = origin_head.status != 204 and origin_head.status != 304;
+    const has_body = has_content and miss.snapshot.request.method != .head;
+    if (has_body) try miss.body.open(miss, response.body);
+    const detail = if (miss.forward == .method) "" else try scratch.concat(&.{ "; detail=", reason });
+    const command = try client_response.head(miss, scratch, if (miss.uses_cache) .MISS else .BYPASS, origin_head.status, try response.forClient(scratch), detail);
+    const length: ?u64 = switch (response.body) {
+        .unchanged => origin_head.content_length,
+        .replaced => |page| page.len,
+        .encoded => miss.body.length,
+    };
+    if (has_content) command.response.length = length orelse types.length_unknown;
+    report.recordResponse(miss, command, reason);
+    miss.releaseLock(.fetch_separately);
+    miss.stopUsingCache();
+
+    const complete = if (has_body) miss.body.complete else "";
+    if (complete) |body| {
+        defer miss.finish();
+        const is_inline = !has_body or (length != null and body.len <= inline_bytes_max and Socket.of(miss.exchange.?.link) != null);
+        if (is_inline) command.inline_body = body else command.response.flags = types.ResponseFlag.more;
+        miss.execute(command);
+        return if (!is_inline) write(miss, body, true);
+    }
+    miss.stage = .passing;
+    fetch.openWindow();
+    fetch.alarm_ms = fetch_of.never;
+    if (miss.body.encoder == null and fetch.reading.body.items.len > 0) command.response.flags = types.ResponseFlag.more;
+    miss.execute(command);
+    advance(miss);
+}
+
+/// Continue after more body bytes, the end of the body or a timer.
+pub fn advance(miss: *Miss) void {
+    if (!miss.hasClient()) return;
+    const fetch = miss.fetch.?;
+    const body = &miss.body;
+    // After an aborted fill, the client first gets the bytes that were stored.
+    if (miss.exchange.?.source.kind != .object) {
+        body.read(miss);
+        fetch.unforwarded_bytes += body.output.items.len;
+        if (body.output.items.len > 0 or body.state == .ended) write(miss, body.output.items, body.state == .ended);
+        body.clearOutput();
+        if (body.state == .ended) return miss.finish();
+        if (body.state == .failed) {
+            report.recordBrokenBody(miss, "");
+            return abort(miss);
+        }
+    }
+    if (!fetch.isHeld() or fetch.hasAlarm()) return;
+    const is_needed = fetch.origin.is_scarce.load(.monotonic) and miss.loop().now_ms - fetch.moved_ms > slow_client_ms;
+    if (!is_needed) return fetch.setAlarm(poll_interval_ms);
+    types.bump(&fetch.stats().connections_preempted, 1);
+    abort(miss);
+}
+
+/// Resume reading from the origin after the client has drained most of its queue.
+pub fn onWritable(miss: *Miss) void {
+    const fetch = miss.fetch.?;
+    fetch.unforwarded_bytes = 0;
+    fetch.openWindow();
+    fetch.wake();
+    advance(miss);
+}
+
+fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
+    const command = miss.command(if (bytes.len > 0) .write else .finish, bytes) catch return closeClient(miss);
+    command.is_last = is_last;
+    miss.execute(command);
+}
+
+fn abort(miss: *Miss) void {
+    miss.finish();
+    closeClient(miss);
+}
+
+/// Abort the response, so that the client does not mistake a partial body for a complete one.
+fn closeClient(miss: *Miss) void {
+    miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+}

@@ -1,0 +1,167 @@
+//! The life of a request that needs an origin. It continues proxy/phases.zig; start at `runPhase`.
+//!
+//! This directory contains no caching rules and no site rules. It calls those in http/caching and
+//! rules/origin, as Python does. A step that fails with `Handover` has met a case that only Python
+//! handles. docs/development/internals/fast-path.md lists these cases.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const events = @import("../proxy/request_events.zig");
+const exchange_of = @import("../proxy/exchange.zig");
+const client_response = @import("client_response.zig");
+const lookup = @import("lookup.zig");
+const miss_of = @import("miss.zig");
+const origin_request = @import("origin_request.zig");
+const origin_response = @import("origin_response.zig");
+const passthrough = @import("passthrough.zig");
+const Context = miss_of.Context;
+const Fetch = @import("../upstream/fetch.zig").Fetch;
+const Handover = miss_of.Handover;
+const Miss = miss_of.Miss;
+
+/// How long a request waits in the engine for its body or for another request's fetch. Python has the
+/// rules for longer waits.
+const wait_ms_max = 500;
+/// Compression steps per event loop iteration, which bounds the delay to cache hits.
+const compression_steps_max = 2;
+
+/// Do as much as the miss can without waiting.
+fn runPhase(miss: *Miss) Handover!void {
+    var scratch = miss.context.scratch();
+    switch (miss.stage) {
+        .preparing => {
+            if (!miss.is_upload_complete) return miss.enqueue(&miss.context.waiting);
+            miss.dequeue();
+            try origin_request.prepare(miss, &scratch);
+            switch (try lookup.plan(miss, &scratch)) {
+                .serve => |object| try client_response.sendCollapsed(miss, &scratch, object),
+                .wait => miss.enqueue(&miss.context.waiting),
+                .fetch => try origin_request.send(miss, &scratch, onFetchProgress),
+                .skip => miss.finish(),
+            }
+        },
+        .fetching, .buffering => {
+            try client_response.sendInterim(miss, &scratch);
+            if (origin_request.hasFailed(miss)) return origin_request.retry(miss, onFetchProgress);
+            if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, &scratch);
+        },
+        .filling => try miss.fill.?.advance(),
+        .passing => passthrough.advance(miss),
+        .finished => {},
+    }
+}
+
+/// Run the current phase. The miss may be freed.
+pub fn advance(miss: *Miss) void {
+    // If the client has just left, its CLOSED event decides what happens.
+    const is_closing = miss.exchange != null and !miss.hasClient() and miss.stage != .filling;
+    if (is_closing) return;
+    runPhase(miss) catch miss.handOver();
+    miss.destroyIfDone();
+}
+
+fn onFetchProgress(fetch: *Fetch) void {
+    advance(@ptrCast(@alignCast(fetch.context.?)));
+}
+
+// ---------------------------------------------------------------- events of the client side
+
+/// Process the thread's request events. Those that no miss consumes go to Python, in order.
+pub fn processEvents(context: *Context) void {
+    const loop = &context.worker.loop;
+    while (events.popLocal(loop)) |blob| {
+        const exchange = blob.exchange orelse {
+            advance(Miss.create(context, blob) orelse @panic("out of memory starting a revalidation"));
+            continue;
+        };
+        const is_present = exchange.request == blob.event.request;
+        if (blob.event.kind == types.EventKind.request) {
+            if (is_present) if (Miss.create(context, blob)) |miss| {
+                advance(miss);
+                continue;
+            };
+        } else if (if (is_present) exchange.miss else blob.miss) |found| {
+            if (consume(@ptrCast(@alignCast(found)), blob)) continue;
+        }
+        events.sendToPython(loop, blob);
+    }
+}
+
+/// Handle an event for a miss. Returns false if the event must go to Python.
+fn consume(miss: *Miss, blob: *events.Blob) bool {
+    switch (blob.event.kind) {
+        types.EventKind.body => bufferUpload(miss, blob),
+        types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss),
+        else => {
+            // Other requests may be waiting for this fetch, or reading this fill.
+            if (miss.stage != .filling) if (miss.has_lock) miss.handOver() else miss.finish();
+            const is_handed_over = miss.is_handed_over;
+            miss.exchange = null;
+            miss.destroyIfDone();
+            if (is_handed_over) return false;
+            blob.slot.release();
+        },
+    }
+    blob.destroy();
+    return true;
+}
+
+fn bufferUpload(miss: *Miss, blob: *events.Blob) void {
+    const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == exchange_of.bodies_out_max;
+    if (was_full) miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
+    if (miss.is_upload_complete) return;
+    const bytes = blob.event.data.?[0..blob.event.data_length];
+    miss.upload.appendSlice(std.heap.c_allocator, bytes) catch @panic("out of memory buffering a request body");
+    miss.is_upload_complete = blob.event.flags & types.EventFlag.last != 0;
+    if (miss.is_upload_complete) advance(miss);
+}
+
+// ---------------------------------------------------------------- queues
+
+/// Resume waiting requests and do a bounded amount of compression. Call once per iteration.
+pub fn runQueues(context: *Context) void {
+    if (context.waiting.first != null) resumeWaiting(context);
+    for (0..compression_steps_max) |_| {
+        const miss = Miss.firstIn(&context.compressing) orelse break;
+        miss.dequeue();
+        miss.body.may_compress = true;
+        advance(miss);
+    }
+}
+
+fn resumeWaiting(context: *Context) void {
+    const loop = &context.worker.loop;
+    const locks = &loop.shared.cache_locks;
+    const wake_count = locks.wake_count.load(.seq_cst);
+    if (wake_count != context.seen_wake_count) {
+        context.seen_wake_count = wake_count;
+        var next = context.waiting.first;
+        while (next) |node| {
+            next = node.next;
+            const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
+            if (miss.is_upload_complete and !locks.isAwaited(miss.lock_key)) advance(miss);
+        }
+    }
+    while (Miss.firstIn(&context.waiting)) |miss| {
+        if (loop.now_ms < miss.queued_ms + wait_ms_max) break;
+        miss.handOver();
+        miss.destroyIfDone();
+    }
+}
+
+/// Return how long the thread may sleep before `runQueues` has work, or null for no limit.
+pub fn sleepMs(context: *const Context) ?u64 {
+    if (context.compressing.first != null) return 0;
+    return (Miss.firstIn(&context.waiting) orelse return null).queued_ms + wait_ms_max -| context.worker.loop.now_ms;
+}
+
+/// Abort the misses without a client. All clients are closed, and the thread pool is idle.
+pub fn closeAll(context: *Context) void {
+    processEvents(context);
+    while (context.all.first) |node| {
+        const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
+        miss.finish();
+        miss.exchange = null;
+        miss.destroyIfDone();
+    }
+}

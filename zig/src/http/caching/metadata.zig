@@ -1,0 +1,127 @@
+//! The metadata that is stored with a cached response or a Vary marker, and its msgpack encoding.
+//!
+//! The encoding is part of the cache file format and of the peer protocol. It is an array of the
+//! version and the members of `Metadata` in order, with the exceptions that the last two describe.
+
+const std = @import("std");
+const http = @import("../headers.zig");
+const msgpack = @import("../../msgpack.zig");
+const Scratch = @import("../scratch.zig").Scratch;
+
+const version = 4;
+const bytes_max = 65536;
+const list_length_max = 1024;
+
+const List = []const []const u8;
+
+/// `EntryMeta` in neuro/cache/entry_meta.py documents the members, and has them in the same order.
+pub const Metadata = struct {
+    request_time_s: u64 = 0,
+    response_time_s: u64 = 0,
+    freshness_source: []const u8 = "none",
+    is_explicit: bool = false,
+    may_serve_stale: bool = true,
+    must_validate: bool = false,
+    is_marker: bool = false,
+    nonce: u64 = 0,
+    vary_names: List = &.{},
+    vary_values: []const ?[]const u8 = &.{},
+    variants: List = &.{},
+    content_hash: []const u8 = "",
+    surrogate_control: []const u8 = "",
+    part_offset: u64 = 0,
+    complete_length: u64 = 0,
+    slice_bytes: u64 = 0,
+    slice_nonce: u64 = 0,
+    groups: List = &.{},
+    /// Encoded last, as NUL-terminated strings and their total length in 2 bytes, so that
+    /// slab/purge.zig finds them from the end.
+    tags: List = &.{},
+    /// Encoded before the tags, and omitted if empty.
+    rules_digest: []const u8 = "",
+};
+
+const member_names = @typeInfo(Metadata).@"struct".field_names;
+const regular_names = member_names[0 .. member_names.len - 2];
+
+/// Encode metadata. Returns null if the result would exceed 64 KiB.
+pub fn encode(scratch: *Scratch, metadata: *const Metadata) Scratch.Error!?[]const u8 {
+    var tag_block: []const u8 = "";
+    if (metadata.tags.len > 0) {
+        const joined = try scratch.join("\x00", metadata.tags);
+        const length = std.math.cast(u16, joined.len + 1) orelse return null;
+        tag_block = try scratch.concat(&.{ joined, "\x00", &std.mem.toBytes(std.mem.nativeToLittle(u16, length)) });
+    }
+    // Nearly all metadata fits the first size.
+    for ([_]usize{ 1024, bytes_max }) |size| {
+        var out = std.Io.Writer.fixed(try scratch.alloc(u8, size));
+        write(.{ .out = &out }, metadata, tag_block) catch continue;
+        return out.buffered();
+    }
+    return null;
+}
+
+fn write(out: msgpack.Writer, metadata: *const Metadata, tag_block: []const u8) std.Io.Writer.Error!void {
+    const has_digest = metadata.rules_digest.len > 0;
+    try out.arrayLength(member_names.len + @intFromBool(has_digest));
+    try out.number(version);
+    inline for (regular_names) |name| {
+        const value = @field(metadata, name);
+        switch (@TypeOf(value)) {
+            u64 => try out.number(value),
+            bool => try out.boolean(value),
+            []const u8 => try if (comptime isString(name)) out.string(value) else out.binary(value),
+            else => {
+                try out.arrayLength(value.len);
+                for (value) |item| try out.binary(item);
+            },
+        }
+    }
+    if (has_digest) try out.binary(metadata.rules_digest);
+    try out.binary(tag_block);
+}
+
+/// Decode metadata. Returns null if it is corrupt, too large or of another version.
+pub fn decode(scratch: *Scratch, bytes: []const u8) Scratch.Error!?Metadata {
+    if (bytes.len > bytes_max) return null;
+    var reader = msgpack.Reader{ .rest = bytes };
+    const metadata = read(scratch, &reader) catch |err| return if (err == error.Invalid) null else error.OutOfMemory;
+    const has_all_values = metadata.vary_values.len == 0 or metadata.vary_values.len == metadata.vary_names.len;
+    return if (reader.rest.len == 0 and has_all_values) metadata else null;
+}
+
+const ReadError = msgpack.Error || Scratch.Error;
+
+fn read(scratch: *Scratch, reader: *msgpack.Reader) ReadError!Metadata {
+    const count = try reader.arrayLength();
+    const has_digest = count == member_names.len + 1;
+    if ((count != member_names.len and !has_digest) or try reader.number() != version) return error.Invalid;
+    var metadata = Metadata{};
+    inline for (regular_names) |name| {
+        @field(metadata, name) = try if (comptime isString(name)) reader.string() else readValue(@FieldType(Metadata, name), scratch, reader);
+    }
+    if (has_digest) metadata.rules_digest = try readValue([]const u8, scratch, reader);
+    const tag_block = try readValue([]const u8, scratch, reader);
+    metadata.tags = try http.collect(scratch, std.mem.tokenizeScalar(u8, tag_block[0..tag_block.len -| 2], 0));
+    return metadata;
+}
+
+fn readValue(comptime T: type, scratch: *Scratch, reader: *msgpack.Reader) ReadError!T {
+    switch (T) {
+        u64 => return reader.number(),
+        bool => return reader.boolean(),
+        ?[]const u8 => return reader.binary(),
+        []const u8 => return try reader.binary() orelse error.Invalid,
+        else => {
+            const count = try reader.arrayLength();
+            if (count > list_length_max) return error.Invalid;
+            const items = try scratch.alloc(std.meta.Elem(T), count);
+            for (items) |*item| item.* = try readValue(std.meta.Elem(T), scratch, reader);
+            return items;
+        },
+    }
+}
+
+fn isString(name: []const u8) bool {
+    return std.mem.eql(u8, name, "freshness_source");
+}

@@ -1,0 +1,39 @@
+//! What the engine needs besides a site's rules to fetch for it: its origins and its cache policy.
+//!
+//! Sites with equal rules share one `Site`, and Python opens most sites only at their first request.
+//! These settings are therefore added to the published site table host by host
+//! (neuro/proxy/engine_fetches.py).
+
+const std = @import("std");
+const Pattern = @import("wildcard.zig").Pattern;
+const Policy = @import("../http/caching/types.zig").Policy;
+
+pub const FetchSettings = struct {
+    /// The site's own origins, then those of each route.
+    routes: []const Route,
+    policy: Policy,
+    /// Hash of the rules that affect stored responses.
+    rules_digest: []const u8,
+    /// Lowercase request headers that the site's rules edit.
+    edited_names: []const Pattern,
+    vary_names_max: u32,
+    variants_max: u32,
+    /// This node's name in Via and CDN-Loop.
+    cdn_id: []const u8,
+    is_behind_proxies: bool,
+    /// Whether heuristic lifetimes depend on request rates, which only Python knows.
+    has_adaptive_ttl: bool,
+    /// Whether Python decides about expired objects, and learns from every fetch.
+    has_staleness_budget: bool,
+    /// Limit on the node's cache fills in progress.
+    fills_max: u32,
+    /// How many more background revalidations the site may start.
+    background_slots: std.atomic.Value(i64),
+};
+
+pub const Route = struct {
+    /// Address of an `OriginSet` (upstream/origin_set.zig), which lives as long as the engine.
+    origin_set: usize,
+    /// The configured Host header for these origins, or empty.
+    origin_host: []const u8,
+};
