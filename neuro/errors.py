@@ -8,6 +8,7 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     ├── UnitError                   unit_invalid            text
     ├── StartError                  start_failed            hint
     │   └── AddressInUse            address_in_use          address, option
+    ├── RestartFailed               restart_failed
     ├── NativeError                 native_error
     │   ├── NativeMissing           native_missing          module
     │   └── NativeMismatch          native_mismatch         expected, found
