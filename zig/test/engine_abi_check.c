@@ -27,4 +27,4 @@ static_assert(sizeof(nc_engine_stats) == 92 * 8, "nc_engine_stats");
 static_assert(offsetof(nc_engine_stats, outcomes) == 24 * 8, "nc_engine_stats.outcomes");
 static_assert(sizeof(nc_origin_options) == 48, "nc_origin_options");
 static_assert(sizeof(nc_origin_stats) == 44 * 8, "nc_origin_stats");
-static_assert(sizeof(nc_engine_api) == 39 * sizeof(void *), "nc_engine_api");
+static_assert(sizeof(nc_engine_api) == 43 * sizeof(void *), "nc_engine_api");
