@@ -20,7 +20,7 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
 
-from bench.kv_store.measure import Run, compile_load, measure
+from bench.kv_store.measure import KEY_COUNT, Run, compile_load, measure
 from bench.kv_store.stores import STORES, NeuroCache, Store
 from bench.results import PAGES, RESULTS_DIRECTORY, load_results, save_results
 from tests.nodes.program import SOURCES
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 CONNECTIONS = (1, 64, 512)
 OPS = ("put", "get")
 WARM_S = 0.5
+CREATE_KEYS_S = (1.0, 4.0, 16.0, 64.0)
+"""Durations of the attempts to write all keys. Each attempt starts again at the first key."""
 PEER, OURS = "etcd", "neurocache"
 CHECKED_CONNECTIONS = (64, 512)
 """A single client is limited by the disk with either store, so its target is latency."""
@@ -104,13 +106,26 @@ def running(kinds: list[type[Store]], base: Path) -> Iterator[tuple[Path, list[S
         yield load, stores
 
 
+def create_keys(store: Store, load: Path) -> None:
+    """Write every key, because a read of a missing key counts as an incorrect response.
+
+    Raises:
+        RuntimeError: The store is too slow, or rejects writes.
+    """
+    for seconds in CREATE_KEYS_S:
+        # The load generator would not count the errors of a warm-up period.
+        run = measure(store, load, "put", 64, warm_s=0.0, seconds=seconds)
+        if run.requests >= KEY_COUNT and not run.errors:
+            return
+    raise RuntimeError(f"{store.name} did not store {KEY_COUNT} keys in {seconds:.0f} s")
+
+
 def run_all(options: argparse.Namespace, load: Path, stores: list[Store]) -> list[Run]:
     """Measure every store at every operation and connection count, interleaved, writes first."""
     runs: list[Run] = []
     names = [store.name for store in stores]
     for store in stores:
-        # Warm up: create every key before the first read, and exercise each code path once.
-        measure(store, load, "put", 16, warm_s=WARM_S, seconds=1.0)
+        create_keys(store, load)
     for op in options.ops:
         for connections in options.connections:
             rounds: list[list[Run]] = []

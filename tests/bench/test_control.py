@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from bench.kv_store.measure import Run
+from bench.kv_store import run as benchmark
+from bench.kv_store.measure import KEY_COUNT, Run
 from bench.kv_store.run import check_targets, count_quiet, keep_quiet, summarize, to_markdown, write
-from bench.kv_store.stores import VALUE, make_call, make_frame
+from bench.kv_store.stores import VALUE, Etcd, make_call, make_frame
 from neuro.framing import FrameDecoder
 from tests.lint.repository import ROOT
 
@@ -109,6 +110,24 @@ def test_calls_are_complete_http2_frames(op: str) -> None:
         assert at == len(part)
     assert kinds == [4, 8, 1, 1, 0]
     assert request.parts[3][request.key_offset :].startswith(b"00000000")
+
+
+def test_slow_store_has_every_key_before_it_is_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key_count = 0
+
+    def measure(_store: object, _load: Path, op: str, _count: int, **times: float) -> Run:
+        nonlocal key_count
+        requests = int(100 * times["seconds"])
+        if op == "put":
+            key_count = max(key_count, requests)
+        errors = int(op == "get" and key_count < KEY_COUNT)
+        return replace(make_run("etcd", op, 100, errors=errors), requests=requests)
+
+    monkeypatch.setattr(benchmark, "measure", measure)
+    runs = benchmark.run_all(benchmark.parse(["--tiny"]), tmp_path, [Etcd(tmp_path)])
+    assert [(run.op, run.errors) for run in runs] == [("put", 0), ("get", 0)]
 
 
 @pytest.mark.needs("etcd", "etcdctl")
