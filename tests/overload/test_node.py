@@ -62,9 +62,10 @@ async def test_node_that_starts_during_a_surge_detects_and_reports_it(
             page = await open_page(browser, f"http://{node.admin}/", width=390)
             with contextlib.ExitStack() as stack:
                 await flood(node, stack)
+            await page.get_by_text("is overloaded:").wait_for()
+            await page.goto(f"http://{node.admin}/#/traffic")
             panel = page.get_by_role("region", name="Overload protection for 127.0.0.1")
             await panel.get_by_text("got the waiting page").wait_for()
-            await page.get_by_text("is overloaded:").wait_for()
             assert not await find_accessibility_violations(page)
         assert "overloaded since" in (said := ctl(node, "overload"))
         assert "with the waiting page" in said

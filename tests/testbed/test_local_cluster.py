@@ -18,14 +18,17 @@ from typing import Any
 import pytest
 
 from tests.nodes.node_process import clean_environment, wait_until
-from tests.web.browser import VIEWS, find_accessibility_violations, open_browser, open_page, walk
+from tests.web.browser import (
+    PAGES,
+    VIEWS,
+    find_accessibility_violations,
+    open_browser,
+    open_page,
+    walk,
+)
 from tests.web.demo_traffic import visit
 
 DEADLINE_S = 120.0
-PAGES = (
-    *("", "requests", "explain?url=http://www.shop.example/", "purge", "objects", "cluster"),
-    *("prediction", "learning", "settings", "sites"),
-)
 
 
 class Shell:

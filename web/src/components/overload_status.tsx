@@ -19,9 +19,9 @@ export function OverloadStatus({ origins, node }: { origins: OriginOverload[]; n
     );
   }
   return affected.map((origin) => (
-    <section key={origin.url} className="stack">
+    <section key={origin.url} className="stack" aria-label={formatTitle(origin)}>
       <div className="heading">
-        <h2>Overload protection for {origin.url.replace("http://", "")}</h2>
+        <h2>{formatTitle(origin)}</h2>
         {origin.overloaded_for_s === null
           ? <State tone="good" text="no longer overloaded" /> : <State tone="warn" text={`overloaded for ${age(origin.overloaded_for_s)}`} />}
         <span className="muted">Node {node}, since it started</span>
@@ -31,6 +31,10 @@ export function OverloadStatus({ origins, node }: { origins: OriginOverload[]; n
       <Tiles tiles={listTiles(origin)} />
     </section>
   ));
+}
+
+function formatTitle({ url }: OriginOverload): string {
+  return `Overload protection for ${url.replace("http://", "")}`;
 }
 
 function listTiles({ counts, ...origin }: OriginOverload): Tile[] {
