@@ -28,7 +28,7 @@ RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-kubernetes test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-kubernetes test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -180,6 +180,9 @@ soak-disk: tools ## run a 20 GiB cache in 2 GiB of memory with mixed traffic and
 
 soak-frozen-disk: tools ## serve hits and misses while the file system is frozen for FREEZE_S (60) seconds; needs root
 	@FREEZE_S=$(or $(FREEZE_S),60) $(PYTHON) -m pytest -q -n 0 -o faulthandler_timeout=0 -k while_the_disk_is_frozen tests/disk/test_faults.py
+
+soak-purge-lag: tools ## check that a node without a quorum, or with a frozen disk, revalidates and serves hits for FAULT_S (60) seconds; needs root
+	@FAULT_S=$(or $(FAULT_S),60) $(PYTHON) -m pytest -q -n 0 -o faulthandler_timeout=0 -m slow tests/purge/test_forced_revalidation.py
 
 soak-parts: tools ## send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
 	@$(PYTHON) -m tests.soak.ranges --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)

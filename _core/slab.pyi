@@ -98,6 +98,12 @@ class Slab:
 
         A purge records this value, so that it does not affect objects stored afterward.
         """
+    def begin_revalidation_round(self) -> None:
+        """Require one revalidation of each object stored so far, without changing the objects."""
+    def end_revalidation_rounds(self) -> None: ...
+    @property
+    def is_revalidating(self) -> bool:
+        """Whether a revalidation round is in progress."""
     def set_policy(self, settings: Mapping[str, int | str]) -> None:
         """Change the eviction policy or its parameters, keeping the stored objects."""
     def policy(self) -> dict[str, int | str]:
@@ -164,6 +170,11 @@ class Object:
     def refresh(
         self, born: int, expires: int, stale_while_revalidate_s: int, stale_if_error_s: int
     ) -> None: ...
+    @property
+    def needs_revalidation(self) -> bool:
+        """Whether the current revalidation round still applies to this object."""
+    def mark_revalidated(self) -> None:
+        """Exempt this object from the rest of the current revalidation round."""
     def set_prefetched(self) -> None:
         """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
     def set_retained(self, is_retained: bool, /) -> None:

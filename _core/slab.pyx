@@ -61,6 +61,10 @@ cdef extern from "neurocache.h" nogil:
     nc_status nc_slab_watch(nc_slab *, uint32_t) noexcept
     uint32_t nc_slab_poll_changes(nc_slab *, nc_change *, uint32_t, uint64_t *) noexcept
     uint32_t nc_slab_generation(nc_slab *) noexcept
+    void nc_purge_set_revalidating(nc_slab *, uint32_t) noexcept
+    uint32_t nc_purge_is_revalidating(nc_slab *) noexcept
+    uint32_t nc_object_needs_revalidation(nc_slab *, nc_object) noexcept
+    nc_status nc_object_mark_revalidated(nc_slab *, nc_object) noexcept
     nc_status nc_purge_enforce(nc_slab *, const nc_purge_rules *) noexcept
     nc_status nc_purge_sweep(
         nc_slab *, const nc_purge_rules *, int32_t, nc_purge_report *) noexcept
@@ -355,6 +359,16 @@ cdef class Slab:
 
     def generation(self):
         return nc_slab_generation(self.open_pointer())
+
+    def begin_revalidation_round(self):
+        nc_purge_set_revalidating(self.open_pointer(), 1)
+
+    def end_revalidation_rounds(self):
+        nc_purge_set_revalidating(self.open_pointer(), 0)
+
+    @property
+    def is_revalidating(self):
+        return nc_purge_is_revalidating(self.open_pointer()) != 0
 
     def set_policy(self, settings):
         cdef nc_policy policy

@@ -161,6 +161,15 @@ cdef class Object:
             nc_object_refresh(self.slab.pointer, self.object_handle, born, expires,
                               stale_while_revalidate_s, stale_if_error_s), "refresh")
 
+    @property
+    def needs_revalidation(self):
+        self.describe()
+        return nc_object_needs_revalidation(self.slab.pointer, self.object_handle) != 0
+
+    def mark_revalidated(self):
+        self.describe()
+        check_status(nc_object_mark_revalidated(self.slab.pointer, self.object_handle), "mark")
+
     def set_prefetched(self):
         """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
         self.describe()

@@ -148,6 +148,8 @@ class StoredResponse:
     stale_if_error_s: int
     flags: int
     meta: EntryMeta
+    needs_revalidation: bool = False
+    """Whether a purge may have been missed, so that even a fresh response is revalidated."""
 
     @classmethod
     def from_object(cls, view: ObjectView) -> StoredResponse:

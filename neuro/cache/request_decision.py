@@ -49,6 +49,7 @@ _NEVER_STALE: Final = (
     b"private",
 )
 BY_BUDGET: Final = "stale-by-budget"
+_PURGE_LAG: Final = "purge-lag"
 
 
 def variant_keys_for(request: CacheRequest, marker: StoredResponse) -> list[bytes]:
@@ -166,8 +167,10 @@ def _plan_reuse(
     may_serve, reason = call_caching_rule(
         "decide_reuse", request.fields, _pack_freshness(stored), now_s, policy.native
     )
+    if may_serve and stored.needs_revalidation:
+        may_serve, reason = False, _PURGE_LAG
     if not may_serve:
-        forward = b"stale" if reason == "stale" else b"request"
+        forward = b"stale" if reason in ("stale", _PURGE_LAG) else b"request"
         validators = _validators(stored, now_s, policy)
         return _revalidate(request, stored, forward, reason, validators, is_uncacheable)
     refresh = None
@@ -290,7 +293,7 @@ def plan_stale_hit(
     stored = plan.stored
     if stored is None or plan.forward != b"stale" or not plan.may_collapse:
         return None
-    if not may_borrow(request):
+    if stored.needs_revalidation or not may_borrow(request):
         return None
     request = request.for_coding_of(stored.meta)
     refresh = replace(_background(request, stored, now_s, policy), reason=BY_BUDGET)
@@ -375,6 +378,10 @@ def on_origin_failure(
         return rejection
     if partial_content.is_part(usable) and not partial_content.covers(request, usable, now_s):
         return rejection
+    usable_until_s = usable.expires_s + usable.stale_while_revalidate_s
+    if usable.needs_revalidation and now_s < usable_until_s and not usable.meta.must_validate:
+        # The origin allows this response without revalidation, even with `must-revalidate`.
+        return serve(request, usable, now_s, Outcome.STALE, _PURGE_LAG)
     may_serve, reason = call_caching_rule(
         "decide_on_failure", _pack_freshness(usable), status, now_s, policy.native
     )

@@ -30,6 +30,8 @@ _PRIVATE_FILES = (
 _TLS_FILES = ("cluster.tls_ca_file", "cluster.tls_certificate_file", "cluster.tls_key_file")
 _TLS_KEYS = "`cluster.tls_ca_file`, `cluster.tls_certificate_file` and `cluster.tls_key_file`"
 
+_PURGE_LAG_MS_MIN = 1_000
+
 
 def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
     """Yield a `SOURCE: PATH: message` error for each conflict of options or unusable file.
@@ -69,6 +71,8 @@ def find_conflicts(values: Values, sources: Mapping[str, str]) -> Iterator[str]:
         yield format_error("cluster.shared_config", "requires the KV store; remove `--no-cluster`")
     if values["cluster.initial_config"] is not None and not values["cluster.shared_config"]:
         yield format_error("cluster.initial_config", "requires `cluster.shared_config = true`")
+    if 0 < (lag_ms := values["cluster.purge_lag_max"]) < _PURGE_LAG_MS_MIN:
+        yield format_error("cluster.purge_lag_max", f"expected 0 or at least 1s, got {lag_ms}ms")
     has_no_vote = values["cluster.control_plane"] or values["cluster.join"]
     can_leave = values["cluster.enabled"] and has_no_vote and not values["cluster.witness"]
     if values["cluster.leave_on_shutdown"] and not can_leave:

@@ -95,6 +95,12 @@ _REUSE: Final = (
         "served stale within the staleness budget (`outdated_max`)",
     ),
     Rule(
+        "purge-lag",
+        "cluster.purge_lag_max",
+        "the node may be missing purges, so it revalidates the cached response, and serves it if "
+        "the origin fails",
+    ),
+    Rule(
         "max-stale", "RFC 9111 section 5.2.1.2", "served stale because the request has `max-stale`"
     ),
     Rule(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import EntryMalformed, StoredResponse, Write, variant_key, variant_keys_for
@@ -75,6 +76,11 @@ class CacheStorage:
         self.fill_count = 0  # fills in progress, joinable or not
         self._slab_bytes = store.arena_bytes
         self._filling_bytes = 0
+
+    @property
+    def may_miss_purges(self) -> bool:
+        """Whether this node's purge lag exceeds its limit; see `neuro.purge.lag_monitor`."""
+        return self._store.slab.is_revalidating
 
     def find(
         self, request: CacheRequest, *, joins_fills: bool = True, selects_language: bool = False
@@ -381,6 +387,8 @@ class CacheStorage:
             self._store.delete(key)
             _log.warning("unreadable object removed from the cache", extra={"reason": str(error)})
             return None
+        if pinned.needs_revalidation:
+            stored = replace(stored, needs_revalidation=True)
         own_marker = stored if stored.meta.is_marker else None
         return LookupResult(
             stored, pinned.handle, pinned, marker or own_marker, self.purges.settled_mark

@@ -55,6 +55,11 @@ class LookupResult:
         if pinned is not None and pinned.expires == stored.expires_s:  # nobody has renewed it
             pinned.refresh(pinned.born, pinned.expires, 0, pinned.stale_if_error_s)
 
+    def mark_revalidated(self) -> None:
+        """Exempt the response from the rest of the current round of forced revalidation."""
+        if self.stored.needs_revalidation and self.pinned is not None:
+            self.pinned.mark_revalidated()
+
     def release(self) -> None:
         """One holder less; the last one drops the pin."""
         self._holders -= 1

@@ -23,7 +23,7 @@ from neuro.cache import (
 )
 from neuro.cache.slices.slicing_decision import plan_refetch, refuses_slices
 from neuro.engine.internal_request_info import is_background_request
-from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
+from neuro.errors import ObjectTooLarge, RequestShed, SlabFull, UpstreamError
 from neuro.peers.client import PeerPlain, may_query_peers
 from neuro.peers.inbound_request import is_lookup
 from neuro.peers.response_handler import Copying, Relaying
@@ -88,6 +88,14 @@ def _with_own_cookies(stored: StoredResponse, not_modified: Headers) -> StoredRe
     if not cookies:
         return stored
     return stored.with_fields(stored.fields.without(b"set-cookie").extend(cookies))
+
+
+def _counts_as_revalidation(facts: RequestEvent, result: FetchResult) -> bool:
+    """Whether the origin confirmed the stored response, or failed and should not be retried yet."""
+    if isinstance(result, Failed):
+        is_sent = not is_lookup(facts) and not isinstance(result.error, RequestShed)
+        return is_sent and not is_background_request(facts)
+    return isinstance(result, Freshened | Fallback)
 
 
 class OriginFetcher:
@@ -164,6 +172,8 @@ class OriginFetcher:
         latency_s = (self._clock.monotonic_ms() - started_ms) / 1_000
         replaced = found if found is not None and found.stored is plan.stored else None
         self.stale_server.record_result(facts, request, replaced, result, latency_s)
+        if replaced is not None and _counts_as_revalidation(facts, result):
+            replaced.mark_revalidated()
         return result
 
     async def _fetch(
@@ -246,6 +256,8 @@ class OriginFetcher:
         peers, mark = self._peers, self._storage.purges.mark
         if peers is None or peers.is_alone or facts.fetch:
             return None
+        if self._storage.may_miss_purges:
+            return None  # A peer may be missing the same purges.
         if not may_query_peers(facts, request, plan):
             return None
         if (reply := await peers.fetch(facts, request, found, self._storage)) is None:

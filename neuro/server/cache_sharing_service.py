@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S
 from neuro.peers.object_directory_announcer import Announcer
+from neuro.purge.lag_monitor import PurgeLagMonitor
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ class SharedCache:
         control: Control,
         pattern_recorder: PatternCollector | None = None,
         warmer: WarmupGate | None = None,
+        *,
+        purge_lag_max_ms: int,
     ) -> None:
         self._warmer = warmer
         self._plane = plane
@@ -64,6 +67,14 @@ class SharedCache:
         self._wait = StartupReadinessGate(self._get_problems)
         self._pattern_recorder = pattern_recorder
         self._purges = purges
+        self._lag = PurgeLagMonitor(
+            plane.purges,
+            store.slab,
+            lambda: control.has_peers,
+            lag_max_s=purge_lag_max_ms / 1_000,
+            now_s=asyncio.get_running_loop().time(),
+        )
+        self._lag_task: asyncio.Task[None] | None = None
         self._announcer = Announcer(store, plane.metadata, plane.membership)
 
     def start(self) -> None:
@@ -72,6 +83,7 @@ class SharedCache:
         A node without a cluster announces nothing.
         """
         self._wait.start()
+        self._lag_task = keep_running(self._lag.run, "purge lag")
         self._announcer.start()
         if self._warmer is not None:
             self._warmer.start(self._get_problems, self._announcer.record_hits)
@@ -86,6 +98,9 @@ class SharedCache:
             await self._warmer.stop()
         await self._announcer.stop()
         await self._wait.stop()
+        if self._lag_task is not None:
+            self._lag_task.cancel()
+            await asyncio.wait([self._lag_task])
 
     def _get_problems(self) -> Sequence[str]:
         """Return the root-cause codes for why this node may be behind the cluster.
@@ -109,7 +124,8 @@ class SharedCache:
 
     def find_warnings(self) -> Sequence[str]:
         """Return the codes of cluster problems that do not make the node unready."""
-        return [problem for problem in self._get_problems() if not self._blocks_readiness(problem)]
+        warnings = [code for code in self._get_problems() if not self._blocks_readiness(code)]
+        return [*warnings, "purges_lagging"] if self._lag.is_lagging else warnings
 
     def _blocks_readiness(self, problem: str) -> bool:
         return problem == "store_removed" or not self._wait.is_over
@@ -118,10 +134,14 @@ class SharedCache:
         """Return this node's progress in applying the cluster's purges.
 
         `lag` is the number of purges not yet applied. `catchup_active` is 1 while the node is
-        applying purges that it missed, and otherwise 0.
+        applying purges that it missed, and `revalidating` is 1 while it may be missing some.
         """
         behind = self._plane.purges.last_sequence - self._purges.position
-        return {"catchup_active": int(self._purges.is_catching_up), "lag": max(0, behind)}
+        return {
+            "catchup_active": int(self._purges.is_catching_up),
+            "lag": max(0, behind),
+            "revalidating": int(self._lag.is_lagging),
+        }
 
     def pattern_stats(self) -> dict[str, Any]:
         """Return statistics on the access patterns stored here, and on those this node records."""
@@ -161,6 +181,7 @@ class SharedCache:
             "purge_position": self._purges.position,
             "purge_last": plane.purges.last_sequence,
             "purge_catchup": self._purges.is_catching_up,
+            "purge_revalidating": self._lag.is_lagging,
             "patterns": self.pattern_stats(),
             "pending": len(member.pending),
             "counts": {

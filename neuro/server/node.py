@@ -328,7 +328,10 @@ class Node:
             warmer = WarmupGate(
                 self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
             )
-        self.shared = SharedCache(plane, shared, store, control, pattern_recorder, warmer)
+        lag_ms = self._config.cluster.purge_lag_max_ms
+        self.shared = SharedCache(
+            plane, shared, store, control, pattern_recorder, warmer, purge_lag_max_ms=lag_ms
+        )
 
     def _follow_own_log(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None] | None:
         return None if self.status is None else self.status.follow_log(filters, 0)

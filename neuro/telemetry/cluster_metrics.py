@@ -53,6 +53,7 @@ _PURGE_GAUGES: Final = (
         "1 while purges may have been missed, so objects from before the restart are not served",
     ),
     ("lag", "Cluster purges known to this node and not yet applied"),
+    ("revalidating", "1 while objects are revalidated because the node may be missing purges"),
 )
 
 

@@ -14,6 +14,7 @@ import pytest
 from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model
 from neuro.prefetch.predictors.model_store import ModelStore
 from tests.nodes.node_process import ServedNode, request, wait_until
+from tests.nodes.recording_origin import RecordingOrigin
 from tests.ports import reserve_port
 from tests.prefetch.predictors.test_model_store import make_model
 from tests.purge.test_node import TOKEN, TaggingOrigin, purge
@@ -35,7 +36,9 @@ def bootstrap_args(*nodes: int) -> tuple[str, str]:
 class SharingCluster:
     """Node processes by ID."""
 
-    def __init__(self, directory: Path, origin: TaggingOrigin, *cluster: str) -> None:
+    def __init__(
+        self, directory: Path, origin: TaggingOrigin | RecordingOrigin, *cluster: str
+    ) -> None:
         """`cluster` holds the discovery arguments. Without it, the nodes bootstrap a cluster."""
         token = directory / "purge.token"
         token.write_text(TOKEN)

@@ -40,8 +40,9 @@ def start(cluster: SharingCluster, *nodes: int) -> None:
 def serves_without(node: ServedNode, fault: str) -> None:
     """Wait until the node is ready, and check that `/readyz` names what is missing."""
     node.wait_until_ready()
+    wait_until(lambda: "purges_lagging" in node.get_json("/readyz")[1]["warnings"], "the warning")
     _, readiness = node.get_json("/readyz")
-    assert readiness == {"ready": True, "reasons": [], "warnings": [fault]}
+    assert readiness == {"ready": True, "reasons": [], "warnings": [fault, "purges_lagging"]}
 
 
 def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_away(
@@ -69,6 +70,7 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
         assert cluster.get(2, "/b") == "/b 2", "it may have been purged without this node knowing"
         start(cluster, 1)
         wait_until(lambda: not cluster.shared(2)["purge_catchup"], "the purges are known")
+        wait_until(lambda: not cluster.shared(2)["purge_revalidating"], "the lag has ended")
         assert cluster.nodes[2].get_json("/readyz") == (200, {"ready": True, "reasons": []})
         assert cluster.get(2, "/b") == "/b 2"
         assert cluster.get(2, "/c") == "/c 1", "unpurged objects are restored"
@@ -106,6 +108,7 @@ def test_a_node_starts_and_serves_while_etcd_is_down(origin: TaggingOrigin, tmp_
         assert cluster.get(1, "/a") == "/a 1"
         server.start()
         wait_until(lambda: not cluster.shared(1)["purge_catchup"], "the purges are known")
+        wait_until(lambda: not cluster.shared(1)["purge_revalidating"], "the lag has ended")
         assert cluster.get(1, "/a") == "/a 1"
     finally:
         for node in list(cluster.nodes):

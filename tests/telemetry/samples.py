@@ -162,7 +162,7 @@ class PurgeStats:
     """A node that may have missed purges."""
 
     def purge_stats(self) -> dict[str, int]:
-        return {"catchup_active": 1, "lag": 2}
+        return {"catchup_active": 1, "lag": 2, "revalidating": 1}
 
 
 def https_state() -> dict[str, Any]:

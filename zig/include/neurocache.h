@@ -377,6 +377,16 @@ nc_status nc_slab_detach(nc_slab *slab, uint64_t bytes_max, nc_detach_report *ou
 /* Return the generation of the newest fill. A purge issued now applies up to it. */
 uint32_t nc_slab_generation(nc_slab *slab);
 /*
+ * Begin a new revalidation round, or end the current one. During a round, the engine does not serve
+ * a site's object from before the round until nc_object_mark_revalidated was called for it. The
+ * cache file is not written. Calls must not be concurrent.
+ */
+void nc_purge_set_revalidating(nc_slab *slab, uint32_t is_on);
+uint32_t nc_purge_is_revalidating(nc_slab *slab);
+/* Return 1 if the current round still applies to this pinned object. */
+uint32_t nc_object_needs_revalidation(nc_slab *slab, nc_object object);
+nc_status nc_object_mark_revalidated(nc_slab *slab, nc_object object);
+/*
  * Replace the active purge rules with a copy of `rules`, which may be empty. From now on the engine
  * does not find matching objects. nc_object_acquire finds them only after a soft purge, as stale
  * objects.

@@ -147,5 +147,8 @@ class Shared(TypedDict):
     purge_catchup: Annotated[
         bool, "Whether objects from before the restart are withheld until missed purges are applied"
     ]
+    purge_revalidating: Annotated[
+        bool, "Whether objects are revalidated because `cluster.purge_lag_max` is exceeded"
+    ]
     pending: Annotated[int, "Announcements that are not sent yet"]
     counts: dict[str, int]

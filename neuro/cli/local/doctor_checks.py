@@ -50,6 +50,8 @@ _FIXES: Final = {
     "config_behind": "fix the error that `neurocache ctl config history` shows, then reload or "
     "push the configuration",
     "purges_replaying": "wait until the node has applied the purges that it missed while down",
+    "purges_lagging": "check this node's disk and its connection to the leader or etcd; until it "
+    "receives purges again, it revalidates cached objects",
     "warming": "wait until the node has copied the most popular objects from its peers",
     "etcd_unreachable": "start etcd; `neurocache ctl status` shows the connection error",
     "store_corrupt": f"repair or replace the corrupt member, see {_OPERATIONS_GUIDE}",

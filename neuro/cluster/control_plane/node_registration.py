@@ -83,6 +83,8 @@ class NodeRegistration:
         self.counts = AccessCounts()
         self.epoch = 0
         """Epoch of the current lease, or 0 if there is none."""
+        self.renewed_at_s = 0.0
+        """Event loop time at which the last successful lease request was sent."""
         self.load = 0
         self.batches_sent = 0
         self.changes_sent = 0
@@ -139,7 +141,7 @@ class NodeRegistration:
         while True:
             pause_s = self._settings.retry_s
             self._is_due.clear()
-            epoch = self.epoch
+            epoch, sent_s = self.epoch, asyncio.get_running_loop().time()
             try:
                 if epoch:
                     await self._channel.renew(epoch, self.load)
@@ -147,6 +149,7 @@ class NodeRegistration:
                     self.epoch = await self._channel.join(self.load)
                     self._has_lease.set()
                     self.on_epoch(self.epoch)
+                self.renewed_at_s = sent_s
                 pause_s = self._settings.renew_s
             except LeaseLost:
                 self.lose_lease(epoch)
@@ -310,8 +313,10 @@ class ControlPlaneSettings:
     purge_attempt_ms: int = 1_000
     purge_timeout_s: float = 4.0
     """How long a purge is retried: twice the longest election timeout, to survive a failover."""
+    purge_lag_max_ms: int = 0
+    """`cluster.purge_lag_max`. Lease renewals measure the lag, so a short limit needs more."""
 
     @property
     def renew_s(self) -> float:
         """Lease renewal interval, which allows three attempts before the lease expires."""
-        return self.lease_ttl_ms / 3_000
+        return min(self.lease_ttl_ms, self.purge_lag_max_ms or self.lease_ttl_ms) / 3_000

@@ -86,6 +86,11 @@ class ClusterPurgeLog:
         """Sequence number of the newest purge in the local replica."""
         return self._log.machine.purges.last_sequence
 
+    @property
+    def synced_at_s(self) -> float:
+        """Event loop time up to which all committed purges are known to be in the local replica."""
+        return self._member.renewed_at_s
+
     async def append(self, purge: Purge) -> int:
         """Commit a purge to the cluster and return its sequence number."""
         message = purge.to_bytes()

@@ -85,7 +85,7 @@ class EtcdControlPlane:
     async def _start_parts(self, stack: contextlib.AsyncExitStack) -> None:
         config = self._config
         await self._reject_kv_clients(stack)
-        settings = ControlPlaneSettings()
+        settings = ControlPlaneSettings(purge_lag_max_ms=config.cluster.purge_lag_max_ms)
         client = self._client = EtcdClient(self._make_access(stack))
         silence_s = settings.lease_ttl_ms / _MS_PER_S
         log = self._log = EtcdLog(client, config.cluster.name, config.node.id, silence_s=silence_s)

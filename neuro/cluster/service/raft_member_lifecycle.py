@@ -17,6 +17,7 @@ from neuro.clock import BootClock, SystemClock
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
+from neuro.cluster.control_plane.node_registration import ControlPlaneSettings
 from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.feature_versions import get_supported_version
 from neuro.cluster.log.filesystem_interface import DiskFull
@@ -210,7 +211,8 @@ class RaftControlPlane:
         stack.push_async_callback(clock.close)
         log = RaftLog(driver, self._state)
         stack.callback(log.close)
-        plane = self.plane = ClusterControlPlane(log, self._content_address)
+        settings = ControlPlaneSettings(purge_lag_max_ms=self._config.cluster.purge_lag_max_ms)
+        plane = self.plane = ClusterControlPlane(log, self._content_address, settings=settings)
         plane.start()
         stack.push_async_callback(plane.stop)
         return plane

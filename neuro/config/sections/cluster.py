@@ -88,6 +88,16 @@ class ClusterConfig:
         default=False,
         flag="--leave-on-shutdown",
     )
+    purge_lag_max_ms: int = option(
+        DURATION,
+        "How long a cluster node serves its cache without knowing that it has all purges, for "
+        "example without a leader. After that, it revalidates each object once per this interval. "
+        "At least 1s; 0 disables the limit. A single node is exempt",
+        reason="longer than a leader election, so that a failover causes no origin requests",
+        default=15_000,
+        flag="--purge-lag-max",
+        minimum=0,
+    )
     shared_config: bool = option(
         BOOLEAN,
         "Take the sites and the `[https]`, `[zone]`, `[origin]`, `[cache]` and `[policy]` "

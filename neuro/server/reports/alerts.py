@@ -166,6 +166,9 @@ def _check_node(status: Mapping[str, Any]) -> Iterator[Row]:
     shared = status["shared"]
     if shared is not None and (error := shared["control_plane"].get("error")):
         yield "error", f"control plane: {error}", "neurocache ctl status"
+    if shared is not None and shared.get("purge_revalidating"):
+        text = "this node may be missing purges, so it revalidates cached objects with the origin"
+        yield "warning", text, "neurocache doctor"
     if shared is not None and shared.get("purge_catchup") and status.get("ready"):
         text = "objects cached before the restart are not served until missed purges are applied"
         yield "warning", text, "neurocache ctl health"

@@ -1170,6 +1170,8 @@ export interface Shared {
   purge_last: number;
   /** Whether objects from before the restart are withheld until missed purges are applied */
   purge_catchup: boolean;
+  /** Whether objects are revalidated because `cluster.purge_lag_max` is exceeded */
+  purge_revalidating: boolean;
   /** Announcements that are not sent yet */
   pending: number;
   counts: Record<string, number>;

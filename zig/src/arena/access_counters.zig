@@ -50,18 +50,23 @@ pub const Pins = extern struct {
 pub const AccessCounters = struct {
     pins: memory.Table(Pins),
     hits: memory.Table(Atomic(u8)),
+    /// Uses memory only once the node has had to force revalidation, so `bytes_per_page` omits it.
+    revalidated: memory.Table(Atomic(u32)),
 
     pub const bytes_per_page = entries_per_page * (@sizeOf(Pins) + 1);
 
     pub fn init(failpoint: *memory.Failpoint, page_count: usize) memory.Error!AccessCounters {
         var pins = try memory.Table(Pins).initSparse(failpoint, page_count * entries_per_page);
         errdefer pins.deinit();
-        return .{ .pins = pins, .hits = try .initSparse(failpoint, page_count * entries_per_page) };
+        var hits = try memory.Table(Atomic(u8)).initSparse(failpoint, page_count * entries_per_page);
+        errdefer hits.deinit();
+        return .{ .pins = pins, .hits = hits, .revalidated = try .initSparse(failpoint, page_count * entries_per_page) };
     }
 
     pub fn deinit(self: *AccessCounters) void {
         self.pins.deinit();
         self.hits.deinit();
+        self.revalidated.deinit();
     }
 
     pub inline fn pinsAt(self: *const AccessCounters, ref: u32) *Pins {
@@ -73,11 +78,16 @@ pub const AccessCounters = struct {
         return &self.hits.items[ref / (entry_bytes / unit_bytes)];
     }
 
+    /// Return the last round in which the object was revalidated (slab/revalidation_rounds.zig).
+    pub inline fn revalidatedAt(self: *const AccessCounters, ref: u32) *Atomic(u32) {
+        return &self.revalidated.items[ref / (entry_bytes / unit_bytes)];
+    }
+
     /// Free the memory of a slab page's counters. No reader may have access to the page.
     pub fn release(self: *AccessCounters, page: usize) void {
         // A larger OS page would include the counters of other slab pages.
         if (getpagesize() > entries_per_page) return;
-        inline for (.{ self.pins.items, self.hits.items }) |items| {
+        inline for (.{ self.pins.items, self.hits.items, self.revalidated.items }) |items| {
             const bytes = std.mem.sliceAsBytes(items[page * entries_per_page ..][0..entries_per_page]);
             _ = std.c.madvise(@ptrCast(@alignCast(bytes.ptr)), bytes.len, std.c.MADV.DONTNEED);
         }

@@ -106,6 +106,7 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
     if (object.flags() & object_of.flag_needs_python != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .python;
     if (!shareability.includes(request, object)) return .python;
     if (object.state() != .live) return .python;
+    if (loop.slab.needsRevalidation(object) and !request.is_object_api) return .python;
     if (request.method != .head and !quarantine.isServable(loop.slab, object, loop.stats.requests)) return .python;
     const expires: u64 = object.expires();
     if (loop.wall_s < expires) return if (mayForceRevalidation(request, object)) .python else .fresh;

@@ -113,7 +113,7 @@ fn effectOf(rule: *const Rule, generation: u32) Effect {
 }
 
 /// Whether `generation` is at most `bound`, allowing for wraparound. A bound of 0 matches nothing.
-fn isUpTo(generation: u32, bound: u32) bool {
+pub fn isUpTo(generation: u32, bound: u32) bool {
     return bound != 0 and @as(i32, @bitCast(generation -% bound)) <= 0;
 }
 

@@ -54,6 +54,14 @@ export fn nc_slab_generation(slab: *Slab) u32 {
     return slab.generation.load(.monotonic);
 }
 
+export fn nc_purge_set_revalidating(slab: *Slab, is_on: u32) void {
+    slab.revalidation.advance(if (is_on == 0) 0 else @max(1, slab.generation.load(.monotonic)));
+}
+
+export fn nc_purge_is_revalidating(slab: *Slab) u32 {
+    return @intFromBool(slab.revalidation.isActive());
+}
+
 export fn nc_purge_enforce(slab: *Slab, given: *const PurgeRules) abi.Status {
     const rules = rulesOf(given) orelse return .invalid;
     purge.enforce(slab, &rules) catch |reason| return abi.statusOf(reason);

@@ -43,6 +43,7 @@ const space = @import("maintenance/reclaim.zig");
 pub const Hash = object_module.Hash;
 pub const Object = object_module.Object;
 pub const State = object_module.State;
+const revalidation_rounds = @import("revalidation_rounds.zig");
 const Pins = @import("../arena/access_counters.zig").Pins;
 const Extent = object_module.Extent;
 const ExtentHeader = object_module.ExtentHeader;
@@ -92,6 +93,7 @@ pub const Slab = struct {
     checksum_seed: u32,
     journal: journal.Journal,
     purge: purge.Purge = .{},
+    revalidation: revalidation_rounds.Rounds = .{},
     changes: changes.Changes = .{},
     recovery: recovery.RecoveryScan = .{},
     maintenance: maintenance.Maintenance,
@@ -282,6 +284,8 @@ pub const Slab = struct {
     }
 
     pub const findMany = lookups.findMany;
+    pub const needsRevalidation = revalidation_rounds.isDue;
+    pub const markRevalidated = revalidation_rounds.markRevalidated;
 
     pub inline fn findMatch(self: *Slab, hash: Hash, key: []const u8) ?index_module.Match {
         return self.index.find(hash.lo, lookups.KeyIs{ .slab = self, .hash = hash.lo, .key = key });

@@ -26,6 +26,7 @@ const checksum = @import("../checksum.zig");
 const size_class = @import("../../size_class.zig");
 const space = @import("reclaim.zig");
 const Index = @import("../index.zig").Index;
+const revalidation_rounds = @import("../revalidation_rounds.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = object_module.Object;
 const Extent = object_module.Extent;
@@ -317,6 +318,7 @@ pub fn unpinCopy(slab: *Slab, object: *Object) void {
 fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     const to = slab.pages.object(ref);
     slab.hitsOf(to).store(slab.hitsOf(from).load(.monotonic), .monotonic);
+    revalidation_rounds.copyMark(slab, from, to);
     to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
     const lasting = object_module.mark_extents | object_module.mark_any_cookie | object_module.mark_retained;
