@@ -16,58 +16,16 @@ import pytest
 
 from bench.configs import report, run
 from bench.configs.cells import Cell
-from bench.configs.columns import WITHOUT_ORIGIN
 from bench.configs.rows import ROWS, Row
 from bench.configs.servers import Node, Origin
 from bench.hits.run import running
 from bench.misses.servers import start
 from neuro.cli.local.site_config_templates import RECIPES
 
-SLOW_PATH_CELLS = {
-    "default": "stale new-tagged new-via",
-    "https": "stale",
-    "wordpress": "stale set-cookie logged-in new",
-    "mediawiki": "stale set-cookie logged-in new",
-    "mastodon": "stale set-cookie logged-in new",
-    "django": "stale set-cookie logged-in new",
-    "nextjs": "stale set-cookie logged-in new",
-    "php": "stale set-cookie logged-in new",
-    "webdav": "hit 304 range 404 stale set-cookie logged-in new",
-    "mirror": "set-cookie logged-in new",
-    "video": "stale set-cookie logged-in new",
-    "response-headers": "stale",
-    "response-headers-path": "stale",
-    "request-headers": "stale set-cookie logged-in new",
-    "cors-any": "stale set-cookie logged-in new",
-    "cors-listed": "stale set-cookie logged-in new",
-    "compression": "stale set-cookie logged-in new",
-    "rate-limit": "stale",
-    "deny-1": "stale",
-    "user-agent": "stale",
-    "rules-100": "stale set-cookie logged-in new",
-    "password": "stale",
-    "signed-urls": "stale set-cookie logged-in new",
-    "redirect": "stale",
-    "redirect-utf8-urls": "stale",
-    "rewrite": "stale set-cookie logged-in new",
-    "cookie-bypass": "stale logged-in",
-    "signed-in-bypass": "stale logged-in",
-    "ttl-rule": "stale set-cookie logged-in new",
-    "query-key": "stale",
-    "device-key": "stale set-cookie logged-in new",
-    "error-page": "stale",
-    "two-origins": "stale set-cookie logged-in new",
-    "health-checks": "stale",
-    "https-origin": "stale",
-    "access-log": "stale",
-    "trusted-proxies": "stale",
-    "staleness-budget": "stale set-cookie logged-in new",
-}
+SLOW_PATH_CELLS = {"webdav": "range"}
 """The columns of each row that still need Python. Remove a cell when the engine serves it."""
 
 SINGLE_NODE_ROWS = [name for name, row in ROWS.items() if row.nodes == 1]
-UNTESTED_COLUMNS = ("new-2MB", "new-300kB")
-"""The path of a large miss depends on how fast its body arrives."""
 MISSES = 5
 HIT = report.Run("default", "hit", "neurocache", 1_000, 0, 30_000, 0, 0)
 NGINX_HIT = replace(HIT, server="nginx", cpu_us=60_000)
@@ -99,11 +57,7 @@ def plans() -> Iterator[dict[str, Plan]]:
         for node in nodes:
             node.wait_until_ready()
             for row in node.rows:
-                columns = [
-                    replace(column, urls=min(column.urls, 1))
-                    for column in row.columns
-                    if column.name not in UNTESTED_COLUMNS
-                ]
+                columns = [replace(column, urls=min(column.urls, 1)) for column in row.columns]
                 cells = [Cell(row, column, [node]) for column in columns]
                 prepared[row.name] = [(cell, cell.prepare(MISSES)) for cell in cells]
         yield prepared
@@ -122,11 +76,7 @@ def list_slow_path_columns(plan: Plan) -> Iterator[str]:
         statuses = [each.status for each in responses if (column.status, each.status) != (429, 200)]
         assert set(statuses) == {column.status}, column.name
         before, total = total, node.count_slow_path()
-        # The first misses install templates, and a miss also falls back if its origin is slow.
-        tolerated = (
-            len(responses) - len(statuses) if column.name in WITHOUT_ORIGIN else len(responses) - 1
-        )
-        if total - before > tolerated:
+        if total > before:
             yield column.name
 
 

@@ -56,7 +56,8 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     var stale: ?*Object = null;
     if (found.object) |object| {
         const meta = try readMetadata(scratch, object);
-        if (is_purging or !std.mem.eql(u8, meta.rules_digest, miss.snapshot.settings.rules_digest)) return error.Unsupported;
+        if (is_purging or loop.slab.needsRevalidation(object)) return error.Unsupported;
+        if (!std.mem.eql(u8, meta.rules_digest, miss.snapshot.settings.rules_digest)) return error.Unsupported;
         if (!shareability.includes(&miss.snapshot.request, object)) {
             setForward(miss, .bypass);
         } else if (try planReuse(miss, scratch, object, &meta)) |final| return final else stale = object;
@@ -132,7 +133,7 @@ fn planReuse(miss: *Miss, scratch: *Scratch, object: *Object, meta: *const Metad
     } else if (decision.reason == .fresh and (is_filling or miss.wait_count > 0)) {
         return .{ .serve = object };
     } else if (decision.is_allowed or is_filling) return error.Unsupported;
-    if (settings.has_staleness_budget) return error.Unsupported;
+    if (settings.has_staleness_budget and !miss.is_background) return error.Unsupported;
 
     miss.forward = if (miss.is_background or decision.reason == .stale) .stale else .request;
     miss.reason = decision.reason.code();

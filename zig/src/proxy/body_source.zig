@@ -105,7 +105,7 @@ pub const Source = struct {
     pub fn gather(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
         self.awaited.mask = 0;
         if (self.position == self.end and self.hasMoreSlices()) self.nextSlice(slab);
-        if (self.continues_as_stream and self.position == self.object.?.filled() and self.frameRest().len == 0) self.becomeStream(slab);
+        if (self.continues_as_stream and !self.has_run and self.position == self.object.?.filled() and self.frameRest().len == 0) self.becomeStream(slab);
         if (self.read_ahead.isDue()) self.requestReadAhead(slab);
         return switch (self.kind) {
             .none => .finished,
@@ -138,12 +138,8 @@ pub const Source = struct {
         self.end = part.end;
     }
 
-    /// End the last chunk of an aborted fill, and then ask for the rest with a WRITABLE event.
+    /// Leave an aborted fill that has been sent, and ask for the rest with a WRITABLE event.
     fn becomeStream(self: *Source, slab: *Slab) void {
-        if (self.has_run) {
-            self.has_run = false;
-            return self.setFrame(&.{"\r\n"});
-        }
         const rest = if (self.end == types.length_unknown) self.end else self.end - self.position;
         const stream = Source{ .kind = .stream, .is_chunked = self.is_chunked, .declared_length = rest, .sent = self.sent, .since_writable = types.write_low_bytes + 1 };
         self.release(slab);
@@ -275,6 +271,12 @@ pub const Source = struct {
                 self.setFrame(&.{ separator, size, "\r\n" });
                 self.has_run = true;
             }
+            return .more;
+        }
+        if (self.position < end and self.has_run) {
+            // End the chunk before waiting, because many clients read only whole chunks.
+            self.has_run = false;
+            self.setFrame(&.{separator});
             return .more;
         }
         // Readers of an aborted fill get the bytes written so far before they are aborted.

@@ -7,16 +7,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.fetch.comparison import Case, compare_paths
 from tests.nodes.edge import run_edge
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from tests.nodes.edge import Origin, OriginRequest
+    from tests.nodes.edge import Origin
 
-CHECKED_COUNT = 100
-"""The test runs until so many misses have been compared; most odd requests go to Python."""
-SEEDS_MAX = 5_000
+CASE_COUNT = 300
 MODIFIED = b"Sun, 06 Nov 1994 08:49:59 GMT"
 DATES = (
     *(MODIFIED, MODIFIED.lower(), MODIFIED + b"; length=4", b"Sun, 06 Nov 1994 08:49:60 GMT"),
@@ -72,31 +71,21 @@ def draw_headers(
     return lines
 
 
+def draw_case(rng: random.Random) -> Case:
+    names = [*rng.sample(list(RESPONSE_PARTS), 1), rng.choice((b"ETag", b"Last-Modified"))]
+    response = draw_headers(rng, RESPONSE_PARTS, names)
+    response.append(b"Cache-Control: " + rng.choice(LIFETIMES))
+    requests = []
+    for _ in range(2):
+        names = rng.sample(list(REQUEST_PARTS), 2)
+        names.append(rng.choice((b"If-None-Match", b"If-Modified-Since")))
+        requests.append(draw_headers(rng, REQUEST_PARTS, names))
+    return Case(b"200", response, requests)
+
+
 @pytest.mark.slow
-async def test_the_self_check_finds_no_mismatch_for_odd_header_values(origin: Origin) -> None:
-    response_lines: list[bytes] = []
-
-    @origin.on(b"/a")
-    async def respond(request: OriginRequest) -> None:
-        is_current = request.get(b"if-none-match") == b'"abc"'
-        body, status = (b"", b"304") if is_current else (b"body", b"200")
-        await request.respond(body, *response_lines, status=status)
-
-    async with run_edge(origin.url, fast_path=True) as edge:
-        for seed in range(SEEDS_MAX):
-            if edge.count("shadow_checks") >= CHECKED_COUNT:
-                break
-            rng = random.Random(seed)
-            names = [*rng.sample(list(RESPONSE_PARTS), 1), rng.choice((b"ETag", b"Last-Modified"))]
-            response_lines[:] = draw_headers(rng, RESPONSE_PARTS, names)
-            response_lines.append(b"Cache-Control: " + rng.choice(LIFETIMES))
-            for _ in range(2):
-                names = rng.sample(list(REQUEST_PARTS), 2)
-                names.append(rng.choice((b"If-None-Match", b"If-Modified-Since")))
-                lines = draw_headers(rng, REQUEST_PARTS, names)
-                await edge.get(b"/a?%d" % seed, *lines)
-                assert edge.count("shadow_mismatches") == 0, (seed, lines, response_lines)
-        assert edge.count("shadow_checks") >= CHECKED_COUNT
+async def test_both_paths_treat_odd_header_values_alike(origin: Origin) -> None:
+    await compare_paths(origin, [draw_case(random.Random(seed)) for seed in range(CASE_COUNT)])
 
 
 async def test_hits_and_misses_evaluate_odd_conditionals_like_python(origin: Origin) -> None:

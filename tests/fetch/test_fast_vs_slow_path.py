@@ -6,32 +6,29 @@ Clients and the origin must see the same traffic on both paths, including on rep
 from __future__ import annotations
 
 import random
-import re
 import time
 from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.cli.local.site_config_templates import RECIPES
 from neuro.http.dates import format_date
-from tests.nodes.edge import run_edge
+from tests.fetch.comparison import Case, compare_paths
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.nodes.edge import Edge, Origin, OriginRequest
+    from tests.nodes.edge import Origin
 
 
 NOW_S = int(time.time())
-CASE_COUNT = 150
-ATTEMPTS_MAX = 5
-LAG_S = 0.02
-"""Maximum lag of a coarse clock."""
+CASE_COUNT = 300
 DIRECTIVES = (
     *(b"max-age=9000", b"max-age=9000", b"max-age=0", b"s-maxage=9000", b"public", b"private"),
     *(b"no-store", b"no-cache", b'no-cache="X-Own"', b'private="X-Own"', b"must-revalidate"),
     *(b"stale-if-error=60", b"max-age=x", b"immutable", b"no-transform"),
 )
-TOLD = (
+RESPONSE_HEADERS = (
     (b"ETag", b'"1"', b'W/"1"', b"bare"),
     (b"Last-Modified", format_date(NOW_S - 900_000), format_date(NOW_S + 9_000), b"never"),
     (b"Expires", format_date(NOW_S + 9_000), format_date(NOW_S - 9_000), b"0"),
@@ -44,6 +41,8 @@ TOLD = (
     (b"Connection", b"keep-alive", b"X-Own"),
     (b"Access-Control-Allow-Origin", b"*", b"https://a.example"),
     (b"Pragma", b"no-cache"),
+    (b"Surrogate-Key", b"a b"),
+    (b"Surrogate-Control", b"max-age=9000"),
     (b"X-Own", b"1", b""),
 )
 REQUEST_HEADERS = (
@@ -56,9 +55,25 @@ REQUEST_HEADERS = (
     (b"Cache-Control", b"no-cache", b"max-age=0", b"no-store"),
     (b"Origin", b"https://a.example"),
     (b"X-Forwarded-Host", b"evil.example"),
+    (b"X-Api-Key", b"1"),
+    (b"Via", b"1.1 google"),
     (b"X-Original-URL", b"/admin"),
 )
 STATUSES = (b"200", b"200", b"200", b"200", b"203", b"301", b"302", b"403", b"404", b"410", b"500")
+SITES = {
+    "plain": "",
+    "wordpress": RECIPES["wordpress"].rules,
+    "django": RECIPES["django"].rules,
+    "edits": """
+        x_cache = true
+        cache.set_cookie = "strip"
+        key = { cookies = ["session"], device = true }
+        cors.origins = ["https://a.example"]
+        ttl = [{ ttl = "1h", mode = "override" }]
+        rewrite = [{ path = "/*", to = "/$1?rewritten" }]
+        request_headers = [{ remove = ["Accept-Language"], set = { X-Secret = "1" } }]
+    """,
+}
 
 
 def draw_lines(dice: random.Random, choices: Sequence[Sequence[bytes]], most: int) -> list[bytes]:
@@ -66,50 +81,16 @@ def draw_lines(dice: random.Random, choices: Sequence[Sequence[bytes]], most: in
     return [name + b": " + dice.choice(values) for name, *values in chosen]
 
 
-def without_times(lines: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    return [
-        (name, b"" if name in (b"Date", b"Age") else re.sub(rb"ttl=-?\d+", b"", value))
-        for name, value in lines
-    ]
-
-
-async def play(edge: Edge, origin: Origin, seed: int, attempt: int) -> list[object]:
-    """Send three requests for one URL, and return everything that client and origin saw."""
-    dice, target = random.Random(seed), b"/%d/%d" % (seed, attempt)
-    status, told = dice.choice(STATUSES), draw_lines(dice, TOLD, 5)
+def draw_case(dice: random.Random) -> Case:
+    response = draw_lines(dice, RESPONSE_HEADERS, 7)
     if directives := dice.sample(DIRECTIVES, dice.randrange(3)):
-        told.append(b"Cache-Control: " + b", ".join(directives))
-    seen: list[object] = []
-
-    @origin.on(target)
-    async def respond(request: OriginRequest) -> None:
-        seen.append(request.lines)
-        if request.get(b"if-none-match") == b'"1"' and status == b"200":
-            await request.respond(b"", *told, status=b"304")
-        else:
-            await request.respond(b"body %d" % len(seen), *told, status=status)
-
-    first = draw_lines(dice, REQUEST_HEADERS, 4)
-    for requested in (first, draw_lines(dice, REQUEST_HEADERS, 3), first):
-        reply = await edge.get(target, *requested)
-        seen.append((requested, told, reply.status, without_times(reply.lines), reply.body))
-    return seen
+        response.append(b"Cache-Control: " + b", ".join(directives))
+    first, second = draw_lines(dice, REQUEST_HEADERS, 4), draw_lines(dice, REQUEST_HEADERS, 3)
+    return Case(dice.choice(STATUSES), response, [first, second, first])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("start", [0, CASE_COUNT])
-async def test_fast_and_slow_path_are_indistinguishable(origin: Origin, start: int) -> None:
-    async with (
-        run_edge(origin.url, fast_path=True) as fast,
-        run_edge(origin.url, fast_path=False) as slow,
-    ):
-        for seed in range(start, start + CASE_COUNT):
-            for attempt in range(1, ATTEMPTS_MAX + 1):
-                began_s = int(time.time() - LAG_S)
-                one, other = [await play(edge, origin, seed, attempt) for edge in (fast, slow)]
-                # If the clock ticked in between, the object may have expired on only one path.
-                if one == other or int(time.time()) == began_s or attempt == ATTEMPTS_MAX:
-                    assert one == other, seed
-                    break
-        assert fast.count("fast_path_fetches") > CASE_COUNT
-        assert slow.count("fast_path_fetches") == 0
+@pytest.mark.parametrize("site", SITES)
+async def test_fast_and_slow_path_are_indistinguishable(origin: Origin, site: str) -> None:
+    cases = [draw_case(random.Random(f"{site} {seed}")) for seed in range(CASE_COUNT)]
+    await compare_paths(origin, cases, SITES[site])

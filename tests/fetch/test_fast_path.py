@@ -90,14 +90,19 @@ async def test_burst_on_all_threads_is_one_origin_request(
         await go.wait()
         await request.respond(b"hello", FRESH)
 
-    for number in range(5):
+    # Requests that have waited for 500 ms continue in Python, so repeat until a burst was faster.
+    rounds_without_python = 0
+    for number in range(200):
         go.clear()
-        before = edge.count("requests")
+        before, handed_over = edge.count("requests"), edge.count("handed_over")
         crowd = asyncio.gather(*(edge.get(b"/a?%d" % number) for _ in range(24)))
         await poll_until(lambda: edge.count("requests") == before + 24)  # noqa: B023
         go.set()
         assert {reply.body for reply in await crowd} == {b"hello"}
-    assert set(origin.counts.values()) == {1}
+        rounds_without_python += edge.count("handed_over") == handed_over
+        if rounds_without_python == 5:
+            break
+    assert (set(origin.counts.values()), rounds_without_python) == ({1}, 5)
 
 
 async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: Origin) -> None:
