@@ -416,6 +416,7 @@ cdef class Slab:
 
 
 include "parts/site_rules.pxi"
+include "parts/encoder.pxi"
 include "parts/slab_objects.pxi"
 include "parts/slab_eviction_policy.pxi"
 

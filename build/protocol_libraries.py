@@ -36,6 +36,8 @@ ARCHIVES = (
     *("libz.a", "libbrotlienc.a", "libbrotlicommon.a", "libzstd.a"),
 )
 """In link order: each library comes before those that it depends on."""
+DESCRIPTIONS = ("zlib.pc", "libbrotlienc.pc", "libzstd.pc")
+"""pkg-config files, which are kept in lib/pkgconfig. The SBOM reads the versions from them."""
 SHARED = {
     "libssl.so.3": "libssl3",
     "libcrypto.so.3": "libssl3",
@@ -58,7 +60,7 @@ def library_folder() -> Path:
     missing = [name for name in ARCHIVES if not (folder / "lib" / name).exists()]
     if named and missing:
         raise SystemExit(f"{FOLDER_VARIABLE}={named}: no lib/{missing[0]} there")
-    if missing:
+    if missing or not (named or (folder / "lib" / "pkgconfig").exists()):
         _fetch(folder)
     return folder
 
@@ -98,10 +100,13 @@ def _fetch(folder: Path) -> None:
         for package in sorted(work.glob("*.deb")):
             _run("dpkg-deb", "-x", str(package), str(work / "root"))
         staging = work / "whole"
-        (staging / "lib").mkdir(parents=True)
+        (staging / "lib" / "pkgconfig").mkdir(parents=True)
         for name in ARCHIVES:
             (found,) = (work / "root").rglob(name)
             found.rename(staging / "lib" / name)
+        for name in DESCRIPTIONS:
+            (found,) = (work / "root").rglob(name)
+            found.rename(staging / "lib" / "pkgconfig" / name)
         (work / "root" / "usr" / "include").rename(staging / "include")
         shutil.rmtree(folder, ignore_errors=True)
         staging.rename(folder)  # Atomic, even if two builds run concurrently.

@@ -181,12 +181,14 @@ def describe_compiled_code(include: Path) -> Iterator[Notice]:
     """Yield the notices of the interpreter and of code that is linked statically.
 
     Args:
-        include: The directory with the headers of the HTTP/2 and HTTP/3 libraries.
+        include: The directory with the headers of the libraries that the engine links.
     """
     python = Path(sysconfig.get_path("stdlib"), "LICENSE.txt").read_text()
     yield Notice(f"CPython {platform.python_version()}", "PSF-2.0", python)
     for name, header in _HEADERS.items():
         yield Notice(name, "MIT", (include / header).read_text().partition("*/")[0] + "*/")
+    yield Notice("zlib", "Zlib", (include / "zlib.h").read_text().partition("*/")[0] + "*/")
+    yield Notice("libbrotlienc", "MIT", _read_texts(metadata.distribution("brotli")))
     zig = metadata.distribution("ziglang")
     for name, path in (("Zig standard library", "LICENSE"), ("musl", "lib/libc/musl/COPYRIGHT")):
         yield Notice(name, "MIT", Path(str(zig.locate_file(f"ziglang/{path}"))).read_text())
@@ -195,7 +197,8 @@ def describe_compiled_code(include: Path) -> Iterator[Notice]:
         "GPL-2.0-or-later WITH Bootloader-exception",
         _read_texts(metadata.distribution("pyinstaller")),
     )
-    # These are compiled into Python packages that do not ship their license.
+    # These are compiled into Python packages that do not ship their license. The engine links
+    # zstd too.
     for name, license_name in (("libuv", "MIT"), ("zstd", "BSD-3-Clause")):
         yield Notice(name, license_name, (ROOT / "packaging/licenses" / f"{name}.txt").read_text())
 

@@ -1,7 +1,6 @@
-"""Python's part of the buffer budget, which zig/src/engine/buffer_budget_enforcement.zig enforces.
+"""Logs a warning when the engine closes connections to stay within the buffer budget.
 
-The monitor reports the memory of streaming compressors to the engine, which cannot measure it, and
-logs a warning when the engine closes connections to stay within the budget.
+zig/src/engine/buffer_budget_enforcement.zig enforces the budget.
 """
 
 from __future__ import annotations
@@ -11,22 +10,17 @@ import logging
 import math
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.abi_constants import Control
-from neuro.rules.compress import ENCODER_MEMORY
-
 if TYPE_CHECKING:
     from neuro.native import Engine
 
-REPORT_INTERVAL_S: Final = 0.1
+CHECK_INTERVAL_S: Final = 1.0
 WARNING_INTERVAL_S: Final = 60.0
-ENCODER_DIVISOR: Final = 4
-"""Full-size compressors may use this fraction of the budget."""
 
 _log = logging.getLogger("neuro.edge")
 
 
 class BufferMonitor:
-    """Periodic task that reports compressor memory to the engine and logs budget overruns."""
+    """Periodic task that logs budget overruns."""
 
     def __init__(self, engine: Engine, budget_bytes: int) -> None:
         self._engine = engine
@@ -36,21 +30,18 @@ class BufferMonitor:
         self._logged_s = -math.inf
 
     def start(self) -> None:
-        """Set the streaming compressors' memory limit, and start reporting their usage to the
-        engine.
-        """
-        ENCODER_MEMORY.full_size_bytes_max = self.budget_bytes // ENCODER_DIVISOR
-        self._report()
+        """Start checking."""
+        self._check()
 
     def stop(self) -> None:
-        """Stop reporting. Idempotent."""
+        """Stop checking. Idempotent."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _report(self) -> None:
+    def _check(self) -> None:
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(REPORT_INTERVAL_S, self._report)
-        drops = self._engine.control(Control.ENCODER_BYTES, b"", ENCODER_MEMORY.used_bytes)
+        self._timer = loop.call_later(CHECK_INTERVAL_S, self._check)
+        drops = self._engine.stats()["buffer_drops"]
         if drops > self._logged_drops and loop.time() - self._logged_s >= WARNING_INTERVAL_S:
             _log.warning(
                 "buffer budget exceeded, slowest connections closed",

@@ -1,24 +1,26 @@
-"""An origin's response as a site's rules reshape it: other fields, other bytes, same interface.
-
-Owns the wrapper that reads like an UpstreamResponse while its body is compressed or replaced.
-Never decides whether that happens.
-"""
+"""Wrappers that compress or replace the body of an origin response, and read like the original."""
 
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.http.content.digest import stated_digest
 
 if TYPE_CHECKING:
-    from neuro.rules.compress import Encoder
+    from neuro.native import Encoder
     from neuro.upstream.response import ResponseHead
 
 FLUSH_AFTER_S: Final = 0.02
 """How long an encoder may hold bytes back: events leave one by one, and a large file that arrives
 steadily is still compressed in large blocks."""
+
+STEP_BYTES_MAX: Final = 128 << 10
+"""Input that is compressed at once, in a few milliseconds. Responses take turns between steps."""
+
+_THREADS: Final = ThreadPoolExecutor(2, thread_name_prefix="encoder")
 
 
 class BodySource(Protocol):
@@ -44,10 +46,11 @@ class BodySource(Protocol):
 
 
 class EncodedResponse:
-    """A response whose body is compressed as it arrives; in one step where all of it is here.
+    """A response whose body is compressed as it arrives.
 
-    What the origin has sent reaches the client soon, whether or not more follows: an origin that
-    pauses has flushed. A digest that the origin stated is checked here, where its bytes end.
+    A small body that arrived with its headers is compressed at once and gets a Content-Length. Any
+    other is compressed on worker threads, and flushed when the origin pauses. A digest that the
+    origin stated is checked against the uncompressed bytes.
     """
 
     def __init__(self, source: BodySource, encoder: Encoder) -> None:
@@ -56,55 +59,62 @@ class EncodedResponse:
         self._encoder: Encoder | None = encoder
         self._digest = stated_digest(source.head.status, source.head.fields)
         self._reading: asyncio.Task[bytes] | None = None
-        self._flush_at_s: float | None = None  # None: the encoder holds nothing back
+        self._flush_at_s: float | None = None  # None if the encoder holds nothing back.
+        self._whole: bytes | None = None
         data = source.take_whole()
-        self._whole = None if data is None else self._encode(data) + self._finish()
+        self._input = data or b""
+        if data is not None and len(data) <= STEP_BYTES_MAX:
+            self._whole, self._encoder = encoder.finish(self._take_input()), None
         length = None if self._whole is None else len(self._whole)
         self.head = replace(source.head, content_length=length)
 
     @property
     def is_clean(self) -> bool:
-        """As the origin's own, and whether the bytes are those that it meant."""
+        """Whether the origin's response was framed correctly and matched its digest."""
         return self._source.is_clean and (self._digest is None or self._digest.holds)
 
     async def read(self) -> bytes:
-        """The next bytes, b"" at the end; an error of the origin leaves the stream unfinished."""
+        """Return the next compressed bytes, or b"" at the end. Errors of the origin propagate."""
         if whole := self.take_whole():
             return whole
-        while self._encoder is not None:
-            data = await self._read_in_time()
+        run = asyncio.get_running_loop().run_in_executor
+        while (encoder := self._encoder) is not None:
+            data = self._input or await self._read_in_time()
+            if self._encoder is None:
+                break
             if data is None:
-                encoded = self._encoder.flush()
+                encoded = await run(_THREADS, encoder.flush)
+            elif data:
+                self._input = data
+                encoded = await run(_THREADS, encoder.encode, self._take_input())
             else:
-                encoded = self._encode(data) if data else self._finish()
+                self._encoder = None
+                encoded = await run(_THREADS, encoder.finish)
             if encoded:
                 return encoded
         return b""
 
     def take_whole(self) -> bytes | None:
-        """All of it, where the origin's body had arrived with its head."""
+        """Return the complete body if it was compressed at once."""
         whole, self._whole = self._whole, None
         return whole
 
     def close(self) -> None:
-        """Gives up the rest. Idempotent."""
+        """Discard the rest of the body. Idempotent."""
         self._encoder = self._whole = None
         reading, self._reading = self._reading, None
         if reading is not None and not reading.cancel() and not reading.cancelled():
-            reading.exception()  # nobody is left to hear of it
+            reading.exception()  # Marks the error as retrieved.
         self._source.close()
 
-    def _encode(self, data: bytes) -> bytes:
+    def _take_input(self) -> bytes:
+        data, self._input = self._input[:STEP_BYTES_MAX], self._input[STEP_BYTES_MAX:]
         if self._digest is not None:
             self._digest.update(data)
-        return b"" if self._encoder is None else self._encoder.encode(data)
-
-    def _finish(self) -> bytes:
-        encoder, self._encoder = self._encoder, None
-        return b"" if encoder is None else encoder.finish()
+        return data
 
     async def _read_in_time(self) -> bytes | None:
-        """The origin's next bytes; None: what the encoder has is due before they come."""
+        """Return the origin's next bytes, or None if a flush is due before they arrive."""
         loop = asyncio.get_running_loop()
         if self._reading is None:
             # A task, since a read that is cancelled gives the connection up.

@@ -282,7 +282,8 @@ class SiteRules:
             # The compressed length is unknown without the body.
             response = ReplacedResponse(response, replace(head, content_length=None), b"")
         elif body_kind == "encoded":
-            response = EncodedResponse(response, make_encoder(content))
+            encoder = make_encoder(content, response.head.content_length)
+            response = EncodedResponse(response, encoder)
         return Shaped(
             response, ResponseHeaders(*transformed), with_cookies and ResponseHeaders(*with_cookies)
         )

@@ -31,6 +31,12 @@ VERSIONS = {
     "ngtcp2": ("ngtcp2/version.h", "NGTCP2_VERSION"),
 }
 """Libraries linked into the engine, and where their headers declare their versions."""
+COMPRESSORS = {
+    "zlib": ("zlib.pc", "Zlib"),
+    "brotli": ("libbrotlienc.pc", "MIT"),
+    "zstd": ("libzstd.pc", "BSD-3-Clause"),
+}
+"""Compression libraries linked into the engine, with their pkg-config files and licenses."""
 
 
 def describe(program: Path, frozen: Path) -> dict[str, Any]:
@@ -96,6 +102,10 @@ def _linked() -> Iterator[dict[str, Any]]:
         found = re.search(rf'{macro} "([^"]+)"', (include / header).read_text())
         assert found is not None, f"{header} does not name its version"
         yield _component(name, found[1], "generic", "MIT")
+    for name, (file, license_name) in COMPRESSORS.items():
+        description = (include.parent / "lib" / "pkgconfig" / file).read_text()
+        version = description.partition("Version:")[2].split()[0]
+        yield _component(name, version, "generic", license_name)
 
 
 def _system(frozen: Path) -> Iterator[dict[str, Any]]:

@@ -143,7 +143,7 @@ def test_the_contents_name_every_library_with_its_version(make: ModuleType, tmp_
     program.write_text(PROGRAM)
     document = make.describe(program, tmp_path)
     parts = {part["name"]: part for part in document["components"]}
-    wanted = {"cpython", "h11", "cryptography", "uvloop", "nghttp2", "ngtcp2", "react"}
+    wanted = {"cpython", "h11", "cryptography", "uvloop", "nghttp2", "ngtcp2", "zstd", "react"}
     assert wanted <= parts.keys()
     assert parts.keys() & {"libssl3", "libssl3t64"}
     assert all(part["version"] and "@" in part["purl"] for part in parts.values())

@@ -906,6 +906,17 @@ uint8_t nc_site_rule_applies(const nc_site *site, uint32_t match, uint16_t statu
 /* Remove dot segments from a request target into `out`, which holds `length` bytes. Returns the length. */
 uint64_t nc_remove_dot_segments(const uint8_t *target, uint64_t length, uint8_t *out);
 
+/*
+ * A streaming compressor for the coding "gzip", "br" or "zstd". Its memory counts toward the buffer
+ * budget. `size_hint` is the expected input length, or NC_LENGTH_UNKNOWN. One thread at a time may
+ * use it. After NC_ENCODE_FINISH or an error, it can only be destroyed.
+ */
+typedef struct nc_encoder nc_encoder;
+enum { NC_ENCODE_MORE, NC_ENCODE_FLUSH, NC_ENCODE_FINISH };
+nc_status nc_encoder_create(const char *coding, uint64_t size_hint, nc_encoder **out);
+nc_status nc_encoder_write(nc_encoder *encoder, const uint8_t *data, uint32_t length, uint32_t mode, nc_bytes *out);
+void nc_encoder_destroy(nc_encoder *encoder);
+
 /* Return NC_OK if every thread uses the newest site table, else NC_WRONG_STATE. */
 nc_status nc_engine_sites_settled(nc_engine *engine);
 /*
@@ -1172,9 +1183,6 @@ enum {
     NC_CONTROL_IS_FETCHING,          /* returns 1 if a thread may be fetching the URL */
     /* Set, clear or query hit-for-miss. The query returns the remaining milliseconds. */
     NC_CONTROL_REMEMBER_UNCACHEABLE, NC_CONTROL_FORGET_UNCACHEABLE, NC_CONTROL_UNCACHEABLE_FOR,
-    /* The following operation takes no key. */
-    /* number: memory used by Python's compressors, for the buffer budget. Returns buffer_drops. */
-    NC_CONTROL_ENCODER_BYTES,
 };
 /* Run a control operation. Also returns -1 if the engine has stopped. */
 int64_t nc_engine_control(nc_engine *engine, uint32_t operation, uint64_t number, const uint8_t *key, uint64_t length);

@@ -164,11 +164,6 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .remember_uncacheable => cache_locks.rememberUncacheable(key, now_ms),
         .forget_uncacheable => cache_locks.forgetUncacheable(key, now_ms),
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
-        .encoder_bytes => {
-            var drops: u64 = 0;
-            for (engine.threads) |thread| drops += @atomicLoad(u64, &thread.worker.loop.stats.buffer_drops, .monotonic);
-            return @intCast(drops);
-        },
     }
     return 0;
 }

@@ -82,7 +82,6 @@ pub const ControlOperation = enum(u32) {
     remember_uncacheable,
     forget_uncacheable,
     uncacheable_for,
-    encoder_bytes,
 };
 
 pub const EventFlag = struct {
