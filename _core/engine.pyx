@@ -482,6 +482,7 @@ cdef class Engine:
             "buffer_bytes": stats.buffer_bytes,
             "buffer_pressure": stats.buffer_pressure,
             "buffer_drops": stats.buffer_drops,
+            "requests_aborted": stats.requests_aborted,
             "outcomes": {OUTCOME_NAMES[i]: stats.outcomes[i] for i in range(NC_OUTCOME_COUNT)},
             "status_class": [stats.status_class[i] for i in range(6)],
             "hit_duration": [stats.hit_duration[i] for i in range(NC_DURATION_BUCKETS)],

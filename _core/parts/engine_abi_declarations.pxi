@@ -13,7 +13,7 @@ cdef extern from "neurocache.h" nogil:
         NC_OUTCOME_COLLAPSED, NC_OUTCOME_BYPASS, NC_OUTCOME_ERROR, NC_OUTCOME_OBJECT_API
         NC_OUTCOME_PREFETCHED, NC_OUTCOME_COUNT
         NC_DURATION_BUCKETS, NC_WRITE_HIGH_BYTES, NC_RESPONSE_CLOSE, NC_RESPONSE_MORE
-        NC_ACCESS_HEAD, NC_ACCESS_OPEN, NC_ACCESS_COOKIE, NC_ACCESS_BOT
+        NC_ACCESS_HEAD, NC_ACCESS_OPEN, NC_ACCESS_COOKIE, NC_ACCESS_BOT, NC_ACCESS_ABORTED
 
     ctypedef struct nc_engine:
         pass
@@ -69,7 +69,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t hits_native, hits_not_modified, hits_partial, slow_path, shed
         uint64_t bytes_received, bytes_sent
         uint64_t rejected_400, rejected_408, rejected_414, rejected_431, rejected_501, rejected_505
-        uint64_t buffer_bytes, buffer_pressure, buffer_drops
+        uint64_t buffer_bytes, buffer_pressure, buffer_drops, requests_aborted
         uint64_t timeouts_idle, timeouts_send, timeouts_body, access_recorded, access_dropped
         uint64_t text_dropped
         uint64_t requests_in_flight

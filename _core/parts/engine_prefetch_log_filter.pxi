@@ -24,8 +24,8 @@ def pick_visits(bytes records not None, uint64_t seed, uint64_t share, uint32_t 
                 bint with_cookies):
     """Return the nc_access records that the prefetcher may learn from, in their original order.
 
-    A record qualifies if it has NC_ACCESS_OPEN, and its response is a 200 or 304 that was served
-    from the cache or stored.
+    A record qualifies if it has NC_ACCESS_OPEN, and its response is a complete 200 or 304 that was
+    served from the cache or stored.
 
     Args:
         seed: Selects which clients are sampled.
@@ -55,6 +55,8 @@ def pick_visits(bytes records not None, uint64_t seed, uint64_t share, uint32_t 
 cdef inline Kind classify_record(const nc_access *record, bint with_cookies) noexcept nogil:
     if not record.flags & NC_ACCESS_OPEN:
         return FROM_BOT if record.flags & NC_ACCESS_BOT else NOT_OPEN
+    if record.flags & NC_ACCESS_ABORTED:
+        return NOT_OPEN
     if record.flags & NC_ACCESS_COOKIE and not with_cookies:
         return WITH_COOKIE
     if record.object == 0 or (record.status != 200 and record.status != 304):
@@ -100,7 +102,7 @@ cdef class RequestCountTable:
         cdef CounterSlot *slot
         cdef Py_ssize_t i
         for i in range(number):
-            if record[i].object == 0 or record[i].flags & NC_ACCESS_HEAD:
+            if record[i].object == 0 or record[i].flags & (NC_ACCESS_HEAD | NC_ACCESS_ABORTED):
                 continue
             if record[i].outcome in (NC_OUTCOME_BYPASS, NC_OUTCOME_ERROR, NC_OUTCOME_OBJECT_API):
                 continue

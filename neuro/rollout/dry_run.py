@@ -24,7 +24,7 @@ from neuro.http.methods_and_statuses import CACHEABLE_METHODS
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.rules.host_routing import HostTable
 from neuro.rules.site_policy_builder import make_rules
-from neuro.telemetry.access_log_format import SYNTHETIC_FLAG
+from neuro.telemetry.access_log_format import ABORTED_FLAG, SYNTHETIC_FLAG
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -40,7 +40,7 @@ CHANGES_MAX: Final = 12
 _EXAMPLE_LENGTH_MAX: Final = 120
 _RECORD: Final = struct.Struct("=40xQ6xBB8x")  # Object, outcome and flags of nc_access.
 _FLAGS_OFFSET: Final = 55
-_IS_REPLAYED: Final = bytes(not flags & SYNTHETIC_FLAG for flags in range(256))
+_IS_REPLAYED: Final = bytes(not flags & (SYNTHETIC_FLAG | ABORTED_FLAG) for flags in range(256))
 _HAS_SESSION_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _HITS: Final = (Outcome.HIT, Outcome.STALE, Outcome.PREFETCHED)
 _KINDS: Final[dict[int, str]] = {Outcome.BYPASS: "bypasses", Outcome.ERROR: "errors"}

@@ -37,6 +37,7 @@ SYNTHETIC_REASONS: Final = (
 )
 """Why a site rule responded. The engine's access records hold an index into this tuple."""
 SYNTHETIC_FLAG: Final = 64  # NC_ACCESS_SYNTHETIC
+ABORTED_FLAG: Final = 128  # NC_ACCESS_ABORTED
 _OWN_COOKIE: Final = 16  # NC_ACCESS_COOKIE
 _DURATION_US_MAX: Final = (1 << 32) - 1
 """The duration field saturates at 71 minutes, which long downloads and WebSockets exceed."""
@@ -61,7 +62,7 @@ _PROTOCOLS = ("HTTP/1.0", "HTTP/1.1", "HTTP/2.0", "HTTP/3.0")
 
 
 class AccessLine(NamedTuple):
-    """One access log entry: a completed response and its request."""
+    """One access log entry: a request and its response, complete or not."""
 
     received_us: int
     client: str
@@ -147,6 +148,8 @@ class AccessJoiner:
                 duration_us = max(duration_us, time_us - text.received_us)
             cookie = "cookie:hidden=\n" if flags & _OWN_COOKIE else ""
             reason = self._reasons.pop(serial, "") or _DEFAULT_REASONS.get(cache_status, "-")
+            if flags & ABORTED_FLAG:
+                reason = "aborted"
             yield AccessLine(
                 received_us=text.received_us,
                 client=_format_address(text.address),

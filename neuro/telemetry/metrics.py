@@ -58,6 +58,7 @@ LOOKUP_OUTCOMES = (*HIT_OUTCOMES, "miss", "revalidated", "collapsed")
 # (key in the stats, metric, help); a counter's metric gets `_total`.
 _ENGINE_COUNTERS = (
     ("buffer_drops", "buffer_drops", "Client connections closed to stay within the buffer budget"),
+    ("requests_aborted", "requests_aborted", "Requests that ended without a complete response"),
     ("hits_not_modified", "native_hits_not_modified", "Fast-path cache hits with status 304"),
     ("hits_partial", "native_hits_partial", "Fast-path cache hits with status 206"),
     (

@@ -38,7 +38,7 @@ def engine_stats(**changes: Any) -> dict[str, Any]:
         "rejected_408 rejected_414 rejected_431 rejected_501 rejected_505 timeouts_idle "
         "timeouts_send timeouts_body access_recorded access_dropped text_dropped requests_in_flight "
         "hit_duration_sum_us other_duration_sum_us handler_failures background_tasks "
-        "buffer_bytes buffer_bytes_max buffer_pressure buffer_drops "
+        "buffer_bytes buffer_bytes_max buffer_pressure buffer_drops requests_aborted "
         "fast_path_fetches "
         "tunnels_open tunnels_joined tunnels_dropped overload_shed"
     )

@@ -830,9 +830,10 @@ enum {
     NC_ACCESS_COOKIE = 16, /* the request has a session cookie */
     NC_ACCESS_BOT = 32,    /* User-Agent is missing or identifies a bot */
     NC_ACCESS_SYNTHETIC = 64, /* a site rule responded; hash[1] is the index of its reason */
+    NC_ACCESS_ABORTED = 128,  /* the response is incomplete; status 499 if it had not started */
 };
 
-typedef struct nc_access {   /* access record: 64 bytes per finished response */
+typedef struct nc_access {   /* access record: 64 bytes per request, however it ended */
     uint64_t time_us;     /* wall clock at the end of the response */
     uint64_t hash[2];     /* hash of the cache key */
     uint64_t client_hash; /* keyed SipHash-64 of the client address (IPv6: /64) */
@@ -949,6 +950,7 @@ typedef struct nc_engine_stats {
     uint64_t buffer_bytes;    /* part of buffer_bytes_max in use, as last measured */
     uint64_t buffer_pressure; /* 1 while windows and read-ahead are reduced */
     uint64_t buffer_drops;    /* connections closed to stay within buffer_bytes_max */
+    uint64_t requests_aborted; /* requests that ended without a complete response */
 } nc_engine_stats;
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);

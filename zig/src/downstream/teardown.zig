@@ -25,9 +25,11 @@ pub fn close(worker: *Worker, link: *Link) void {
 
 // ---------------------------------------------------------------- exchanges
 
-/// Free an exchange. `status` is reported in the request's final event.
+/// Free an exchange. `status` is reported in the request's final event: 0 if the response is
+/// complete and has been logged, or else -1.
 fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
     worker.followers.remove(exchange);
+    if (status != 0 and exchange.tunnel == null) accounting.recordAbort(&worker.loop, exchange);
     releaseTunnel(worker, exchange);
     events.endRequest(&worker.loop, exchange, status);
     exchange.source.release(worker.loop.slab);

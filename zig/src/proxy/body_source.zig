@@ -417,6 +417,16 @@ pub const Source = struct {
         return true;
     }
 
+    /// Whether a stream has passed its declared length to the kernel.
+    pub fn isFullySent(self: *const Source) bool {
+        return self.kind == .stream and self.queued == self.declared_length and self.first == null;
+    }
+
+    /// Return `sent` plus the sent part of the current queued write.
+    pub fn sentBytes(self: *const Source) u64 {
+        return self.sent + if (self.first) |command| command.sentBytes() else 0;
+    }
+
     /// Return true once each time the queue drains to the low-water mark after exceeding it. The
     /// writer counts its bytes since the last WRITABLE event, so every pause gets an event.
     pub fn takeWritable(self: *Source) bool {

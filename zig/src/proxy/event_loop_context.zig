@@ -33,7 +33,7 @@ pub const Account = struct {
     row: u16 = 0,
 };
 
-/// The latency histogram that a response counts in. Rejections and tunnels count in none.
+/// The latency histogram that a response counts in. Rejections, tunnels and aborts count in none.
 pub const Timed = enum(u8) { hit, other, nothing };
 
 pub const LoopContext = struct {

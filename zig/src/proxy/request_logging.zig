@@ -10,6 +10,9 @@ const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Account = @import("event_loop_context.zig").Account;
 const Exchange = @import("exchange.zig").Exchange;
 
+/// The status that nginx logs if the client disconnects before the response starts.
+const client_closed_request = 499;
+
 const selecting_bytes_max = 512;
 /// Common content negotiation headers, logged so that `explain` can reproduce a request. None
 /// identifies a user.
@@ -31,6 +34,23 @@ pub fn recordEnd(loop: *LoopContext, exchange: *Exchange, body_bytes: u64) void 
     record(loop, &exchange.account);
 }
 
+/// Record the request of an exchange that is being closed, if one is in progress.
+pub fn recordAbort(loop: *LoopContext, exchange: *Exchange) void {
+    const access = &exchange.account.access;
+    const source = &exchange.source;
+    if (exchange.state == .dispatched) {
+        access.status = client_closed_request;
+        access.outcome = types.Outcome.err;
+    } else if (!exchange.isResponding()) return;
+    // A client that has the declared length may disconnect before the writer ends the stream.
+    if (!source.isFullySent()) {
+        access.flags |= types.AccessFlag.aborted;
+        exchange.account.timed_as = .nothing;
+        types.bump(&loop.stats.requests_aborted, 1);
+    }
+    recordEnd(loop, exchange, source.sentBytes());
+}
+
 fn record(loop: *LoopContext, account: *Account) void {
     const stats = &loop.stats;
     const access = &account.access;
@@ -38,8 +58,10 @@ fn record(loop: *LoopContext, account: *Account) void {
     access.duration_us = std.math.cast(u32, duration_us) orelse std.math.maxInt(u32);
     access.time_us = loop.wallUs();
     types.bump(&stats.outcomes[access.outcome], 1);
-    types.bump(&stats.status_class[access.status / 100], 1);
-    loop.site_rows[account.row].count(access, account.timed_as != .nothing);
+    // Counting 499 as 4xx would let impatient clients fail a canary.
+    const has_response = access.status != client_closed_request or access.flags & types.AccessFlag.aborted == 0;
+    if (has_response) types.bump(&stats.status_class[access.status / 100], 1);
+    loop.site_rows[account.row].count(access, has_response, account.timed_as != .nothing);
     const bucket = @min(64 - @as(usize, @clz(duration_us)), types.duration_buckets - 1);
     switch (account.timed_as) {
         .hit => {

@@ -169,6 +169,7 @@ pub const AccessFlag = struct {
     pub const cookie: u8 = 1 << 4;
     pub const bot: u8 = 1 << 5;
     pub const synthetic: u8 = 1 << 6;
+    pub const aborted: u8 = 1 << 7;
 };
 
 pub const Access = extern struct {
@@ -225,6 +226,7 @@ pub const Stats = extern struct {
     buffer_bytes: u64 = 0,
     buffer_pressure: u64 = 0,
     buffer_drops: u64 = 0,
+    requests_aborted: u64 = 0,
 };
 
 /// Add the counters of `other`, which its thread may be updating, to `sum`.
@@ -254,6 +256,6 @@ comptime {
     std.debug.assert(@offsetOf(Response, "status") == 36);
     std.debug.assert(@sizeOf(Access) == 64);
     std.debug.assert(@offsetOf(Access, "status") == 52);
-    std.debug.assert(@sizeOf(Stats) == 92 * 8);
+    std.debug.assert(@sizeOf(Stats) == 93 * 8);
     std.debug.assert(@offsetOf(Stats, "outcomes") == 24 * 8);
 }

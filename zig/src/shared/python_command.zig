@@ -92,6 +92,11 @@ pub const Command = struct {
         self.framed_end += 2;
     }
 
+    /// Return how many body bytes of a write have been sent, without chunk framing.
+    pub fn sentBytes(self: *const Command) u64 {
+        return if (self.object != null) self.taken else @min(self.framed_at -| prefix_bytes, self.length);
+    }
+
     pub fn framedRest(self: *Command) []const u8 {
         return self.area()[self.framed_at..self.framed_end];
     }

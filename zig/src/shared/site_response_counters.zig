@@ -20,7 +20,7 @@ pub const Row = extern struct {
     duration_sum_us: u64,
     duration: [time_buckets]u64,
 
-    pub fn count(self: *Row, access: *const types.Access, is_timed: bool) void {
+    pub fn count(self: *Row, access: *const types.Access, has_response: bool, is_timed: bool) void {
         const Outcome = types.Outcome;
         const outcome = access.outcome;
         types.bump(&self.requests, 1);
@@ -28,7 +28,7 @@ pub const Row = extern struct {
         const is_hit = outcome == Outcome.hit or outcome == Outcome.stale or outcome == Outcome.prefetched;
         if (is_hit) types.bump(&self.hits, 1);
         if (is_hit or outcome < Outcome.bypass) types.bump(&self.lookups, 1);
-        if (access.status >= 200) types.bump(&self.status_class[access.status / 100 - 2], 1);
+        if (has_response and access.status >= 200) types.bump(&self.status_class[access.status / 100 - 2], 1);
         if (!is_timed) return;
         types.bump(&self.duration_sum_us, access.duration_us);
         const bits = 32 - @as(usize, @clz(access.duration_us / 1000));
