@@ -174,6 +174,12 @@ cdef class Engine:
         options.proxy_protocol = listen.proxy_protocol
         options.alt_svc_port = listen.alt_svc_port
         options.buffer_bytes_max = listen.buffer_bytes_max
+        cdef bytes spill_directory = os.fsencode(listen.spill_directory or "")
+        options.spill_directory = <const char *>spill_directory if spill_directory else NULL
+        options.spill_bytes_max = listen.spill_bytes_max
+        options.spill_body_bytes_max = listen.spill_body_bytes_max
+        options.spill_files_max = listen.spill_files_max
+        options.spill_free_bytes_min = listen.spill_free_bytes_min
         cdef nc_status status = api.create(slab.open_pointer(), &options, &self.pointer, &error)
         if status == NC_SYSTEM:
             raise OSError(error, os.strerror(error))
@@ -483,6 +489,8 @@ cdef class Engine:
             "buffer_pressure": stats.buffer_pressure,
             "buffer_drops": stats.buffer_drops,
             "requests_aborted": stats.requests_aborted,
+            "spill_bytes": stats.spill_bytes,
+            "spill_errors": stats.spill_errors,
             "outcomes": {OUTCOME_NAMES[i]: stats.outcomes[i] for i in range(NC_OUTCOME_COUNT)},
             "status_class": [stats.status_class[i] for i in range(6)],
             "hit_duration": [stats.hit_duration[i] for i in range(NC_DURATION_BUCKETS)],

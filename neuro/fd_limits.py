@@ -7,6 +7,7 @@ packaged systemd unit, the shares have no effect.
     clients        1/2
     tunnels        1/8
     an origin      1/8, and as many for its live streams
+    spill files    1/32
     KV clients     1/32
     other nodes    1/32
     admin port     1/32
@@ -25,6 +26,7 @@ RESERVED_FDS: Final = 6_144
 1,024 for peers, 256 for the admin port, and 768 for origins and the node itself.
 """
 ORIGIN_DIVISOR: Final = 8
+SPILL_DIVISOR: Final = 32
 
 
 def read_limit() -> int:

@@ -26,6 +26,8 @@ cdef extern from "neurocache.h" nogil:
         uint32_t access_ring_count, access_text_bytes, client_bytes_per_s_min, proxy_protocol
         uint32_t alt_svc_port
         uint64_t buffer_bytes_max
+        const char *spill_directory
+        uint64_t spill_bytes_max, spill_body_bytes_max, spill_files_max, spill_free_bytes_min
 
     ctypedef struct nc_remainder:
         uint64_t manifest, offset, length
@@ -70,6 +72,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t bytes_received, bytes_sent
         uint64_t rejected_400, rejected_408, rejected_414, rejected_431, rejected_501, rejected_505
         uint64_t buffer_bytes, buffer_pressure, buffer_drops, requests_aborted
+        uint64_t spill_bytes, spill_errors
         uint64_t timeouts_idle, timeouts_send, timeouts_body, access_recorded, access_dropped
         uint64_t text_dropped
         uint64_t requests_in_flight

@@ -36,6 +36,7 @@ from neuro.config.value_types import (
     PATH,
     SERVER_NAME,
     SIZE,
+    choice,
 )
 from neuro.units import Address
 
@@ -135,6 +136,33 @@ class EdgeConfig:
         default_text="half of the memory limit that remains after `node.memory` and 128 MiB",
         minimum=4 << 20,
         maximum=1 << 40,
+    )
+    spill_bytes_max: int | None = option(
+        SIZE,
+        "Disk space in `node.data_dir` for buffering uploads and the responses of slow clients, so "
+        "that they do not occupy the origin. One client can use at most 80% of it. Without space, "
+        "a body is streamed at the client's speed. 0 disables buffering on disk",
+        reason="files on tmpfs would use memory",
+        default_text="1 GiB, or 0 if `node.data_dir` is on tmpfs",
+        minimum=0,
+        maximum=1 << 40,
+    )
+    spill_body_bytes_max: int = option(
+        SIZE,
+        "Disk space for buffering one upload or response. The rest of a larger body is streamed at "
+        "the client's speed",
+        reason="also limits what is fetched in vain if the client disconnects",
+        default=256 * _MIB,
+        minimum=1 << 20,
+        maximum=1 << 40,
+    )
+    request_buffering: str = option(
+        choice("auto", "always", "off"),
+        "Which request bodies are received before the origin is contacted. `auto` buffers forms "
+        "and JSON, and other bodies until the client pauses for 1 s, but not those with `Expect: "
+        "100-continue` or without a length. `always` buffers every body, as nginx does",
+        reason="`always` breaks requests whose client waits for the response while it sends",
+        default="auto",
     )
     requests_in_flight_max: int = option(
         INTEGER,
@@ -250,8 +278,7 @@ class OriginConfig:
         "Maximum number of concurrent connections to one origin. Further requests are queued for "
         "up to the response timeout. Event streams (`text/event-stream`) have a separate limit of "
         "the same size. Lower it to protect a weak origin while the cache is cold",
-        reason="equals the default of `edge.requests_in_flight_max`; large transfers, which use "
-        "more memory, are limited to 256",
+        reason="equals the default of `edge.requests_in_flight_max`",
         default=8_192,
         minimum=1,
         maximum=16_384,

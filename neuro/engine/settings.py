@@ -244,6 +244,10 @@ class ListenSettings(EdgeConfig):
     """
 
     buffer_bytes_max: int = 4 << 30  # For all connections; a node derives it from its memory limit.
+    spill_bytes_max: int = 1 << 30
+    spill_directory: Path | None = None  # None disables buffering on disk.
+    spill_files_max: int = 1_024
+    spill_free_bytes_min: int = 0  # Free space that buffering leaves on the file system.
     field_count_max: int = 100  # Requests with more headers get a 431. Browsers send about 20.
     client_bytes_per_s_min: int = 500  # Minimum data rate per timeout period, against slow clients.
     access_ring_count: int = 65_536

@@ -345,6 +345,7 @@ _DENIAL: Final = (
         "an ACME HTTP-01 challenge from a certificate authority",
     ),
     Rule("purge", "docs/guides/caching/purging.md", "a PURGE request"),
+    Rule("aborted", "RFC 9112", "the request ended before its response was complete"),
     Rule("bad-request", "RFC 9112", "the request is malformed, too large or too slow"),
     Rule("failure", "neurocache", "internal error; see the node's log"),
 )

@@ -1,13 +1,11 @@
-"""An origin's body on its way into the slab.
+"""A cache fill: the copy of one response body into the slab, from the first byte to publication.
 
-Owns: one fill from its first byte to publish or abort. It runs in a task of its own, so it goes on
-when the client that caused it leaves. Clients follow it through the engine; no byte of theirs
-passes here.
+A fill runs in its own task at the origin's speed, and continues if the client that caused it
+disconnects. The engine serves clients from the filling object, each at its own speed.
 
-One exception: a body of unknown length may turn out too large for the slab. Who follows it natively
-could then only be cut, so the first client gets such a body written by this task instead, and keeps
-getting it after the fill had to be given up. Others are cut, and the key is remembered as
-uncacheable; nothing is ever truncated in silence.
+A body of unknown length may turn out too large to cache. The first client, the leader, therefore
+gets a stream of ranges of the object, which can continue with bytes from the origin after the fill
+has been aborted. Other readers are then aborted, and the key is marked hit-for-miss.
 """
 
 from __future__ import annotations
@@ -54,9 +52,6 @@ request waits for a connection, so that whoever comes next gets this one."""
 
 UNREAD_BYTES_PER_S_MIN: Final = 65_536
 WATCH_S: Final = 1.0
-
-LEADER_LAG_BYTES_MAX: Final = 1 << 20
-"""How far the first client may fall behind a body of unknown length before the fill waits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +117,8 @@ class FillRun:
         self._is_stored = False
         self._is_concluded = False
         self._leader: ClientExchange | None = None
+        self._written_bytes = 0  # Excludes a write that is in progress or has failed.
+        self._leader_offset = 0  # End of the ranges that are queued for the leader.
         self._leader_done: asyncio.Future[None] | None = None
         self._set_joinable: Callable[[int, bool], None] | None = None
         self._complete: Object | None = None  # pinned until its first client has its answer
@@ -143,8 +140,9 @@ class FillRun:
         return self._is_open
 
     def lead(self, exchange: ClientExchange) -> asyncio.Future[None]:
-        """Writes the body to this client too, whose head was sent; the future ends with it."""
+        """Send the body to a client whose headers are sent. The future ends with the fill."""
         self._leader = exchange
+        exchange.on_drain = self._queue_range
         self._leader_done = asyncio.get_running_loop().create_future()
         return self._leader_done
 
@@ -263,6 +261,7 @@ class FillRun:
             await self._transfers.write(self._fill, self._rest)
         else:
             await self._take_body()
+        self._queue_range()
         if self.stored.body_length is None and self._is_open:
             await self._transfers.compact(self._fill)
         if not self._is_open:  # given up meanwhile
@@ -283,12 +282,18 @@ class FillRun:
                 await self._transfers.write(self._fill, data)
             except (ObjectTooLarge, SlabFull) as error:
                 _log.info("response not cached", extra={"reason": str(error)})
+                self._queue_range()
                 self._give_up_fill()
                 self._on_overflow()
                 await self._stream_rest(data)
                 return
             self._notify(self.handle)
-            await self._feed_leader(data, LEADER_LAG_BYTES_MAX)
+            if self._leader is None or not self._leader.accepts_objects:
+                await self._feed_leader(data)
+                continue
+            self._written_bytes += len(data)
+            if not self._leader.is_congested:
+                self._queue_range()
         if self._join is not None:
             await self._copy(self._join.source, self._join.plan.after)
 
@@ -321,20 +326,29 @@ class FillRun:
         return False
 
     async def _stream_rest(self, data: bytes) -> None:
-        await self._feed_leader(data, 0)
+        await self._feed_leader(data)
         while self._leader is not None:
             data = await self._response.read()
             if not data:
                 self._finish_leader()
                 return
-            await self._feed_leader(data, 0)
+            await self._feed_leader(data)
 
-    async def _feed_leader(self, data: bytes, lag_bytes_max: int) -> None:
+    def _queue_range(self) -> None:
+        """Queue the bytes that the leader lacks. The engine pins the object until they are sent."""
+        offset, self._leader_offset = self._leader_offset, self._written_bytes
+        if self._leader is not None and self._is_open and offset < self._written_bytes:
+            try:
+                self._leader.put_object(self.handle, offset, self._written_bytes - offset)
+            except ClientGone:
+                self._leader = None
+
+    async def _feed_leader(self, data: bytes) -> None:
         leader = self._leader
         if leader is None:
             return
         try:
-            await leader.write(data, lag_bytes_max)
+            await leader.write(data)
         except ClientGone:
             self._leader = None
 

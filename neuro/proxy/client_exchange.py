@@ -14,6 +14,7 @@ import enum
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
+from neuro import native
 from neuro.cache import WORDS, Outcome
 from neuro.errors import NeuroCacheError
 from neuro.http.content.ranges import Span
@@ -125,6 +126,7 @@ class ClientExchange:
         "headers",
         "keep",
         "log_reasons",
+        "on_drain",
         "reason",
         "remainder",
         "request",
@@ -153,6 +155,8 @@ class ClientExchange:
         """
         self.requeue: Callable[[ClientExchange], None] | None = None
         """Puts the request back into the fair queue; None if it did not come through one."""
+        self.on_drain: Callable[[], None] | None = None
+        """Called when the send queue has drained, for a writer that does not wait."""
         self.shows_outcome = False  # Whether to add X-Cache.
         self.decision: Decision | None = None  # Set if the site has error pages.
         self.reason = ""  # The reason shown in the access log.
@@ -179,6 +183,16 @@ class ClientExchange:
     def is_finished(self) -> bool:
         """Whether the response is complete or the client has disconnected."""
         return self._stage in (_Stage.FINISHED, _Stage.GONE)
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether more than `WRITE_HIGH_BYTES` of the response may be unsent."""
+        return self._queued_bytes > WRITE_HIGH_BYTES
+
+    @property
+    def accepts_objects(self) -> bool:
+        """Whether `put_object` is supported. It is not for a request from a peer."""
+        return isinstance(self._engine, native.Engine)
 
     async def wait_for_turn(self) -> None:
         """Put this request back in the dispatcher's round-robin queue, and wait for its turn.
@@ -272,18 +286,14 @@ class ClientExchange:
         is_bodiless = length == 0 or status in (204, 304) or self.request.method == b"HEAD"
         self._stage = _Stage.FINISHED if is_bodiless else _Stage.STARTED
 
-    async def write(self, data: bytes, lag_bytes_max: int = 0) -> None:
+    async def write(self, data: bytes) -> None:
         """Queue response body bytes, then wait while more than `WRITE_HIGH_BYTES` are unsent.
-
-        Args:
-            lag_bytes_max: A higher limit for this write, for when other requests depend on the
-                writer.
 
         Raises:
             ClientGone: The client has disconnected.
         """
         self.put(data)
-        await self.wait_writable(lag_bytes_max)
+        await self.wait_writable()
 
     def put(self, data: bytes) -> None:
         """Queue a small amount of response body without waiting for backpressure."""
@@ -294,7 +304,7 @@ class ClientExchange:
     def put_object(self, handle: int, offset: int, length: int) -> None:
         """Queue a range of a cached object for zero-copy sending. The object may still be filling.
 
-        The response must have a Content-Length. The caller's pin is needed only until this returns.
+        The caller's pin is needed only until this returns.
         """
         self._require_present()
         self._queued_bytes += length
@@ -370,6 +380,8 @@ class ClientExchange:
         """Resume the writer, because the engine's send queue is below its low-water mark."""
         self._queued_bytes = 0
         self._writable.notify()
+        if self.on_drain is not None:
+            self.on_drain()
 
     def on_closed(self, is_complete: bool) -> None:
         """Record that the engine has ended the request, and wake any waiting reader or writer."""

@@ -139,7 +139,7 @@ class EdgeService:
         self._storage.purges.on_pending = partial(self._engine.control, Control.SET_PURGING, b"")
         table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
         self._collapser = CollapsedRequests(table, self._engine, self._storage.purges, clock)
-        self._exchanges = Exchanges(self._engine)
+        self._exchanges = Exchanges(self._engine, settings.listen)
         self.overload = AdmissionRegistry(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, OriginSet] = {}
@@ -366,6 +366,7 @@ class EdgeService:
         """Return the engine's counters, merged with those kept in Python."""
         stats: dict[str, Any] = dict(self._engine.stats())
         stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
+        stats["spill_errors"] += self._exchanges.request_buffering.error_count
         stats["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
         stats["fast_path_fetches"] = self._engine_fetches.count_served()
         stats["overload_shed"] = self.overload.clients.shed_count

@@ -9,7 +9,12 @@ from __future__ import annotations
 from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from neuro.config.cache_sizing import choose_buffer_bytes, read_memory_limit_bytes
+from neuro.config.cache_sizing import (
+    FREE_BYTES_MIN,
+    choose_buffer_bytes,
+    is_memory_backed,
+    read_memory_limit_bytes,
+)
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
 from neuro.engine.settings import (
     EdgeSettings,
@@ -22,7 +27,7 @@ from neuro.engine.settings import (
     SiteSettings,
     UpstreamTimeouts,
 )
-from neuro.fd_limits import ORIGIN_DIVISOR, cap_clients, cap_connections, cap_tunnels
+from neuro.fd_limits import ORIGIN_DIVISOR, SPILL_DIVISOR, cap_clients, cap_connections, cap_tunnels
 from neuro.prefetch.predictors.model_store import DIRECTORY_NAME
 from neuro.rules.site_policy_builder import PERMISSIVE
 from neuro.server.auth_token_loader import NodeTokens
@@ -40,6 +45,7 @@ _MS_PER_S = 1_000
 _CACHED_RESULTS_MAX = 3
 """Number of cached results: the active settings, the next ones, and one dry run in between."""
 BREAKER_FAILURES = 5  # Default for sites with several origins, where failover is possible.
+_SPILL_BYTES_DEFAULT = 1 << 30
 _ACCESS_RING_COUNT = 65_536
 _SMALL_RING_COUNT = 16_384
 """Ring size without an access log. It covers one read by neuro.engine.access_log_feed, and is
@@ -121,8 +127,12 @@ def make_edge_settings(
 def _make_listen_settings(config: Config) -> ListenSettings:
     """Fit the limits of `[edge]` to the available file descriptors and memory."""
     edge, node = config.edge, config.node
+    spill_bytes_max = edge.spill_bytes_max
+    if spill_bytes_max is None:
+        spill_bytes_max = 0 if is_memory_backed(node.data_dir) else _SPILL_BYTES_DEFAULT
     effective = replace(
         edge,
+        spill_bytes_max=spill_bytes_max,
         connections_max=cap_clients(edge.connections_max, edge.tunnels_max),
         tunnels_max=cap_tunnels(edge.tunnels_max),
         buffer_bytes_max=edge.buffer_bytes_max
@@ -131,6 +141,9 @@ def _make_listen_settings(config: Config) -> ListenSettings:
     return ListenSettings(
         **{item.name: getattr(effective, item.name) for item in fields(effective)},
         access_ring_count=_ACCESS_RING_COUNT if config.log.access else _SMALL_RING_COUNT,
+        spill_directory=node.data_dir,
+        spill_files_max=cap_connections(edge.connections_max, SPILL_DIVISOR),
+        spill_free_bytes_min=2 * FREE_BYTES_MIN,
         access_text_bytes=_ACCESS_TEXT_BYTES,
     )
 

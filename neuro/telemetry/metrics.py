@@ -59,6 +59,7 @@ LOOKUP_OUTCOMES = (*HIT_OUTCOMES, "miss", "revalidated", "collapsed")
 _ENGINE_COUNTERS = (
     ("buffer_drops", "buffer_drops", "Client connections closed to stay within the buffer budget"),
     ("requests_aborted", "requests_aborted", "Requests that ended without a complete response"),
+    ("spill_errors", "spill_errors", "Failures to buffer a body on disk, such as a full disk"),
     ("hits_not_modified", "native_hits_not_modified", "Fast-path cache hits with status 304"),
     ("hits_partial", "native_hits_partial", "Fast-path cache hits with status 206"),
     (
@@ -296,6 +297,7 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 
 
 def _engine_gauges(stats: Mapping[str, Any]) -> Iterator[Metric]:
+    yield gauge("spill_bytes", "Disk space reserved for buffered bodies", stats["spill_bytes"])
     yield gauge("buffer_bytes", "Memory in use for connection buffers", stats["buffer_bytes"])
     yield gauge(
         "buffer_max_bytes", "Memory budget for connection buffers", stats["buffer_bytes_max"]

@@ -33,18 +33,17 @@ from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import is_live_stream
 from neuro.proxy.client_exchange import BodyWithheld, Signal
 from neuro.upstream.request import METHODS_WITH_CONTENT
+from neuro.upstream.request_buffering import RequestBuffering, quota_key_of
 from neuro.upstream.response import ResponseHead, UpstreamResponse
 from neuro.upstream.slow_client_timeout import ClientWait
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from neuro.engine.settings import OriginSettings
+    from neuro.engine.settings import ListenSettings, OriginSettings
     from neuro.native import Connection, Engine, FetchEvent, Origin, RequestEvent
     from neuro.upstream.request import UpstreamRequest
 
-SHORT_BODY_BYTES: Final = 65_536
-"""So much of a body comes before anybody has read any: `window_bytes_first` of the engine."""
 EVENT_BYTES_MIN: Final = 64
 """As so many bytes each piece of a body counts at least."""
 WRITE_HIGH_BYTES: Final = 131_072
@@ -119,8 +118,9 @@ class Begun(NamedTuple):
 class Exchanges:
     """All of one engine; belongs to the event loop."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, settings: ListenSettings) -> None:
         self.engine = engine
+        self.request_buffering = RequestBuffering(engine, settings)
         self.pools: dict[int, Pool] = {}  # by the number of their origin
         self.retry_listeners: dict[int, Callable[[FetchEvent], None]] = {}  # By origin set.
         self._going: dict[int, Exchange] = {}
@@ -190,7 +190,7 @@ class Exchanges:
 
 
 class Exchange:
-    """A request and its response; `on_end` is called once, when its reader is done with it."""
+    """A request and its response; `on_end` is called once, when it needs no connection."""
 
     def __init__(self, exchanges: Exchanges, pool: Pool, fetch: int) -> None:
         self._exchanges = exchanges
@@ -251,6 +251,8 @@ class Exchange:
         self.is_live = not self._is_done and is_live_stream(self._head.fields)
         if self.is_live:
             self._say(FetchCommand.SET_BODY_TIMEOUT, LIVE_SILENT_MS)
+        if not self._is_done:
+            self._say(FetchCommand.SET_CLIENT, 0, quota_key_of(request.client))
         return UpstreamResponse(self, self._head)
 
     async def read_body(self) -> bytes:
@@ -316,14 +318,6 @@ class Exchange:
         self._fail(UploadBroken(text, origin=self.origin, is_slow=True))
         self.close()
 
-    @property
-    def has_long_body(self) -> bool:
-        """Whether more of the response may come than is read before the origin is held back."""
-        head = self._head
-        if head is None or self._is_done or head.status < 200:
-            return False
-        return head.content_length is None or head.content_length > SHORT_BODY_BYTES
-
     # ---------------------------------------------------------------- news
 
     def handle_event(self, event: FetchEvent) -> None:
@@ -333,6 +327,8 @@ class Exchange:
             self._take_response(event)
         elif kind == FetchEventKind.SENT:
             self._departure.release()
+        elif kind == FetchEventKind.BUFFERED:
+            self._end()
         elif kind == FetchEventKind.INTERIM:
             self._inform(event.number, Headers.from_bytes(event.payload))
         elif kind == FetchEventKind.DIAL:

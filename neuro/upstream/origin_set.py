@@ -26,7 +26,6 @@ from neuro.upstream.clock_skew import ClockSkewMonitor
 from neuro.upstream.engine_request_bridge import make_error
 from neuro.upstream.failure_log import FailureLog
 from neuro.upstream.health_check import HealthState, check_health
-from neuro.upstream.request_buffering import gather_upload
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -149,7 +148,7 @@ class OriginSet:
             UpstreamError: Every attempt failed. This is the last failure.
         """
         if request.body is not None:
-            request.body = await gather_upload(request)
+            await self._exchanges.request_buffering.buffer(request)
         try:
             response = await self._fetch(request)
         except (UploadBroken, RequestShed):

@@ -16,7 +16,6 @@ from neuro.errors import UpstreamBusy, UpstreamConnectError, UpstreamError, Upst
 from neuro.telemetry.spans import CURRENT
 from neuro.upstream.dial import Dialer, connect_timeout, dial_address, dial_socket, handshake
 from neuro.upstream.fair_queue import FairQueue, SlotHolder
-from neuro.upstream.request_buffering import has_long_upload
 from neuro.upstream.stats import UpstreamStats
 from neuro.upstream.tracing import trace_fetch
 
@@ -30,13 +29,6 @@ if TYPE_CHECKING:
 
 WAITERS_MAX = 8_192
 """Maximum requests queued for a connection; equal to the engine's limit on slow-path requests."""
-
-BODIES_MAX = 256
-"""Maximum concurrent large bodies in either direction. Each can buffer 1.5 MiB, compared with 20
-KiB for a request that waits for a response or for a stream's next event.
-"""
-BODY_WAITERS_MAX = 1_024
-"""Maximum queued large bodies. Each holds the bytes that were read with its headers."""
 
 FRESH_IDLE_S = 1.0
 """A non-idempotent request reuses a connection only if it was idle for less than this, so that the
@@ -68,7 +60,6 @@ class OriginPool:
         self._dialing: set[asyncio.Task[None]] = set()
         self._socket_lock = asyncio.Lock()
         self._queue = FairQueue(settings.connections_max, WAITERS_MAX, controller)
-        self._bodies = FairQueue(BODIES_MAX, BODY_WAITERS_MAX)  # Large bodies, which need buffers.
         self._streams = FairQueue(settings.connections_max)  # Live streams, which may never end.
         self._has_fast_path = True
         self._preempt_timer: asyncio.Handle | None = None
@@ -171,8 +162,7 @@ class OriginPool:
         self.retire()
         for task in self._dialing:
             task.cancel()
-        for queue in (self._queue, self._bodies):
-            queue.fail_all(UpstreamBusy("shutting down", origin=self.settings.url))
+        self._queue.fail_all(UpstreamBusy("shutting down", origin=self.settings.url))
 
     def retire(self) -> None:
         """Retire the pool after a reload removed its origin. Active and queued requests still
@@ -208,8 +198,8 @@ class OriginPool:
             self._share_with_engine()
             response = await exchange.wait_for_head(request)
             self._queue.record_response_headers(admission, response.head.status)
-            if exchange.has_long_body:
-                await self._count_body(exchange, holder)
+            if exchange.is_live and exchange in self._busy:
+                self._move_to_streams(exchange, holder)
         except UpstreamError as error:
             self.stats.count_error(error.code)
             raise
@@ -227,15 +217,13 @@ class OriginPool:
         return None
 
     async def _acquire_slots(self, request: UpstreamRequest, holder: SlotHolder) -> list[FairQueue]:
-        """Acquire the slots that the request needs, on behalf of its client."""
-        needed = (self._bodies, self._queue) if has_long_upload(request) else (self._queue,)
+        """Acquire a connection slot on behalf of the request's client."""
         slots: list[FairQueue] = []
         try:
-            for queue in needed:
-                self._share_with_engine()
-                if not queue.try_acquire(holder):
-                    await self._wait_for_slot(queue, holder)
-                slots.append(queue)
+            self._share_with_engine()
+            if not self._queue.try_acquire(holder):
+                await self._wait_for_slot(self._queue, holder)
+            slots.append(self._queue)
             if request.is_left is not None and request.is_left():
                 raise self._abandoned_error()
         except BaseException:
@@ -268,33 +256,14 @@ class OriginPool:
             self.controller.limiter.engine_in_flight = in_use
         self._queue.resize(limit - in_use)
 
-    async def _count_body(self, exchange: Exchange, holder: SlotHolder) -> None:
-        """Acquire a slot for a large response body, and close the exchange if that fails."""
-        slots = self._busy.get(exchange)
-        if slots is None:
-            return
-        try:
-            if exchange.is_live:
-                self._move_to_streams(slots, holder)
-            elif self._bodies not in slots:
-                if not self._bodies.try_acquire(holder):
-                    await self._wait_for_slot(self._bodies, holder)
-                if exchange in self._busy:
-                    slots.append(self._bodies)
-                else:  # The exchange ended during the wait.
-                    self._bodies.release(holder)
-        except BaseException:
-            exchange.close()
-            raise
-
-    def _move_to_streams(self, slots: list[FairQueue], holder: SlotHolder) -> None:
+    def _move_to_streams(self, exchange: Exchange, holder: SlotHolder) -> None:
         """Move a live stream to its own limit, so that streams cannot starve ordinary requests."""
         if not self._streams.try_acquire(holder):
+            exchange.close()
             raise self._all_in_use(self._streams)
+        slots = self._busy[exchange]
         self._release(slots, holder)
         slots.append(self._streams)
-        if self._streams.count > BODIES_MAX:
-            self._schedule_preemption()
 
     async def _wait_for_slot(self, queue: FairQueue, holder: SlotHolder) -> None:
         if queue.waiting_count >= queue.waiting_max:
@@ -308,7 +277,7 @@ class OriginPool:
 
     def _all_in_use(self, queue: FairQueue) -> UpstreamBusy:
         url = self.settings.url
-        use = {self._bodies: " for large bodies", self._streams: " for live streams"}.get(queue, "")
+        use = " for live streams" if queue is self._streams else ""
         limit = queue.limit if use else self.settings.connections_max
         text = f"all {limit} connections to {url}{use} are in use"
         return UpstreamBusy(text, origin=url, limit=limit)
@@ -325,22 +294,14 @@ class OriginPool:
             self._preempt_timer = asyncio.get_running_loop().call_soon(self._preempt_slow_clients)
 
     def _preempt_slow_clients(self) -> None:
-        """Preempt connections from the slowest clients.
-
-        One is preempted per queued request, as are stalled live streams in excess of `BODIES_MAX`.
-        """
+        """Preempt one connection from the slowest clients for each queued request."""
         self._preempt_timer = None
         self._share_with_engine()
-        is_scarce = self._streams.count > BODIES_MAX
-        slow = self._find_slow(self._streams)[:-BODIES_MAX] if is_scarce else []
-        for queue in (self._queue, self._bodies):
-            if count := queue.fail_abandoned(self._abandoned_error()):
-                is_scarce = True
-                slow += self._find_slow(queue)[:count]
-        for exchange in set(slow):
+        count = self._queue.fail_abandoned(self._abandoned_error())
+        for exchange in self._find_slow(self._queue)[:count]:
             self.stats.taken_from_clients += 1
             exchange.take_from_client()
-        if is_scarce:
+        if count:
             self._preempt_timer = asyncio.get_running_loop().call_later(
                 PREEMPT_INTERVAL_S, self._preempt_slow_clients
             )

@@ -23,12 +23,12 @@ def _run(*command: str | Path, check: bool = True) -> str:
 
 
 @contextlib.contextmanager
-def mounted(folder: Path) -> Iterator[Path]:
+def mounted(folder: Path, size: str = "600M") -> Iterator[Path]:
     """Mount a new file system at `folder/data`, the data directory of a node served in `folder`."""
     image, top = folder / "disk.img", folder / "data"
     top.mkdir()
     try:
-        _run("mkfs.ext4", "-q", "-m", "0", image, "600M")
+        _run("mkfs.ext4", "-q", "-m", "0", image, size)
         _run("mount", "-o", "loop,errors=remount-ro", image, top)
     except (OSError, subprocess.CalledProcessError) as error:
         pytest.skip(f"a file system cannot be mounted here: {error}")

@@ -108,7 +108,7 @@ def test_a_fill_that_fails_aborts_the_response(driver: EngineDriver) -> None:
     client.assert_cut()
 
 
-def test_stored_bytes_need_an_announced_length_and_must_exist(driver: EngineDriver) -> None:
+def test_stored_bytes_must_exist_and_may_be_chunked(driver: EngineDriver) -> None:
     driver.put("/stored", b"0123456789")
     stored = driver.slab.acquire(f"http://{HOST}/stored".encode())
     assert stored is not None
@@ -121,7 +121,11 @@ def test_stored_bytes_need_an_announced_length_and_must_exist(driver: EngineDriv
     await_end(driver, request)
     chunked, request = start(driver, None)
     driver.engine.write_object(request, stored.handle, 0, 10)
-    chunked.assert_cut()
+    driver.engine.write(request, b"-")
+    driver.engine.write_object(request, stored.handle, 2, 3)
+    driver.engine.finish(request)
+    assert chunked.read_response().body == b"0123456789-234"
+    await_end(driver, request)
     stored.release()
 
 

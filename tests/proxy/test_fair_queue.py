@@ -12,7 +12,6 @@ import pytest
 from neuro.config import load_config
 from neuro.engine.settings import UpstreamTimeouts
 from neuro.fd_limits import raise_limit
-from neuro.upstream.pool import BODIES_MAX
 
 SLOW_COUNT = 16
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
@@ -228,7 +227,7 @@ async def test_excess_live_stream_is_rejected_but_pages_are_not(
 async def test_hundreds_of_long_polls_and_streams_block_no_client(
     start_edge: Any, origin: Any, until: Any, tmp_path: Path
 ) -> None:
-    count, go_on = BODIES_MAX + 44, asyncio.Event()
+    count, go_on = 300, asyncio.Event()
     assert raise_limit(16 * count) >= 16 * count
 
     @origin.on(b"/events")

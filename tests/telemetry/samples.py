@@ -39,7 +39,7 @@ def engine_stats(**changes: Any) -> dict[str, Any]:
         "timeouts_send timeouts_body access_recorded access_dropped text_dropped requests_in_flight "
         "hit_duration_sum_us other_duration_sum_us handler_failures background_tasks "
         "buffer_bytes buffer_bytes_max buffer_pressure buffer_drops requests_aborted "
-        "fast_path_fetches "
+        "fast_path_fetches spill_bytes spill_errors "
         "tunnels_open tunnels_joined tunnels_dropped overload_shed"
     )
     stats: dict[str, Any] = dict.fromkeys(names.split(), 0)

@@ -184,3 +184,13 @@ async def test_an_unwanted_body_ends(body: Body, monkeypatch: pytest.MonkeyPatch
     async with asyncio.timeout(10):
         await passthrough.discard(cast("BodySource", body))
     assert body.is_closed
+
+
+async def test_hundreds_of_large_bodies_can_be_open_at_once(origin: Any) -> None:
+    origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\nbegun")
+    pool = make_pool(origin, connections_max=300)
+    responses = [await pool.fetch(get()) for _ in range(300)]
+    for response in responses:
+        assert await response.read() == b"begun"
+        response.close()
+    pool.close()

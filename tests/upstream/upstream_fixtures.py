@@ -29,7 +29,7 @@ def run_engine() -> Iterator[None]:
     """Run an engine without clients that serves this event loop's origin pools."""
     slab, loop = native.Slab(16 << 20, object_bytes_max=1 << 20), asyncio.get_running_loop()
     engine = native.Engine(slab, listen_settings(port=0))
-    exchanges = Exchanges(engine)
+    exchanges = Exchanges(engine, listen_settings())
 
     def handle_events() -> None:
         for event in engine.poll(256):

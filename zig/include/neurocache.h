@@ -617,6 +617,12 @@ typedef struct nc_engine_options {
     uint32_t proxy_protocol;         /* 1: trusted proxies send a PROXY protocol header */
     uint32_t alt_svc_port;           /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
     uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_budget_enforcement.zig) */
+    /* Buffering on disk for slow clients (shared/spill_space.zig). */
+    const char *spill_directory;     /* copied; NULL: disabled */
+    uint64_t spill_bytes_max;        /* for all files; 0: disabled */
+    uint64_t spill_body_bytes_max;   /* for one file */
+    uint64_t spill_files_max;
+    uint64_t spill_free_bytes_min;   /* nothing is written if the file system has less free space */
 } nc_engine_options;
 
 /* Create an engine without listeners. */
@@ -793,8 +799,8 @@ nc_status nc_request_respond(nc_engine *engine, nc_request request, const nc_res
  */
 nc_status nc_request_write(nc_engine *engine, nc_request request, const uint8_t *data, uint64_t length);
 /*
- * Queue a range of a LIVE or FILLING object without copying; the engine pins it. The response must
- * have a declared length. The bytes count toward NC_WRITE_HIGH_BYTES.
+ * Queue a range of a LIVE or FILLING object without copying; the engine pins it. The bytes count
+ * toward NC_WRITE_HIGH_BYTES.
  */
 nc_status nc_request_write_object(nc_engine *engine, nc_request request, nc_object object, uint64_t offset, uint64_t length);
 nc_status nc_request_finish(nc_engine *engine, nc_request request);
@@ -951,6 +957,8 @@ typedef struct nc_engine_stats {
     uint64_t buffer_pressure; /* 1 while windows and read-ahead are reduced */
     uint64_t buffer_drops;    /* connections closed to stay within buffer_bytes_max */
     uint64_t requests_aborted; /* requests that ended without a complete response */
+    uint64_t spill_bytes;     /* part of spill_bytes_max that is reserved */
+    uint64_t spill_errors;    /* failed operations on the files of buffered responses */
 } nc_engine_stats;
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);
@@ -1093,6 +1101,7 @@ enum { /* commands for nc_fetch_command; a finished fetch ignores them */
     NC_FETCH_COMMAND_END,              /* end of the request; number 1: it is truncated */
     NC_FETCH_COMMAND_READ,             /* number: body bytes consumed, at least 64 per event */
     NC_FETCH_COMMAND_SET_BODY_TIMEOUT, /* number: timeout between body bytes, in ms */
+    NC_FETCH_COMMAND_SET_CLIENT,       /* data: the client whose disk buffer quota applies */
     NC_FETCH_COMMAND_CLOSE,
 };
 enum {
@@ -1116,6 +1125,7 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
     NC_FETCH_EVENT_HEAD,
     NC_FETCH_EVENT_BODY,       /* data: body bytes; NC_EVENT_LAST ends the fetch */
     NC_FETCH_EVENT_SENT,       /* all request bytes written so far have been sent */
+    NC_FETCH_EVENT_BUFFERED,   /* the connection is released; the rest of the body is on disk */
     /*
      * Ends the fetch. number: NC_FAILURE_*; payload: the parse error; content_length: bytes
      * received; data: one byte, NC_ATTEMPT_*.
@@ -1185,7 +1195,10 @@ enum {
     NC_CONTROL_IS_FETCHING,          /* returns 1 if a thread may be fetching the URL */
     /* Set, clear or query hit-for-miss. The query returns the remaining milliseconds. */
     NC_CONTROL_REMEMBER_UNCACHEABLE, NC_CONTROL_FORGET_UNCACHEABLE, NC_CONTROL_UNCACHEABLE_FOR,
+    /* The key is a client, and the number an NC_SPILL_*. Reserving returns 1 if the quota allows it. */
+    NC_CONTROL_RESERVE_SPILL, NC_CONTROL_RELEASE_SPILL,
 };
+enum { NC_SPILL_FILE, NC_SPILL_BLOCK };
 /* Run a control operation. Also returns -1 if the engine has stopped. */
 int64_t nc_engine_control(nc_engine *engine, uint32_t operation, uint64_t number, const uint8_t *key, uint64_t length);
 

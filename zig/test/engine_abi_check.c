@@ -8,7 +8,7 @@
 
 #include <assert.h>
 
-static_assert(sizeof(nc_engine_options) == 72, "nc_engine_options");
+static_assert(sizeof(nc_engine_options) == 112, "nc_engine_options");
 static_assert(sizeof(nc_header) == 16, "nc_header");
 static_assert(sizeof(nc_event) == 176, "nc_event");
 static_assert(offsetof(nc_event, hash) == 56, "nc_event.hash");
@@ -23,7 +23,7 @@ static_assert(sizeof(nc_access) == 64, "nc_access");
 static_assert(offsetof(nc_access, status) == 52, "nc_access.status");
 static_assert(sizeof(nc_access_text) == 48, "nc_access_text");
 static_assert(sizeof(nc_site_counts) == 128, "nc_site_counts");
-static_assert(sizeof(nc_engine_stats) == 93 * 8, "nc_engine_stats");
+static_assert(sizeof(nc_engine_stats) == 95 * 8, "nc_engine_stats");
 static_assert(offsetof(nc_engine_stats, outcomes) == 24 * 8, "nc_engine_stats.outcomes");
 static_assert(sizeof(nc_origin_options) == 48, "nc_origin_options");
 static_assert(sizeof(nc_origin_stats) == 47 * 8, "nc_origin_stats");

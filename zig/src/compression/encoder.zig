@@ -12,8 +12,6 @@ const Zstd = @import("zstd.zig").Zstd;
 
 const allocator = std.heap.c_allocator;
 
-/// The most input that an event loop should compress for one response in one iteration.
-pub const step_bytes_max = 32 << 10;
 /// Free space that the output has before each call of a library.
 const output_bytes_min = 8 << 10;
 

@@ -75,6 +75,7 @@ pub const Engine = struct {
             .sites = undefined,
             .credentials = undefined,
         };
+        try self.shared.spill_space.configure(options);
         encoder_abi.budget.bytes_max = options.buffer_bytes_max;
         self.shared.rate_limits.secret = std.mem.toBytes(slab.hashKey("rate limits"));
         self.shared.events.init() catch |err| {
@@ -159,7 +160,8 @@ pub const Engine = struct {
 
     pub fn start(self: *Engine) error{ WrongState, System }!void {
         if (self.state != .created) return error.WrongState;
-        try self.shared.thread_pool.start();
+        errdefer self.stop();
+        for (self.shared.threadPools()) |pool| try pool.start();
         self.state = .running;
         self.slab.arena.residency.io_threads.addListener(&self.loads);
         try self.spawnThreads();
@@ -187,13 +189,13 @@ pub const Engine = struct {
     }
 
     /// Make the threads exit after their current iteration, leaving all connections as they are.
-    /// Returns once no job of the thread pool uses the slab.
+    /// Returns once the thread pools are idle.
     pub fn pause(self: *Engine) error{WrongState}!void {
         if (self.state != .running) return error.WrongState;
         self.state = .paused;
         self.is_pausing.store(true, .release);
         self.joinThreads();
-        self.shared.thread_pool.waitUntilIdle();
+        for (self.shared.threadPools()) |pool| pool.waitUntilIdle();
     }
 
     /// Start the threads again after `pause`.
@@ -234,7 +236,7 @@ pub const Engine = struct {
             thread.shutDown();
             self.slab.unregisterReader(thread.reader);
         }
-        self.shared.thread_pool.stop();
+        for (self.shared.threadPools()) |pool| pool.stop();
     }
 
     pub fn destroy(self: *Engine) void {
@@ -482,6 +484,7 @@ pub const Engine = struct {
         for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.loop.stats);
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
         out.buffer_bytes = buffer_census.usedBytes(self.threads);
+        out.spill_bytes = self.shared.spill_space.reservedBytes();
         out.buffer_pressure = @intFromBool(self.shared.buffer_budget.isUnderPressure());
     }
 };

@@ -15,6 +15,7 @@ const Engine = @import("lifecycle_and_commands.zig").Engine;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const Origin = origin_of.Origin;
 const OriginSet = origin_set.OriginSet;
+const SpillResource = @import("../shared/spill_space.zig").Resource;
 const Status = types.Status;
 
 const Text = ?[*:0]const u8;
@@ -164,6 +165,8 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .remember_uncacheable => cache_locks.rememberUncacheable(key, now_ms),
         .forget_uncacheable => cache_locks.forgetUncacheable(key, now_ms),
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
+        .reserve_spill => return @intFromBool(shared.spill_space.reserve(std.enums.fromInt(SpillResource, number) orelse return -1, engine.slab.hashKey(text).lo)),
+        .release_spill => shared.spill_space.release(std.enums.fromInt(SpillResource, number) orelse return -1, engine.slab.hashKey(text).lo),
     }
     return 0;
 }

@@ -277,6 +277,8 @@ pub const CacheFill = struct {
         const output = &miss.body.output;
         output.replaceRangeAssumeCapacity(0, output.items.len - self.unwritten.len, &.{});
         miss.stage = .passing;
+        miss.fetch.?.openWindow();
+        miss.fetch.?.wake();
         miss.endFill();
         miss.stopUsingCache();
     }

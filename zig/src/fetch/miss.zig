@@ -194,6 +194,10 @@ pub const Miss = struct {
     pub fn endFetch(self: *Miss) void {
         if (self.fetch) |fetch| fetch.destroy();
         self.fetch = null;
+        self.releaseOriginSlot();
+    }
+
+    pub fn releaseOriginSlot(self: *Miss) void {
         const origin = self.counted_origin orelse return;
         self.counted_origin = null;
         _ = origin.fast_path_count.fetchSub(1, .seq_cst);

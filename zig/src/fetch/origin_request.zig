@@ -104,6 +104,7 @@ fn sendTo(miss: *Miss, member: *const origin_set.Member, listener: Listener) Han
     const host = if (member.host.len > 0) member.host else miss.snapshot.request.authority.slice();
     fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, "\r\n", miss.upload.items }));
     fetch.context = miss;
+    if (miss.hasClient()) fetch.client_hash = miss.exchange.?.client.hash;
     fetch.start(.{
         .is_head_method = std.mem.eql(u8, request.method, "HEAD"),
         .is_repeatable = miss.attempts.?.is_retryable,

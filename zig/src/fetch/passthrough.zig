@@ -71,6 +71,7 @@ pub fn advance(miss: *Miss) void {
             return abort(miss);
         }
     }
+    if (fetch.phase == .draining) return miss.releaseOriginSlot();
     if (!fetch.isHeld() or fetch.hasAlarm()) return;
     const is_needed = fetch.origin.is_scarce.load(.monotonic) and miss.loop().now_ms - fetch.moved_ms > slow_client_ms;
     if (!is_needed) return fetch.setAlarm(poll_interval_ms);

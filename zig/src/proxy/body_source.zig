@@ -390,18 +390,30 @@ pub const Source = struct {
         command.destroy();
     }
 
-    /// Take ownership of a queued write. Returns false if it exceeds the declared length, or is an
-    /// object range in a body of unknown length.
+    /// Take ownership of a queued write. Returns false if it exceeds the declared length, or if out
+    /// of memory.
     pub fn enqueue(self: *Source, command: *Command) bool {
         if (command.object == null) command.frameAs(self.is_chunked);
-        command.following = null;
-        if (self.last) |last| last.following = command else self.first = command;
-        self.last = command;
+        const needs_framing = self.is_chunked and command.object != null;
+        var line: [18]u8 = undefined;
+        const has_header = !needs_framing or self.appendFraming(std.fmt.bufPrint(&line, "{x}\r\n", .{command.length}) catch unreachable);
+        self.append(command);
+        if (!has_header or (needs_framing and !self.appendFraming("\r\n"))) return false;
         self.queued += command.length;
         self.unsent += command.length;
         self.since_writable += command.length;
-        if (self.declared_length == types.length_unknown) return command.object == null;
         return self.queued <= self.declared_length;
+    }
+
+    fn append(self: *Source, command: *Command) void {
+        command.following = null;
+        if (self.last) |last| last.following = command else self.first = command;
+        self.last = command;
+    }
+
+    fn appendFraming(self: *Source, text: []const u8) bool {
+        self.append(Command.createFraming(text) orelse return false);
+        return true;
     }
 
     /// Whether the body began without a Content-Length.

@@ -44,6 +44,12 @@ pub const Options = extern struct {
     proxy_protocol: u32 = 0,
     alt_svc_port: u32 = 0,
     buffer_bytes_max: u64,
+    /// Valid only while the engine is being created.
+    spill_directory: ?[*:0]const u8 = null,
+    spill_bytes_max: u64 = 0,
+    spill_body_bytes_max: u64 = 0,
+    spill_files_max: u64 = 0,
+    spill_free_bytes_min: u64 = 0,
 };
 
 pub const EventKind = struct {
@@ -57,10 +63,10 @@ pub const EventKind = struct {
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, failed, body_aborted, lock_released, slot_freed, retried };
+pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, buffered, failed, body_aborted, lock_released, slot_freed, retried };
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
-pub const FetchCommand = enum(u32) { begin, connected, connect_failed, write, end, read, set_body_timeout, close };
+pub const FetchCommand = enum(u32) { begin, connected, connect_failed, write, end, read, set_body_timeout, set_client, close };
 
 /// NC_CONTROL_* in neurocache.h.
 pub const ControlOperation = enum(u32) {
@@ -82,6 +88,8 @@ pub const ControlOperation = enum(u32) {
     remember_uncacheable,
     forget_uncacheable,
     uncacheable_for,
+    reserve_spill,
+    release_spill,
 };
 
 pub const EventFlag = struct {
@@ -227,6 +235,8 @@ pub const Stats = extern struct {
     buffer_pressure: u64 = 0,
     buffer_drops: u64 = 0,
     requests_aborted: u64 = 0,
+    spill_bytes: u64 = 0,
+    spill_errors: u64 = 0,
 };
 
 /// Add the counters of `other`, which its thread may be updating, to `sum`.
@@ -243,7 +253,7 @@ pub fn bump(counter: *u64, amount: u64) void {
 
 // These values match zig/test/engine_abi_check.c.
 comptime {
-    std.debug.assert(@sizeOf(Options) == 72);
+    std.debug.assert(@sizeOf(Options) == 112);
     std.debug.assert(@sizeOf(Field) == 16);
     std.debug.assert(@sizeOf(Event) == 176);
     std.debug.assert(@offsetOf(Event, "hash") == 56);
@@ -256,6 +266,6 @@ comptime {
     std.debug.assert(@offsetOf(Response, "status") == 36);
     std.debug.assert(@sizeOf(Access) == 64);
     std.debug.assert(@offsetOf(Access, "status") == 52);
-    std.debug.assert(@sizeOf(Stats) == 93 * 8);
+    std.debug.assert(@sizeOf(Stats) == 95 * 8);
     std.debug.assert(@offsetOf(Stats, "outcomes") == 24 * 8);
 }

@@ -66,6 +66,14 @@ pub const Command = struct {
         return self;
     }
 
+    /// Create a write without body bytes, for the chunk framing around an object range.
+    pub fn createFraming(text: []const u8) ?*Command {
+        const self = create(.write, 0, "") orelse return null;
+        @memcpy(self.area()[0..text.len], text);
+        self.framed_end = text.len;
+        return self;
+    }
+
     pub fn destroy(self: *Command) void {
         sys.free(self);
     }

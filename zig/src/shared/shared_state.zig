@@ -13,6 +13,7 @@ const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
 const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
 const Queue = @import("queue.zig").Queue;
+const SpillSpace = @import("spill_space.zig").SpillSpace;
 const ThreadPool = @import("thread_pool.zig").ThreadPool;
 
 pub const Shared = struct {
@@ -24,6 +25,7 @@ pub const Shared = struct {
     cache_locks: CacheLocks = .{},
     buffer_budget: BufferBudget,
     thread_pool: ThreadPool = .{},
+    spill_space: SpillSpace = .{},
     /// Object directory counters, indexed by key digest. 0 means that no node in the cluster has
     /// the key (_core/object_location_table.pyx).
     directory_counters: Atomic(?*const [types.directory_counter_count]u8) = .init(null),
@@ -37,6 +39,10 @@ pub const Shared = struct {
     responding: RequestQuota,
     /// Wakes every thread, or with a handle, those that have readers of that fill. Thread-safe.
     wake: *const fn (*Shared, fill: ?u64) void,
+
+    pub fn threadPools(self: *Shared) [3]*ThreadPool {
+        return .{ &self.thread_pool, &self.spill_space.readers, &self.spill_space.writers };
+    }
 
     pub fn notifyFill(self: *Shared, handle: u64) void {
         self.wake(self, handle);

@@ -11,7 +11,7 @@ const sys = @import("../sys.zig");
 const threads = @import("../thread_spawn_and_mutex.zig");
 const queue_of = @import("queue.zig");
 
-const thread_count = 4;
+const thread_count_max = 8;
 
 pub const Job = struct {
     /// Called on a pool thread, outside the slab's epoch.
@@ -49,6 +49,7 @@ pub const Completions = struct {
 };
 
 pub const ThreadPool = struct {
+    thread_count: usize = thread_count_max,
     mutex: threads.Mutex = .{},
     has_work: std.c.pthread_cond_t = .{},
     queued: std.DoublyLinkedList = .{},
@@ -56,12 +57,12 @@ pub const ThreadPool = struct {
     is_idle: std.c.pthread_cond_t = .{},
     /// Jobs that are queued or running.
     job_count: usize = 0,
-    handles: [thread_count]?std.Thread = @splat(null),
+    handles: [thread_count_max]?std.Thread = @splat(null),
 
     /// Start the threads. The pool must not move afterward.
     pub fn start(self: *ThreadPool) error{System}!void {
         errdefer self.stop();
-        for (&self.handles) |*handle| handle.* = threads.spawn(work, .{self}) catch return error.System;
+        for (self.handles[0..self.thread_count]) |*handle| handle.* = threads.spawn(work, .{self}) catch return error.System;
     }
 
     /// Run the remaining jobs and join the threads. Idempotent.

@@ -7,6 +7,10 @@
 //!
 //! The response goes to a listener, either Python (python_fetch.zig) or the fast path (fetch/).
 //! The listener can change at any time.
+//!
+//! If the listener of a streamed body leaves the window full, the fetch continues into a temporary
+//! file (spill.zig), so that a slow client does not occupy a worker of the origin. The listener
+//! gets those bytes in `reading.body` like any others.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -17,6 +21,7 @@ const pool_of = @import("pool.zig");
 const Connection = @import("connection.zig").Connection;
 const Origin = @import("origin_limits_and_counters.zig").Origin;
 const ResponseReader = @import("response_reader.zig").ResponseReader;
+const Spill = @import("spill.zig").Spill;
 const Stats = @import("origin_limits_and_counters.zig").Stats;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 
@@ -35,6 +40,11 @@ pub const window_bytes_first = 65536;
 pub const window_bytes = 262144;
 /// The window under buffer pressure. It exceeds the low mark, or no WRITABLE event would reopen it.
 const window_bytes_min = types.write_low_bytes + 1;
+/// How long the window must stay full before the body goes to disk. A client that takes a window in
+/// this time reads at 20 Mbit/s.
+const spill_delay_ms = 100;
+/// The interval of further attempts while the quota for files is used up.
+const spill_retry_ms = 1000;
 
 /// Properties of a request that affect retries and connection reuse. Mirrors the flags in
 /// neurocache.h.
@@ -57,7 +67,8 @@ pub const FetchFlags = packed struct(u8) {
 /// The reason that a fetch failed. Mirrors the constants in neurocache.h.
 pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout, connect_timeout, unacknowledged };
 
-pub const Phase = enum { new, wanting, dialing, exchanging, done, failed };
+/// In `draining`, the origin connection has been released and part of the body is still on disk.
+pub const Phase = enum { new, wanting, dialing, exchanging, draining, done, failed };
 
 pub const Fetch = struct {
     fetches: *Fetches,
@@ -87,6 +98,16 @@ pub const Fetch = struct {
     failure: Failure = .closed,
     error_text: []const u8 = "",
 
+    /// The client whose quota of disk space applies. All fetches that leave it 0 share one quota.
+    client_hash: u64 = 0,
+    /// Holds the body bytes that follow `reading.body`.
+    spill: ?*Spill = null,
+    /// Whether new body bytes go to `spill`. It is `allowed` once the listener streams the body.
+    spilling: enum { forbidden, allowed, active } = .forbidden,
+    spill_at_ms: u64 = never,
+    phase_after_draining: Phase = .done,
+    is_draining_reported: bool = false,
+
     started_us: u64 = 0,
     first_byte_us: u64 = 0,
     moved_ms: u64 = 0,
@@ -113,6 +134,7 @@ pub const Fetch = struct {
         if (self.is_due) fetches.due.remove(&self.in_due);
         fetches.all.remove(&self.in_all);
         fetches.count -= 1;
+        if (self.spill) |spill| spill.close();
         self.request.deinit(memory);
         self.reading.deinit();
         memory.destroy(self);
@@ -126,7 +148,7 @@ pub const Fetch = struct {
         return self.reading.state != .head;
     }
 
-    /// Whether reading is paused because the window is full of unconsumed body bytes.
+    /// Whether the listener gets no more bytes because the window is full of unconsumed body bytes.
     pub fn isHeld(self: *const Fetch) bool {
         return self.reading.body.items.len + self.unforwarded_bytes >= self.window;
     }
@@ -134,6 +156,7 @@ pub const Fetch = struct {
     /// Set the read-ahead window for a body that is passed on as it arrives.
     pub fn openWindow(self: *Fetch) void {
         self.window = if (self.fetches.loop.shared.buffer_budget.isUnderPressure()) window_bytes_min else window_bytes;
+        if (self.spilling == .forbidden and self.fetches.loop.shared.spill_space.isEnabled()) self.spilling = .allowed;
     }
 
     /// Queue request bytes: first the headers with any part of the body, and then the rest of the
@@ -180,7 +203,7 @@ pub const Fetch = struct {
 
     pub fn fail(self: *Fetch, failure: Failure) void {
         self.dropConnection();
-        self.phase = .failed;
+        self.end(.failed);
         self.failure = failure;
     }
 
@@ -200,13 +223,81 @@ pub const Fetch = struct {
         if (self.phase == .wanting) self.findConnection() catch self.fail(.closed);
         if (self.phase == .exchanging) self.send();
         const before = self.received_bytes;
-        if (self.phase == .exchanging and self.connection.?.transport.is_readable and !self.isHeld()) self.receive();
+        const has_refilled = self.refill();
+        if (self.phase == .exchanging) self.updateSpilling();
+        if (self.phase == .exchanging and self.connection.?.transport.is_readable and self.hasRoom()) self.receive();
         if (self.phase == .exchanging) {
-            if (self.connection.?.transport.is_readable and !self.isHeld()) self.queue();
+            self.updateSpilling();
+            if (self.connection.?.transport.is_readable and self.hasRoom()) self.queue();
             self.fetches.scheduleScan(self.deadline().at_ms);
         }
-        const is_over = self.phase == .done or self.phase == .failed;
-        if (is_over or self.received_bytes != before or self.is_sending_awaited) self.listener(self);
+        const is_over = self.phase == .draining or self.phase == .done or self.phase == .failed;
+        if (is_over or has_refilled or self.received_bytes != before or self.is_sending_awaited) self.listener(self);
+    }
+
+    /// Whether more bytes may be read from the origin.
+    fn hasRoom(self: *const Fetch) bool {
+        return if (self.spilling == .active) self.spill.?.hasRoom() else !self.isHeld();
+    }
+
+    fn hasSpilledBytes(self: *const Fetch) bool {
+        return self.spilling == .active and !self.spill.?.isEmpty();
+    }
+
+    /// Start spilling if the window has stayed full, and stop once the listener has caught up.
+    fn updateSpilling(self: *Fetch) void {
+        if (self.spilling == .forbidden or !self.hasHead() or self.reading.head.status == 101) return;
+        const loop = self.fetches.loop;
+        if (!self.isHeld()) {
+            self.spill_at_ms = never;
+            if (!self.hasSpilledBytes()) self.spilling = .allowed;
+            return;
+        }
+        if (self.spilling == .active) return;
+        if (loop.now_ms >= self.spill_at_ms) {
+            if (self.spill == null) self.spill = Spill.create(loop, self.client_hash, self, onSpillProgress);
+            if (self.spill != null) {
+                self.spilling = .active;
+                self.spill_at_ms = never;
+                self.moved_ms = loop.now_ms;
+                return;
+            }
+            self.spill_at_ms = loop.now_ms + spill_retry_ms;
+        } else if (self.spill_at_ms == never) self.spill_at_ms = loop.now_ms + spill_delay_ms;
+        self.fetches.scheduleScan(self.spill_at_ms);
+    }
+
+    fn onSpillProgress(owner: *anyopaque) void {
+        const self: *Fetch = @ptrCast(@alignCast(owner));
+        if (self.phase == .exchanging or self.phase == .draining) self.wake();
+    }
+
+    /// Move the bytes of `reading.body` from `first` on to the spill, if it is in use.
+    fn divert(self: *Fetch, first: usize) void {
+        if (self.spilling != .active) return;
+        const body = &self.reading.body;
+        self.spill.?.append(body.items[first..]) catch self.fail(.closed);
+        body.shrinkAndFree(memory, first);
+    }
+
+    /// Move spilled bytes to `reading.body` if the window has room. Returns whether any were moved.
+    fn refill(self: *Fetch) bool {
+        if (!self.hasSpilledBytes() or self.isHeld()) return false;
+        const has_taken = self.spill.?.take(&self.reading.body) catch {
+            self.spilling = .forbidden;
+            self.fail(.closed);
+            return false;
+        };
+        if (self.phase == .draining) self.end(self.phase_after_draining);
+        if (has_taken and self.hasSpilledBytes()) self.queue();
+        return has_taken;
+    }
+
+    /// Enter a final phase, but only after the listener has been given every byte that arrived.
+    fn end(self: *Fetch, phase: Phase) void {
+        self.phase_after_draining = phase;
+        self.phase = if (self.hasSpilledBytes()) .draining else phase;
+        self.spill_at_ms = never;
     }
 
     fn findConnection(self: *Fetch) error{OutOfMemory}!void {
@@ -271,7 +362,10 @@ pub const Fetch = struct {
         self.fetches.received_bytes += bytes.len;
         self.moved_ms = self.fetches.loop.now_ms;
         types.bump(&self.stats().bytes_received, bytes.len);
-        self.reading.take(bytes, &self.origin.options) catch |reason| {
+        const buffered = self.reading.body.items.len;
+        const result = self.reading.take(bytes, &self.origin.options);
+        self.divert(buffered);
+        result catch |reason| {
             self.error_text = if (reason == error.OutOfMemory) "out of memory" else response_parser.describe(@errorCast(reason));
             // Do not report headers that arrived together with malformed data.
             if (!had_head) self.reading.state = .head;
@@ -290,7 +384,7 @@ pub const Fetch = struct {
     }
 
     fn finish(self: *Fetch) void {
-        self.phase = .done;
+        self.end(.done);
         const connection = self.connection.?;
         if (self.reading.keeps_alive and connection.transport.is_readable) switch (connection.transport.probe()) {
             .nothing => {},
@@ -319,7 +413,7 @@ pub const Fetch = struct {
     fn dropConnection(self: *Fetch) void {
         const connection = self.connection orelse return;
         // The kernel would keep an abandoned upload for as long as the origin does not read it.
-        if (self.phase != .done and sys.hasLongSendQueue(connection.transport.fd)) sys.dropOnClose(connection.transport.fd);
+        if (self.reading.state != .done and sys.hasLongSendQueue(connection.transport.fd)) sys.dropOnClose(connection.transport.fd);
         self.fetches.pool.all.destroy(connection);
         self.connection = null;
     }
@@ -332,7 +426,7 @@ pub const Fetch = struct {
         const options = &self.origin.options;
         if (self.phase != .exchanging or self.reading.head.status == 101) return .{};
         const total = Deadline{ .at_ms = if (options.total_ms == 0) never else self.started_us / 1000 + options.total_ms };
-        if (self.isHeld() or (self.isSent() and self.flags.has_more_body and !self.is_send_aborted)) return total;
+        if (!self.hasRoom() or (self.isSent() and self.flags.has_more_body and !self.is_send_aborted)) return total;
         const own: Deadline = if (self.hasHead())
             .{ .at_ms = self.moved_ms + @max(options.between_bytes_ms, self.body_timeout_ms), .failure = .body_timeout }
         else if (self.isSent())
@@ -426,6 +520,7 @@ pub const Fetches = struct {
             sum += fetch.request.capacity + fetch.reading.partial_head.capacity + fetch.reading.body.capacity;
             // On the fast path, unforwarded bytes are in the client's queue and are counted there.
             if (fetch.context == null) sum += fetch.unforwarded_bytes;
+            if (fetch.spill) |spill| sum += spill.memoryBytes();
             if (fetch.connection) |connection| sum += sys.queuedMemory(connection.transport.fd).total();
         }
         return sum;
@@ -454,6 +549,7 @@ pub const Fetches = struct {
         while (next) |node| {
             next = node.next;
             const fetch: *Fetch = @fieldParentPtr("in_all", node);
+            if (now_ms >= fetch.spill_at_ms) fetch.queue() else self.scheduleScan(fetch.spill_at_ms);
             const deadline = fetch.deadline();
             const at_ms = @min(deadline.at_ms, fetch.alarm_ms);
             // A fetch that is scheduled for a step may already have data waiting.

@@ -38,6 +38,7 @@ pub fn execute(fetches: *Fetches, command: *Command) void {
             fetch.openWindow();
         },
         .set_body_timeout => fetch.body_timeout_ms = command.count,
+        .set_client => fetch.client_hash = fetches.loop.slab.hashKey(command.data()).lo,
         .close => return fetch.destroy(),
         .begin, .connected => unreachable,
     }
@@ -94,6 +95,10 @@ fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
         try events.pushFetchEvent(loop, .{ .fetch_event = .sent, .fetch = fetch.name });
     }
     if (fetch.hasHead() and (!fetch.is_head_reported or reading.body.items.len > 0 or fetch.phase == .done)) try emitResponse(fetch);
+    if (fetch.phase == .draining and !fetch.is_draining_reported) {
+        fetch.is_draining_reported = true;
+        try events.pushFetchEvent(loop, .{ .fetch_event = .buffered, .fetch = fetch.name });
+    }
     if (fetch.phase != .failed) return;
     try events.pushFetchEvent(loop, .{
         .fetch_event = .failed,
