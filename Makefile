@@ -190,7 +190,7 @@ soak-parts: tools ## send range requests in random order against origins with in
 soak-clients: tools ## fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind (about 1 hour)
 	@NEUROCACHE_HOSTILE_CONNECTIONS=$(or $(HOSTILE_CONNECTIONS),10000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -k random tests/engine/protocols/test_http2_hostile.py tests/engine/protocols/test_http3_hostile.py tests/engine/protocols/test_http3_handshake.py
 
-soak-rules: tools ## fuzz the site rules with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
+soak-rules: tools ## fuzz the site rules and origin responses with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
 	@NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_FUZZ_RUNS=$(or $(FUZZ_RUNS),5000000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -m slow tests/rules/test_engine_fuzz.py
 
 soak-sharing: tools ## test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root

@@ -52,12 +52,12 @@ const Coverage = struct {
 };
 
 /// Make one random change to `input`, unless it would become too long.
-fn mutate(random: std.Random, input: *std.ArrayList(u8), other: []const u8) void {
+fn mutate(random: std.Random, input: *std.ArrayList(u8), other: []const u8, dictionary: []const []const u8) void {
     const at = random.uintAtMost(usize, input.items.len);
     const rest = input.items.len - at;
     const start = random.uintAtMost(usize, other.len);
     const piece = other[start..][0..random.uintAtMost(usize, @min(other.len - start, 64))];
-    const word = targets.dictionary[random.uintLessThan(usize, targets.dictionary.len)];
+    const word = dictionary[random.uintLessThan(usize, dictionary.len)];
     const removed: usize, const added: []const u8 = switch (random.uintLessThan(u8, 8)) {
         0 => .{ 1, &.{random.int(u8)} },
         1 => .{ 1, &.{random.uintLessThan(u8, 4)} },
@@ -86,7 +86,7 @@ fn fuzz(target: targets.Target, run_count: u64, seed: u64, is_guided: bool) !voi
         const known = corpus.items;
         input.clearRetainingCapacity();
         try input.appendSliceBounded(known[random.uintLessThan(usize, known.len)]);
-        for (0..1 + random.uintLessThan(u8, 4)) |_| mutate(random, &input, known[random.uintLessThan(usize, known.len)]);
+        for (0..1 + random.uintLessThan(u8, 4)) |_| mutate(random, &input, known[random.uintLessThan(usize, known.len)], target.dictionary);
         if (coverage.run(target, input.items) and is_guided and known.len < corpus_count_max) {
             try corpus.append(memory, try memory.dupe(u8, input.items));
         }

@@ -1,5 +1,6 @@
-"""Coverage-guided fuzzing of the engine's site rules; zig/test/rules_fuzz.zig has the invariants.
+"""Coverage-guided fuzzing of the engine's site rules and its handling of origin responses.
 
+zig/test/rules_fuzz.zig and zig/test/origin_fuzz.zig have the invariants.
 `make soak-rules` runs the same targets for longer, with new seeds.
 """
 
@@ -36,9 +37,22 @@ rewrite = [{{ path = "/img/*", to = "/public/$1" }}]
 respond = [{{ headers = ["Cookie: *a=2*"], status = 410 }}]
 bypass = [{{ cookies = ["wp_*=1"] }}, {{ signed_in = true }}]
 response_headers = [
-  {{ remove = ["X-S*", "Content-*"], set = {{ X-Frame-Options = "DENY" }} }},
+  {{ remove = ["X-S*", "Content-L*"], set = {{ X-Frame-Options = "DENY" }} }},
   {{ content_types = ["text/*"], unless = {{ status = ["4xx"] }}, set = {{ X-Text = "1" }} }},
+  {{ path = ["/edit/*"], remove = ["CDN-*"], set = {{ Cache-Control = "public, max-age=99" }} }},
 ]
+request_headers = [{{ remove = ["X-S*", "H*"], remove_cookies = ["ad"], set = {{ X-Edge = "1" }} }}]
+route = [{{ path = ["/img/*"], origins = ["http://origin:81"], base_path = "/base" }}]
+ttl = [
+  {{ path = ["/override/*"], ttl = "1m", mode = "override", stale_if_error = "1m" }},
+  {{ path = ["/cap/*"], ttl = "1m", mode = "cap" }},
+  {{ path = ["/force/*"], ttl = "1m", mode = "force" }},
+  {{ content_types = ["text/*"], ttl = "1m" }},
+]
+error_page = [{{ status = ["5xx"], file = "{page}" }}]
+cache = {{ set_cookie = "strip" }}
+compression = {{ encodings = ["br", "gzip"] }}
+purge = {{ tag_header = "X-Tags" }}
 """
 
 
@@ -55,14 +69,15 @@ def fuzz(program: Path, table: bytes, target: str, run_count: int, mode: str) ->
 def test_no_input_breaks_an_invariant(tmp_path: Path) -> None:
     build = [sys.executable, "build/zig_archive.py", "fuzzer"]
     program = ROOT / subprocess.check_output(build, cwd=ROOT, text=True).strip()
-    for name, text in (("secret", "0123456789abcdef"), ("password", "team:open-sesame")):
+    files = {"secret": "0123456789abcdef", "password": "team:open-sesame", "page": "Sorry"}
+    for name, text in files.items():
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(0o600)
-    site = read_site(SITE.format(secret=tmp_path / "secret", password=tmp_path / "password"))
+    site = read_site(SITE.format_map({name: tmp_path / name for name in files}))
     table = encode_sites([SiteRules(site)])
     guided = {
         target: fuzz(program, table, target, RUN_COUNT, "guided")
-        for target in ("path", "template", "signature", "request", "table")
+        for target in ("path", "template", "signature", "response", "miss", "request", "table")
     }
     # Without working instrumentation, both runs would cover the same.
     blind = fuzz(program, table, "path", RUN_COUNT, "blind")

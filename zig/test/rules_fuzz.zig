@@ -4,6 +4,7 @@ const std = @import("std");
 const dot_segments = @import("../src/http/dot_segments.zig");
 const request_parser = @import("../src/http/request_parser.zig");
 const request_of = @import("../src/http/request_semantics.zig");
+const origin_fuzz = @import("origin_fuzz.zig");
 const path_of = @import("../src/rules/path.zig");
 const rate_limit = @import("../src/rules/rate_limit.zig");
 const response_headers = @import("../src/rules/response_headers.zig");
@@ -16,10 +17,14 @@ const Table = @import("../src/rules/site_table.zig").Table;
 const Writer = std.Io.Writer;
 const mem = std.mem;
 
-pub const Target = struct { run: *const fn ([]const u8) anyerror!void, seeds: []const []const u8 };
+pub const Target = struct {
+    run: *const fn ([]const u8) anyerror!void,
+    seeds: []const []const u8,
+    /// Texts that mutations insert.
+    dictionary: []const []const u8 = &request_dictionary,
+};
 
-/// Texts that mutations insert.
-pub const dictionary = [_][]const u8{
+const request_dictionary = [_][]const u8{
     "/",   "//",  ".",   "..",   "/../", "\\",  ";",   "*",    "%",      "%25",       "%2e",    "%2E",      "%2f",
     "%5c", "%00", "%20", "%3b",  "%3f",  "%61", "%7E", "%d1",  "25",     "a",         "A",      "?",        "&",
     "=",   ",",   ": ",  "\r\n", " ",    "://", "304", "Vary", "Origin", "nc_prefix", "nc_key", "Cookie: ", "X-Secret: 1\r\n",
@@ -32,21 +37,23 @@ var buckets = mem.zeroes(rate_limit.Buckets);
 var site_table: *Table = undefined;
 var table_seeds: [1][]const u8 = undefined;
 
-/// Return the target with this name. `table` is the encoded site table of the last two targets.
+/// Return the target with this name. `table` is the encoded site table of the last three targets.
 pub fn init(name: []const u8, table: []const u8) !Target {
     site_table = try Table.create(table);
     table_seeds[0] = table;
-    const Name = enum { path, template, signature, request, table };
+    const Name = enum { path, template, signature, response, miss, request, table };
     return switch (std.meta.stringToEnum(Name, name) orelse return error.UnknownTarget) {
         .path => .{ .run = matchPath, .seeds = &.{ "/a/*?/a/b", "*.css?/a.css" } },
         .template => .{ .run = expandTemplates, .seeds = &.{ "/img/a/b", "/img" } },
         .signature => .{ .run = verifySignature, .seeds = &signed_targets },
+        .response => .{ .run = origin_fuzz.readResponse, .seeds = &origin_fuzz.responses, .dictionary = &origin_fuzz.dictionary },
+        .miss => .{ .run = handleMiss, .seeds = &origin_fuzz.exchanges, .dictionary = &origin_fuzz.dictionary },
         .request => .{ .run = handleRequest, .seeds = &exchanges },
         .table => .{ .run = decodeTable, .seeds = &table_seeds },
     };
 }
 
-fn check(is_true: bool, failure: anyerror) !void {
+pub fn check(is_true: bool, failure: anyerror) !void {
     if (!is_true) return failure;
 }
 
@@ -215,6 +222,14 @@ fn handleRequest(input: []const u8) !void {
         const origin = mem.sliceTo(parts[1], '\r');
         try check(mem.endsWith(u8, origin, ".example.org") and mem.indexOfAny(u8, origin, "@?#\\") == null, error.OtherOriginIsAllowed);
     }
+}
+
+/// The input is a request head, followed by the responses of an origin.
+fn handleMiss(input: []const u8) !void {
+    var request = request_of.Request{};
+    const decision = evaluate(site_table, input, &request) orelse return;
+    if (decision.rules.len == 0 or decision.response != null) return;
+    try origin_fuzz.handleMiss(site_table.find(request.authority.slice()), &decision, &request, input[request.head.bytes.len..]);
 }
 
 /// The input is an encoded site table.
