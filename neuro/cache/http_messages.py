@@ -39,7 +39,7 @@ class CacheRequest:
         fields: The headers by which the origin can select a response.
         unkeyed: The headers that might affect the response. Unless they all select its variant, the
             response is not shared (`neuro.cache.cookie_sharing_rules`).
-        has_own_cookie: Whether the request has a session cookie.
+        has_own_cookie: Whether the request has a session cookie or a message signature.
     """
 
     method: bytes

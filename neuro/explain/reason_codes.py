@@ -280,7 +280,7 @@ _RESPONSE: Final = (
     Rule(
         "cookie-without-freshness",
         "docs/guides/caching/cookies.md",
-        "the request has a cookie, and the response has no explicit TTL",
+        "the request has a cookie or signature, and the response has no explicit TTL",
     ),
 )
 _DENIAL: Final = (

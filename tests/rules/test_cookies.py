@@ -70,6 +70,30 @@ async def test_heuristic_ttl_applies_only_to_anonymous_requests(
 
 
 @pytest.mark.parametrize(
+    ("options", "line", "is_shared"),
+    [
+        ({}, DATED, False),
+        ({"default_ttl_s": 300}, HTML, False),
+        ({"rules": ruled()}, HTML, False),
+        ({}, STATED, True),
+        ({"rules": ruled(ignored_headers=("Signature",))}, HTML, True),
+    ],
+)
+async def test_response_to_a_signed_request_is_shared_only_if_allowed(
+    start_edge: Any, origin: Any, options: dict[str, Any], line: bytes, is_shared: bool
+) -> None:
+    """An HTTP message signature (RFC 9421) can authenticate a client, as a cookie does."""
+
+    @origin.on(b"/")
+    async def respond(request: Any) -> None:
+        await request.respond(b"signed" if request.get(b"signature") else b"anonymous", line)
+
+    async with start_edge(origin.url, **options) as edge:
+        await edge.get(b"/", b'Signature-Input: a=();keyid="bob"', b"Signature: a=:YQ==:")
+        assert (await edge.get(b"/")).body == (b"signed" if is_shared else b"anonymous")
+
+
+@pytest.mark.parametrize(
     ("options", "control"),
     [
         ({}, b"must-revalidate"),

@@ -53,9 +53,17 @@ pub fn prepare(scratch: *Scratch, site: *const Site, decision: *const Decision, 
     };
     return .{
         .method = method,
-        .message = .{ .uri = key, .headers = visible, .has_session_cookie = !site.cookies.areAllAmong(visible), .has_implicit_vary = hasImplicitVary(key) },
+        .message = .{ .uri = key, .headers = visible, .has_session_cookie = hasSession(site, visible), .has_implicit_vary = hasImplicitVary(key) },
         .unkeyed = try findUnkeyed(scratch, site, decision, key, visible),
     };
+}
+
+/// Whether the request has a session cookie or an HTTP message signature (RFC 9421), which can identify
+/// a user in the same way. Crawlers and ActivityPub servers also sign their requests for public content,
+/// so a signature does not prevent sharing a response with an explicit lifetime.
+fn hasSession(site: *const Site, request: Headers) bool {
+    if (request.has("signature") and !wildcard.matchesAny(site.origin.ignored_headers, .exact, "signature")) return true;
+    return !site.cookies.areAllAmong(request);
 }
 
 /// Return request headers with those that the cache key derives, and with the negotiated coding.
