@@ -177,9 +177,6 @@ class SiteRules:
             origin=self._make_origin_settings(),
             ignored_cookies=self.ignored_cookies.patterns,
         )
-        self._storage_edits = [
-            edit for rule in config.response_headers if not (edit := rule.split()[0]).is_empty
-        ]
 
     def _classify_request_headers(self) -> None:
         """Determine which request headers and cookies can influence the origin's response."""

@@ -8,7 +8,6 @@ from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 
 SURROGATE_CONTROL: Final = b"surrogate-control"
-TAG_FIELDS: Final = (b"surrogate-key", b"cache-tag")
 TAG_BYTES_MAX: Final[int] = call_caching_rule("tag_bytes_max")
 
 
