@@ -379,7 +379,7 @@ class CacheStorage:
         found = None if handle is None else self._read(self._store.slab.pin(handle), marker)
         if found is None:
             return self.acquire(key, marker)
-        found.is_filling = True
+        found.mark_filling()
         return found
 
     def _list_fills(self) -> Iterator[StoredResponse]:

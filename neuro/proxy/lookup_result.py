@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class LookupResult:
     """A stored response and the pin that keeps its body. `release` as often as `hold` plus one."""
 
-    __slots__ = ("_holders", "handle", "is_filling", "mark", "marker", "pinned", "stored")
+    __slots__ = ("_holders", "_pin", "handle", "mark", "marker", "pinned", "stored")
 
     def __init__(
         self,
@@ -33,15 +33,21 @@ class LookupResult:
         self.pinned = pinned  # None: a fill in progress, or a marker
         self.marker = marker
         self._holders = 1
-        self.is_filling = pinned is None and handle != 0
+        self._pin = pinned
+
+    @property
+    def is_filling(self) -> bool:
         """Whether this is a fill. Without a pin, its handle is valid only in this iteration."""
+        return self.pinned is None and self.handle != 0
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether its body has to come from the disk and be checked before it is served."""
-        return (
-            self.pinned is not None and not self.is_filling and not is_resident(self.pinned, 0, 0)
-        )
+        return self.pinned is not None and not is_resident(self.pinned, 0, 0)
+
+    def mark_filling(self) -> None:
+        """Keep the pin but hide the object, because a fill must not be updated or copied."""
+        self.pinned = None
 
     def hold(self) -> LookupResult:
         """One more holder."""
@@ -62,5 +68,5 @@ class LookupResult:
     def release(self) -> None:
         """One holder less; the last one drops the pin."""
         self._holders -= 1
-        if self._holders == 0 and self.pinned is not None:
-            self.pinned.release()
+        if self._holders == 0 and self._pin is not None:
+            self._pin.release()
