@@ -160,7 +160,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .hold => cache_locks.hold(key),
         .release_hold => cache_locks.releaseHold(key),
         .subscribe => return @intCast(cache_locks.subscribe(key) orelse return -1),
-        .take_over => _ = shared.unlock(key),
+        .take_over => _ = shared.unlock(key, .retry_lookup),
         .is_fetching => return @intFromBool(cache_locks.isFetching(key)),
         .remember_uncacheable => cache_locks.rememberUncacheable(key, now_ms),
         .forget_uncacheable => cache_locks.forgetUncacheable(key, now_ms),

@@ -20,7 +20,7 @@ const Miss = @import("miss.zig").Miss;
 const Object = object_of.Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-/// A request waits a second time only if the first response turned out to be another variant.
+/// A request waits a second time if the first response was another variant, was invalidated or failed.
 const waits_max = 2;
 const attempts_max = 3;
 
@@ -74,6 +74,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
         miss.has_lock = locks.tryLock(miss.lock_key, miss.purge_sequence);
         if (locks.isHeld(miss.lock_key)) return error.Unsupported;
         if (!miss.has_lock and mayWait(miss)) {
+            miss.seen_release = locks.lastRelease(miss.lock_key);
             if (!locks.wait(miss.lock_key)) return null;
             miss.wait_count += 1;
             return .wait;
@@ -89,7 +90,8 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
 }
 
 fn mayWait(miss: *const Miss) bool {
-    return !miss.is_background and (miss.wait_count == 0 or (miss.wait_count < waits_max and miss.forward == .@"vary-miss"));
+    if (miss.is_background or miss.wait_count == waits_max) return false;
+    return miss.wait_count == 0 or miss.loop().shared.cache_locks.lastRelease(miss.lock_key).result == .retry_lookup;
 }
 
 fn setForward(miss: *Miss, forward: @FieldType(Miss, "forward")) void {

@@ -23,6 +23,8 @@ const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const List = std.DoublyLinkedList;
 const LockKey = @import("../shared/cache_lock.zig").Key;
+const LockRelease = @import("../shared/cache_lock.zig").Release;
+const LockResult = @import("../shared/cache_lock.zig").LockResult;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Object = @import("../arena/object_layout.zig").Object;
 const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
@@ -82,9 +84,6 @@ pub const Stage = enum {
 /// Why a request was forwarded: the `fwd` parameter of RFC 9211 section 2.2.
 pub const Forward = enum { method, bypass, @"uri-miss", @"vary-miss", stale, request };
 
-/// What the requests that wait in Python do when a cache lock is released.
-pub const LockResult = enum(u8) { retry_lookup, fetch_separately };
-
 pub const Miss = struct {
     context: *Context,
     /// Memory that lives as long as the miss.
@@ -122,6 +121,8 @@ pub const Miss = struct {
     may_collapse: bool = false,
     has_lock: bool = false,
     wait_count: u8 = 0,
+    /// The lock's latest release when the current wait began.
+    seen_release: LockRelease = .{},
     /// The pinned response that is being revalidated or replaced.
     stale: ?*Object = null,
     /// Whether the origin request has the validators of `stale`.
@@ -213,7 +214,7 @@ pub const Miss = struct {
     pub fn releaseLock(self: *Miss, result: LockResult) void {
         if (!self.has_lock) return;
         self.has_lock = false;
-        if (self.loop().shared.unlock(self.lock_key)) self.notifyPython(.{ .fetch_event = .lock_released, .number = @backingInt(result), .payload = self.collapse_key });
+        if (self.loop().shared.unlock(self.lock_key, result)) self.notifyPython(.{ .fetch_event = .lock_released, .number = @backingInt(result), .payload = self.collapse_key });
     }
 
     pub fn enqueue(self: *Miss, queue: *List) void {

@@ -139,7 +139,7 @@ fn resumeWaiting(context: *Context) void {
         while (next) |node| {
             next = node.next;
             const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
-            if (miss.is_upload_complete and !locks.isAwaited(miss.lock_key)) advance(miss);
+            if (miss.is_upload_complete and !locks.isAwaited(miss.lock_key, miss.seen_release)) advance(miss);
         }
     }
     while (Miss.firstIn(&context.waiting)) |miss| {

@@ -19,6 +19,12 @@ const tick_ms = 100;
 /// Where requests are waiting for the release of a lock.
 pub const Waiters = packed struct(u2) { python: bool = false, engine: bool = false };
 
+/// What the waiting requests do when a lock is released.
+pub const LockResult = enum(u1) { retry_lookup, fetch_separately };
+
+/// The latest release of a slot. `count` wraps, and only tells one release from the next.
+pub const Release = packed struct(u8) { result: LockResult = .retry_lookup, count: u7 = 0 };
+
 const Slot = packed struct(u64) {
     waiters: Waiters = .{},
     /// Low bits of the newest purge's sequence number when the fetch began.
@@ -46,6 +52,7 @@ pub const CacheLocks = struct {
     /// Number of releases that requests in the engine were waiting for.
     wake_count: Atomic(u64) = .init(0),
     slots: [slot_count]Atomic(Slot) = @splat(.init(.{})),
+    releases: [slot_count]Atomic(Release) = @splat(.init(.{})),
     /// Per URL: the number of locks and fetches of engine threads, and of fetches and fills in Python.
     urls: [slot_count]struct { fetching: Atomic(u16) = .init(0), held: Atomic(u16) = .init(0) } = @splat(.{}),
     uncacheable: [slot_count]Atomic(HitForMiss) = @splat(.init(.{})),
@@ -67,11 +74,16 @@ pub const CacheLocks = struct {
     }
 
     /// Release a lock, and return which waiters the caller must wake.
-    pub fn unlock(self: *CacheLocks, key: Key) Waiters {
+    pub fn unlock(self: *CacheLocks, key: Key, result: LockResult) Waiters {
         self.endFetch(key);
+        self.releases[key.collapse % slot_count].store(.{ .result = result, .count = self.lastRelease(key).count +% 1 }, .release);
         const waiters = self.slots[key.collapse % slot_count].swap(.{}, .seq_cst).waiters;
         if (waiters.engine) _ = self.wake_count.fetchAdd(1, .seq_cst);
         return waiters;
+    }
+
+    pub fn lastRelease(self: *const CacheLocks, key: Key) Release {
+        return self.releases[key.collapse % slot_count].load(.acquire);
     }
 
     /// Count a fetch that may store the key's URL, until `endFetch`, so that invalidations notice it.
@@ -109,10 +121,11 @@ pub const CacheLocks = struct {
         return self.addWaiter(key, "engine") != null;
     }
 
-    /// Whether the lock is held, and its release will wake the engine's waiters.
-    pub fn isAwaited(self: *const CacheLocks, key: Key) bool {
+    /// Whether the lock is still held by whoever took it after `seen`, and its release will wake the
+    /// engine's waiters.
+    pub fn isAwaited(self: *const CacheLocks, key: Key, seen: Release) bool {
         const slot = self.slots[key.collapse % slot_count].load(.seq_cst);
-        return slot.tag == key.tag() and slot.waiters.engine;
+        return slot.tag == key.tag() and slot.waiters.engine and self.lastRelease(key) == seen;
     }
 
     fn addWaiter(self: *CacheLocks, key: Key, comptime side: []const u8) ?Slot {
@@ -154,13 +167,24 @@ test "a lock is exclusive, and notifies Python only if it is waiting" {
     try testing.expectEqual(null, cache_locks.subscribe(key));
     try testing.expect(cache_locks.tryLock(key, 5) and !cache_locks.tryLock(key, 5) and cache_locks.isFetching(key));
     try testing.expectEqual(null, cache_locks.subscribe(.{ .collapse = 9 << 40, .url = 3 }));
-    try testing.expect(!cache_locks.unlock(key).python and !cache_locks.isFetching(key));
+    try testing.expect(!cache_locks.unlock(key, .retry_lookup).python and !cache_locks.isFetching(key));
     try testing.expect(cache_locks.tryLock(key, (1 << 23) - 2));
     cache_locks.hold(key);
     try testing.expectEqual((1 << 23) - 2, cache_locks.subscribe(key));
-    try testing.expect(cache_locks.unlock(key).python and !cache_locks.tryLock(key, 5));
+    try testing.expect(cache_locks.unlock(key, .retry_lookup).python and !cache_locks.tryLock(key, 5));
     cache_locks.releaseHold(key);
     try testing.expect(cache_locks.tryLock(key, 5));
+}
+
+test "a waiter notices a release of the lock even if others wait for it again" {
+    const cache_locks = try testing.allocator.create(CacheLocks);
+    defer testing.allocator.destroy(cache_locks);
+    cache_locks.* = .{};
+    const key = Key{ .collapse = 7 << 40, .url = 3 };
+    const seen = cache_locks.lastRelease(key);
+    try testing.expect(cache_locks.tryLock(key, 0) and cache_locks.wait(key) and cache_locks.isAwaited(key, seen));
+    try testing.expect(cache_locks.unlock(key, .retry_lookup).engine);
+    try testing.expect(cache_locks.tryLock(key, 0) and cache_locks.wait(key) and !cache_locks.isAwaited(key, seen));
 }
 
 test "hit-for-miss expires and affects only its own key" {

@@ -8,6 +8,7 @@ const Atomic = std.atomic.Value;
 const BufferBudget = @import("buffer_budget.zig").BufferBudget;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
 const LockKey = @import("cache_lock.zig").Key;
+const LockResult = @import("cache_lock.zig").LockResult;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
@@ -49,8 +50,8 @@ pub const Shared = struct {
     }
 
     /// Release a cache lock and wake its waiters in the engine. Returns whether Python waits for it.
-    pub fn unlock(self: *Shared, key: LockKey) bool {
-        const waiters = self.cache_locks.unlock(key);
+    pub fn unlock(self: *Shared, key: LockKey, result: LockResult) bool {
+        const waiters = self.cache_locks.unlock(key, result);
         if (waiters.engine) self.wake(self, null);
         return waiters.python;
     }
