@@ -6,6 +6,7 @@ import threading
 import zlib
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import brotli
 import pytest
@@ -15,7 +16,7 @@ from neuro.errors import InvalidArgument, WrongState
 from neuro.http.headers import Headers
 from neuro.native import Encoder
 from neuro.rules.response_transform import STEP_BYTES_MAX, EncodedResponse, ReplacedResponse
-from neuro.upstream.response import HeadAlone, ResponseHead
+from neuro.upstream.response import ResponseHead
 
 DECODERS: dict[bytes, Any] = {
     b"gzip": lambda: zlib.decompressobj(31).decompress,
@@ -53,7 +54,7 @@ async def test_large_body_is_compressed_in_steps_off_the_event_loop() -> None:
 
     body, head = b"".join(PIECES), ResponseHead(200, 1, Headers(), None)
     encoder: Any = CheckingEncoder()
-    response = EncodedResponse(ReplacedResponse(HeadAlone(head, ""), head, body), encoder)
+    response = EncodedResponse(ReplacedResponse(Mock(), head, body), encoder)
     received = b""
     while data := await response.read():
         received += data

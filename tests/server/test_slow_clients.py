@@ -280,6 +280,17 @@ def test_buffered_response_frees_its_connection_slot(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_node_stops_cleanly_with_a_buffered_response(tmp_path: Path) -> None:
+    with (
+        start_site(tmp_path, "--shutdown-timeout=100ms") as site,
+        site.send(f"/stop/{len(DATA)}"),
+    ):
+        site.wait_for_spill(BODY_BYTES_MAX)
+        site.node.process.terminate()
+        assert site.node.wait() == 0
+
+
+@pytest.mark.slow
 def test_always_buffers_an_upload_that_expects_continue(tmp_path: Path) -> None:
     headers = ("Expect: 100-continue", f"Content-Length: {2 * MIB}")
     with (
@@ -309,7 +320,10 @@ def abort_request(site: Site, protocol: str, path: str) -> None:
     if protocol == "HTTP/2.0":
         http2 = Http2Client(site.node.edge.port)
         http2.send_request(path)
-    with http2.socket if protocol == "HTTP/2.0" else site.send(path) as client:
+        client = http2.socket
+    else:
+        client = site.send(path)
+    with client:
         if "silent" in path:
             wait_until(is_waiting, "the origin has the request")
         else:
