@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from bench.configs.columns import WITHOUT_ORIGIN
 from bench.configs.rows import ROWS
 from bench.hits.servers import OURS
+from neuro.cli.local.site_config_templates import RECIPES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 ENGINE_SHARE_MIN: Final = 0.99
 MEAN_RATIO_MAX: Final = 1.0
 CELL_RATIO_MAX: Final = 1.5
+RECIPE_CELL_RATIO_MAX: Final = 2.5
 
 
 @dataclass(frozen=True)
@@ -95,6 +97,14 @@ def to_markdown(results: Sequence[Result]) -> str:
         "Each cell has the CPU time per request in us for NeuroCache / nginx, and the share of",
         "requests served without Python. Cells below 99% are bold.",
     ]
+    if recipes := _select_recipe_cells(results):
+        lines += [
+            "",
+            "## Recipes",
+            "",
+            "All cells of the recipes' rows, except for `webdav` and `new-2MB`:",
+        ]
+        lines += ["", *_render_summary(recipes)]
     for title, needs_no_origin in (
         ("Hits and synthetic responses", True),
         ("Other requests", False),
@@ -105,15 +115,28 @@ def to_markdown(results: Sequence[Result]) -> str:
 
 
 def list_missed_targets(results: Sequence[Result]) -> list[str]:
-    """Describe the missed targets, which apply to hits and synthetic responses."""
-    checked = [result for result in results if result.needs_no_origin]
+    """Describe the missed targets: for hits and synthetic responses, and for the recipes."""
+    hits = _check([result for result in results if result.needs_no_origin], CELL_RATIO_MAX)
+    recipes = _check(_select_recipe_cells(results), RECIPE_CELL_RATIO_MAX)
+    return hits + [f"recipes: {each}" for each in recipes]
+
+
+def _select_recipe_cells(results: Sequence[Result]) -> list[Result]:
+    return [
+        each
+        for each in results
+        if each.row in RECIPES and ROWS[each.row].is_cached and each.column != "new-2MB"
+    ]
+
+
+def _check(checked: Sequence[Result], cell_ratio_max: float) -> list[str]:
     missed = []
     for result in checked:
         if result.engine_share < ENGINE_SHARE_MIN:
             missed.append(
                 f"{result.row}, {result.column}: {result.engine_share:.1%} without Python"
             )
-        if result.ratio > CELL_RATIO_MAX:
+        if result.ratio > cell_ratio_max:
             missed.append(f"{result.row}, {result.column}: {result.ratio:.2f} times nginx")
     if checked and (mean := geometric_mean(result.ratio for result in checked)) >= MEAN_RATIO_MAX:
         missed.append(f"geometric mean: {mean:.2f} times nginx")

@@ -141,7 +141,7 @@ def measure(cell: Cell, targets: list[str], options: argparse.Namespace) -> repo
 
 
 def warm_up(cell: Cell, core: int) -> None:
-    """Open origin connections, install a node's templates, and touch a new server's memory."""
+    """Open origin connections and touch a new server's memory."""
     column = cell.column
     if column.owner:  # A new cluster queries peers on each miss, until that has often failed.
         run_wrk(cell, cell.make_targets(_PEER_WARM_UP_REQUESTS), _PEER_WARM_UP_REQUESTS, 20, core)

@@ -39,7 +39,7 @@ REQUESTS_MIN: Final = 400
 """Minimum number of requests in a run, however slow the host is."""
 ERROR_STATUSES: Final = (502, 503, 504, -1)
 """The HTTP/2 client reports each of these as -1."""
-BUGS: Final = ("fast_path_mismatches_total", "unhandled_exceptions_total", "handler_failures_total")
+BUGS: Final = ("unhandled_exceptions_total", "handler_failures_total")
 
 
 class WrongResponseError(Exception):

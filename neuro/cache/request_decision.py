@@ -348,10 +348,7 @@ def _may_collapse(request: CacheRequest, is_uncacheable: bool) -> bool:
 
 
 def _method(request: CacheRequest, *, is_whole: bool) -> bytes:
-    """What the origin is asked with: HEAD as GET, so that there is something to keep for the next.
-
-    A monitor or a `curl -I` then finds what visitors find. Where nothing is kept it stays a HEAD.
-    """
+    """Return GET if the response is to be stored. `SiteHandler` may send a HEAD first."""
     return b"GET" if is_whole else request.method
 
 

@@ -101,6 +101,11 @@ def plan_response(
             return renew_by_304(revalidation, plan.stored)
         return StreamOnly("client-precondition")
     if plan.method == b"HEAD":
+        if plan.stored is None:
+            evaluation = evaluate(request, response, times, policy)
+            return (
+                StreamOnly(evaluation) if isinstance(evaluation, str) else StreamOnly("head-miss")
+            )
         return renew_by_head(revalidation, plan.stored)
     sliced = plan_slices(
         request,

@@ -213,6 +213,11 @@ _RESPONSE: Final = (
     ),
     Rule("head", "RFC 9111 section 4.3.5", "a HEAD response matched the cached response"),
     Rule(
+        "head-miss",
+        "RFC 9110 section 9.3.2",
+        "a HEAD response has no body to store; a cacheable 200 is then fetched in the background",
+    ),
+    Rule(
         "head-mismatch",
         "RFC 9111 section 4.3.5",
         "a HEAD response did not match the cached response",

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro import native
@@ -34,6 +35,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 CLUSTER_POLL_S: Final = 0.2
 """How soon the engine learns that keys have other owners."""
+PROJECTION_INTERVAL_S: Final = 0.05
+PROJECTION_BURST: Final = 10
+"""Rate limit on the fetches that train an inactive staleness budget, which is expensive."""
 _SERVER_ERRORS: Final = 500
 
 
@@ -91,6 +95,8 @@ class EngineFetches:
         self._nodes: tuple[int, ...] | None = ()
         self._timer: asyncio.TimerHandle | None = None
         self._held_locks: dict[int, bytes] = {}  # Request collapsing keys, by request ID.
+        self._projected_until_s = 0.0
+        self._unprojected_count = 0
         self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
         """Returns the nodes that share their caches, this one first; None while that changes."""
 
@@ -218,14 +224,27 @@ class EngineFetches:
             origins.record_fast_path(pool, headers)
         if status < _SERVER_ERRORS and not event.has_body:
             pool.record_fast_path(event, latency_ms / 1_000, report.weight)
-        if is_stored and site.stale_server.find_budget(key) is not None:
+        weight = report.weight * is_stored
+        if weight and not site.stale_server.is_active:
+            weight = self._sample_for_projection(weight)
+        if weight and site.stale_server.find_budget(key) is not None:
             site.stale_server.record_fast_path_fetch(
                 site.request_origin(event, Headers(event.headers)),
-                report.weight,
+                weight,
                 latency_ms / 1_000,
                 was_stale=bool(report.was_stale),
                 is_background=bool(report.is_background),
             )
+
+    def _sample_for_projection(self, weight: int) -> int:
+        """Return how many fetches this one represents, or 0 if it is skipped."""
+        now_s = time.monotonic()
+        self._unprojected_count += weight
+        if self._projected_until_s > now_s + PROJECTION_BURST * PROJECTION_INTERVAL_S:
+            return 0
+        self._projected_until_s = max(self._projected_until_s, now_s) + PROJECTION_INTERVAL_S
+        weight, self._unprojected_count = self._unprojected_count, 0
+        return weight
 
     def _record_response(self, event: RequestEvent, report: Report) -> None:
         cache_status, storage = WORDS[report.outcome].decode("ascii"), self._storage

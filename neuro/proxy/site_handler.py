@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import functools
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache import (
     Fetch,
@@ -33,6 +33,7 @@ from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import remove_own_hop
 from neuro.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.peers.inbound_request import is_lookup, peer_operation
+from neuro.proxy.background_request import make_background_request
 from neuro.proxy.fetch_result import (
     Failed,
     Filling,
@@ -317,6 +318,8 @@ class SiteHandler:
         found: LookupResult | None,
         is_last: bool,
     ) -> Source | Waited | None:
+        if self._is_first_head(exchange, request, plan):
+            return await self._forward_head(exchange, request, plan, found)
         number = exchange.request.request
         role = Role.ALONE
         # A question for what is here leads nobody, as it goes nowhere, and waits for nobody: two
@@ -337,6 +340,41 @@ class SiteHandler:
                 return Waited(plan.forward)
             role = Role.LEADER if landing.action is WakeAction.LEAD else Role.ALONE
         return await self._fetch(exchange, request, plan, found, role)
+
+    def _is_first_head(
+        self, exchange: ClientExchange, request: CacheRequest, plan: Fetch | Revalidate
+    ) -> bool:
+        """Whether a client's HEAD finds no response to revalidate and no fetch to wait for."""
+        return (
+            request.method == b"HEAD"
+            and plan.may_collapse
+            and (plan.stored is None or plan.forward == b"bypass")
+            and peer_operation(exchange.request) is None
+            and self._flights.waiting(request.flight_key) is None
+        )
+
+    async def _forward_head(
+        self,
+        exchange: ClientExchange,
+        request: CacheRequest,
+        plan: Fetch | Revalidate,
+        found: LookupResult | None,
+    ) -> Source | None:
+        """Send a HEAD unchanged, because a GET could use up a one-time link or fail a signature.
+
+        If the response is cacheable, a background GET stores it for the next client.
+        """
+        head = Fetch(b"HEAD", request.fields, plan.forward, plan.reason, False)
+        source = await self._fetch(exchange, request, head, found, Role.ALONE)
+        if (
+            isinstance(source, Streaming)
+            and source.reason == "head-miss"
+            and source.response.head.status == 200
+        ):
+            get = replace(request.anonymize(self.policy.selecting_names), method=b"GET")
+            info = cast("RequestEvent", make_background_request(exchange.request))
+            self.revalidator.start(info, get, replace(plan, fields=get.fields), found)
+        return source
 
     async def _fetch(
         self,

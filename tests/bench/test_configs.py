@@ -124,3 +124,12 @@ def test_invalid_run_is_marked(change: dict[str, int]) -> None:
 )
 def test_missed_targets_are_listed(ours: report.Run, missed: list[str]) -> None:
     assert report.list_missed_targets(report.summarize([ours, NGINX_HIT])) == missed
+
+
+def test_misses_have_a_target_only_in_the_rows_of_recipes() -> None:
+    for row, count in (("wordpress", 2), ("webdav", 0), ("default", 0)):
+        runs = [
+            replace(each, row=row, column="new")
+            for each in (replace(HIT, cpu_us=180_000), NGINX_HIT)
+        ]
+        assert len(report.list_missed_targets(report.summarize(runs))) == count

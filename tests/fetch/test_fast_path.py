@@ -170,3 +170,11 @@ def test_python_enums_match_the_c_header(name: str, prefix: str) -> None:
     header = (Path(__file__).parents[2] / "zig/include/neurocache.h").read_text()
     code = re.sub(r"/\*.*?\*/", "", header, flags=re.DOTALL)
     assert re.findall(rf"{prefix}_(\w+)", code) == list(getattr(abi_constants, name).__members__)
+
+
+async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(origin: Origin) -> None:
+    origin.gives(b"/a", b"hello")
+    async with run_edge(origin.url, default_ttl_s=600, fast_path=True) as edge:
+        for _ in range(3):
+            assert (await edge.get(b"/a", b"Cache-Control: max-age=0")).body == b"hello"
+        assert (origin.counts[b"/a"], edge.count("handed_over")) == (1, 0)

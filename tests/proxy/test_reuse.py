@@ -104,25 +104,26 @@ async def test_client_conditional_is_served_on_miss_hit_and_revalidation(
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-async def test_a_head_that_misses_fetches_and_stores_the_page(
-    edge: Any, origin: Any, is_chunked: bool
+async def test_cacheable_head_is_forwarded_and_then_fetched_in_the_background(
+    edge: Any, origin: Any, until: Any, is_chunked: bool
 ) -> None:
     @origin.on(b"/h")
     async def respond(request: Any) -> None:
-        assert request.method == b"GET"
         if is_chunked:
             await request.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n")
-            await request.send(FRESH + b"\r\n\r\n4\r\nbody\r\n0\r\n\r\n")
+            body = b"4\r\nbody\r\n0\r\n\r\n" * (request.method == b"GET")
+            await request.send(FRESH + b"\r\n\r\n" + body)
         else:
             await request.respond(b"body", FRESH)
 
     miss = await edge.request(b"HEAD", b"/h")
     assert (miss.status, miss.body) == (200, b"")
-    assert miss.get(b"content-length") in ((None, b"4") if is_chunked else (b"4",))
+    assert miss.get(b"content-length") == (None if is_chunked else b"4")
+    await until(lambda: edge.count("background_tasks") == 0)
     page = await edge.get(b"/h")
     assert (page.body, b"hit" in page.get(b"cache-status")) == (b"body", True)
-    hit = await edge.request(b"HEAD", b"/h")
-    assert (hit.get(b"content-length"), origin.counts[b"/h"]) == (b"4", 1)
+    assert (await edge.request(b"HEAD", b"/h")).get(b"content-length") == b"4"
+    assert [request.method for request in origin.requests] == [b"HEAD", b"GET"]
 
 
 async def test_uncacheable_head_is_forwarded_as_head(edge: Any, origin: Any) -> None:
@@ -130,7 +131,7 @@ async def test_uncacheable_head_is_forwarded_as_head(edge: Any, origin: Any) -> 
     for _ in range(3):
         reply = await edge.request(b"HEAD", b"/h")
         assert (reply.status, reply.get(b"content-length"), reply.body) == (200, b"4", b"")
-    assert [request.method for request in origin.requests] == [b"GET", b"HEAD", b"HEAD"]
+    assert [request.method for request in origin.requests] == [b"HEAD"] * 3
 
 
 async def test_range_on_a_miss_is_forwarded_and_does_not_pull_the_whole(
@@ -480,7 +481,9 @@ async def test_revalidated_date_is_served_to_all_clients(origin: Any, edge: Any)
         (None, b"Cache-Control: only-if-cached, no-store", False),
         (None, b"X: y", False),
         (b"Cache-Control: max-age=600", b"Cache-Control: no-cache", False),
-        (b"cdn-cache-control: MAX-AGE=600", b"Cache-Control: no-cache", False),
+        (b"cdn-cache-control: max-age=600", b"Cache-Control: no-cache", False),
+        # Uppercase keys are invalid in a targeted header, so the lifetime is heuristic.
+        (b"cdn-cache-control: MAX-AGE=600", b"Cache-Control: no-cache", True),
         (b"Expires: Thu, 01 Jan 2099 00:00:00 GMT", b"Cache-Control: max-age=0", False),
     ],
 )

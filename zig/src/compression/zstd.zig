@@ -2,7 +2,8 @@
 
 const encoder = @import("encoder.zig");
 
-const level = 6;
+/// The library's default. On HTML, level 6 saves 10% of the bytes and takes 4 times as long.
+const level = 3;
 const compact_level = 2;
 
 const Context = opaque {};

@@ -63,6 +63,8 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
         } else if (try planReuse(miss, scratch, object, &meta)) |final| return final else stale = object;
     } else setForward(miss, if (found.has_marker) .@"vary-miss" else .@"uri-miss");
     if (miss.is_background and stale == null) return .skip;
+    // Python forwards the HEAD, and then fetches a cacheable response in the background.
+    if (miss.snapshot.request.method == .head and stale == null) return error.Unsupported;
 
     const key = miss.primaryKey();
     const url_hash = miss.event.?.event.hash[0];

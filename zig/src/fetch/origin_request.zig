@@ -135,7 +135,7 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Handover!Headers {
 
 fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
     const snapshot = miss.snapshot;
-    // A HEAD is sent as a GET if the response may be stored for later requests.
+    // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.may_collapse) "GET" else miss.request.method;
     if (miss.uses_cache and !std.mem.eql(u8, method, "GET")) return error.Unsupported;
     var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, planned, .{

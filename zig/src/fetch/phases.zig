@@ -2,7 +2,7 @@
 //!
 //! This directory contains no caching rules and no site rules. It calls those in http/caching and
 //! rules/origin, as Python does. A step that fails with `Handover` has met a case that only Python
-//! handles. docs/development/internals/fast-path.md lists these cases.
+//! handles. docs/concepts/fast-and-slow-path.md lists these cases.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");

@@ -95,21 +95,6 @@ fn dateOf(stored: Stored, now_s: i64) ?i64 {
     return date.parseSigned(found orelse return null, now_s);
 }
 
-/// Whether the headers give an explicit freshness lifetime. Otherwise it is heuristic (RFC 9111
-/// section 4.2.2) or configured, and only Python knows which.
-pub fn hasExplicitLifetime(headers: []const u8) bool {
-    var lines = std.mem.splitSequence(u8, headers, "\r\n");
-    while (lines.next()) |line| {
-        if (std.ascii.startsWithIgnoreCase(line, "expires:")) return true;
-        const colon = std.mem.indexOfScalar(u8, line, ':') orelse continue;
-        if (!std.ascii.endsWithIgnoreCase(line[0..colon], "cache-control")) continue;
-        for ([_][]const u8{ "max-age", "s-maxage" }) |name| {
-            if (std.ascii.findIgnoreCase(line, name) != null) return true;
-        }
-    }
-    return false;
-}
-
 /// Evaluate Range. Several parts, which only Python serves, yield `full`.
 fn decideRange(value: []const u8, length: u64) Decision {
     var buffer: [byte_range.ranges_max]byte_range.Span = undefined;

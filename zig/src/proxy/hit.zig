@@ -11,6 +11,8 @@ const object_of = @import("../arena/object_layout.zig");
 const bodies = @import("../slab/body_disk_reads.zig");
 const request_of = @import("../http/request_semantics.zig");
 const conditional = @import("../http/conditional_and_range.zig");
+const metadata = @import("../http/caching/metadata.zig");
+const reuse = @import("../http/caching/reuse.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const shareability = @import("credentialed_request_check.zig");
 const read_while_write = @import("read_while_write.zig");
@@ -119,11 +121,10 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
     return if (loop.wall_s < expires + object.staleWhileRevalidate()) .stale else .python;
 }
 
-/// Whether request directives may force revalidation of a heuristically fresh response. Python
-/// decides.
+/// Whether request directives may force revalidation of a heuristically fresh response.
 fn mayForceRevalidation(request: *const Request, object: *const Object) bool {
     if (!request.has(.cache_control) and !request.has(.pragma)) return false;
-    return !request.is_object_api and !conditional.hasExplicitLifetime(object.headers());
+    return !request.is_object_api and reuse.isHeuristic(metadata.readFreshnessSource(object.meta()) catch "");
 }
 
 /// Whether this stale hit goes to Python, which also serves it immediately and revalidates in the

@@ -90,6 +90,14 @@ pub fn decode(scratch: *Scratch, bytes: []const u8) Scratch.Error!?Metadata {
     return if (reader.rest.len == 0 and has_all_values) metadata else null;
 }
 
+/// Return `freshness_source` without decoding the other members.
+pub fn readFreshnessSource(bytes: []const u8) msgpack.Error![]const u8 {
+    var reader = msgpack.Reader{ .rest = bytes };
+    _ = try reader.arrayLength();
+    try reader.skip(1 + std.meta.fieldIndex(Metadata, "freshness_source").?);
+    return reader.string();
+}
+
 const ReadError = msgpack.Error || Scratch.Error;
 
 fn read(scratch: *Scratch, reader: *msgpack.Reader) ReadError!Metadata {

@@ -42,7 +42,7 @@ pub fn decide(scratch: *Scratch, request: Headers, stored: Stored, now_s: i64, p
 
     // Section 5.2.1. A client can always force revalidation of a heuristic lifetime, which apt and
     // a browser's reload rely on.
-    const is_heuristic = std.mem.startsWith(u8, stored.provenance, "heuristic");
+    const is_heuristic = isHeuristic(stored.provenance);
     const max_age_s = directives.seconds(.max_age);
     if (policy.respects_request_directives or is_heuristic) {
         if (directives.has(.no_cache)) return .deny(.request_no_cache);
@@ -57,6 +57,10 @@ pub fn decide(scratch: *Scratch, request: Headers, stored: Stored, now_s: i64, p
     if (!stored.may_serve_stale) return .deny(.stale);
     if (policy.respects_request_directives and acceptsStale(&directives, stale_s)) return .allow(.max_stale);
     return if (stale_s < stored.stale_while_revalidate_s) .allow(.stale_while_revalidate) else .deny(.stale);
+}
+
+pub fn isHeuristic(provenance: []const u8) bool {
+    return std.mem.startsWith(u8, provenance, "heuristic");
 }
 
 /// Section 5.2.1.2: without an argument, `max-stale` accepts any staleness.
