@@ -161,7 +161,8 @@ class EngineFetches:
         """Start or continue the background revalidation of a stale hit."""
         if event.fetch:
             self._adopt(event)
-        site, release = self._router.sites.find(event.authority), lambda: self.release(event)
+        site = self._router.sites.find(event.authority)
+        release = functools.partial(self.release, event)
         is_started = False
         try:
             is_started = site is not None and site.revalidate(event, release)
