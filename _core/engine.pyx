@@ -404,21 +404,15 @@ cdef class Engine:
             "tunnelling")
 
     def command(self, uint64_t fetch, uint32_t opcode, uint64_t number=0, bytes data not None=b"",
-                subject=None):
+                Origin subject=None):
         """Send an NC_FETCH_COMMAND_* to a fetch. Returns False if the engine is not running.
 
-        `subject` is the Origin or Connection that the command needs, if any.
+        `subject` is the origin that the command needs, if any.
         """
-        cdef void *pointer = NULL
-        if isinstance(subject, Origin):
-            pointer = (<Origin>subject).pointer
-        elif isinstance(subject, Connection):
-            pointer = (<Connection>subject).pointer
+        cdef nc_origin *pointer = NULL if subject is None else subject.pointer
         cdef nc_status status = api.fetch_command(
             self.pointer, fetch, opcode, number, pointer, <const uint8_t *>PyBytes_AS_STRING(data),
             <uint64_t>PyBytes_GET_SIZE(data))
-        if status == NC_OK and isinstance(subject, Connection):
-            (<Connection>subject).pointer = NULL
         return self.check_command(status, "fetching")
 
     def control(self, uint32_t operation, bytes key not None=b"", uint64_t number=0):

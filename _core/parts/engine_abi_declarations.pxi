@@ -88,13 +88,12 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_origin:
         pass
-    ctypedef struct nc_connection:
-        pass
     ctypedef uint64_t nc_fetch
 
     ctypedef struct nc_origin_options:
         uint32_t connections_max, idle_max, retries_max, head_bytes_max, field_count_max
         uint32_t first_byte_ms, between_bytes_ms, idle_ms, total_ms, life_ms, fresh_ms, is_lenient
+        uint32_t connect_ms, is_tls, is_peer
 
     ctypedef struct nc_origin_stats:
         uint64_t connections_open, connections_idle, connects, reused, retries, unsolicited
@@ -172,7 +171,7 @@ cdef extern from "neurocache.h" nogil:
             nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *) noexcept nogil
         nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *) noexcept nogil
         nc_status (*origin_secure)(
-            nc_origin *, const char *, const char *, const char *) noexcept nogil
+            nc_origin *, const char *, const char *, const char *, const char *) noexcept nogil
         uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t) noexcept nogil
         void (*origin_close)(nc_engine *, nc_origin *) noexcept nogil
         void (*origin_read_stats)(const nc_origin *, nc_origin_stats *) noexcept nogil
@@ -196,10 +195,7 @@ cdef extern from "neurocache.h" nogil:
             nc_attempts *, uint32_t, uint64_t, uint32_t, uint64_t, uint64_t) noexcept nogil
         int32_t (*attempts_finish)(
             nc_attempts *, uint8_t, uint16_t, uint64_t) noexcept nogil
-        nc_connection *(*connection_create)(
-            nc_engine *, nc_origin *, int32_t, uint8_t, const char *) noexcept nogil
-        int32_t (*connection_handshake)(nc_connection *, uint8_t *, uint32_t *) noexcept nogil
-        void (*connection_destroy)(nc_engine *, nc_connection *) noexcept nogil
+        void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t) noexcept nogil
         nc_status (*fetch_command)(
             nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t) noexcept nogil
         int64_t (*control)(

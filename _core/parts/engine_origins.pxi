@@ -1,7 +1,4 @@
-# The engine's origins and origin sets, and new connections that Python sets up for them.
-
-cdef enum:
-    HANDSHAKE_BYTES_MAX = 16384
+# The engine's origins and origin sets.
 
 
 cdef const char *text_or_null(bytes text):
@@ -27,10 +24,18 @@ cdef class Origin:
         """The ID that identifies this origin in events and templates."""
         return <size_t>self.pointer
 
-    def secure(self, bytes ca_file, bytes certificate, bytes key):
+    def secure(self, bytes ca_file, bytes certificate, bytes key, bytes name):
         """Set the paths of the PEM files for new handshakes. Returns False if one is unusable."""
         return NC_OK == api.origin_secure(
-            self.pointer, text_or_null(ca_file), text_or_null(certificate), text_or_null(key))
+            self.pointer, text_or_null(ca_file), text_or_null(certificate), text_or_null(key),
+            text_or_null(name))
+
+    def publish(self, bytes addresses not None, ttl_ms):
+        """Set the addresses for new connections. If `ttl_ms` is None, they never expire."""
+        cdef uint64_t known_ms = <uint64_t>-1
+        if ttl_ms is not None:
+            known_ms = ttl_ms
+        api.origin_publish(self.pointer, addresses, len(addresses), known_ms)
 
     def allow(self, uint32_t count, bint is_scarce, uint32_t slow_path_count):
         """Limit concurrent fast-path fetches to `count`, and return the number in progress."""
@@ -147,37 +152,3 @@ cdef class Attempts:
         if self.index >= 0:
             self.index = api.attempts_finish(&self.state, outcome, status, now_ms)
         return None if self.index < 0 else self.index
-
-
-@cython.no_gc_clear  # __dealloc__ needs the engine
-cdef class Connection:
-    """An origin connection that owns its socket until it is passed to the engine or closed."""
-
-    cdef Origin origin
-    cdef nc_connection *pointer
-
-    def __init__(self, Origin origin not None, int descriptor, bint is_tls, bytes name):
-        self.pointer = api.connection_create(
-            origin.engine.pointer, origin.pointer, descriptor, is_tls, text_or_null(name))
-        if self.pointer == NULL:
-            raise OSError("cannot start the TLS handshake")
-        self.origin = origin
-
-    def __dealloc__(self):
-        if self.pointer != NULL:
-            api.connection_destroy(self.origin.engine.pointer, self.pointer)
-
-    def handshake(self):
-        """Advance the TLS handshake. Returns an NC_HANDSHAKE_* and the certificate or error."""
-        cdef uint8_t buffer[HANDSHAKE_BYTES_MAX]
-        cdef uint32_t length = HANDSHAKE_BYTES_MAX
-        if self.pointer == NULL:
-            raise ValueError("the connection is closed")
-        cdef int32_t result = api.connection_handshake(self.pointer, buffer, &length)
-        return result, slice_of(buffer, 0, length)
-
-    def close(self):
-        """Close the socket unless the engine owns it. Idempotent."""
-        if self.pointer != NULL:
-            api.connection_destroy(self.origin.engine.pointer, self.pointer)
-            self.pointer = NULL

@@ -1,16 +1,15 @@
-"""Weighted rendezvous (highest random weight) hashing, which assigns keys to nodes or origins.
+"""Rendezvous (highest random weight) hashing, which assigns keys to nodes.
 
 Callers with the same set of names get the same result. Adding or removing a name moves only the
 keys that it gains or owned. The caller must exclude unhealthy names.
 
 Source: Thaler and Ravishankar, "Using name-based mappings to increase hit rates", IEEE/ACM
-Transactions on Networking 6 (1998). Weights use the logarithmic method.
+Transactions on Networking 6 (1998).
 """
 
 from __future__ import annotations
 
 import hashlib
-import math
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -21,16 +20,14 @@ _NAME_BYTES_MAX: Final = 64
 """Maximum key length of BLAKE2b."""
 
 
-def score(name: bytes, key: bytes, weight: int = 1) -> float:
+def score(name: bytes, key: bytes) -> int:
     """Compute the rendezvous hash score of a key for one candidate. The highest score owns the key.
 
     Args:
         name: The candidate's identifier. Only its first 64 bytes are used.
-        weight: The candidate's share of keys relative to the others; at least 1.
     """
     digest = hashlib.blake2b(key, digest_size=_HASH_BITS // 8, key=name[:_NAME_BYTES_MAX])
-    share = (int.from_bytes(digest.digest(), "big") + 0.5) / (1 << _HASH_BITS)
-    return -weight / math.log(share) if share < 1.0 else math.inf
+    return int.from_bytes(digest.digest(), "big")
 
 
 def rank_nodes(key: bytes, nodes: Iterable[int]) -> list[int]:

@@ -352,6 +352,22 @@ def _method(request: CacheRequest, *, is_whole: bool) -> bytes:
     return b"GET" if is_whole else request.method
 
 
+def plan_for_hung_origin(
+    request: CacheRequest, plan: Fetch | Revalidate, now_s: int, policy: SharedCachePolicy
+) -> Serve | None:
+    """Plan to serve now what a timeout would serve later, and to revalidate in the background.
+
+    Returns None if the client has to wait for the origin.
+    """
+    if plan.stored is None or plan.forward != b"stale" or not plan.may_collapse:
+        return None
+    fallback = on_origin_failure(request, plan.stored, now_s, policy, is_timeout=True)
+    if not isinstance(fallback, Serve):
+        return None
+    refresh = _background(request.for_coding_of(plan.stored.meta), plan.stored, now_s, policy)
+    return replace(fallback, refresh=replace(refresh, reason=fallback.reason))
+
+
 def on_origin_failure(
     request: CacheRequest,
     stored: StoredResponse | None,

@@ -94,11 +94,11 @@ class OriginSettings:
         """Server name for the TLS handshake (SNI) and for certificate verification.
 
         If the URL has an IP address and a `Host` header is configured, the certificate is expected
-        to be for that host.
+        to be for that host. A trailing dot is removed (RFC 6066 section 3).
         """
         if self.tls_server_name is None and self.host_header is not None and is_numeric(self.host):
-            return host_of(self.host_header)
-        return self.tls_server_name or self.host
+            return host_of(self.host_header).removesuffix(".")
+        return (self.tls_server_name or self.host).removesuffix(".")
 
     @property
     def is_tls(self) -> bool:
@@ -128,10 +128,10 @@ class OriginSettings:
 
     @property
     def authority(self) -> bytes:
-        """`Host` header for health checks and for requests that do not forward the client's."""
+        """`Host` header for requests that do not forward the client's."""
         if self.host_header is not None:
             return self.host_header.encode("ascii")
-        host = f"[{self.host}]" if ":" in self.host else self.host
+        host = f"[{self.host}]" if ":" in self.host else self.host.removesuffix(".")
         default = 443 if self.is_tls else 80
         return (host if self.port == default else f"{host}:{self.port}").encode("ascii")
 
@@ -162,6 +162,7 @@ class OriginsSettings:
     retry_budget_percent: int = 20  # Of all requests, plus a reserve of 10 that refills at 1/s.
     probe_failures: int = 3  # Consecutive failed health checks that mark an origin as down.
     probe_successes: int = 2  # Consecutive passed health checks that mark it as up again.
+    site_host: str | None = None  # `Host` of health checks for members that keep the client's.
 
     @property
     def retries_max(self) -> int:

@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.errors import RequestShed
+from neuro.http.headers import Headers
 from neuro.overload.client_history import ExpiringMap
 from neuro.overload.concurrency_limit import ConcurrencyLimiter
 from neuro.upstream.client_networks import ClientCounts, networks_of
@@ -247,11 +248,14 @@ class AdmissionController:
         """Report a sampled time to first byte, which stands for `count` responses, to the limiter.
 
         If it is unusually slow, remember the request's client and URL as expensive, which restricts
-        their requests beyond the concurrency limit.
+        their requests beyond the concurrency limit. Long polls do not start an overload.
         """
-        if self.limiter.is_expensive(elapsed_s):
+        limiter = self.limiter
+        if limiter.is_expensive(elapsed_s):
             self._mark_expensive(_hash_client(info), _hash_url(info))
-        self.limiter.record_latency(elapsed_s * count, count)
+        is_suspected = limiter.has_backlog and not limiter.is_overloaded
+        if not (is_suspected and limiter.filter_long_poll(elapsed_s, is_page=_accepts_html(info))):
+            limiter.record_latency(elapsed_s * count, count)
 
     def apply_history(self, priority: Priority, info: AnyRequest) -> Priority:
         """Return `priority`, with `is_expensive` set if the client or URL recently had slow
@@ -441,6 +445,11 @@ class AdmissionController:
         if not limiter.is_overloaded:
             self._timer.cancel()
             self._timer = None
+
+
+def _accepts_html(info: AnyRequest) -> bool:
+    headers = Headers(getattr(info, "headers", ()))  # A background request has none.
+    return (headers.get(b"accept") or b"").lower().startswith(b"text/html")
 
 
 def _hash_client(info: AnyRequest) -> int:

@@ -7,7 +7,7 @@ throttled further.
 
 Latencies are medians, so a few expensive URLs or long polls do not affect them. If most requests
 are expensive, the remaining ("unaffected") requests decide: while they are fast, the origin has
-capacity.
+capacity. Long polls that outnumber all other requests are recognized by `filter_long_poll`.
 
 Source: Brakmo and Peterson, TCP Vegas, 1995; Little's law for the initial limit.
 """
@@ -99,6 +99,8 @@ class ConcurrencyLimiter:
             0.0  # Latency without queuing in this overload; 0 means the baseline.
         )
         self._slow_rounds: list[float] = []
+        # When the latest fast request was sent, and the latest fast page.
+        self._fast_sent_s = self._fast_page_sent_s = -math.inf
 
     def now_s(self) -> float:
         """Return the monotonic time in seconds, on the same scale as `since_s`."""
@@ -127,7 +129,7 @@ class ConcurrencyLimiter:
         if not self.is_enforced or now_s - each_s >= self._begun_s:  # Sent under this limit.
             self._samples.append((each_s, count))
             self._sample_count += count
-            if each_s > self._slow_s and self._demand_count > self._backlog_threshold:
+            if each_s > self._slow_s and self.has_backlog:
                 self._backlogged_count += count
         passed_s = now_s - self._begun_s
         if not self._is_window_over(passed_s):
@@ -142,6 +144,27 @@ class ConcurrencyLimiter:
         self._unaffected.clear()
         self._sample_count = self._ended_count = self._backlogged_count = self._held_up_count = 0
         self._begun_s, self._was_full = now_s, False
+
+    def filter_long_poll(self, elapsed_s: float, *, is_page: bool) -> bool:
+        """Observe a response during a backlog, and return whether to ignore it as a long poll.
+
+        A slow request did not wait in a queue if a fast one, sent in the second half of its wait,
+        overtook it. Static files overtake an overloaded application too, so the fast request must
+        be a page unless the slow one outlasted `lease_s`. A page is never a long poll.
+        """
+        now_s = self.now_s()
+        if elapsed_s <= self._slow_s:
+            self._fast_sent_s = now_s - elapsed_s
+            if is_page:
+                self._fast_page_sent_s = self._fast_sent_s
+            return False
+        overtaken_s = self._fast_sent_s if elapsed_s > self.lease_s else self._fast_page_sent_s
+        return not is_page and overtaken_s >= now_s - elapsed_s / 2
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether far more requests are in flight or queued than under normal load."""
+        return self._demand_count > self._backlog_threshold
 
     def record_unaffected(self, elapsed_s: float, weight: int) -> None:
         """Record the latency of a request whose client and URL have no history of slow responses.
@@ -166,7 +189,7 @@ class ConcurrencyLimiter:
         """
         if elapsed_s <= self._slow_s or SLOW_FACTOR * elapsed_s < self.latency_s:
             return False
-        return self.is_overloaded or self._demand_count > self._backlog_threshold
+        return self.is_overloaded or self.has_backlog
 
     def count_used_slots(self, now_s: float) -> int:
         """Return the number of in-flight origin requests that count toward the concurrency limit.

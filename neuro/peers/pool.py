@@ -14,11 +14,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
-from neuro.engine.abi_constants import AttemptOutcome
+from neuro.engine.abi_constants import AttemptOutcome, FetchCommand
 from neuro.engine.settings import OriginMember, OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamBusy, UpstreamClosed, UpstreamError, UpstreamTimeout
 from neuro.upstream.clock_skew import ClockSkewMonitor
-from neuro.upstream.dial import dial_address, handshake
 from neuro.upstream.pool import OriginPool
 
 if TYPE_CHECKING:
@@ -26,7 +25,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.clock import Clock
-    from neuro.native import Connection
     from neuro.upstream.engine_request_bridge import Exchanges
     from neuro.upstream.request import FieldLines, UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
@@ -69,6 +67,8 @@ class _Shown(asyncio.Transport):
 class PeerPool(OriginPool):
     """All connections to one node; each speaks with the node it was meant for, or with nobody."""
 
+    _is_peer = True
+
     def __init__(
         self,
         node: int,
@@ -92,6 +92,7 @@ class PeerPool(OriginPool):
             breaker_failures=FAILURES_MAX,
             breaker_open_ms=OPEN_MS,
         )
+        exchanges.verifiers[self.origin.number] = self._verify
         self.node = node
         self.address = address
         self._tls = tls
@@ -110,26 +111,22 @@ class PeerPool(OriginPool):
         for exchange in list(self._busy):
             exchange.close()
 
-    async def _connect_to(self, address: str) -> Connection:
-        own = await dial_address(address, self.settings.port)
-        if self._tls is not None:
-            self._read_files(self._tls)
-        # Identities are compared, not names.
-        connection, certificate = await handshake(
-            own, self.origin, is_tls=bool(self._tls), name=None
-        )
+    def _verify(self, fetch: int, certificate: bytes) -> None:
+        """Let a fetch use its new connection only if the certificate identifies the right node."""
         try:
             self._admit(certificate)
         except ValueError as error:
-            connection.close()
-            raise OSError(f"cannot verify the peer as {self.title}: {error}") from error
-        return connection
+            self._fail_setup(fetch, OSError(f"cannot verify the peer as {self.title}: {error}"))
+        else:
+            self._exchanges.engine.command(fetch, FetchCommand.PROCEED, 1)
 
-    def _read_files(self, files: Sequence[Path]) -> None:
-        """Renewed ones count from the next connection on, as soon as they fit each other."""
+    def _load_tls(self) -> None:
+        """Load the TLS files if they have changed, unless the certificate and key do not match."""
+        assert self._tls is not None
+        ca, certificate, key = files = [os.fsencode(path) for path in self._tls]
         with contextlib.suppress(OSError):
             stamp = (self.is_closed, *((s.st_mtime_ns, s.st_ino) for s in map(os.stat, files)))
-            if stamp != self._stamp and self.origin.secure(*map(os.fsencode, files)):
+            if stamp != self._stamp and self.origin.secure(ca, certificate, key, None):
                 self._stamp = stamp
 
     def _admit(self, certificate: bytes) -> None:

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from neuro.rules.response_transform import BodySource
 
 PURPOSE: Final = (b"NeuroCache-Purpose", b"prefetch")
-_OK, _PARTIAL, _NOT_MODIFIED, _TOO_MANY, _SERVER_ERRORS = 200, 206, 304, 429, 500
+_OK, _PARTIAL, _NOT_MODIFIED, _SERVER_ERRORS = 200, 206, 304, 500
+_TRANSIENT = (408, 429)
 # Request IDs of the engine start at 1, and those of peers at 2**62 (neuro.peers.inbound_request).
 _request_ids = itertools.count(1 << 61)
 
@@ -45,10 +46,10 @@ class BackgroundFetchRejected(UpstreamError):
 
     @property
     def is_url_specific(self) -> bool:
-        """Whether the rejection is specific to the URL, as opposed to a 429 or 5xx from a busy
+        """Whether the rejection is specific to the URL, as opposed to a 408, 429 or 5xx from a busy
         origin.
         """
-        return self.status < _SERVER_ERRORS and self.status != _TOO_MANY
+        return self.status < _SERVER_ERRORS and self.status not in _TRANSIENT
 
 
 class BackgroundFetchFailed(BackgroundFetchRejected):

@@ -27,6 +27,7 @@ from neuro.cache import (
 )
 from neuro.cache.key import all_keys, has_implicit_vary, url_of
 from neuro.cache.purge_rule import Selector, SelectorKind
+from neuro.cache.request_decision import plan_for_hung_origin
 from neuro.errors import RequestShed, UpstreamError
 from neuro.http.caching.invalidation import find_current_etag
 from neuro.http.headers import Headers
@@ -272,6 +273,11 @@ class SiteHandler:
             )
         return found, plan
 
+    def _is_origin_hung(self, exchange: ClientExchange) -> bool:
+        """Whether the request would start an origin fetch that is likely to time out."""
+        info = exchange.request
+        return not (info.fetch or is_lookup(info)) and self.origins.choose(info).is_unresponsive
+
     def _is_over_concurrency_limit(self, exchange: ClientExchange) -> bool:
         """Count a request that needs the origin, unless its client has too many in flight."""
         facts = exchange.request
@@ -293,6 +299,12 @@ class SiteHandler:
         is_last: bool,
     ) -> Source | Waited | None:
         """What the request is answered with; None: its client has left."""
+        if (
+            isinstance(plan, Fetch | Revalidate)
+            and found is not None
+            and self._is_origin_hung(exchange)
+        ):
+            plan = plan_for_hung_origin(request, plan, self._clock.wall_s(), self.policy) or plan
         is_stored = isinstance(plan, Serve) and not self._slices.lacks(plan.stored, plan.reply)
         if not is_stored and self._is_over_concurrency_limit(exchange):
             return Rejected(429, "rate-limited")

@@ -207,7 +207,9 @@ def _make_origins(
     if breaker.failures is None:
         breaker = replace(breaker, failures=BREAKER_FAILURES if len(members) > 1 else 0)
     health = None if own.health.path is None else own.health
-    return OriginsSettings(members, own.balance, _override(site.retry, own.retry), breaker, health)
+    host = next((each for each in site.hosts if "*" not in each), None) if health else None
+    retry = _override(site.retry, own.retry)
+    return OriginsSettings(members, own.balance, retry, breaker, health, site_host=host)
 
 
 def _override(inherited: _Table, own: _Table) -> _Table:

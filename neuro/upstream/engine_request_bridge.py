@@ -11,8 +11,10 @@ import asyncio
 import contextlib
 import os
 import socket
+import ssl
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from weakref import WeakValueDictionary
 
 from neuro.engine.abi_constants import (
     Failure,
@@ -25,6 +27,7 @@ from neuro.errors import (
     NeuroCacheError,
     UploadBroken,
     UpstreamClosed,
+    UpstreamConnectError,
     UpstreamError,
     UpstreamProtocolError,
     UpstreamTimeout,
@@ -41,8 +44,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from neuro.engine.settings import ListenSettings, OriginSettings
-    from neuro.native import Connection, Engine, FetchEvent, Origin, RequestEvent
+    from neuro.native import Engine, FetchEvent, Origin, RequestEvent
     from neuro.upstream.request import UpstreamRequest
+    from neuro.upstream.resolver import Resolver
 
 EVENT_BYTES_MIN: Final = 64
 """As so many bytes each piece of a body counts at least."""
@@ -74,20 +78,28 @@ class Pool(Protocol):
 
     settings: OriginSettings
     origin: Origin
-    dial_failure: UpstreamError
+    setup_error: Exception
 
-    def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]: ...
+    def resolve(self, fetch: int) -> None: ...
     def record_freed(self) -> None: ...
     def record_fast_path(self, info: RequestEvent, elapsed_s: float, count: int) -> None: ...
 
 
 def make_error(
-    pool: Pool, failure: Failure, event: FetchEvent, *, is_live: bool = False
+    pool: Pool, failure: Failure, event: FetchEvent, *, is_live: bool = False, connect_ms: int = 0
 ) -> UpstreamError:
     """Build the exception for a FAILED or RETRIED event."""
     origin, timeouts = pool.settings.url, pool.settings.timeouts
-    if failure in (Failure.CONNECT_FAILED, Failure.CONNECT_TIMEOUT):
-        return pool.dial_failure.with_traceback(None)
+    if (cause := _find_connect_error(pool, failure, event)) is not None:
+        error = UpstreamConnectError(f"cannot connect to {origin}: {cause}", origin=origin)
+        error.__cause__ = cause  # Determines the Proxy-Status error type.
+        return error
+    if failure in (Failure.CONNECT_TIMEOUT, Failure.UNACKNOWLEDGED):
+        connect_ms = connect_ms or timeouts.connect_ms
+        text = f"connecting to {origin} timed out after {connect_ms} ms"
+        if failure is Failure.UNACKNOWLEDGED:
+            text = f"origin {origin} did not acknowledge the request within {connect_ms} ms"
+        return UpstreamTimeout(text, origin=origin, phase="connect", timeout_ms=connect_ms)
     if failure is Failure.PROTOCOL:
         text = f"origin {origin} sent an invalid HTTP/1.1 response: {event.payload.decode('ascii')}"
         return UpstreamProtocolError(text, origin=origin)
@@ -101,6 +113,20 @@ def make_error(
     timeout_ms = limits_ms.get(phase, silent_ms)
     text = f"origin {origin} timed out after {timeout_ms} ms ({describe_phase(phase)})"
     return UpstreamTimeout(text, origin=origin, phase=phase, timeout_ms=timeout_ms)
+
+
+def _find_connect_error(pool: Pool, failure: Failure, event: FetchEvent) -> Exception | None:
+    """Return the reason that no connection could be made, or None for any other failure."""
+    reason, errno = event.payload.decode("latin-1"), event.data[1]
+    if failure is Failure.CONNECT_FAILED:
+        return OSError(errno, os.strerror(errno)) if errno else pool.setup_error
+    if failure is Failure.TLS_FAILED:
+        return ssl.SSLError(ssl.SSL_ERROR_SSL, f"TLS handshake failed: {reason}")
+    if failure is not Failure.TLS_UNTRUSTED:
+        return None
+    if "mismatch" in reason:
+        reason += ". Set `tls_server_name` to a name in the origin's certificate"
+    return ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"certificate verify failed: {reason}")
 
 
 class Begun(NamedTuple):
@@ -122,10 +148,11 @@ class Exchanges:
         self.engine = engine
         self.request_buffering = RequestBuffering(engine, settings)
         self.pools: dict[int, Pool] = {}  # by the number of their origin
+        self.verifiers: dict[int, Callable[[int, bytes], None]] = {}  # By a peer's origin.
         self.retry_listeners: dict[int, Callable[[FetchEvent], None]] = {}  # By origin set.
         self._going: dict[int, Exchange] = {}
         self._begun: dict[int, Begun] = {}
-        self._dials: dict[int, asyncio.Task[None]] = {}  # for fetches of the engine's own
+        self.resolvers: WeakValueDictionary[tuple[str, int], Resolver] = WeakValueDictionary()
         self._numbers = count(1)
 
     def create(self, pool: Pool) -> Exchange:
@@ -160,25 +187,20 @@ class Exchanges:
     def handle_event(self, event: FetchEvent) -> None:
         """An event of a fetch or of an origin."""
         exchange = self._going.get(event.fetch)
-        if event.kind == FetchEventKind.FAILED and event.fetch in self._dials:
-            self._dials[event.fetch].cancel()
-        if event.kind == FetchEventKind.SLOT_FREED:
+        if event.kind == FetchEventKind.RESOLVE:
+            if pool := self.pools.get(event.number):  # The pool of a cancelled probe is gone.
+                pool.resolve(event.fetch)
+        elif event.kind == FetchEventKind.VERIFY:
+            self.verifiers[event.number](event.fetch, event.payload)
+        elif event.kind == FetchEventKind.SLOT_FREED:
             self.pools[event.number].record_freed()
         elif event.kind == FetchEventKind.RETRIED:
             if listener := self.retry_listeners.get(event.number):
                 listener(event)
         elif exchange is not None:
             exchange.handle_event(event)
-        elif event.kind == FetchEventKind.DIAL and event.fetch >> 48 & 1:  # one of the engine's own
-            task = self._dials[event.fetch] = self.pools[event.number].dial(event.fetch, None)
-            task.add_done_callback(lambda _: self._dials.pop(event.fetch, None))
         elif event.has_socket and event.length is not None:
             os.close(event.length)
-
-    def connect(self, fetch: int, connection: Connection | None, *, is_timeout: bool) -> None:
-        """What has come of dialing for a fetch."""
-        verb = FetchCommand.CONNECT_FAILED if connection is None else FetchCommand.CONNECTED
-        self.engine.command(fetch, verb, is_timeout, subject=connection)
 
     def forget(self, fetch: int) -> bool:
         """No more news of it are wanted; whether any could have come."""
@@ -195,6 +217,7 @@ class Exchange:
     def __init__(self, exchanges: Exchanges, pool: Pool, fetch: int) -> None:
         self._exchanges = exchanges
         self._fetch = fetch
+        self._connect_ms = pool.settings.timeouts.connect_ms
         self._loop = asyncio.get_running_loop()
         self._request: UpstreamRequest | None = None
         self._interims: list[tuple[int, Headers]] = []  # that came before anybody listened
@@ -227,11 +250,21 @@ class Exchange:
             | FetchFlag.CONTENT.value * (request.method in METHODS_WITH_CONTENT)
             | (FetchFlag.BODY.value | FetchFlag.STREAMING.value) * has_body
         )
-        self._exchanges.engine.command(
-            self._fetch, FetchCommand.BEGIN, flags, head, self.pool.origin
-        )
+        self._connect_ms = request.limit_connect_ms(self._connect_ms)
+        self._begin(flags, head)
         if request.body is not None:
             self._tasks.append(self._loop.create_task(self._send_body(request, request.body)))
+
+    async def probe(self) -> None:
+        """Open and close a connection instead of sending a request. Raises UpstreamError."""
+        self._begin(FetchFlag.PROBE.value, b"")
+        await self.read_body()
+
+    def _begin(self, flags: int, head: bytes) -> None:
+        number = flags | self._connect_ms << 32
+        self._exchanges.engine.command(
+            self._fetch, FetchCommand.BEGIN, number, head, self.pool.origin
+        )
 
     async def wait_for_head(self, request: UpstreamRequest) -> UpstreamResponse:
         """The response. Closes the exchange on failure.
@@ -331,13 +364,15 @@ class Exchange:
             self._end()
         elif kind == FetchEventKind.INTERIM:
             self._inform(event.number, Headers.from_bytes(event.payload))
-        elif kind == FetchEventKind.DIAL:
-            connect_ms = self.pool.settings.timeouts.connect_ms
-            timeout_ms = self._request.limit_connect_ms(connect_ms) if self._request else None
-            self._tasks.append(self.pool.dial(self._fetch, timeout_ms))
         else:
             self._exchanges.forget(self._fetch)
-            error = make_error(self.pool, Failure(event.number), event, is_live=self.is_live)
+            error = make_error(
+                self.pool,
+                Failure(event.number),
+                event,
+                is_live=self.is_live,
+                connect_ms=self._connect_ms,
+            )
             error.outcome = event.data[0]
             self._fail(error)
             self.close()

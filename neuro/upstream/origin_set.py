@@ -17,15 +17,18 @@ from neuro.engine.abi_constants import AttemptOutcome, Balance, Breaker, Failure
 from neuro.errors import (
     RequestShed,
     UploadBroken,
+    UpstreamBusy,
     UpstreamError,
     UpstreamOpen,
+    UpstreamTimeout,
 )
 from neuro.http.content.ranges import is_mislabeled_part
 from neuro.proxy.passthrough import discard
 from neuro.upstream.clock_skew import ClockSkewMonitor
 from neuro.upstream.engine_request_bridge import make_error
 from neuro.upstream.failure_log import FailureLog
-from neuro.upstream.health_check import HealthState, check_health
+from neuro.upstream.health_check import HealthState
+from neuro.upstream.request import UpstreamRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -38,7 +41,6 @@ if TYPE_CHECKING:
     from neuro.native import Attempts, FetchEvent
     from neuro.upstream.engine_request_bridge import Exchanges
     from neuro.upstream.pool import OriginPool
-    from neuro.upstream.request import UpstreamRequest
     from neuro.upstream.response import UpstreamResponse
 
 _log = logging.getLogger("neuro.edge")
@@ -122,12 +124,6 @@ class OriginSet:
     def url(self) -> str:
         """The first origin, for messages; empty if there is none."""
         return self.settings.members[0].origin.url if self.members else ""
-
-    def find_plain(self) -> Member | None:
-        """The origin that gets every request while it is well; None: there is a choice."""
-        if len(self.members) != 1 or self.settings.breaker.failures:
-            return None
-        return None if self.members[0].settings.is_shield else self.members[0]
 
     @property
     def is_unresponsive(self) -> bool:
@@ -234,7 +230,7 @@ class OriginSet:
 
     def _record_engine_retries(self, event: FetchEvent) -> None:
         """Count and log the failed attempts that the fast path has retried."""
-        index, outcome, failure = event.data
+        outcome, _, failure, index = event.data
         pool, count = self.members[index].pool, self.native.take_unreported(index, outcome)
         pool.stats.requests += count
         if outcome != AttemptOutcome.RESPONSE:
@@ -254,10 +250,11 @@ class OriginSet:
 
     async def _run_health_checks(self, index: int, config: HealthConfig, delay_s: float) -> None:
         member = self.members[index]
-        host = config.host.encode("ascii") if config.host else member.pool.settings.authority
+        name = config.host or (self.settings.site_host if member.settings.keeps_host else None)
+        host = name.encode("ascii") if name else member.pool.settings.authority
         await asyncio.sleep(delay_s)
         while True:
-            if (result := await check_health(member.pool, config, host)) is not None:
+            if (result := await _check_health(member.pool, config, host)) is not None:
                 self._record_health(index, result)
             await asyncio.sleep(config.interval_ms / 1_000)
 
@@ -273,6 +270,24 @@ class OriginSet:
                 _log.warning("origin health check failed", extra=fields)
         if is_ok is member.probes.is_up:
             self.native.set_health(index, result, self._clock.monotonic_ms())
+
+
+async def _check_health(pool: OriginPool, config: HealthConfig, host: bytes) -> Health | None:
+    """Send one health check. Returns None if this node had no free connection for it."""
+    headers = [(b"Host", host), (b"User-Agent", b"NeuroCache-health"), (b"Accept", b"*/*")]
+    request = UpstreamRequest(b"GET", (config.path or "/").encode("ascii"), headers)
+    try:
+        async with asyncio.timeout(config.timeout_ms / 1_000):
+            response = await pool.fetch(request)
+            await discard(response)
+    except UpstreamBusy:
+        return None
+    except (UpstreamTimeout, TimeoutError):
+        return Health.HUNG
+    except UpstreamError:
+        return Health.DOWN
+    is_ok = any(low <= response.head.status <= high for low, high in config.statuses)
+    return Health.UP if is_ok else Health.DOWN
 
 
 def _correct_partial_status(request: UpstreamRequest, response: UpstreamResponse) -> None:

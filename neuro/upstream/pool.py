@@ -1,27 +1,29 @@
-"""The connection pool of one origin: connection limits, queuing and connection setup.
+"""The connection pool of one origin: connection limits, queuing and addresses.
 
-The pool divides its limit between Python's requests and the engine's fast path. The engine owns and
-reuses the established connections (zig/src/upstream). The origin's address always comes from the
+The pool divides its limit between Python's requests and the engine's fast path. The engine opens
+and reuses the connections (zig/src/upstream). The origin's address always comes from the
 configuration, never from a request (RFC 9110 section 7.7).
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from typing import TYPE_CHECKING, Any
 
 from neuro import native
-from neuro.errors import UpstreamBusy, UpstreamConnectError, UpstreamError, UpstreamTimeout
+from neuro.engine.abi_constants import FetchCommand
+from neuro.errors import UpstreamBusy, UpstreamError
 from neuro.telemetry.spans import CURRENT
-from neuro.upstream.dial import Dialer, connect_timeout, dial_address, dial_socket, handshake
 from neuro.upstream.fair_queue import FairQueue, SlotHolder
+from neuro.upstream.resolver import Resolver, is_ip_address, look_up, pack_socket_path
 from neuro.upstream.stats import UpstreamStats
 from neuro.upstream.tracing import trace_fetch
 
 if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
-    from neuro.native import Connection, RequestEvent
+    from neuro.native import RequestEvent
     from neuro.upstream.admission_interfaces import AdmissionControl
     from neuro.upstream.engine_request_bridge import Begun, Exchange, Exchanges
     from neuro.upstream.request import UpstreamRequest
@@ -38,12 +40,17 @@ origin is unlikely to be closing it.
 DNS_CONNECTION_LIFETIME_S = 60.0
 """Maximum lifetime of a connection to a host name, after which the name is resolved again."""
 
+ADDRESS_TTL_MS = 5_000
+"""How long new connections use the addresses of a name. `getaddrinfo` does not report the TTL."""
+
 PREEMPT_INTERVAL_S = 0.5
 """Interval for preempting connections from slow clients while other requests are queued."""
 
 
 class OriginPool:
     """The connection pool of one origin, with fair queuing and optional overload protection."""
+
+    _is_peer = False
 
     def __init__(
         self,
@@ -53,12 +60,15 @@ class OriginPool:
     ) -> None:
         self.settings, self.controller = settings, controller
         self.stats = UpstreamStats()
-        self.dial_failure = UpstreamError("no connection", origin=settings.url)  # The latest.
+        self.setup_error: Exception = OSError()  # Why `_fail_setup` last failed a fetch.
         self._exchanges = exchanges
         self._busy: dict[Exchange, list[FairQueue]] = {}  # The slots that each holds.
-        self._dialer = Dialer(settings.host, settings.port)
-        self._dialing: set[asyncio.Task[None]] = set()
-        self._socket_lock = asyncio.Lock()
+        self._resolver: Resolver | None = None
+        if settings.socket_path is None and not is_ip_address(settings.host):
+            name = (settings.host, settings.port)
+            self._resolver = exchanges.resolvers.setdefault(name, Resolver(*name))
+        self._resolving: asyncio.Task[None] | None = None
+        self._unresolved: list[int] = []  # The fetches that wait for that task.
         self._queue = FairQueue(settings.connections_max, WAITERS_MAX, controller)
         self._streams = FairQueue(settings.connections_max)  # Live streams, which may never end.
         self._has_fast_path = True
@@ -76,10 +86,17 @@ class OriginPool:
             between_bytes_ms=timeouts.between_bytes_ms,
             idle_ms=timeouts.idle_ms,
             total_ms=timeouts.total_ms,
-            life_ms=max(1, int(DNS_CONNECTION_LIFETIME_S * 1_000)) if self._dialer.is_named else 0,
+            life_ms=max(1, int(DNS_CONNECTION_LIFETIME_S * 1_000)) if self._resolver else 0,
             fresh_ms=int(FRESH_IDLE_S * 1_000),
             is_lenient=settings.tolerates_loose_framing,
+            connect_ms=timeouts.connect_ms,
+            is_tls=settings.is_tls,
+            is_peer=self._is_peer,
         )
+        # Loading CAs is slow, so it waits for the first connection, which also reports any error.
+        if self._resolver is None and not settings.is_tls:
+            with contextlib.suppress(OSError):
+                self.origin.publish(self._pack_fixed_address(), None)
         exchanges.pools[self.origin.number] = self
         if controller is not None:
             controller.limiter.add_listener(self._on_overload_change)
@@ -137,31 +154,26 @@ class OriginPool:
             self._share_with_engine()
             self.controller.record_latency(info, elapsed_s, count)
 
-    def dial(self, fetch: int, timeout_ms: int | None) -> asyncio.Task[None]:
-        """Start a task that opens an origin connection for the engine's fetch with the ID `fetch`.
-
-        The task passes the connection or the failure to the engine. Without `timeout_ms`, the
-        origin's connect timeout applies.
-        """
-        connect_ms = timeout_ms or self.settings.timeouts.connect_ms
-        task = asyncio.get_running_loop().create_task(self._connect(fetch, connect_ms))
-        self._dialing.add(task)
-        task.add_done_callback(self._dialing.discard)
-        return task
+    def resolve(self, fetch: int) -> None:
+        """Publish the origin's addresses and TLS settings, and then let the fetch connect."""
+        self._unresolved.append(fetch)
+        if self._resolving is None:
+            self._resolving = asyncio.get_running_loop().create_task(self._publish())
+            self._resolving.add_done_callback(self._resume_fetches)
 
     async def probe(self) -> str:
         """Open and close one connection, including TLS. Return the error, or an empty string."""
-        connection = await self._try_open(self.settings.timeouts.connect_ms)
-        if connection is None:
-            return self.dial_failure.message
-        connection.close()
+        try:
+            await self._exchanges.create(self).probe()
+        except UpstreamError as error:
+            return error.message
         return ""
 
     def close(self) -> None:
         """Close idle connections and fail queued requests. Requests in flight run to completion."""
         self.retire()
-        for task in self._dialing:
-            task.cancel()
+        if self._resolving is not None:
+            self._resolving.cancel()
         self._queue.fail_all(UpstreamBusy("shutting down", origin=self.settings.url))
 
     def retire(self) -> None:
@@ -311,49 +323,40 @@ class OriginPool:
         slow = [each for each, slots in self._busy.items() if queue in slots and each.held_s()]
         return sorted(slow, key=lambda each: each.held_s(), reverse=True)
 
-    # ------------------------------------------------------------- dialing
+    # ---------------------------------------------------- connection setup
 
-    async def _connect(self, fetch: int, timeout_ms: int) -> None:
-        connection = None
-        try:
-            connection = await self._try_open(timeout_ms)
-        finally:
-            is_timeout = isinstance(self.dial_failure, UpstreamTimeout)
-            self._exchanges.connect(fetch, connection, is_timeout=is_timeout)
+    async def _publish(self) -> None:
+        if self._resolver is None:
+            addresses, ttl_ms = self._pack_fixed_address(), None
+        else:
+            timeout_s = self.settings.timeouts.connect_ms / 1_000
+            addresses, ttl_ms = await self._resolver.resolve(timeout_s), ADDRESS_TTL_MS
+        if self.settings.is_tls:
+            self._load_tls()
+        # A peer's pool checks for a renewed client certificate before each connection.
+        self.origin.publish(addresses, 0 if self._is_peer else ttl_ms)
 
-    async def _try_open(self, timeout_ms: int) -> Connection | None:
-        """Return a new connection, or set `dial_failure` and return None."""
-        url, connection = self.settings.url, None
-        try:
-            async with connect_timeout(timeout_ms / 1_000):
-                connection = await self._open()
-        except TimeoutError:
-            text = f"connecting to {url} timed out after {timeout_ms} ms"
-            self.dial_failure = UpstreamTimeout(
-                text, origin=url, phase="connect", timeout_ms=timeout_ms
-            )
-        except (OSError, UnicodeError) as error:  # Refused, unreachable, DNS or TLS failure.
-            text = f"cannot connect to {url}: {error}"
-            self.dial_failure = UpstreamConnectError(text, origin=url)
-            self.dial_failure.__cause__ = error  # Determines the Proxy-Status error type.
-        return connection
+    def _resume_fetches(self, task: asyncio.Task[None]) -> None:
+        fetches, self._unresolved, self._resolving = self._unresolved, [], None
+        error = OSError("shutting down") if task.cancelled() else task.exception()
+        for fetch in fetches:
+            if isinstance(error, Exception):
+                self._fail_setup(fetch, error)
+            else:
+                self._exchanges.engine.command(fetch, FetchCommand.PROCEED)
 
-    async def _open(self) -> Connection:
+    def _fail_setup(self, fetch: int, error: Exception) -> None:
+        self.setup_error, is_timeout = error, isinstance(error, TimeoutError)
+        self._exchanges.engine.command(fetch, FetchCommand.CONNECT_FAILED, is_timeout)
+
+    def _pack_fixed_address(self) -> bytes:
         path = self.settings.socket_path
-        if path is None:
-            return await self._dialer.dial(self._connect_to)
-        sock = await dial_socket(path, self._socket_lock)
-        return (await handshake(sock, self.origin, is_tls=False, name=None))[0]
+        return pack_socket_path(path) if path else look_up(self.settings.host, self.settings.port)
 
-    async def _connect_to(self, address: str) -> Connection:
-        settings = self.settings
-        sock = await dial_address(address, settings.port)
-        if settings.is_tls and not self._is_secured:
-            authorities = os.fsencode(settings.tls_ca_file) if settings.tls_ca_file else None
-            self._is_secured = self.origin.secure(authorities, None, None)
-            if not self._is_secured:
-                sock.close()
-                raise OSError(f"`{settings.tls_ca_file}` contains no PEM certificates")
-        return (
-            await handshake(sock, self.origin, is_tls=settings.is_tls, name=settings.server_name)
-        )[0]
+    def _load_tls(self) -> None:
+        if self._is_secured:
+            return
+        path, name = self.settings.tls_ca_file, self.settings.server_name.encode("idna")
+        self._is_secured = self.origin.secure(os.fsencode(path) if path else None, None, None, name)
+        if not self._is_secured:
+            raise OSError(f"`{path}` contains no PEM certificates")

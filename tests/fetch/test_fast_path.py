@@ -146,9 +146,10 @@ async def test_dialing_stops_when_the_client_leaves() -> None:
             (pool,) = edge.service._pools.values()
             client = await edge.connect()
             client.send(b"POST", b"/", (), b"form")
-            await poll_until(lambda: bool(pool._dialing))
+            await poll_until(lambda: pool.read_stats()["connections_open"] == 1)
             client.close()
-            await poll_until(lambda: not pool._dialing, 10)  # Half of the connect timeout.
+            # The limit is half of the connect timeout.
+            await poll_until(lambda: pool.read_stats()["connections_open"] == 0, 10)
 
 
 @pytest.mark.parametrize(
@@ -157,7 +158,6 @@ async def test_dialing_stops_when_the_client_leaves() -> None:
         ("FetchEventKind", "NC_FETCH_EVENT"),
         ("FetchCommand", "NC_FETCH_COMMAND"),
         ("FetchFlag", "NC_FETCH_FLAG"),
-        ("Handshake", "NC_HANDSHAKE"),
         ("Failure", "NC_FAILURE"),
         ("AttemptOutcome", "NC_ATTEMPT"),
         ("Balance", "NC_BALANCE"),

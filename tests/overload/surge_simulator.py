@@ -51,6 +51,7 @@ class Surge:
     slower: float = 1
     has_expensive_pages: bool = False
     polls_per_s: float = 0  # Long polls, which wait for 30 s and cause no load.
+    polls_from_s: float = 0
     nodes: int = 1
 
 
@@ -69,6 +70,7 @@ SURGES: Final = {
     "40/s, real browsers, 10 pages each": Surge(4, come_back=True, pages_each=10),
     "40/s, 1 page in 10 is expensive": Surge(40, has_expensive_pages=True),
     "60/s, beside long polls": Surge(60, polls_per_s=3),
+    "no crawlers, sudden long polls": Surge(polls_per_s=40, polls_from_s=CALM_S),
     "60/s, at three nodes": Surge(60, nodes=3),
     "no crawlers, an origin 3 times slower": Surge(slower=3),
     "60/s, a large origin 10 times slower": Surge(60, workers=1_000, slower=10),
@@ -148,7 +150,7 @@ class Simulation:
 
             tasks.create_task(send(self._person, 3, 0))
             tasks.create_task(send(self._program, 1, 0))
-            tasks.create_task(send(self._poll, surge.polls_per_s, 0))
+            tasks.create_task(send(self._poll, surge.polls_per_s, surge.polls_from_s))
             tasks.create_task(send(self._crawler, surge.crawlers_per_s, CALM_S))
 
     def _arrive(self, *, is_regular: bool, number: int = 0) -> tuple[_Node, str]:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
+import socket
+import struct
 from dataclasses import replace
 from typing import Any
 
 import pytest
 import pytest_asyncio
 
+from neuro import native
 from neuro.config.sites.origins import BreakerConfig, HealthConfig, RetryConfig
 from neuro.config.sites.site_value_types import StatusRange
-from neuro.engine.abi_constants import Health
+from neuro.engine.abi_constants import AttemptOutcome, Health
 from neuro.engine.settings import (
     OriginMember,
     OriginSettings,
@@ -259,3 +263,70 @@ async def test_the_whole_exchange_has_a_deadline_of_its_own(origin: Any) -> None
     with pytest.raises(UpstreamTimeout) as caught:
         await send(origins)
     assert caught.value.phase == "total"
+
+
+def with_backup(primary: str, backup: str, **timeouts: int) -> OriginSet:
+    first = OriginMember(OriginSettings(primary, timeouts=replace(CALM, **timeouts)))
+    members = (first, OriginMember(OriginSettings(backup, timeouts=CALM), tier=1))
+    return make(members=members, retry_budget_percent=0)
+
+
+async def test_failover_of_an_unsent_request_needs_no_retry_budget(origin: Any) -> None:
+    origin.says(OK)
+    assert await send(with_backup(UNREACHABLE, origin.url)) == (200, b"hello")
+
+
+async def test_a_url_that_opens_all_breakers_does_not_close_the_site(
+    origin: Any, second: Any
+) -> None:
+    for server in (origin, second):
+        server.says(b"", close=True)
+        server.says(OK, OK, OK)
+    origins = make(UNREACHABLE, origin.url, second.url, breaker=BreakerConfig(failures=1))
+    with pytest.raises(UpstreamClosed):
+        await send(origins)
+    assert {state for _, state, _ in origins.states()} == {"open"}
+    assert [await send(origins) for _ in range(3)] == [(200, b"hello")] * 3
+    assert origins.members[0].pool.stats.requests == 1
+
+
+async def test_a_request_to_a_vanished_host_fails_over(origin: Any, second: Any) -> None:
+    sockets = []
+
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        sockets.append(writer.get_extra_info("socket"))
+        while await origin.read_head(reader):
+            writer.write(OK)
+
+    origin.scripts.append(script)
+    second.says(say(b"backup"))
+    origins = with_backup(origin.url, second.url, connect_ms=1_000)
+    await asyncio.gather(send(origins), send(origins))
+    so_attach_filter = 26
+    drop_all = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))  # BPF: ret #0
+    for each in sockets:
+        each.setsockopt(
+            socket.SOL_SOCKET, so_attach_filter, struct.pack("HP", 1, ctypes.addressof(drop_all))
+        )
+    assert await send(origins) == (200, b"backup")
+    assert read_counts(origins.members[0].pool, "connections_open") == (0,)
+
+
+async def test_trickling_headers_do_not_extend_the_first_byte_timeout(origin: Any) -> None:
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await origin.read_head(reader)
+        writer.write(b"HTTP/1.1 200 OK\r\nName: ")
+        while not writer.is_closing():
+            writer.write(b"x")
+            await asyncio.sleep(0.01)
+
+    origin.scripts.append(script)
+    with pytest.raises(UpstreamTimeout, match="headers"):
+        await asyncio.wait_for(send(with_backup(origin.url, UNREACHABLE, first_byte_ms=200)), 20)
+
+
+async def test_an_adopted_attempt_keeps_the_tried_origins_and_the_retry_count() -> None:
+    origins = make(*[UNREACHABLE] * 3, retry=RetryConfig(attempts_max=2))
+    with native.Attempts(origins.native) as attempts:
+        attempts.adopt(1, tried=0b001, retry_count=1, elapsed_ms=0, now_ms=0)
+        assert [attempts.finish(AttemptOutcome.CONNECT_FAILED, 0, 0) for _ in range(2)] == [2, None]

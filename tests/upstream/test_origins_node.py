@@ -17,9 +17,9 @@ from tests.programs import find_program
 STORED = b"Cache-Control: max-age=600"
 
 
-def config(folder: Path, text: str) -> tuple[str, ...]:
+def config(folder: Path, text: str, hosts: str = "'*'") -> tuple[str, ...]:
     path = folder / "neurocache.toml"
-    path.write_text("[[site]]\nhosts = ['*']\n" + text)
+    path.write_text(f"[[site]]\nhosts = [{hosts}]\n{text}")
     return ("--config", str(path), "--no-cluster")
 
 
@@ -60,7 +60,8 @@ def test_probes_move_traffic_to_the_backup_and_back(tmp_path: Path) -> None:
     is_sick = True
 
     def health(request: RecordedRequest) -> None:
-        request.send(build_response(b"", status=b"500 Sick" if is_sick else b"200 OK"))
+        is_ok = not is_sick and request.get(b"host") == b"shop.test"  # As Django checks it.
+        request.send(build_response(b"", status=b"200 OK" if is_ok else b"500 Sick"))
 
     with ExitStack() as stack:
         first = stack.enter_context(RecordingOrigin())
@@ -72,7 +73,7 @@ origins = ["{first.url}", {{ url = "{backup.url}", backup = true }}]
 path = "/healthz"
 interval = "100ms"
 """
-        node = stack.enter_context(served(tmp_path, *config(tmp_path, text)))
+        node = stack.enter_context(served(tmp_path, *config(tmp_path, text, "'*', 'shop.test'")))
         up = f'neurocache_origin_up{{origin="{first.url}"}}'
         wait_until(lambda: metrics(node)[up] == 0, "the first origin to be taken out")
         node.get("/a")

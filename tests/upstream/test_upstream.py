@@ -45,6 +45,7 @@ async def test_clean_connection_is_reused(origin: Any) -> None:
             200,
             b"abcde",
         ),
+        pytest.param(b"HTTP/1.1 102 Processing\r\n\r\n" * 100 + OK, 200, b"hello", id="many-102"),
         (b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + OK, 200, b"hello"),
         (b"HTTP/1.1 204 No Content\r\n\r\n", 204, b""),
         (b"HTTP/1.1 304 Not Modified\r\nContent-Length: 70\r\n\r\n", 304, b""),
@@ -147,6 +148,7 @@ async def test_body_until_close_is_complete_at_close_and_not_reused(origin: Any)
         b"HTTP/1.1 200 OK\r\n" + b"X: y\r\n" * 201 + b"Content-Length: 0\r\n\r\n",
         b"HTTP/1.1 200 OK\r\nX: " + b"y" * 70_000 + b"\r\nContent-Length: 0\r\n\r\n",
         b"HTTP/1.1 103 Early Hints\r\n\r\n" * 17 + OK,
+        pytest.param(b"HTTP/1.1 102 Processing\r\n\r\n" * 1_025 + OK, id="endless-102"),
         b"SSH-2.0-OpenSSH_9.2\r\n\r\n",
     ],
 )

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import tempfile
+import threading
 import time
+from collections import Counter
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -13,8 +17,10 @@ import pytest
 import uvloop
 
 from neuro.engine.settings import OriginSettings
-from neuro.upstream.dial import Dialer
+from neuro.errors import UpstreamConnectError, UpstreamError, UpstreamTimeout
+from neuro.proxy.synthetic_responses import error_type_of
 from neuro.upstream.fair_queue import FairQueue, SlotHolder
+from neuro.upstream.pool import OriginPool
 from tests.upstream.upstream_fixtures import (
     CALM,
     OK,
@@ -25,78 +31,131 @@ from tests.upstream.upstream_fixtures import (
 )
 from tests.waiting import wait_for
 
-
-class Link:
-    """Stands for a connection."""
-
-    def __init__(self, address: str) -> None:
-        self.address = address
-        self.is_closed = False
-
-    def close(self) -> None:
-        self.is_closed = True
+CLOSING = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello"
 
 
-def name(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> Dialer:
-    async def look_up(*_args: object, **_options: object) -> list[Any]:
-        families = [socket.AF_INET6 if ":" in each else socket.AF_INET for each in addresses]
-        pairs = zip(families, addresses, strict=True)
-        return [(family, 1, 6, "", (address, 80)) for family, address in pairs]
+class FakeDns:
+    """Resolves names under `.test`. One without addresses fails, and an unknown one hangs."""
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
-    return Dialer("origin.test", 80)
+    def __init__(self) -> None:
+        self.names: dict[str, list[str]] = {}
+        self.counts: Counter[str] = Counter()
+        self.is_over = threading.Event()
+        self._real = socket.getaddrinfo
+
+    def getaddrinfo(self, host: str, *args: Any, **options: Any) -> list[Any]:
+        if not host.endswith(".test"):
+            return self._real(host, *args, **options)
+        self.counts[host] += 1
+        if host not in self.names:
+            self.is_over.wait()
+        if not self.names.get(host):
+            raise socket.gaierror(socket.EAI_AGAIN, "SERVFAIL")
+        return [row for each in self.names[host] for row in self._real(each, *args, **options)]
 
 
-async def test_a_silent_address_is_passed_over_and_tried_last_from_then_on(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.fixture
+def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeDns]:
+    fake = FakeDns()
+    monkeypatch.setattr(socket, "getaddrinfo", fake.getaddrinfo)
+    yield fake
+    fake.is_over.set()
+
+
+def open_named(name: str, port: int, **timeouts: int) -> OriginPool:
+    return open_pool(OriginSettings(f"http://{name}:{port}", timeouts=replace(CALM, **timeouts)))
+
+
+@contextlib.contextmanager
+def silent_listener(host: str, port: int) -> Iterator[None]:
+    """Listen with a full backlog, so that the kernel drops every SYN."""
+    with socket.create_server((host, port), backlog=0), socket.create_connection((host, port)):
+        yield
+
+
+async def test_a_silent_address_is_skipped_and_not_tried_first_again(
+    origin: Any, dns: FakeDns
 ) -> None:
-    tried: list[str] = []
-
-    async def connect(address: str) -> Any:
-        tried.append(address)
-        if address == "192.0.2.1":
-            await asyncio.Event().wait()
-        return Link(address)
-
-    dialer = name(monkeypatch, "192.0.2.1", "192.0.2.2")
-    for _ in range(2):
-        async with asyncio.timeout(10):
-            assert (await dialer.dial(connect)).address == "192.0.2.2"  # type: ignore[attr-defined]
-    assert tried == ["192.0.2.1", "192.0.2.2", "192.0.2.2"]
+    origin.says(CLOSING)
+    dns.names["app.test"] = ["127.0.0.2", "127.0.0.1"]
+    pool = open_named("app.test", origin.port)
+    with silent_listener("127.0.0.2", origin.port):
+        assert (await fetch(pool))[0] == 200
+    assert pool.read_stats()["connections_open"] == 0  # Including the attempt that lost.
+    with socket.create_server(("127.0.0.2", origin.port)):  # It would never respond.
+        assert (await fetch(pool))[0] == 200
 
 
-async def test_refused_addresses_are_passed_over_at_once_and_the_last_error_is_reported(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_refused_addresses_are_skipped(origin: Any, dns: FakeDns) -> None:
+    origin.says(OK)
+    dns.names["app.test"] = ["127.0.0.2", "::1", "127.0.0.1"]
+    assert (await fetch(open_named("app.test", origin.port)))[0] == 200
+
+
+@pytest.mark.parametrize(
+    ("addresses", "error_type"),
+    [(["127.0.0.2", "127.0.0.3"], b"connection_refused"), ([], b"dns_error")],
+)
+async def test_the_cause_of_a_failed_connection_is_reported(
+    origin: Any, dns: FakeDns, addresses: list[str], error_type: bytes
 ) -> None:
-    async def connect(address: str) -> Any:
-        if address.startswith("192."):
-            raise ConnectionRefusedError(address)
-        return Link(address)
-
-    dialer = name(monkeypatch, "192.0.2.1", "192.0.2.2", "2001:db8::1")
-    assert (await dialer.dial(connect)).address == "2001:db8::1"  # type: ignore[attr-defined]
-    with pytest.raises(ConnectionRefusedError):
-        await name(monkeypatch, "192.0.2.1", "192.0.2.2").dial(connect)
+    dns.names["app.test"] = addresses
+    with pytest.raises(UpstreamConnectError) as caught:
+        await fetch(open_named("app.test", origin.port))
+    assert error_type_of(caught.value) == error_type
 
 
-async def test_a_connection_that_comes_too_late_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    links: list[Link] = []
+@pytest.mark.parametrize("host", ["127.0.0.2", "hangs.test"])
+async def test_connecting_times_out(origin: Any, dns: FakeDns, host: str) -> None:
+    with silent_listener("127.0.0.2", origin.port), pytest.raises(UpstreamTimeout) as caught:
+        await fetch(open_named(host, origin.port, connect_ms=50))
+    assert (caught.value.phase, caught.value.timeout_ms) == ("connect", 50)
 
-    async def connect(address: str) -> Any:
-        if not links:
-            links.append(Link(address))
-            try:
-                await asyncio.Event().wait()
-            except asyncio.CancelledError:
-                return links[0]  # it stood at that very moment
-        links.append(Link(address))
-        return links[-1]
 
-    won: Any = await name(monkeypatch, "192.0.2.1", "192.0.2.2").dial(connect)
-    async with asyncio.timeout(10):
-        while not links[0].is_closed:
-            await asyncio.sleep(0)
-    assert (won, won.is_closed) == (links[1], False)
+async def test_a_name_that_hangs_does_not_delay_other_names(origin: Any, dns: FakeDns) -> None:
+    origin.says(OK)
+    dns.names["app.test"] = ["127.0.0.1"]
+    pools = [open_named(f"hangs{number % 40}.test", origin.port) for number in range(80)]
+    stuck = asyncio.gather(*map(fetch, pools), return_exceptions=True)
+    await wait_for(lambda: len(dns.counts) == 40)
+    assert (await fetch(open_named("app.test", origin.port)))[0] == 200
+    assert set(dns.counts.values()) == {1}
+    for pool in pools:
+        pool.close()
+    dns.is_over.set()
+    assert all(isinstance(each, UpstreamError) for each in await stuck)
+
+
+async def test_the_last_addresses_outlive_a_dns_outage(
+    origin: Any, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.upstream.pool.ADDRESS_TTL_MS", 0)
+    monkeypatch.setattr("neuro.upstream.resolver.LOOKUP_INTERVAL_S", 0)
+    origin.says(CLOSING)
+    pool = open_named("app.test", origin.port, connect_ms=600_000)
+    states: list[dict[str, list[str]]] = [{"app.test": ["127.0.0.1"]}, {"app.test": []}, {}]
+    for names in states:
+        dns.names = names
+        assert (await fetch(pool))[0] == 200
+    await wait_for(lambda: dns.counts["app.test"] > 1)
+
+
+async def test_addresses_are_cached_until_a_connection_fails(
+    origin: Any, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.upstream.pool.ADDRESS_TTL_MS", 600_000)
+    monkeypatch.setattr("neuro.upstream.resolver.LOOKUP_INTERVAL_S", 0)
+    origin.says(CLOSING)
+    pool = open_named("app.test", origin.port)
+    dns.names["app.test"] = ["127.0.0.2"]
+    assert "refused" in await pool.probe()
+    dns.names["app.test"] = ["127.0.0.1"]
+    async with asyncio.timeout(30):
+        while await pool.probe():
+            pass
+    dns.counts.clear()
+    assert [(await fetch(pool))[0] for _ in range(5)] == [200] * 5
+    assert not dns.counts
 
 
 async def test_a_name_is_looked_up_again_after_a_minute(

@@ -16,9 +16,11 @@ import pytest_asyncio
 
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamClosed, UpstreamConnectError
+from neuro.peers.pool import PeerPool
+from neuro.proxy.synthetic_responses import error_type_of
 from neuro.upstream.pool import OriginPool
 from neuro.upstream.request import UpstreamRequest
-from tests.upstream.upstream_fixtures import open_pool, read_counts
+from tests.upstream.upstream_fixtures import get_exchanges, open_pool, read_counts
 from tests.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -90,10 +92,39 @@ async def test_known_ca_is_accepted_and_the_connection_reused(
     pool.close()
 
 
+async def test_nothing_is_sent_to_a_peer_with_the_certificate_of_another_node(
+    certificate: tuple[Path, Path], port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("neuro.peers.pool._TIMEOUTS", CALM)
+
+    def identify(transport: asyncio.Transport) -> int:
+        shown = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        return {ssl.PEM_cert_to_DER_cert(certificate[0].read_text()): 2}[shown]
+
+    files = (certificate[0], *certificate)
+    right, wrong = (
+        PeerPool(node, f"127.0.0.1:{port}", get_exchanges(), tls=files, identify=identify)
+        for node in (2, 3)
+    )
+    assert await fetch(right) == b"secret"
+    with pytest.raises(UpstreamConnectError, match="belongs to node 2"):
+        await fetch(wrong)
+    assert read_counts(wrong, "bytes_sent", "connections_open") == (0, 0)
+
+
+async def test_a_retired_pool_can_still_connect(certificate: tuple[Path, Path], port: int) -> None:
+    url = f"https://127.0.0.1:{port}"
+    pool = open_pool(OriginSettings(url, tls_ca_file=str(certificate[0]), timeouts=CALM))
+    assert await pool.probe() == ""
+    pool.retire()
+    assert await fetch(pool) == b"secret"
+
+
 async def test_unknown_ca_is_rejected_and_nothing_is_sent(port: int) -> None:
     pool = open_pool(OriginSettings(f"https://127.0.0.1:{port}", timeouts=CALM, retries_max=0))
-    with pytest.raises(UpstreamConnectError, match="certificate"):
+    with pytest.raises(UpstreamConnectError, match="certificate") as caught:
         await fetch(pool)
+    assert error_type_of(caught.value) == b"tls_certificate_error"
     assert pool.read_stats()["bytes_sent"] == 0
     assert pool.read_stats()["connections_open"] == 0
     pool.close()
@@ -111,8 +142,9 @@ async def test_name_that_the_certificate_does_not_hold_is_rejected(
     pool.close()
 
 
+@pytest.mark.parametrize("name", ["localhost", "localhost."])
 async def test_a_session_is_resumed_by_its_own_origin_and_by_no_other_name(
-    certificate: tuple[Path, Path],
+    certificate: tuple[Path, Path], name: str
 ) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*certificate)
@@ -127,7 +159,7 @@ async def test_a_session_is_resumed_by_its_own_origin_and_by_no_other_name(
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
         url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        known = OriginSettings(url, None, str(certificate[0]), "localhost", timeouts=CALM)
+        known = OriginSettings(url, None, str(certificate[0]), name, timeouts=CALM)
         pool = open_pool(known)
         assert [await fetch(pool) for _ in range(3)] == [b"0", b"1", b"1"]
         with pytest.raises(UpstreamConnectError, match="certificate"):

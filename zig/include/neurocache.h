@@ -980,7 +980,6 @@ void nc_engine_read_site_counts(nc_engine *engine, nc_site_counts *out, uint32_t
 /* ---------------------------------- origins (call only from the event loop's thread) */
 
 typedef struct nc_origin nc_origin;         /* an origin or a peer; freed with its engine */
-typedef struct nc_connection nc_connection; /* not yet assigned to a thread */
 /* ID of one origin request: (thread number << 56) | a never-used number below 2^48. */
 typedef uint64_t nc_fetch;
 
@@ -993,6 +992,8 @@ typedef struct nc_origin_options {
     /* Longest idle time of a connection that is reused for a request that cannot be retried. */
     uint32_t fresh_ms;
     uint32_t is_lenient;                      /* see http/response_parser.zig */
+    uint32_t connect_ms, is_tls;
+    uint32_t is_peer;                         /* each new connection causes a VERIFY event */
 } nc_origin_options;
 
 typedef struct nc_origin_stats {
@@ -1010,9 +1011,17 @@ typedef struct nc_origin_stats {
 nc_origin *nc_origin_create(nc_engine *engine, const nc_origin_options *options); /* NULL: no memory */
 /*
  * Set the PEM files for new TLS handshakes. NULL selects the system CAs, or no client certificate.
+ * `name` is the name to verify the server's certificate against; NULL accepts any name.
  * Returns NC_INVALID if a file cannot be used.
  */
-nc_status nc_origin_secure(nc_origin *origin, const char *ca_file, const char *certificate, const char *key);
+nc_status nc_origin_secure(nc_origin *origin, const char *ca_file, const char *certificate, const char *key, const char *name);
+enum { NC_ADDRESS_BYTES = 110, NC_ADDRESSES_MAX = 8 };
+/*
+ * Set the socket addresses for new connections, each padded with zeros to NC_ADDRESS_BYTES. Those
+ * beyond NC_ADDRESSES_MAX are ignored. After `ttl_ms` (UINT64_MAX: never), the next new connection
+ * causes a RESOLVE event.
+ */
+void nc_origin_publish(nc_origin *origin, const char *addresses, uint64_t length, uint64_t ttl_ms);
 /*
  * Limit concurrent fast-path fetches to `count`, and return the number in progress. `is_scarce`
  * means that other requests are waiting for this origin. `slow_path_count` is for load balancing.
@@ -1079,24 +1088,11 @@ void nc_attempts_adopt(nc_attempts *attempts, uint32_t index, uint64_t tried, ui
 /* End an attempt. Returns the index of the member for the next one, or -1 if there is none. */
 int32_t nc_attempts_finish(nc_attempts *attempts, uint8_t outcome, uint16_t status, uint64_t now_ms);
 
-/*
- * Wrap a connected socket and take ownership of it, unless NULL is returned. `name` is the host
- * name to verify the certificate against; NULL accepts any name.
- */
-nc_connection *nc_connection_create(nc_engine *engine, nc_origin *origin, int32_t descriptor, uint8_t is_tls, const char *name);
-enum { NC_HANDSHAKE_DONE, NC_HANDSHAKE_WANT_READ, NC_HANDSHAKE_WANT_WRITE, NC_HANDSHAKE_FAILED, NC_HANDSHAKE_UNTRUSTED };
-/*
- * Advance the TLS handshake and return an NC_HANDSHAKE_*. `out`, of capacity *length, receives the
- * peer's certificate in DER on success, or the error message on failure.
- */
-int32_t nc_connection_handshake(nc_connection *connection, uint8_t *out, uint32_t *length);
-void nc_connection_destroy(nc_engine *engine, nc_connection *connection);
-
 enum { /* commands for nc_fetch_command; a finished fetch ignores them */
-    NC_FETCH_COMMAND_BEGIN,            /* pointer: the origin; data: the request; number: flags */
-    /* pointer: the connection requested by DIAL. On NC_OK the engine owns it. */
-    NC_FETCH_COMMAND_CONNECTED,
-    NC_FETCH_COMMAND_CONNECT_FAILED,   /* no connection could be made; number 1: timeout */
+    /* pointer: the origin; data: the request; number: flags | (connect timeout in ms << 32) */
+    NC_FETCH_COMMAND_BEGIN,
+    NC_FETCH_COMMAND_PROCEED,          /* positive reply; number 0: to RESOLVE, 1: to VERIFY */
+    NC_FETCH_COMMAND_CONNECT_FAILED,   /* negative reply to either; number 1: timeout */
     NC_FETCH_COMMAND_WRITE, /* data: more request bytes; number 1: request a SENT event */
     NC_FETCH_COMMAND_END,              /* end of the request; number 1: it is truncated */
     NC_FETCH_COMMAND_READ,             /* number: body bytes consumed, at least 64 per event */
@@ -1112,11 +1108,13 @@ enum {
     NC_FETCH_FLAG_BODY = 16,      /* it has a body */
     NC_FETCH_FLAG_CONTENT = 32,   /* origins read the body of this method */
     NC_FETCH_FLAG_STREAMING = 64, /* more of the request follows in WRITE commands */
+    NC_FETCH_FLAG_PROBE = 128,    /* only connect, and end with an empty BODY event */
 };
 nc_status nc_fetch_command(nc_engine *engine, nc_fetch fetch, uint32_t command, uint64_t number, void *pointer, const uint8_t *data, uint64_t length);
 
 enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
-    NC_FETCH_EVENT_DIAL,       /* number: the origin that needs a new connection */
+    NC_FETCH_EVENT_RESOLVE,    /* number: an origin whose addresses are missing or expired */
+    NC_FETCH_EVENT_VERIFY,     /* number: a peer; payload: its certificate in DER, if any */
     NC_FETCH_EVENT_INTERIM,    /* number: the 1xx status; payload: the header lines */
     /*
      * Like INTERIM, plus minor_version, content_length and the members of BODY. After a plaintext
@@ -1127,8 +1125,8 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
     NC_FETCH_EVENT_SENT,       /* all request bytes written so far have been sent */
     NC_FETCH_EVENT_BUFFERED,   /* the connection is released; the rest of the body is on disk */
     /*
-     * Ends the fetch. number: NC_FAILURE_*; payload: the parse error; content_length: bytes
-     * received; data: one byte, NC_ATTEMPT_*.
+     * Ends the fetch. number: NC_FAILURE_*; payload: the parse or TLS error; content_length: bytes
+     * received; data: one byte each for NC_ATTEMPT_* and the errno of a failed connect.
      */
     NC_FETCH_EVENT_FAILED,
     /*
@@ -1144,14 +1142,14 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
     NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fast-path fetch ended */
     /*
      * The fast path retried a failure. number: the origin set; payload: as for FAILED; data: one
-     * byte each for the member's index, NC_ATTEMPT_* and NC_FAILURE_*.
+     * byte each for NC_ATTEMPT_*, errno, NC_FAILURE_* and the member's index.
      */
     NC_FETCH_EVENT_RETRIED,
 };
 enum {
     NC_FAILURE_CONNECT_FAILED, NC_FAILURE_CLOSED, NC_FAILURE_PROTOCOL, NC_FAILURE_SEND_TIMEOUT,
     NC_FAILURE_HEAD_TIMEOUT, NC_FAILURE_BODY_TIMEOUT, NC_FAILURE_TOTAL_TIMEOUT,
-    NC_FAILURE_CONNECT_TIMEOUT, NC_FAILURE_UNACKNOWLEDGED,
+    NC_FAILURE_CONNECT_TIMEOUT, NC_FAILURE_UNACKNOWLEDGED, NC_FAILURE_TLS_FAILED, NC_FAILURE_TLS_UNTRUSTED,
 };
 
 #define NC_DIRECTORY_COUNTER_COUNT 4194304u
@@ -1240,7 +1238,7 @@ typedef struct nc_engine_api {
     nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t);
     nc_status (*listen)(nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *);
     nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *);
-    nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *);
+    nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *, const char *);
     uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t);
     void (*origin_close)(nc_engine *, nc_origin *);
     void (*origin_read_stats)(const nc_origin *, nc_origin_stats *);
@@ -1253,9 +1251,7 @@ typedef struct nc_engine_api {
     int32_t (*attempts_first)(nc_attempts *, uint64_t, uint64_t);
     void (*attempts_adopt)(nc_attempts *, uint32_t, uint64_t, uint32_t, uint64_t, uint64_t);
     int32_t (*attempts_finish)(nc_attempts *, uint8_t, uint16_t, uint64_t);
-    nc_connection *(*connection_create)(nc_engine *, nc_origin *, int32_t, uint8_t, const char *);
-    int32_t (*connection_handshake)(nc_connection *, uint8_t *, uint32_t *);
-    void (*connection_destroy)(nc_engine *, nc_connection *);
+    void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t);
     nc_status (*fetch_command)(nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t);
     int64_t (*control)(nc_engine *, uint32_t, uint64_t, const uint8_t *, uint64_t);
     void (*read_site_counts)(nc_engine *, nc_site_counts *, uint32_t);

@@ -38,6 +38,7 @@ extern "c" fn epoll_create1(flags: c_int) c_int;
 extern "c" fn epoll_ctl(fd: c_int, operation: c_int, target: c_int, event: ?*EpollEvent) c_int;
 extern "c" fn socket(family: c_int, kind: c_int, protocol: c_int) c_int;
 extern "c" fn bind(fd: c_int, address: *const anyopaque, length: u32) c_int;
+extern "c" fn connect(fd: c_int, address: *const anyopaque, length: u32) c_int;
 extern "c" fn listen(fd: c_int, backlog: c_int) c_int;
 extern "c" fn accept4(fd: c_int, address: ?*anyopaque, length: ?*u32, flags: c_int) c_int;
 extern "c" fn getsockname(fd: c_int, address: *anyopaque, length: *u32) c_int;
@@ -332,6 +333,23 @@ pub fn dropOnClose(fd: c_int) void {
 pub fn sendWithoutDelay(fd: c_int) void {
     const on: c_int = 1;
     _ = setsockopt(fd, 6, 1, &on, 4); // IPPROTO_TCP, TCP_NODELAY
+}
+
+/// Open a nonblocking stream socket. Returns -1 and sets errno on failure.
+pub fn openStream(family: u16) c_int {
+    return socket(family, SOCK_STREAM_FLAGS, 0);
+}
+
+/// Call connect() with a raw socket address, and return the error number.
+pub fn tryConnect(fd: c_int, address: []const u8) linux.E {
+    return if (connect(fd, address.ptr, @intCast(address.len)) == 0) .SUCCESS else std.enums.fromInt(linux.E, errno()) orelse .IO;
+}
+
+/// Whether TCP has retransmitted data after a timeout, and still has no acknowledgment for it.
+pub fn isRetransmitting(fd: c_int) bool {
+    var info: extern struct { state: u8, ca_state: u8, retransmits: u8 } = undefined;
+    var length: u32 = @sizeOf(@TypeOf(info));
+    return getsockopt(fd, 6, 11, &info, &length) == 0 and info.retransmits > 0; // IPPROTO_TCP, TCP_INFO
 }
 
 /// Open a listening socket and write the bound port to `address`. Returns -1 and sets errno on

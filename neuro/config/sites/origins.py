@@ -125,7 +125,9 @@ class HealthConfig:
     )
     host: str | None = option(
         HOST_HEADER,
-        "`Host` header of health checks. If unset, it is the same as for other origin requests",
+        "`Host` header of health checks. If unset, it is the same as for other origin requests. "
+        "If those have the client's `Host`, it is the site's first host without a wildcard, or "
+        "else the origin's address",
     )
     interval_ms: int = option(
         DURATION, "Time between two health checks", default=5_000, minimum=100, maximum=_HOUR_MS
@@ -165,7 +167,8 @@ class BreakerConfig:
     """Circuit breaker (passive health check) for the origins.
 
     After consecutive failures the breaker opens, and the origin receives no requests for a while.
-    One trial request then decides whether the breaker closes.
+    One trial request then decides whether the breaker closes. If the breakers of several origins
+    are all open, the origins that accept connections stay in use.
     """
 
     failures: int | None = option(

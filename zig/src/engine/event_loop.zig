@@ -240,7 +240,6 @@ pub const Thread = struct {
         self.finishJobs();
         while (self.commands.pop()) |node| {
             const command: *Command = @fieldParentPtr("node", node);
-            python_fetch.discard(&self.fetches, command);
             commands.discard(worker, command);
         }
         self.acceptor.listeners.close(worker.epoll);

@@ -1,4 +1,4 @@
-//! C ABI for origins, upstream connections, fetches and the cache lock, documented in neurocache.h.
+//! C ABI for origins, origin sets, fetches and the cache lock, documented in neurocache.h.
 //!
 //! These functions run on Python's thread and only translate pointers and errors.
 
@@ -6,11 +6,10 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge.zig");
-const origin_tls = @import("../tls/origin_tls.zig");
 const origin_of = @import("../upstream/origin_limits_and_counters.zig");
 const origin_set = @import("../upstream/origin_set.zig");
+const Address = @import("../upstream/dial.zig").Address;
 const Command = @import("../shared/python_command.zig").Command;
-const Connection = @import("../upstream/connection.zig").Connection;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const Origin = origin_of.Origin;
@@ -27,9 +26,14 @@ pub export fn nc_origin_create(engine: *Engine, options: *const origin_of.Option
     return origin;
 }
 
-pub export fn nc_origin_secure(origin: *Origin, authorities: Text, certificate: Text, key: Text) Status {
-    origin.tls.load(.{ .authorities = authorities, .certificate = certificate, .key = key }) catch return types.invalid;
+pub export fn nc_origin_secure(origin: *Origin, authorities: Text, certificate: Text, key: Text, name: Text) Status {
+    origin.tls.load(.{ .authorities = authorities, .certificate = certificate, .key = key }, std.mem.span(name)) catch return types.invalid;
     return types.ok;
+}
+
+pub export fn nc_origin_publish(origin: *Origin, addresses: [*]const Address, length: u64, ttl_ms: u64) void {
+    const expires_ms = if (ttl_ms == 0) 0 else sys.monotonicMicroseconds() / 1000 +| ttl_ms;
+    origin.addresses.publish(addresses[0..@intCast(length / @sizeOf(Address))], expires_ms);
 }
 
 pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8, slow_path_count: u32) u32 {
@@ -41,6 +45,7 @@ pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8, slow_p
 
 pub export fn nc_origin_close(engine: *Engine, origin: *Origin) void {
     engine.pools.close(origin);
+    if (origin.options.is_tls != 0) origin.addresses.publish(&.{}, 0);
     origin.tls.deinit();
 }
 
@@ -97,33 +102,9 @@ pub export fn nc_attempts_finish(attempts: *origin_set.Attempts, outcome: origin
     return if (attempts.finish(outcome, status, now_ms) == null) -1 else attempts.index;
 }
 
-pub export fn nc_connection_create(engine: *Engine, origin: *Origin, descriptor: i32, is_tls: u8, name: Text) ?*Connection {
-    const made_ms = sys.monotonicMicroseconds() / 1000;
-    const connection = engine.pools.create(.{ .fd = -1, .ssl = null, .origin = origin, .made_ms = made_ms }) orelse return null;
-    if (is_tls != 0) connection.transport.ssl = origin.tls.begin(descriptor, name) orelse {
-        engine.pools.destroy(connection);
-        return null;
-    };
-    connection.transport.fd = descriptor;
-    return connection;
-}
-
-pub export fn nc_connection_handshake(connection: *Connection, out: [*]u8, length: *u32) origin_tls.HandshakeResult {
-    var detail: []const u8 = "";
-    defer length.* = @intCast(detail.len);
-    const ssl = connection.transport.ssl orelse return .done;
-    // OpenSSL may have buffered input, which epoll would not report.
-    connection.transport.is_readable = true;
-    return origin_tls.handshake(ssl, out[0..length.*], &detail);
-}
-
-pub export fn nc_connection_destroy(engine: *Engine, connection: *Connection) void {
-    engine.pools.destroy(connection);
-}
-
 pub export fn nc_fetch_command(engine: *Engine, fetch: u64, fetch_command: u32, number: u64, pointer: ?*anyopaque, data: ?[*]const u8, length: u64) Status {
     const known = std.enums.fromInt(types.FetchCommand, fetch_command) orelse return types.invalid;
-    if (pointer == null and (known == .begin or known == .connected)) return types.invalid;
+    if (pointer == null and known == .begin) return types.invalid;
     const thread = engine.threadOf(fetch) orelse return types.invalid;
     if (engine.state == .stopped) return types.not_found;
     const command = Command.create(.fetch, fetch, if (data) |start| start[0..@intCast(length)] else "") orelse return types.no_memory;

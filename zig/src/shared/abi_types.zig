@@ -63,10 +63,10 @@ pub const EventKind = struct {
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { dial, interim, head, body, sent, buffered, failed, body_aborted, lock_released, slot_freed, retried };
+pub const FetchEvent = enum(i16) { resolve, verify, interim, head, body, sent, buffered, failed, body_aborted, lock_released, slot_freed, retried };
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
-pub const FetchCommand = enum(u32) { begin, connected, connect_failed, write, end, read, set_body_timeout, set_client, close };
+pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, write, end, read, set_body_timeout, set_client, close };
 
 /// NC_CONTROL_* in neurocache.h.
 pub const ControlOperation = enum(u32) {

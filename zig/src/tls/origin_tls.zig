@@ -1,6 +1,6 @@
 //! TLS client for one origin or peer node: trusted CAs, client certificate and session resumption.
 //!
-//! Handshakes run on Python's thread, so they never delay cache hits. A `Client` is for one
+//! Python's thread loads the files, and engine threads run the handshakes. A `Client` is for one
 //! address, server name and set of CAs, so a session is never resumed with a different server.
 
 const std = @import("std");
@@ -43,8 +43,10 @@ const protocols = "\x08http/1.1";
 /// origins tend to be older than browsers.
 const ciphers = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM";
 
-/// The result of a handshake step. Mirrors the constants in neurocache.h.
-pub const HandshakeResult = enum(i32) { done, wants_read, wants_write, failed, untrusted };
+const name_bytes_max = 255;
+
+/// The result of a handshake step. A failure carries its reason, as a static string.
+pub const HandshakeResult = union(enum) { done, pending, failed: []const u8, untrusted: []const u8 };
 
 pub const Files = struct {
     /// Path of the CA bundle, or null for the system's.
@@ -55,13 +57,16 @@ pub const Files = struct {
 };
 
 pub const Client = struct {
-    context: ?*openssl.SSL_CTX = null,
     mutex: Mutex = .{},
+    context: ?*openssl.SSL_CTX = null,
+    name: ?[name_bytes_max:0]u8 = null,
     session: ?*Session = null,
 
     /// Load the files for future handshakes. If one is unusable, return `Invalid` and change
-    /// nothing.
-    pub fn load(self: *Client, files: Files) error{Invalid}!void {
+    /// nothing. The certificate must match `name`, a host name or IP address; if that is null, the
+    /// caller must check it.
+    pub fn load(self: *Client, files: Files, name: ?[]const u8) error{Invalid}!void {
+        if (name) |text| if (text.len == 0 or text.len > name_bytes_max) return error.Invalid;
         const context = openssl.SSL_CTX_new(TLS_client_method()) orelse return error.Invalid;
         errdefer openssl.SSL_CTX_free(context);
         defer openssl.ERR_clear_error();
@@ -74,20 +79,32 @@ pub const Client = struct {
             if (SSL_CTX_use_certificate_chain_file(context, path) != 1) return error.Invalid;
             if (SSL_CTX_use_PrivateKey_file(context, files.key orelse path, file_pem) != 1) return error.Invalid;
         }
-        self.deinit();
-        self.context = context;
+        self.replace(context, name);
     }
 
     /// Free the context and the saved session. Open connections are unaffected.
     pub fn deinit(self: *Client) void {
-        openssl.SSL_CTX_free(self.context);
-        self.context = null;
-        self.keep(null);
+        self.replace(null, null);
     }
 
-    /// Create the TLS state for a connected socket, or return null on failure. The certificate must
-    /// match `name`, a host name or IP address; if that is null, the caller must check it.
-    pub fn begin(self: *Client, fd: c_int, name: ?[*:0]const u8) ?*SSL {
+    fn replace(self: *Client, context: ?*openssl.SSL_CTX, name: ?[]const u8) void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        openssl.SSL_CTX_free(self.context);
+        SSL_SESSION_free(self.session);
+        self.context = context;
+        self.session = null;
+        self.name = null;
+        const text = name orelse return;
+        self.name = std.mem.zeroes([name_bytes_max:0]u8);
+        @memcpy(self.name.?[0..text.len], text);
+    }
+
+    /// Create the TLS state for a socket, or return null on failure.
+    pub fn begin(self: *Client, fd: c_int) ?*SSL {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        const name: ?[*:0]const u8 = if (self.name) |*text| text else null;
         const ssl = openssl.SSL_new(self.context orelse return null) orelse return null;
         openssl.SSL_set_verify(ssl, openssl.verify_peer, null);
         SSL_set_connect_state(ssl);
@@ -95,8 +112,6 @@ pub const Client = struct {
             openssl.SSL_free(ssl);
             return null;
         }
-        self.mutex.lock();
-        defer self.mutex.unlock();
         // Use a copy, because OpenSSL invalidates the session of a connection that closes
         // uncleanly.
         const session = SSL_SESSION_dup(self.session orelse return ssl) orelse return ssl;
@@ -128,29 +143,26 @@ fn expect(ssl: *SSL, wanted: ?[*:0]const u8) bool {
     return openssl.SSL_ctrl(ssl, ctrl_set_server_name, 0, @constCast(name)) == 1 and SSL_set1_host(ssl, name) == 1;
 }
 
-/// Advance the handshake. `detail` is set to a slice of `buffer`: on success, the peer's DER
-/// certificate, or empty if it does not fit; on failure, the reason.
-pub fn handshake(ssl: *SSL, buffer: []u8, detail: *[]const u8) HandshakeResult {
-    detail.* = "";
+/// Return the server's certificate in DER, or an empty slice if it does not fit into `buffer`.
+pub fn copyCertificate(ssl: *SSL, buffer: []u8) []const u8 {
+    const certificate = SSL_get0_peer_certificate(ssl) orelse return "";
+    if (i2d_X509(certificate, null) > buffer.len) return "";
+    var cursor = buffer.ptr;
+    return buffer[0..@intCast(@max(0, i2d_X509(certificate, &cursor)))];
+}
+
+/// Advance the handshake without blocking.
+pub fn handshake(ssl: *SSL) HandshakeResult {
     openssl.ERR_clear_error();
     defer openssl.ERR_clear_error();
     const result = openssl.SSL_do_handshake(ssl);
-    if (result == 1) {
-        const certificate = SSL_get0_peer_certificate(ssl) orelse return .done;
-        var cursor = buffer.ptr;
-        if (i2d_X509(certificate, null) <= buffer.len) detail.* = buffer[0..@intCast(@max(0, i2d_X509(certificate, &cursor)))];
-        return .done;
-    }
+    if (result == 1) return .done;
     switch (openssl.SSL_get_error(ssl, result)) {
-        openssl.error_want_read => return .wants_read,
-        openssl.error_want_write => return .wants_write,
+        openssl.error_want_read, openssl.error_want_write => return .pending,
         else => {},
     }
     const verify_result = SSL_get_verify_result(ssl);
     const reason = if (verify_result != 0) X509_verify_cert_error_string(verify_result) else ERR_reason_error_string(openssl.ERR_peek_error());
     const text = std.mem.span(reason orelse "the connection was closed");
-    const length = @min(text.len, buffer.len);
-    @memcpy(buffer[0..length], text[0..length]);
-    detail.* = buffer[0..length];
-    return if (verify_result != 0) .untrusted else .failed;
+    return if (verify_result != 0) .{ .untrusted = text } else .{ .failed = text };
 }

@@ -1,4 +1,4 @@
-//! The state machine of an origin request, and the per-thread scheduler that runs all of them.
+//! The state machine of an origin request. scheduler.zig runs those of one thread.
 //!
 //! A fetch acquires a connection, sends the request, reads the response with backpressure, and
 //! enforces per-phase timeouts. It retries only if a reused connection turns out to be dead, which
@@ -16,25 +16,19 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const response_parser = @import("../http/response_parser.zig");
-const events = @import("../proxy/request_events.zig");
-const pool_of = @import("pool.zig");
 const Connection = @import("connection.zig").Connection;
+const Dial = @import("dial.zig").Dial;
 const Origin = @import("origin_limits_and_counters.zig").Origin;
 const ResponseReader = @import("response_reader.zig").ResponseReader;
 const Spill = @import("spill.zig").Spill;
 const Stats = @import("origin_limits_and_counters.zig").Stats;
-const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+pub const Fetches = @import("scheduler.zig").Fetches;
 
 const memory = std.heap.c_allocator;
 pub const never = std.math.maxInt(u64);
 
-/// Fetch steps per event loop iteration, which bounds the delay to cache hits.
-const steps_max = 16;
-/// Steps per millisecond and active fetches that together count as a burst.
-const burst_steps = 8;
-const burst_fetches = 8;
-/// Minimum time between timeout scans, each of which visits every fetch.
-const scan_interval_ms_min = 5;
+/// Minimum wait for the TCP acknowledgment of a request: enough for two retransmissions.
+const acknowledgment_ms_min = 1000;
 /// Limits on unconsumed body bytes: initially, and once the listener has started to read.
 pub const window_bytes_first = 65536;
 pub const window_bytes = 262144;
@@ -61,11 +55,12 @@ pub const FetchFlags = packed struct(u8) {
     has_content: bool = false,
     /// Whether more of the request body will follow.
     has_more_body: bool = false,
-    unused: bool = false,
+    /// Whether to only open and close a new connection, without a request.
+    is_probe: bool = false,
 };
 
 /// The reason that a fetch failed. Mirrors the constants in neurocache.h.
-pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout, connect_timeout, unacknowledged };
+pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout, connect_timeout, unacknowledged, tls_failed, tls_untrusted };
 
 /// In `draining`, the origin connection has been released and part of the body is still on disk.
 pub const Phase = enum { new, wanting, dialing, exchanging, draining, done, failed };
@@ -81,6 +76,9 @@ pub const Fetch = struct {
     phase: Phase = .new,
     flags: FetchFlags = .{},
     connection: ?*Connection = null,
+    /// Set while the phase is `dialing`.
+    dial: ?*Dial = null,
+    connect_ms: u32,
     retry_count: u32 = 0,
 
     /// The serialized request, kept while a retry is possible.
@@ -97,6 +95,8 @@ pub const Fetch = struct {
     window: usize = window_bytes_first,
     failure: Failure = .closed,
     error_text: []const u8 = "",
+    /// The cause of `connect_failed`, or 0 if Python reported the failure.
+    errno: u8 = 0,
 
     /// The client whose quota of disk space applies. All fetches that leave it 0 share one quota.
     client_hash: u64 = 0,
@@ -115,6 +115,8 @@ pub const Fetch = struct {
     body_timeout_ms: u64 = 0,
     /// When to call the listener even if nothing has happened.
     alarm_ms: u64 = never,
+    /// When to step without an event: to continue a dial, or to check for an acknowledgment.
+    step_ms: u64 = never,
     /// Whether Python has received the headers, and whether it awaits the event that the request
     /// was sent.
     is_head_reported: bool = false,
@@ -126,9 +128,6 @@ pub const Fetch = struct {
 
     pub fn destroy(self: *Fetch) void {
         const fetches = self.fetches;
-        // Cancel the dial, or clients that disconnect could cause unlimited dials. If the event is
-        // lost, the dial times out.
-        if (self.phase == .dialing) events.pushFetchEvent(fetches.loop, .{ .fetch_event = .failed, .fetch = self.name }) catch {};
         self.dropConnection();
         if (self.name != 0) _ = fetches.by_id.remove(self.name);
         if (self.is_due) fetches.due.remove(&self.in_due);
@@ -194,11 +193,13 @@ pub const Fetch = struct {
     }
 
     /// Attach a newly dialed or pooled connection.
-    pub fn connect(self: *Fetch, connection: *Connection) void {
+    fn connect(self: *Fetch, connection: *Connection) void {
         connection.transport.user = self;
         self.connection = connection;
         self.phase = .exchanging;
         self.moved_ms = self.fetches.loop.now_ms;
+        const may_be_dead = connection.transport.is_reused and self.flags.is_repeatable;
+        self.step_ms = if (may_be_dead) self.moved_ms + @max(self.connect_ms, acknowledgment_ms_min) else never;
     }
 
     pub fn fail(self: *Fetch, failure: Failure) void {
@@ -213,19 +214,22 @@ pub const Fetch = struct {
         return self.name;
     }
 
-    fn queue(self: *Fetch) void {
+    pub fn queue(self: *Fetch) void {
         if (self.is_due) return;
         self.is_due = true;
         self.fetches.due.append(&self.in_due);
     }
 
-    fn step(self: *Fetch) void {
+    pub fn step(self: *Fetch) void {
         if (self.phase == .wanting) self.findConnection() catch self.fail(.closed);
+        if (self.phase == .dialing) self.continueDial() catch self.fail(.closed);
         if (self.phase == .exchanging) self.send();
         const before = self.received_bytes;
         const has_refilled = self.refill();
         if (self.phase == .exchanging) self.updateSpilling();
         if (self.phase == .exchanging and self.connection.?.transport.is_readable and self.hasRoom()) self.receive();
+        if (self.phase == .exchanging and self.fetches.loop.now_ms >= self.step_ms) self.checkAcknowledged();
+        self.fetches.scheduleScan(self.step_ms);
         if (self.phase == .exchanging) {
             self.updateSpilling();
             if (self.connection.?.transport.is_readable and self.hasRoom()) self.queue();
@@ -306,15 +310,48 @@ pub const Fetch = struct {
         // A request that cannot be retried avoids long-idle connections, which the origin may be
         // closing.
         const since_ms = if (self.flags.is_repeatable) 0 else self.fetches.loop.now_ms -| options.fresh_ms;
-        if (pool.take(self.origin, since_ms)) |connection| {
+        if (pool.take(self.origin, if (self.flags.is_probe) never else since_ms)) |connection| {
             types.bump(&self.stats().reused, 1);
             return self.connect(connection);
         }
         if (self.origin.open_count.load(.monotonic) >= options.connections_max) {
             if (pool.take(self.origin, 0)) |old| pool.all.destroy(old);
         }
+        const dial = try memory.create(Dial);
+        dial.* = .{ .fetch = self };
+        self.dial = dial;
         self.phase = .dialing;
-        try events.pushFetchEvent(self.fetches.loop, .{ .fetch_event = .dial, .fetch = try self.ensureId(), .number = @intFromPtr(self.origin) });
+    }
+
+    fn continueDial(self: *Fetch) error{OutOfMemory}!void {
+        switch (try self.dial.?.step(self.fetches.loop.now_ms)) {
+            .pending => |at_ms| self.step_ms = at_ms,
+            .failed => |failure| self.fail(failure),
+            .connected => |connection| {
+                self.dropDial();
+                self.connect(connection);
+                if (self.flags.is_probe) self.phase = .done else types.bump(&self.stats().connects, 1);
+            },
+        }
+    }
+
+    fn dropDial(self: *Fetch) void {
+        const dial = self.dial orelse return;
+        dial.deinit();
+        memory.destroy(dial);
+        self.dial = null;
+    }
+
+    /// Fail if the request on a reused connection has no TCP acknowledgment after the connect
+    /// timeout. The host is gone or a firewall has dropped its state, so the idle connections are
+    /// dead too.
+    fn checkAcknowledged(self: *Fetch) void {
+        self.step_ms = never;
+        const fd = self.connection.?.transport.fd;
+        if (!sys.isRetransmitting(fd)) return;
+        sys.dropOnClose(fd);
+        self.fetches.pool.all.closeIdle(self.origin);
+        self.fail(.unacknowledged);
     }
 
     fn unsent(self: *const Fetch) []const u8 {
@@ -358,9 +395,10 @@ pub const Fetch = struct {
 
     fn take(self: *Fetch, bytes: []const u8) void {
         const had_head = self.hasHead();
+        const interim_count = self.reading.interim_count;
         self.received_bytes += bytes.len;
         self.fetches.received_bytes += bytes.len;
-        self.moved_ms = self.fetches.loop.now_ms;
+        self.step_ms = never;
         types.bump(&self.stats().bytes_received, bytes.len);
         const buffered = self.reading.body.items.len;
         const result = self.reading.take(bytes, &self.origin.options);
@@ -371,6 +409,8 @@ pub const Fetch = struct {
             if (!had_head) self.reading.state = .head;
             return self.fail(.protocol);
         };
+        // Incomplete headers do not restart the first-byte timeout.
+        if (self.hasHead() or self.reading.interim_count != interim_count) self.moved_ms = self.fetches.loop.now_ms;
         if (had_head or !self.hasHead()) return;
         const status = self.reading.head.status;
         self.first_byte_us = self.fetches.loop.now_us -| self.started_us;
@@ -411,6 +451,8 @@ pub const Fetch = struct {
     }
 
     fn dropConnection(self: *Fetch) void {
+        self.step_ms = never;
+        self.dropDial();
         const connection = self.connection orelse return;
         // The kernel would keep an abandoned upload for as long as the origin does not read it.
         if (self.reading.state != .done and sys.hasLongSendQueue(connection.transport.fd)) sys.dropOnClose(connection.transport.fd);
@@ -422,7 +464,7 @@ pub const Fetch = struct {
 
     /// Return the next timeout. Time that the origin spends waiting for us counts only toward the
     /// total timeout.
-    fn deadline(self: *const Fetch) Deadline {
+    pub fn deadline(self: *const Fetch) Deadline {
         const options = &self.origin.options;
         if (self.phase != .exchanging or self.reading.head.status == 101) return .{};
         const total = Deadline{ .at_ms = if (options.total_ms == 0) never else self.started_us / 1000 + options.total_ms };
@@ -434,132 +476,5 @@ pub const Fetch = struct {
         else
             .{ .at_ms = self.moved_ms + options.between_bytes_ms, .failure = .send_timeout };
         return if (total.at_ms < own.at_ms) total else own;
-    }
-};
-
-/// All fetches of one thread, with their run queue and connection pool.
-pub const Fetches = struct {
-    loop: *LoopContext,
-    pool: pool_of.Pool,
-    all: std.DoublyLinkedList = .{},
-    count: usize = 0,
-    due: std.DoublyLinkedList = .{},
-    /// Steps run in the millisecond before `counted_ms`, and in `counted_ms` itself.
-    step_counts: [2]u32 = .{ 0, 0 },
-    counted_ms: u64 = 0,
-    by_id: std.AutoHashMapUnmanaged(u64, *Fetch) = .empty,
-    id_count: u48 = 0,
-    received_bytes: u64 = 0,
-    next_scan_ms: u64 = never,
-    next_sweep_ms: u64 = never,
-    inbox: [window_bytes_first]u8 = undefined,
-
-    /// Destroy all fetches and idle connections, without calling any listener.
-    pub fn closeAll(self: *Fetches) void {
-        while (self.all.first) |node| @as(*Fetch, @fieldParentPtr("in_all", node)).destroy();
-        self.by_id.clearAndFree(memory);
-        _ = self.pool.sweep(null);
-    }
-
-    pub fn create(self: *Fetches, origin: *Origin, listener: *const fn (*Fetch) void) error{OutOfMemory}!*Fetch {
-        const fetch = try memory.create(Fetch);
-        fetch.* = .{ .fetches = self, .origin = origin, .listener = listener };
-        self.all.append(&fetch.in_all);
-        self.count += 1;
-        return fetch;
-    }
-
-    /// Generate a fetch ID. As in request IDs, the top byte is the thread number. IDs chosen by
-    /// Python have bit 48 clear.
-    pub fn makeId(self: *Fetches) u64 {
-        self.id_count +%= 1;
-        return @as(u64, self.pool.number) << 56 | 1 << 48 | self.id_count;
-    }
-
-    pub fn enter(self: *Fetches, fetch: *Fetch, name: u64) error{OutOfMemory}!void {
-        try self.by_id.put(memory, name, fetch);
-        fetch.name = name;
-    }
-
-    pub fn keep(self: *Fetches, connection: *Connection) void {
-        self.pool.keep(connection, self.loop.now_ms);
-        if (self.next_sweep_ms == never) self.next_sweep_ms = self.loop.now_ms + pool_of.sweep_interval_ms;
-    }
-
-    /// Record an epoll event and schedule its fetch. The work is deferred so that clients are
-    /// served first.
-    pub fn recordEvent(self: *Fetches, tag: u64, ready: u32) void {
-        const transport = &(self.pool.findUsed(tag, ready) orelse return).transport;
-        transport.recordEvent(ready);
-        @as(*Fetch, @ptrCast(@alignCast(transport.user.?))).queue();
-    }
-
-    pub fn work(self: *Fetches) void {
-        const now_ms = self.loop.now_ms;
-        if (now_ms != self.counted_ms) {
-            const before = if (now_ms == self.counted_ms + 1) self.step_counts[1] else 0;
-            self.step_counts = .{ before, 0 };
-            self.counted_ms = now_ms;
-        }
-        for (0..steps_max) |_| {
-            const fetch: *Fetch = @fieldParentPtr("in_due", self.due.popFirst() orelse break);
-            fetch.is_due = false;
-            self.step_counts[1] += 1;
-            fetch.step();
-        }
-        if (now_ms >= self.next_scan_ms) self.scan(now_ms);
-        if (now_ms >= self.next_sweep_ms) self.next_sweep_ms = if (self.pool.sweep(now_ms)) now_ms + pool_of.sweep_interval_ms else never;
-    }
-
-    /// Return the bytes that all fetches hold in the engine, in the kernel and in Python's queues.
-    pub fn bufferedBytes(self: *const Fetches) u64 {
-        var sum: u64 = 0;
-        var next = self.all.first;
-        while (next) |node| : (next = node.next) {
-            const fetch: *const Fetch = @fieldParentPtr("in_all", node);
-            sum += fetch.request.capacity + fetch.reading.partial_head.capacity + fetch.reading.body.capacity;
-            // On the fast path, unforwarded bytes are in the client's queue and are counted there.
-            if (fetch.context == null) sum += fetch.unforwarded_bytes;
-            if (fetch.spill) |spill| sum += spill.memoryBytes();
-            if (fetch.connection) |connection| sum += sys.queuedMemory(connection.transport.fd).total();
-        }
-        return sum;
-    }
-
-    /// Whether more responses are expected within microseconds and no fetch is runnable now.
-    pub fn isBurst(self: *const Fetches) bool {
-        return self.due.first == null and self.count >= burst_fetches and self.step_counts[0] >= burst_steps;
-    }
-
-    /// Return how long the thread may sleep before a fetch needs attention, or null for no limit.
-    pub fn sleepMs(self: *const Fetches) ?u64 {
-        if (self.due.first != null) return 0;
-        const next_ms = @min(self.next_scan_ms, self.next_sweep_ms);
-        return if (next_ms == never) null else next_ms -| self.loop.now_ms;
-    }
-
-    fn scheduleScan(self: *Fetches, at_ms: u64) void {
-        self.next_scan_ms = @min(self.next_scan_ms, @max(at_ms, self.loop.now_ms + scan_interval_ms_min));
-    }
-
-    /// Fire expired timeouts and alarms. A listener may destroy only its own fetch.
-    fn scan(self: *Fetches, now_ms: u64) void {
-        self.next_scan_ms = never;
-        var next = self.all.first;
-        while (next) |node| {
-            next = node.next;
-            const fetch: *Fetch = @fieldParentPtr("in_all", node);
-            if (now_ms >= fetch.spill_at_ms) fetch.queue() else self.scheduleScan(fetch.spill_at_ms);
-            const deadline = fetch.deadline();
-            const at_ms = @min(deadline.at_ms, fetch.alarm_ms);
-            // A fetch that is scheduled for a step may already have data waiting.
-            if (now_ms < at_ms or fetch.is_due) {
-                self.scheduleScan(at_ms);
-                continue;
-            }
-            if (now_ms >= deadline.at_ms) fetch.fail(deadline.failure) else self.scheduleScan(deadline.at_ms);
-            fetch.alarm_ms = never;
-            fetch.listener(fetch);
-        }
     }
 };

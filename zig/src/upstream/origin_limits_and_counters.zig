@@ -1,11 +1,12 @@
 //! State of one origin or peer node, shared by all threads: limits, counters and fast path quota.
 //!
-//! The record lives as long as the engine, so it needs no reference count. Python does the dialing
-//! and health checks (neuro/upstream).
+//! The record lives as long as the engine, so it needs no reference count. Python resolves its
+//! name and runs the health checks (neuro/upstream).
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const types = @import("../shared/abi_types.zig");
+const Addresses = @import("dial.zig").Addresses;
 const Client = @import("../tls/origin_tls.zig").Client;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
@@ -22,6 +23,9 @@ pub const Options = extern struct {
     life_ms: u32,
     fresh_ms: u32,
     is_lenient: u32,
+    connect_ms: u32,
+    is_tls: u32,
+    is_peer: u32,
 };
 
 pub const first_byte_buckets = 27;
@@ -59,11 +63,14 @@ pub const ThreadState = struct {
     /// Idle connections, newest last. Guarded by the lock of that thread's pool.
     idle: std.DoublyLinkedList = .{},
     idle_count: Atomic(u32) = .init(0),
+    /// Dials that wait for a Unix socket with a full backlog, oldest first.
+    backlog: std.DoublyLinkedList = .{},
 };
 
 pub const Origin = struct {
     options: Options,
     per_thread: []ThreadState,
+    addresses: Addresses = .{},
     tls: Client = .{},
     next: ?*Origin = null,
     is_closed: Atomic(bool) = .init(false),
@@ -125,6 +132,6 @@ pub const Origin = struct {
 
 // These values must match zig/test/engine_abi_check.c.
 comptime {
-    std.debug.assert(@sizeOf(Options) == 48);
+    std.debug.assert(@sizeOf(Options) == 60);
     std.debug.assert(@sizeOf(Stats) == 47 * 8);
 }

@@ -63,7 +63,7 @@ pub const Outcome = enum(u8) {
     pub fn of(fetch: *const Fetch) Outcome {
         if (fetch.hasHead()) return .response;
         return switch (fetch.failure) {
-            .connect_failed => .connect_failed,
+            .connect_failed, .tls_failed, .tls_untrusted => .connect_failed,
             .connect_timeout => .connect_timeout,
             .unacknowledged => .unacknowledged,
             .closed => if (fetch.received_bytes == 0) .closed else .invalid,
@@ -325,7 +325,7 @@ pub const Attempts = struct {
             .fetch_event = .retried,
             .number = @intFromPtr(self.set),
             .payload = fetch.error_text,
-            .data = &.{ self.index, @backingInt(outcome), @backingInt(fetch.failure) },
+            .data = &.{ @backingInt(outcome), fetch.errno, @backingInt(fetch.failure), self.index },
         }) catch return;
         count.* +|= 1;
     }

@@ -69,6 +69,11 @@ pub const Pools = struct {
     /// Close an origin's idle connections and stop pooling new ones. Thread-safe.
     pub fn close(self: *Pools, origin: *Origin) void {
         origin.is_closed.store(true, .seq_cst);
+        self.closeIdle(origin);
+    }
+
+    /// Close an origin's idle connections. Thread-safe.
+    pub fn closeIdle(self: *Pools, origin: *Origin) void {
         for (self.each[0..origin.per_thread.len]) |pool| {
             while (pool.takeNewest(origin, 0)) |connection| self.destroy(connection);
         }

@@ -9,7 +9,6 @@ const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const fetch_of = @import("fetch.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Connection = @import("connection.zig").Connection;
 const Fetch = fetch_of.Fetch;
 const Fetches = fetch_of.Fetches;
 const Outcome = @import("origin_set.zig").Outcome;
@@ -20,11 +19,14 @@ const event_bytes_min = 64;
 
 pub fn execute(fetches: *Fetches, command: *Command) void {
     if (command.fetch_command == .begin) return begin(fetches, command) catch @panic("out of memory starting a fetch");
-    const found = fetches.by_id.get(command.request);
-    if (command.fetch_command == .connected) return connect(fetches, found, @ptrFromInt(command.handle));
-    const fetch = found orelse return;
+    const fetch = fetches.by_id.get(command.request) orelse return;
     switch (command.fetch_command) {
-        .connect_failed => if (fetch.phase == .dialing) fetch.fail(if (command.count == 0) .connect_failed else .connect_timeout),
+        .proceed => (fetch.dial orelse return).proceed(command.count != 0),
+        .connect_failed => {
+            if (fetch.phase != .dialing) return;
+            fetch.errno = 0;
+            fetch.fail(if (command.count == 0) .connect_failed else .connect_timeout);
+        },
         .write => {
             fetch.write(command.data()) catch fetch.fail(.closed);
             fetch.is_sending_awaited = fetch.is_sending_awaited or command.count != 0;
@@ -40,14 +42,9 @@ pub fn execute(fetches: *Fetches, command: *Command) void {
         .set_body_timeout => fetch.body_timeout_ms = command.count,
         .set_client => fetch.client_hash = fetches.loop.slab.hashKey(command.data()).lo,
         .close => return fetch.destroy(),
-        .begin, .connected => unreachable,
+        .begin => unreachable,
     }
     fetch.wake();
-}
-
-/// Release the resources of a fetch command that will not be executed.
-pub fn discard(fetches: *Fetches, command: *Command) void {
-    if (command.fetch_command == .connected) fetches.pool.all.destroy(@ptrFromInt(command.handle));
 }
 
 /// Transfer a fetch, which must have an ID, to Python, and emit events for its progress so far.
@@ -61,20 +58,9 @@ fn begin(fetches: *Fetches, command: *Command) error{OutOfMemory}!void {
     const fetch = try fetches.create(@ptrFromInt(command.handle), notify);
     try fetches.enter(fetch, command.request);
     try fetch.write(command.data());
+    fetch.connect_ms = @intCast(command.count >> 32);
     fetch.start(@bitCast(@as(u8, @truncate(command.count))));
     fetch.is_sending_awaited = fetch.flags.has_more_body;
-}
-
-fn connect(fetches: *Fetches, wanting: ?*Fetch, connection: *Connection) void {
-    types.bump(&connection.transport.origin.per_thread[fetches.pool.number].stats.connects, 1);
-    const fetch = if (wanting != null and wanting.?.phase == .dialing) wanting else null;
-    if (!fetches.pool.adopt(connection)) {
-        fetches.pool.all.destroy(connection);
-        if (fetch) |one| one.fail(.closed);
-    } else if (fetch) |one| {
-        one.connect(connection);
-    } else fetches.keep(connection);
-    if (fetch) |one| one.wake();
 }
 
 fn notify(fetch: *Fetch) void {
@@ -99,6 +85,7 @@ fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
         fetch.is_draining_reported = true;
         try events.pushFetchEvent(loop, .{ .fetch_event = .buffered, .fetch = fetch.name });
     }
+    if (fetch.flags.is_probe and fetch.phase == .done) try events.pushFetchEvent(loop, .{ .fetch_event = .body, .fetch = fetch.name, .flags = types.EventFlag.last });
     if (fetch.phase != .failed) return;
     try events.pushFetchEvent(loop, .{
         .fetch_event = .failed,
@@ -106,7 +93,7 @@ fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
         .number = @backingInt(fetch.failure),
         .length = fetch.received_bytes,
         .payload = fetch.error_text,
-        .data = &.{@backingInt(Outcome.of(fetch))},
+        .data = &.{ @backingInt(Outcome.of(fetch)), fetch.errno },
     });
 }
 

@@ -13,6 +13,9 @@ const memory = std.heap.c_allocator;
 
 /// Limit on 1xx responses, against an origin that sends them forever.
 const interim_count_max = 16;
+/// A separate limit for short 102 (Processing) responses, which origins repeat during a long job.
+const processing_count_max = 1024;
+const processing_bytes_max = 256;
 
 pub const Error = response_parser.ParseError || error{OutOfMemory};
 
@@ -24,7 +27,9 @@ pub const ResponseReader = struct {
     partial_head: std.ArrayList(u8) = .empty,
     /// Unconsumed 1xx responses. Each owns its `lines`.
     interims: std.ArrayList(response_parser.Head) = .empty,
-    interim_count: u8 = 0,
+    /// All 1xx responses so far, and the short 102 responses among them.
+    interim_count: u16 = 0,
+    processing_count: u16 = 0,
     head: response_parser.Head = .{},
     decoder: Decoder = .{},
     /// Decoded body bytes that have not been consumed.
@@ -90,7 +95,9 @@ pub const ResponseReader = struct {
         const is_interim = head.status < 200 and head.status != 101;
         if (is_interim) {
             self.interim_count += 1;
-            if (self.interim_count > interim_count_max) return error.Interims;
+            if (head.status == 102 and bytes.len <= processing_bytes_max) self.processing_count += 1;
+            if (self.processing_count > processing_count_max) return error.Interims;
+            if (self.interim_count - self.processing_count > interim_count_max) return error.Interims;
             try self.interims.ensureUnusedCapacity(memory, 1);
         } else try self.frame(&head);
         errdefer self.state = .head;
