@@ -68,6 +68,8 @@ def freeze() -> Path:
 def drop_debug_symbols(folder: Path) -> None:
     """Strip debug symbols, which saves 1/3 of the size. Stripping more breaks numpy's libraries."""
     found = [file for file in folder.rglob("*.so*") if file.is_file() and not file.is_symlink()]
+    # strip corrupts libvips, whose headers were rewritten for its wheel.
+    found = [file for file in found if "libvips" not in file.name]
     run("strip", "--strip-debug", *map(str, found))
 
 

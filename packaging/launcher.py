@@ -51,6 +51,10 @@ if __name__ == "__main__":
     if not getattr(sys, "frozen", False):
         write_methods(Path(sys.argv[1]))
         sys.exit()
+    if sys.argv[1:] == ["image-worker"]:
+        from neuro.images import worker
+
+        sys.exit(worker.main())
     if "serve" in sys.argv:
         use_methods(Path(sys.prefix, NAME))
     from neuro.cli.main import main

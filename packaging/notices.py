@@ -199,7 +199,11 @@ def describe_compiled_code(include: Path) -> Iterator[Notice]:
     )
     # These are compiled into Python packages that do not ship their license. The engine links
     # zstd too.
-    for name, license_name in (("libuv", "MIT"), ("zstd", "BSD-3-Clause")):
+    for name, license_name in (
+        ("libuv", "MIT"),
+        ("libvips", "LGPL-3.0-or-later"),
+        ("zstd", "BSD-3-Clause"),
+    ):
         yield Notice(name, license_name, (ROOT / "packaging/licenses" / f"{name}.txt").read_text())
 
 

@@ -40,6 +40,8 @@ class CacheRequest:
         unkeyed: The headers that might affect the response. Unless they all select its variant, the
             response is not shared (`neuro.cache.cookie_sharing_rules`).
         has_own_cookie: Whether the request has a session cookie or a message signature.
+        is_image: Whether the request is for an optimized image. Its Accept then has the normal form
+            of zig/src/rules/image_variant.zig, and is in `unkeyed`.
     """
 
     method: bytes
@@ -48,11 +50,17 @@ class CacheRequest:
     has_body: bool = False
     unkeyed: frozenset[bytes] = frozenset()
     has_own_cookie: bool = False
+    is_image: bool = False
 
     @property
     def is_personal(self) -> bool:
         """Whether the request has credentials or a session cookie."""
         return self.has_own_cookie or b"authorization" in self.fields
+
+    @property
+    def unknown_headers(self) -> frozenset[bytes]:
+        """The names in `unkeyed` that the client is responsible for."""
+        return self.unkeyed - {b"accept"} if self.is_image else self.unkeyed
 
     @property
     def native(self) -> tuple[object, ...]:
@@ -73,7 +81,8 @@ class CacheRequest:
 
     def anonymize(self, selecting: tuple[bytes, ...]) -> CacheRequest:
         """Return an anonymous request for the variant that the `selecting` headers select."""
-        return self.from_native(call_caching_rule("anonymize_request", self.native, selecting))
+        members = call_caching_rule("anonymize_request", self.native, selecting)
+        return replace(self.from_native(members), is_image=self.is_image)
 
     def for_all(self, selecting: Iterable[bytes]) -> CacheRequest:
         """The question that this node asks for whoever comes, where these names select."""
@@ -88,6 +97,7 @@ class CacheRequest:
             self.has_body,
             self.unkeyed - odd,
             self.has_own_cookie,
+            self.is_image,
         )
 
     def for_coding_of(self, meta: EntryMeta) -> CacheRequest:

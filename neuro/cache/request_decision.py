@@ -92,7 +92,7 @@ def plan_request(
     # A response that the client wants nobody to keep is of no use to those who would wait for it.
     is_uncacheable = is_uncacheable or b"no-store" in directives
     selecting = policy.selecting_names if stored is None else stored.meta.vary_names
-    may_slice = bool(policy.slice_bytes) and not refuses_slices
+    may_slice = bool(policy.slice_bytes) and not refuses_slices and not request.is_image
     may_slice = may_slice and _may_collapse(request, is_uncacheable)
     may_slice = may_slice and not is_for_one(request, selecting)
     forward: bytes | None = None
@@ -144,6 +144,8 @@ def _usable(
     needed = policy.selecting_names
     if meta.rules_digest != policy.rules_digest:
         needed = selecting_names(request.key, stored.fields, policy)
+    if request.is_image:
+        needed = (*needed, b"accept")
     if not set(needed).issubset(meta.vary_names):
         return None, b"vary-miss"
     return stored, None if includes(request, stored) else b"bypass"
@@ -309,7 +311,8 @@ def _fetch(
     *,
     may_slice: bool = False,
 ) -> Fetch:
-    may_collapse = _may_collapse(request, is_uncacheable) and b"range" not in request.fields
+    needs_whole = request.is_image or b"range" not in request.fields
+    may_collapse = _may_collapse(request, is_uncacheable) and needs_whole
     fields: Headers = request.fields
     if may_collapse:
         # Others wait for this answer and it is to be stored: ask for the whole response.

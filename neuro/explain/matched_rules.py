@@ -8,12 +8,13 @@ from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS
 from neuro.proxy.background_request import make_prefetch_request
+from neuro.proxy.image_filter import RESULT_HEADER, parse_variant
 from neuro.rules.compiler import Row
 from neuro.rules.condition_encoding import PathMode
 from neuro.rules.rule_table import ConditionList
 
 if TYPE_CHECKING:
-    from neuro.cache import StoredResponse
+    from neuro.cache import CacheRequest, StoredResponse
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.internal_request_info import RequestInfo
     from neuro.rules.rule_table import Decision, SyntheticResponse
@@ -41,6 +42,19 @@ def describe_rules(
         }
         for (table, index), rows in rules.items()
     ]
+
+
+def describe_image_rule(
+    site: SiteConfig, request: CacheRequest, stored: StoredResponse | None
+) -> dict[str, Any]:
+    """Return the `ExplainedRule` of `[site.images]` for an image request, without its location."""
+    name, width = parse_variant(request.fields.get(b"accept") or b"")
+    size = f"a width of {width} pixels" if width else "the original size"
+    note = f"selects {name or 'the original format'} at {size}"
+    if stored is not None and (result := stored.fields.get(RESULT_HEADER.lower())):
+        note += f"; stored result: {result.decode('latin-1')}"
+    rule = {"table": "images", "index": 0, **RuleLocator().locate(site, "images", 0)._asdict()}
+    return rule | {"summary": " ".join(site.images.path), "responds": False, "note": note}
 
 
 def add_locations(rules: list[dict[str, Any]], site: SiteConfig, locator: RuleLocator) -> None:

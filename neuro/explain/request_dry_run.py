@@ -17,7 +17,7 @@ from neuro.cache.request_outcome_types import WORDS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
-from neuro.explain.matched_rules import add_locations, describe_rules
+from neuro.explain.matched_rules import add_locations, describe_image_rule, describe_rules
 from neuro.explain.reason_codes import get_rule
 from neuro.http.caching.vary import selecting_values
 from neuro.http.headers import Headers
@@ -122,7 +122,7 @@ class Explainer:
             needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
             return (
                 document
-                | {"site": _describe_site(site, info, access, found)}
+                | {"site": _describe_site(site, info, request, access, found)}
                 | {"key": _describe_key(site, info, request, found)}
                 | {"stored": _describe_stored(found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
@@ -180,7 +180,7 @@ class Explainer:
         if found is not None and not found.stored.meta.is_marker:
             suggestion = suggest_for_stored(path, found.stored)
         elif storability_events:
-            unkeyed = [_text(name) for name in sorted(request.unkeyed)]
+            unkeyed = [_text(name) for name in sorted(request.unknown_headers)]
             suggestion = suggest_for_uncacheable(
                 path, storability_events[-1].reason, storability_events[-1].status, unkeyed
             )
@@ -273,16 +273,23 @@ def _describe_fetch(plan: Fetch | Revalidate) -> str:
 
 
 def _describe_site(
-    site: SiteHandler, info: RequestInfo, decision: RuleDecision, found: LookupResult | None
+    site: SiteHandler,
+    info: RequestInfo,
+    request: CacheRequest,
+    decision: RuleDecision,
+    found: LookupResult | None,
 ) -> dict[str, Any]:
     rules = site.rules
     stored = None if found is None or found.stored.meta.is_marker else found.stored
+    matched = describe_rules(rules.config, info, decision, stored)
+    if request.is_image and decision.response is None:
+        matched.append(describe_image_rule(rules.config, request, stored))
     return {
         "title": rules.title,
         "hosts": list(rules.hosts),
         "origins": sorted(site.origins.choose(info).urls),
         "origin_target": _text(rules.origin_target(info, is_cached=True)),
-        "rules": describe_rules(rules.config, info, decision, stored),
+        "rules": matched,
     }
 
 
@@ -299,6 +306,8 @@ def _describe_key(
     ours = dict.fromkeys(site.policy.selecting_names, "site.key")
     if has_implicit_vary(request.key):
         ours |= dict.fromkeys(site.policy.implicit_vary_names, "implicit Vary")
+    if request.is_image:
+        ours[b"accept"] = "site.images"
     values = selecting_values(names, request.fields)
     return {
         "primary": _text(request.key),
@@ -314,7 +323,7 @@ def _describe_key(
             for name, value in zip(names, values, strict=True)
         ],
         "variants_known": len(marker.meta.variants) if marker is not None else 0,
-        "unkeyed": [_text(name) for name in sorted(request.unkeyed.difference(names))],
+        "unkeyed": [_text(name) for name in sorted(request.unknown_headers.difference(names))],
     }
 
 

@@ -125,6 +125,17 @@ class CacheStorage:
         is_needed = needs_wider_selection(marker.key, response, variants, now_s, policy)
         return marker if is_needed else None
 
+    def find_current_marker(self, key: bytes) -> tuple[StoredResponse | None, int]:
+        """Return the Vary marker at a primary key, and the nonce of a fill in progress or 0.
+
+        Variants that are fetched at the same time need both, or each would replace the others.
+        """
+        nonce = next((run.stored.meta.nonce for run in self._runs.get(key, ())), 0)
+        if (found := self.acquire(key, None)) is None:
+            return None, nonce
+        found.release()
+        return found.stored if found.stored.meta.is_marker else None, nonce
+
     def has_etag(self, key: bytes, etag: bytes) -> bool:
         """Whether the response stored at a primary key, or one of its variants, has this ETag."""
         found = self.acquire(key, None)

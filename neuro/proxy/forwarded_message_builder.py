@@ -6,6 +6,7 @@ what `neuro.upstream` needs to send a request.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.cache import CacheRequest
@@ -60,7 +61,19 @@ class Forwarder:
         )
         decision = self._rules.decide(facts)
         prepared = decision.call("prepare_request", facts.method, facts.key, fields, hop)
-        return CacheRequest.from_native(prepared, has_body=has_body)
+        request = CacheRequest.from_native(prepared, has_body=has_body)
+        if accept := self._find_image_accept(facts, fields):
+            # As an unkeyed header, Accept keeps different variants from being collapsed.
+            unkeyed = request.unkeyed | {b"accept"}
+            fields = request.fields.replace(b"Accept", accept)
+            return replace(request, fields=fields, unkeyed=unkeyed, is_image=True)
+        return request
+
+    def _find_image_accept(self, facts: AnyRequest, fields: Headers) -> bytes:
+        rules = self._rules
+        if not rules.config.images.path or rules.decide(facts).bypasses_cache:
+            return b""
+        return rules.table.find_image_accept(facts, fields)
 
     def request(
         self,
@@ -75,6 +88,8 @@ class Forwarder:
 
         Host is still the client's; `neuro.upstream.origin_set` may replace it.
         """
+        if self._find_image_accept(facts, fields):
+            fields = fields.replace(b"Accept", b"*/*")
         client = facts.client_address
         options = (facts.key, client.encode("ascii"), is_cached, self._is_behind_proxies)
         final: Headers = self._rules.decide(facts).call("origin_headers", fields, options)

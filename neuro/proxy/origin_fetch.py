@@ -44,6 +44,7 @@ from neuro.proxy.fetch_result import (
     Sliced,
     Streaming,
 )
+from neuro.proxy.image_filter import ImageResponse, adapt_update, needs_conversion
 from neuro.proxy.passthrough import discard
 
 if TYPE_CHECKING:
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
     from neuro.engine.background_tasks import BackgroundTasks
     from neuro.engine.settings import EdgeLimits
     from neuro.http.headers import Header, Headers
+    from neuro.images.converter import ImageConverter
     from neuro.native import RequestEvent
     from neuro.peers.response_handler import PeerFetcher
     from neuro.prefetch.early_hints import SiteHints
@@ -118,9 +120,11 @@ class OriginFetcher:
         slices: SliceStore,
         hints: SiteHints,
         stale_server: SiteStaleness,
+        images: ImageConverter,
         peers: PeerFetcher | None = None,
     ) -> None:
         self._hints = hints
+        self._images = images
         self.stale_server = stale_server
         self._peers = peers
         self._slices = slices
@@ -203,6 +207,8 @@ class OriginFetcher:
             response: BodySource
             try:
                 response, sent_ms, mark = await self.send_request(facts, upstream, found)
+                if request.is_image:
+                    response = await self._convert_image(facts, request, response, requested)
             except UpstreamError as error:
                 self._storage.decisions.record_failure(request.key, error, origins.url)
                 return Failed(error)
@@ -244,6 +250,33 @@ class OriginFetcher:
                 raise
         reason = "origin sent partial content that was not requested"
         return Failed(UpstreamError(reason, origin=origins.url))
+
+    async def _convert_image(
+        self,
+        facts: RequestEvent,
+        request: CacheRequest,
+        response: BodySource,
+        requested: Fetch | Revalidate,
+    ) -> BodySource:
+        """Convert an image if the cache will store it. `evaluate` then substitutes the result.
+
+        Raises:
+            UpstreamError: The origin did not send the complete image.
+        """
+        if response.head.status != 200 or requested.method != b"GET":
+            return response
+        image, now_s = ImageResponse(response), self._clock.wall_s()
+        try:
+            shaped = self.shape(facts, request, image, requested, now_s)
+            plan, _ = shaped.plan(request, requested, (now_s, now_s), self._policy, nonce=0)
+            if needs_conversion(request, plan):
+                timeout_s = self._rules.config.images.timeout_ms / _MS_PER_S
+                await image.convert(request, self._images, timeout_s)
+                return image
+        except BaseException:
+            response.close()
+            raise
+        return response
 
     async def _fetch_from_peer(
         self,
@@ -304,18 +337,22 @@ class OriginFetcher:
         requested: Fetch | Revalidate | PassThrough,
         now_s: int,
     ) -> Shaped:
-        """A response as the site's rules leave it; nothing is noted or changed."""
+        """Apply the site's rules to a response, without changing the cache."""
         stored = None if isinstance(requested, PassThrough) else requested.stored
-        return self._rules.shape(
+        headers = self._forwarder.response_fields(facts, response, now_s)
+        if request.is_image and stored is not None and response.head.status == 304:
+            headers = adapt_update(headers, stored.fields)
+        shaped = self._rules.shape(
             facts,
             request,
             response,
-            self._forwarder.response_fields(facts, response, now_s),
+            headers,
             now_s,
             method=requested.method,
             stored_status=0 if stored is None else stored.status,
             stored=None if stored is None else stored.fields,
         )
+        return shaped.with_vary(b"Accept") if request.is_image else shaped
 
     def evaluate(
         self,
@@ -326,7 +363,7 @@ class OriginFetcher:
         sent_ms: int,
         found: LookupResult | None,
     ) -> tuple[ResponsePlan, BodySource, Headers]:
-        """What becomes of a response, the body to read, and the fields as the client gets them."""
+        """Return the cache's plan for a response, the body to read, and the client's headers."""
         now_s = self._clock.wall_s()
         # Whole seconds that passed: two readings of a clock of seconds would add one at each tick.
         elapsed_s = (self._clock.monotonic_ms() - sent_ms) // _MS_PER_S
@@ -335,6 +372,9 @@ class OriginFetcher:
         if response.head.status != 304 and requested.method != b"HEAD":  # These may omit Vary.
             marker = self._storage.choose_marker(found, shaped.evaluated, now_s, self._policy)
         nonce = next(self._nonces)
+        if request.is_image:
+            marker, shared_nonce = self._storage.find_current_marker(request.key)
+            nonce = shared_nonce or nonce
         after, fields = shaped.plan(
             request, requested, times, self._policy, marker=marker, nonce=nonce
         )
@@ -347,6 +387,8 @@ class OriginFetcher:
             self._storage.costs.record_miss(request.key, status, is_cacheable=is_kept)
         if isinstance(after, StorePlan) and (lines := self._hints.find_page_headers(after)):
             after, fields = replace(after, fields=after.fields.extend(lines)), fields.extend(lines)
+        if isinstance(after, StorePlan) and isinstance(shaped.response, ImageResponse):
+            return shaped.response.apply(after, fields)
         return after, shaped.response, fields
 
     async def _carry_out(

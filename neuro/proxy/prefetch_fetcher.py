@@ -123,7 +123,7 @@ class PrefetchFetcher:
         if found is not None:
             found.release()
         plan = site.stale_server.plan_stale(request, plan) or plan
-        return isinstance(plan, Fetch | Revalidate) and plan.may_collapse
+        return isinstance(plan, Fetch | Revalidate) and plan.may_collapse and not request.is_image
 
     def can_serve_stale_after_expiry(self, key: bytes) -> bool:
         """Whether an object could be served stale for one more TTL after it expires.
@@ -163,6 +163,8 @@ class PrefetchFetcher:
         if site is None:
             return False
         request = _make_request(site, background, _BROWSER_ENCODINGS)
+        if request.is_image:
+            return False  # The key does not tell which width and format clients will request.
         found, plan = site.look_up(request)
         try:
             if not isinstance(plan, Fetch | Revalidate) or not plan.may_collapse:
@@ -244,4 +246,8 @@ def _make_request(
         headers = headers.without(name)
         if value is not None:
             headers = headers.append(name, value)
+    if request.is_image:  # The variant may have been stored under other image settings.
+        headers = headers.replace(
+            b"Accept", site.rules.table.find_image_accept(background, headers)
+        )
     return replace(request, fields=headers)

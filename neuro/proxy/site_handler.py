@@ -360,6 +360,8 @@ class SiteHandler:
         return (
             request.method == b"HEAD"
             and plan.may_collapse
+            # Only the body yields the type and length of a converted image.
+            and (not request.is_image or request.is_personal)
             and (plan.stored is None or plan.forward == b"bypass")
             and peer_operation(exchange.request) is None
             and self._flights.waiting(request.flight_key) is None

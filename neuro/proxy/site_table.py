@@ -11,7 +11,8 @@ from dataclasses import dataclass, fields, replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cache.key import OBJECT_PATH
+from neuro.cache.key import OBJECT_PATH, SITE_PREFIX, normalize_prefix, target_of_key
+from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.config.sites.schema import SiteConfig
 from neuro.engine.settings import EdgeSettings
 from neuro.rules.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites
@@ -115,6 +116,19 @@ class SiteTable:
         return target.startswith(OBJECT_PATH) and (
             self._hosts.find(authority) is None or bool(self._object_host_table.find(authority))
         )
+
+    def normalize_selector(self, selector: Selector) -> Selector:
+        """Normalize a purge selector by its site's key rules. Object API keys are unchanged."""
+        if selector.kind is SelectorKind.PREFIX and selector.text.startswith(SITE_PREFIX):
+            return Selector(SelectorKind.PREFIX, normalize_prefix(selector.text))
+        if selector.kind is not SelectorKind.URL or not selector.text.startswith(SITE_PREFIX):
+            return selector
+        authority = selector.text[len(SITE_PREFIX) :].partition(b"/")[0]
+        site = self.find(authority)
+        if site is None:
+            return selector
+        target = target_of_key(selector.text, authority)
+        return Selector(SelectorKind.URL, site.rules.table.make_key(b"http", authority, target))
 
     def is_host_of(self, title: str, authority: str) -> bool:
         """Whether the site named `title` serves the host `authority`. Thread-safe."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _TABLES: Final = (
     *("origin_host", "pass_host", "key", "cache", "ttl", "rewrite", "request_headers"),
-    *("compression", "error_page", "purge"),
+    *("compression", "error_page", "purge", "images"),
 )
 _INHERITED: Final = (
     *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),

@@ -35,7 +35,7 @@ DEVICE_HEADER: Final = b"x-device-class"
 
 _INDEX_MASK: Final = 0xFFFF  # The layout of `Match` in zig/src/rules/rule_table.zig.
 _IS_CERTAIN: Final = 1 << 31
-_PLAIN_KEY: Final[tuple[object, ...]] = (True, True, [], [], False, [], False, [])
+_PLAIN_KEY: Final[tuple[object, ...]] = (True, True, [], [], False, [], False, [], ([], [], []))
 
 
 class OriginSettings(NamedTuple):
@@ -193,6 +193,11 @@ class RuleTable:
         """
         return self._query((b"GET", scheme, authority, target), (), ("key",))[0]
 
+    def find_image_accept(self, request: AnyRequest, headers: Iterable[Header]) -> bytes:
+        """Return the Accept value that selects an optimized image; empty for other requests."""
+        line = (request.method, request.scheme, request.authority, request.target)
+        return self._query(line, headers, ("image_accept",))[0]
+
     def _query(
         self, line: tuple[bytes, ...], headers: Iterable[Header], query: tuple[object, ...]
     ) -> list[bytes]:
@@ -238,4 +243,5 @@ def encode_key_rules(site: SiteConfig) -> tuple[object, ...]:
         [(pattern, name_cookie_header(pattern)) for pattern in key.cookies],
         key.device,
         list(list_selecting_names(site)),
+        (list(site.images.path), sorted(site.images.widths), list(site.images.formats)),
     )

@@ -19,6 +19,7 @@ from neuro.cache import (
     plan_response,
 )
 from neuro.engine.internal_request_info import RequestInfo
+from neuro.http.caching.vary import add_vary
 from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.http.proxying.ignored_cookies import IgnoredCookies
 from neuro.http.proxying.implicit_vary import GROUPS
@@ -87,6 +88,16 @@ class Shaped:
         """The length of the body in bytes, or None if it is not known in advance."""
         head = self.response.head
         return 0 if head.status in (204, 304) else head.content_length
+
+    def with_vary(self, name: bytes) -> Shaped:
+        """Return the response with one more name in Vary."""
+
+        def extend(versions: ResponseHeaders) -> ResponseHeaders:
+            return ResponseHeaders(*(add_vary(headers, name) for headers in versions))
+
+        return Shaped(
+            self.response, extend(self.headers), self.with_cookies and extend(self.with_cookies)
+        )
 
     def plan(
         self,

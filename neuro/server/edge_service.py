@@ -15,14 +15,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
 from neuro.cache import CollapseTable
-from neuro.cache.key import SITE_PREFIX, normalize_prefix, target_of_key
-from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.engine.abi_constants import Control
 from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.explain.request_dry_run import Explainer
 from neuro.http.caching.cache_status import CacheStatus
+from neuro.images.converter import ImageConverter
 from neuro.learning.agent import Agent
 from neuro.objects.api import ObjectApi
 from neuro.objects.cluster_blob_transfer import ClusterBlobs
@@ -68,6 +67,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from neuro.cache.purge_rule import Selector
     from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.settings import (
@@ -129,6 +129,7 @@ class EdgeService:
         self._engine = _make_engine(store, settings.listen, inherited or {})
         self._tunnel_slots = FairSlots(settings.listen.tunnels_max, self._engine.abort)
         self._background = BackgroundTasks()
+        self._images = ImageConverter()
         self.costs = OriginCosts(clock)
         self._storage = CacheStorage(
             store, ActiveFills(self._engine), DecisionLog(clock), self.costs
@@ -169,9 +170,7 @@ class EdgeService:
         self._notices = FillNotifier(self._engine.notify_fill)
         self.peers: PeerService | None = None
         self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
-        self.explainer = Explainer(
-            lambda: self._handler.sites, self._storage, self._collapser, clock
-        )
+        self.explainer = Explainer(lambda: self.sites, self._storage, self._collapser, clock)
         self._notes: dict[int, str] = {}
         self._bridge: Dispatcher | None = None
         self._own_access: AccessSubscription | None = None
@@ -355,6 +354,7 @@ class EdgeService:
         if self.purger is not None:
             await self.purger.stop()
         await self._background.stop()
+        await self._images.stop()
         await self.agent.stop()
         for pool in self._pools.values():
             pool.close()
@@ -374,7 +374,7 @@ class EdgeService:
         stats["tunnels_open"] = len(self._tunnel_slots)
         stats["tunnels_joined"] = self._tunnel_slots.taken_count
         stats["tunnels_dropped"] = self._tunnel_slots.dropped_count
-        return stats
+        return stats | self._images.stats()
 
     def read_site_counts(self) -> SiteCounts:
         """Return the response counters of each site since startup."""
@@ -455,17 +455,7 @@ class EdgeService:
         )
 
     def _normalize(self, selector: Selector) -> Selector:
-        """Normalize a purge selector by its site's key rules. Object API keys are unchanged."""
-        if selector.kind is SelectorKind.PREFIX and selector.text.startswith(SITE_PREFIX):
-            return Selector(SelectorKind.PREFIX, normalize_prefix(selector.text))
-        if selector.kind is not SelectorKind.URL or not selector.text.startswith(SITE_PREFIX):
-            return selector
-        authority = selector.text[len(SITE_PREFIX) :].partition(b"/")[0]
-        site = self._handler.sites.find(authority)
-        if site is None:
-            return selector
-        target = target_of_key(selector.text, authority)
-        return Selector(SelectorKind.URL, site.rules.table.make_key(b"http", authority, target))
+        return self.sites.normalize_selector(selector)
 
     def _make_table(self, settings: EdgeSettings) -> SiteTable:
         """Compile the site table. This is the only step of a reload that can fail. Thread-safe."""
@@ -571,6 +561,7 @@ class EdgeService:
             slices=slices,
             hints=hints,
             stale_server=stale_server,
+            images=self._images,
         )
         return SiteHandler(
             fetcher=fetcher,

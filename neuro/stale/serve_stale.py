@@ -424,7 +424,7 @@ class SiteStaleness:
                 self._decide_retention(stored, budget)
 
             result.run.when_whole(finish)
-        elif found and old and _is_gone_or_private(result) and not request.unkeyed:
+        elif found and old and _is_gone_or_private(result) and not request.unknown_headers:
             learn(is_changed=True)
             self.withhold(found.stored)
 

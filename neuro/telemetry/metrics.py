@@ -67,6 +67,8 @@ _ENGINE_COUNTERS = (
         "overload_shed",
         "Requests shed with 503 by overload protection, including waiting pages",
     ),
+    ("image_saved_bytes", "image_saved_bytes", "Bytes removed from images, once per conversion"),
+    ("image_worker_starts", "image_worker_starts", "Starts of the image worker process"),
     ("tunnels_joined", "tunnels", "WebSocket connections proxied to an origin"),
     (
         "tunnels_dropped",
@@ -257,6 +259,15 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield from export_stats(Edge, stats)
     for key, name, text in _ENGINE_COUNTERS:
         yield counter(name, text, stats[key])
+    yield labeled_counter(
+        "image_conversions",
+        "Attempted image conversions; the original is served unless the result is `converted`",
+        "result",
+        stats["image_results"].items(),
+    )
+    yield gauge(
+        "image_queue_bytes", "Bytes of images held for conversion", stats["image_queue_bytes"]
+    )
     yield labeled_counter(
         "requests",
         "Completed responses by cache status",

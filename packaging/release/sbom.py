@@ -49,6 +49,8 @@ def describe(program: Path, frozen: Path) -> dict[str, Any]:
     with program.open("rb") as content:
         digest = hashlib.file_digest(content, "sha256").hexdigest()
     parts = [*_packages("neurocache"), *_linked(), *_system(frozen), *_pages()]
+    libvips = metadata.version("pyvips-binary")  # It has the version of the library in it.
+    parts.append(_component("libvips", libvips, "generic", "LGPL-3.0-or-later"))
     parts.append(_component("cpython", platform.python_version(), "generic", "PSF-2.0"))
     return {
         "bomFormat": "CycloneDX",

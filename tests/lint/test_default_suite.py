@@ -39,6 +39,7 @@ FEATURES = {
     "HTTP/2": ("engine/protocols/test_http2_clients", "curl_sees_every_head"),
     "HTTP/3": ("engine/protocols/test_http3", "a_miss_with_an_upload_passes_both_ways"),
     "HTTPS": ("tls/test_node", "https_works_at_once"),
+    "image optimization": ("images/test_node", "hundred_spellings_of_accept"),
     "key-value store": ("cluster/test_kill", "what_was_acknowledged_before_a_kill"),
     "local test cluster": ("testbed/test_local_cluster", "the_checks_pass_on_a_healthy_cluster"),
     "object API": ("server/test_node", "the_object_api_stores"),

@@ -29,6 +29,7 @@ ALLOWED_IMPORTERS = {
         "telemetry",
         "tls/metrics.py",
     },
+    "pyvips": {"images/worker.py"},
     "rich": {"cli"},
     "starlette": {"admin"},
     "torch": {"train"},
@@ -37,7 +38,7 @@ ALLOWED_IMPORTERS = {
 }
 """For each package, the only modules in neuro/ that may import it."""
 
-PUBLIC_PACKAGES = {"prometheus-client": "prometheus_client"}
+PUBLIC_PACKAGES = {"prometheus-client": "prometheus_client", "pyvips-binary": "pyvips"}
 """Name on PyPI, where it differs from the name in an import statement."""
 
 HEAVY = (

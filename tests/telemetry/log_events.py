@@ -25,6 +25,7 @@ COMPONENTS = {
         "neuro/engine/",
         "neuro/objects/",
         "neuro/proxy/",
+        "neuro/images/",
         "neuro/server/edge_service.py",
         "neuro/server/reports/capacity_monitor.py",
     ),

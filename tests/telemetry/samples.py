@@ -43,6 +43,8 @@ def engine_stats(**changes: Any) -> dict[str, Any]:
         "tunnels_open tunnels_joined tunnels_dropped overload_shed"
     )
     stats: dict[str, Any] = dict.fromkeys(names.split(), 0)
+    stats |= dict.fromkeys(("image_saved_bytes", "image_queue_bytes", "image_worker_starts"), 0)
+    stats["image_results"] = {"converted": 0}
     stats |= {
         "outcomes": dict.fromkeys(OUTCOMES, 0),
         "status_class": [0] * 6,

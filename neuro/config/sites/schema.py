@@ -21,6 +21,7 @@ from neuro.config.sites.access import (
     SignedConfig,
 )
 from neuro.config.sites.conditions import Conditions, KeyProblem
+from neuro.config.sites.images import ImagesConfig
 from neuro.config.sites.origins import SHIELDS_MAX, OriginsConfig, RouteRule
 from neuro.config.sites.overload import OverloadConfig
 from neuro.config.sites.purge import PurgeConfig
@@ -337,6 +338,7 @@ class SiteConfig(OriginsConfig):
     request_headers: tuple[RequestHeaderRule, ...] = tables(RequestHeaderRule)
     response_headers: tuple[ResponseHeaderRule, ...] = tables(ResponseHeaderRule)
     compression: CompressionConfig = table(CompressionConfig)
+    images: ImagesConfig = table(ImagesConfig)
     signed: SignedConfig = table(SignedConfig)
     limits: LimitsConfig = table(LimitsConfig)
     cors: CorsConfig = table(CorsConfig)

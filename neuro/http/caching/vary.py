@@ -19,6 +19,11 @@ def parse_vary(fields: Headers) -> tuple[bytes, ...] | None:
     return cast("tuple[bytes, ...] | None", call_caching_rule("parse_vary", fields))
 
 
+def add_vary(fields: Headers, name: bytes) -> Headers:
+    """Return response headers with `name` added to Vary, unless it already covers that."""
+    return cast("Headers", call_caching_rule("add_vary", fields, (name,)))
+
+
 def selecting_values(names: tuple[bytes, ...], request: Headers) -> SelectingValues:
     """Return the request's normalized value for each name, or None if that header is absent."""
     return cast("SelectingValues", call_caching_rule("selecting_values", names, request))

@@ -118,6 +118,7 @@ const rules = struct {
     pub const place_variant = variant_placement.place;
     pub const variant_suffix = variant_placement.suffixOf;
     pub const marker_body = @import("../proxy/variant.zig").markerBody;
+    pub const add_vary = vary.add;
     pub const parse_vary = vary.parse;
     pub const selecting_names = vary.selectingNames;
     pub const selecting_values = vary.selectingValues;

@@ -8,6 +8,7 @@ const binary = @import("../shared/binary_reader.zig");
 const types = @import("../shared/abi_types.zig");
 const scan = @import("../http/char_scan.zig");
 const dot_segments = @import("../http/dot_segments.zig");
+const image_variant = @import("../rules/image_variant.zig");
 const request_of = @import("../http/request_semantics.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const synthetic = @import("../proxy/synthetic.zig");
@@ -35,6 +36,7 @@ const EncodedRequest = struct {
 
 const Query = union(enum) {
     key,
+    image_accept,
     decision: struct { address: []const u8, skipped_tags: u8, now_s: u64, is_miss: bool },
 };
 
@@ -77,6 +79,7 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     const key = site.writeKey(&request, try memory.alloc(u8, bytes.len + 16)) orelse return error.Invalid;
     const options = switch (try reader.value(Query, memory)) {
         .key => return pack(&.{key}),
+        .image_accept => return pack(&.{site.key.images.normalAccept(&request, try memory.create(image_variant.Buffer)) orelse ""}),
         .decision => |options| options,
     };
     // The allocator would fill all of this in a safe build, and little of it is used.

@@ -94,6 +94,7 @@ fn isNative(loop: *const LoopContext, site: *const Site, request: *const Request
 pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
     if (primary.flags() & object_of.flag_variants == 0) {
         // A response that was stored before the site's key had these headers must not be used.
+        if (site.key.images.appliesTo(request)) return null;
         return if (site.key.selecting_names.len == 0 or request.is_object_api) primary else null;
     }
     if (!quarantine.isServable(loop.slab, primary, loop.stats.requests)) return null;

@@ -8,6 +8,7 @@
 
 const std = @import("std");
 const content_coding = @import("../rules/origin/content_coding.zig");
+const image_variant = @import("../rules/image_variant.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const scan = @import("../http/char_scan.zig");
 const http = @import("../http/headers.zig");
@@ -42,9 +43,11 @@ pub fn find(slab: *Slab, request: *const Request, site: *const Site, marker: *Ob
     var scratch: [value_bytes_max]u8 = undefined;
     const selects = std.mem.indexOf(u8, text, encoding_name) != null;
     const own = if (selects) normalValue(request, site.codings, encoding_name, &scratch) catch return null else null;
+    var image_buffer: image_variant.Buffer = undefined;
+    const image_accept = site.key.images.normalAccept(request, &image_buffer);
     var storage: vary.EncodingBuffer = undefined;
     for (vary.acceptableEncodings(own, &storage)) |encoding| {
-        const key = writeKey(request, encoding, text, primary, out) catch return null;
+        const key = writeKey(request, encoding, image_accept, text, primary, out) catch return null;
         if (slab.find(slab.hashKey(key), key)) |object| return object;
     }
     return null;
@@ -66,27 +69,35 @@ fn hidesHeaders(request: *const Request) bool {
     return false;
 }
 
-fn writeKey(request: *const Request, encoding: ?[]const u8, recipe: []const u8, primary: []const u8, out: []u8) Unsupported![]const u8 {
+fn writeKey(request: *const Request, encoding: ?[]const u8, image_accept: ?[]const u8, recipe: []const u8, primary: []const u8, out: []u8) Unsupported![]const u8 {
     if (!std.mem.startsWith(u8, recipe, marker_prefix)) return error.Unsupported;
     const rest = recipe[marker_prefix.len..];
     const blank = std.mem.indexOfScalar(u8, rest, ' ') orelse return error.Unsupported;
     var key = Text{ .out = out };
     try key.putAll(&.{ key_prefix, rest[0..blank], ":" });
-    try putSuffix(&key, request, rest[blank + 1 ..], encoding);
+    try putSuffix(&key, request, rest[blank + 1 ..], encoding, image_accept);
     try key.putSized(primary);
     return key.written();
 }
 
 /// Write each comma-separated header name with its normalized value. `encoding` is the value for
-/// Accept-Encoding.
-fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encoding: ?[]const u8) Unsupported!void {
+/// Accept-Encoding, and `image_accept` that for Accept if the request is for an optimized image.
+fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encoding: ?[]const u8, image_accept: ?[]const u8) Unsupported!void {
+    var lacks_accept = image_accept != null;
     var names = std.mem.splitScalar(u8, joined, ',');
     var scratch: [value_bytes_max]u8 = undefined;
     while (names.next()) |name| {
         try key.putSized(name);
+        if (lacks_accept and std.mem.eql(u8, name, "accept")) {
+            lacks_accept = false;
+            try key.putSized(image_accept.?);
+            continue;
+        }
         const selecting = if (std.mem.eql(u8, name, encoding_name)) encoding else try normalValue(request, &.{}, name, &scratch);
         if (selecting) |value| try key.putSized(value) else try key.put("-");
     }
+    // The marker was stored before the site optimized this image.
+    if (lacks_accept) return error.Unsupported;
 }
 
 /// Return the body of a Vary marker. Unless the origin receives the selecting headers as clients send

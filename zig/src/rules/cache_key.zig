@@ -10,6 +10,7 @@
 const std = @import("std");
 const condition = @import("condition.zig");
 const http = @import("../http/headers.zig");
+const image_variant = @import("image_variant.zig");
 const wildcard = @import("wildcard.zig");
 const Header = @import("../http/request_parser.zig").Header;
 const Pattern = wildcard.Pattern;
@@ -55,6 +56,7 @@ pub const KeyRules = struct {
     includes_device: bool = false,
     /// Lowercase names of all headers that the site adds to the key, including the derived ones.
     selecting_names: []const []const u8 = &.{},
+    images: image_variant.ImageRules = .{},
 
     /// Write the request's URL as it appears in the key.
     pub fn writeUrl(self: *const KeyRules, request: *const Request, out: *Writer) Writer.Error!void {
@@ -64,7 +66,8 @@ pub const KeyRules = struct {
     }
 
     fn writeTarget(self: *const KeyRules, target: []const u8, out: *Writer) Writer.Error!void {
-        const filters = self.allowed_parameters.len + self.denied_parameters.len > 0;
+        const omits_width = self.images.widths.len > 0 and self.images.covers(target);
+        const filters = omits_width or self.allowed_parameters.len + self.denied_parameters.len > 0;
         if (self.includes_query and !filters and !self.sorts_query) return out.writeAll(target);
         const mark = std.mem.indexOfScalar(u8, target, '?') orelse return out.writeAll(target);
         try out.writeAll(target[0..mark]);
@@ -73,7 +76,8 @@ pub const KeyRules = struct {
         var count: usize = 0;
         var parts = std.mem.tokenizeScalar(u8, target[mark + 1 ..], '&');
         while (parts.next()) |part| {
-            if (!self.keeps(std.mem.sliceTo(part, '='))) continue;
+            const name = std.mem.sliceTo(part, '=');
+            if (!self.keeps(name) or (omits_width and std.mem.eql(u8, name, image_variant.width_parameter))) continue;
             if (count == kept.len) return out.writeAll(target[mark..]);
             kept[count] = part;
             count += 1;

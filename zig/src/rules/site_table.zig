@@ -55,7 +55,9 @@ pub const Site = struct {
         } else {
             self.key.writeUrl(request, &out) catch return null;
             const is_cacheable = request.method == .get or request.method == .head;
-            if (is_cacheable and implicit_vary.hasImplicitVary(request, self.flags)) out.writeAll(implicit_vary.key_suffix) catch return null;
+            // The origin of an optimized image never sees the client's Accept.
+            const flags = self.flags | if (self.key.images.appliesTo(request)) implicit_vary.SiteFlag.any_accept else 0;
+            if (is_cacheable and implicit_vary.hasImplicitVary(request, flags)) out.writeAll(implicit_vary.key_suffix) catch return null;
         }
         return out.buffered();
     }

@@ -1,0 +1,167 @@
+"""The node's side of the image worker: its queue, its lifecycle and its counters.
+
+The worker starts on first use, and again after any failure. Its replies are untrusted input.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+import os
+import socket
+import subprocess
+import sys
+from typing import Final
+
+from neuro.images import worker
+
+_log = logging.getLogger("neuro.edge")
+
+IMAGE_BYTES_MAX: Final = 32 << 20
+QUEUE_BYTES_MAX: Final = 128 << 20
+"""Limit on the originals that are being received, are queued or are being converted."""
+JOBS_PER_WORKER: Final = 200
+"""The worker is replaced after this many images, because its heap fragments."""
+_MESSAGE_BYTES_MAX: Final = 200
+_INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONPATH")
+
+
+class Result(enum.StrEnum):
+    """The outcome of a conversion. Unless it is `CONVERTED`, the original is served."""
+
+    CONVERTED = "converted"
+    NOT_SMALLER = "not-smaller"
+    REJECTED = "rejected"
+    BUSY = "busy"
+    FAILED = "failed"
+
+
+class ImageConverter:
+    """The queue of a node's image worker.
+
+    Callers count the results, and add the originals that they hold in memory to `queued_bytes`.
+    """
+
+    def __init__(self) -> None:
+        self.results = dict.fromkeys(Result, 0)
+        self.saved_bytes = 0
+        self.queued_bytes = 0
+        self.worker_starts = 0
+        self._lock = asyncio.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._socket: socket.socket
+        self._job: asyncio.Task[bytes | Result] | None = None
+        self._jobs_left = 0
+        self._is_stopped = False
+
+    async def convert(
+        self, data: bytes, output_format: str | None, width: int, timeout_s: float
+    ) -> bytes | Result:
+        """Return a smaller version of an image, or the reason why there is none.
+
+        Args:
+            output_format: None keeps the format.
+            width: The maximum width in pixels; 0 keeps the size.
+            timeout_s: Applies to the wait for the worker, and again to the conversion.
+        """
+        input_format = worker.detect_format(data) or ""
+        if input_format not in worker.INPUT_FORMATS:
+            return Result.REJECTED
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._lock.acquire()
+        except TimeoutError:
+            return Result.BUSY
+        # A client that disconnects must not interrupt the exchange with the worker.
+        job = self._run(data, output_format or input_format, width, timeout_s)
+        self._job = asyncio.create_task(job)
+        self._job.add_done_callback(lambda _: self._lock.release())
+        return await asyncio.shield(self._job)
+
+    def stats(self) -> dict[str, object]:
+        """Return the values that `neuro.telemetry.metrics` exports."""
+        return {
+            "image_results": dict(self.results),
+            "image_saved_bytes": self.saved_bytes,
+            "image_queue_bytes": self.queued_bytes,
+            "image_worker_starts": self.worker_starts,
+        }
+
+    async def stop(self) -> None:
+        """End the worker for good. Idempotent."""
+        self._is_stopped = True
+        if self._job is not None and self._job.cancel():
+            await asyncio.wait([self._job])
+        await self._stop_worker()
+
+    async def _run(self, data: bytes, name: str, width: int, timeout_s: float) -> bytes | Result:
+        if self._is_stopped:
+            return Result.BUSY
+        try:
+            async with asyncio.timeout(timeout_s):
+                if self._process is None or self._process.poll() is not None or not self._jobs_left:
+                    await self._start_worker()
+                self._jobs_left -= 1
+                for part in (worker.JOB.pack(name.encode(), width, len(data)), data):
+                    await asyncio.get_running_loop().sock_sendall(self._socket, part)
+                reply = await self._read_reply()
+            if isinstance(reply, bytes) and worker.detect_format(reply) != name:
+                raise OSError(f"the result is not a {name} image")
+        except OSError as error:
+            _log.warning("image worker failed", extra={"reason": str(error) or "timeout"})
+            await self._stop_worker()
+            return Result.FAILED
+        if isinstance(reply, str):
+            _log.debug("image rejected", extra={"reason": reply})
+            return Result.REJECTED
+        return reply if len(reply) < len(data) else Result.NOT_SMALLER
+
+    async def _start_worker(self) -> None:
+        await self._stop_worker()
+        self._process, self._socket = _spawn_worker()
+        self._jobs_left = JOBS_PER_WORKER
+        self.worker_starts += 1
+        if isinstance(reply := await self._read_reply(), str):
+            raise OSError(f"cannot start: {reply}")
+
+    async def _stop_worker(self) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            self._socket.close()
+            process.kill()
+            await asyncio.to_thread(process.wait)
+
+    async def _read_reply(self) -> bytes | str:
+        """Return an image, or the worker's error message."""
+        is_image, length = worker.REPLY.unpack(await self._read(worker.REPLY.size))
+        if length > IMAGE_BYTES_MAX:
+            raise OSError(f"the result has {length} bytes, the limit is {IMAGE_BYTES_MAX}")
+        data = await self._read(length)
+        return data if is_image else " ".join(data[:_MESSAGE_BYTES_MAX].decode("latin-1").split())
+
+    async def _read(self, length: int) -> bytes:
+        rest = buffer = memoryview(bytearray(length))
+        while rest:
+            if not (count := await asyncio.get_running_loop().sock_recv_into(self._socket, rest)):
+                raise OSError("the process exited")
+            rest = rest[count:]
+        return bytes(buffer)
+
+
+def _spawn_worker() -> tuple[subprocess.Popen[bytes], socket.socket]:
+    # packaging/launcher.py handles the argument of the frozen program.
+    entry = ["image-worker"] if getattr(sys, "frozen", False) else ["-P", "-m", worker.__name__]
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        # Popen uses vfork. uvloop's subprocesses would fork, which stalls the engine's threads.
+        process = subprocess.Popen(  # noqa: S603
+            [sys.executable, *entry],
+            stdin=theirs.fileno(),
+            stdout=theirs.fileno(),
+            stderr=subprocess.DEVNULL,
+            env={name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ},
+        )
+        connection = socket.socket(fileno=ours.detach())
+    connection.setblocking(False)
+    return process, connection

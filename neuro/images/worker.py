@@ -1,0 +1,104 @@
+"""The image worker: a sandboxed process that converts one untrusted image at a time.
+
+It reads a `JOB` header and an image from standard input, and writes a `REPLY` header and the result
+to standard output. Its first reply precedes any job, and reports whether it could start.
+Importing this module does not load libvips.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import sys
+from typing import Any, Final
+
+JOB: Final = struct.Struct("<8pII")
+"""The output format, the width or 0 to keep it, and the length of the image."""
+REPLY: Final = struct.Struct("<?I")
+"""Whether the job succeeded, and the length of the image or else of an error message."""
+PIXELS_MAX: Final = 50_000_000
+SIDE_PIXELS_MAX: Final = 16_383
+"""The limit of WebP. It also bounds memory: a PNG of 8,000,000 by 6 pixels would need 745 MB."""
+INPUT_FORMATS: Final = ("jpeg", "png", "webp")
+
+_SIGNATURES: Final = {
+    "jpeg": (b"\xff\xd8\xff", 0),
+    "png": (b"\x89PNG", 0),
+    "webp": (b"WEBP", 8),
+    "avif": (b"ftypavif", 4),
+}
+# The qualities give about the same SSIM. The default AVIF effort takes 24 times as long.
+_SAVE_OPTIONS: Final[dict[str, dict[str, object]]] = {
+    "jpeg": {"Q": 80, "optimize_coding": True, "interlace": True},
+    "png": {},
+    "webp": {"Q": 82},
+    "avif": {"Q": 60, "effort": 0, "compression": "av1", "bitdepth": 8, "subsample_mode": "on"},
+}
+
+
+def detect_format(data: bytes) -> str | None:
+    """Return the format that an image's first bytes indicate, or None if it is unknown."""
+    return next((name for name, found in _SIGNATURES.items() if data.startswith(*found)), None)
+
+
+def _load_libvips() -> Any:
+    # Above the threshold, libvips would decode into a temporary file.
+    os.environ.update(VIPS_CONCURRENCY="1", VIPS_DISC_THRESHOLD="10g")
+    import pyvips  # noqa: PLC0415
+
+    pyvips.cache_set_max(0)
+    # VIPS_BLOCK_UNTRUSTED would leave the TIFF and HEIF decoders enabled.
+    pyvips.operation_block_set("VipsForeignLoad", True)
+    for name in INPUT_FORMATS:
+        pyvips.operation_block_set(f"VipsForeignLoad{name.title()}Buffer", False)
+    return pyvips
+
+
+def _convert(vips: Any, data: bytes, output_format: str, width: int) -> bytes:
+    head = vips.Image.new_from_buffer(data, "", access="sequential")  # Decodes no pixels.
+    if head.width * head.height > PIXELS_MAX or max(head.width, head.height) > SIDE_PIXELS_MAX:
+        raise ValueError(f"too many pixels: {head.width} by {head.height}")
+    is_animated_png = detect_format(data) == "png" and b"acTL" in data[: data.find(b"IDAT")]
+    if is_animated_png or head.get_n_pages() > 1:
+        raise ValueError("the image is animated")
+    image = vips.Image.thumbnail_buffer(
+        data,
+        width or SIDE_PIXELS_MAX,
+        height=SIDE_PIXELS_MAX,
+        size="down",
+        output_profile="srgb",
+        option_string="fail_on=warning",  # As a keyword, it lets truncated images pass.
+    )
+    save = getattr(image, f"{'heif' if output_format == 'avif' else output_format}save_buffer")
+    return bytes(save(keep="none", **_SAVE_OPTIONS[output_format]))
+
+
+def _reply(result: bytes | Exception) -> None:
+    data = result if isinstance(result, bytes) else (str(result) or repr(result)).encode()
+    sys.stdout.buffer.writelines((REPLY.pack(isinstance(result, bytes), len(data)), data))
+    sys.stdout.buffer.flush()
+
+
+def main() -> int:
+    """Convert images until standard input ends, and return the exit code."""
+    try:
+        from neuro.images.sandbox import enter_sandbox  # noqa: PLC0415 (only for this process)
+
+        vips = _load_libvips()
+        enter_sandbox()
+    except (ImportError, OSError, ValueError) as error:
+        _reply(error)
+        return 1
+    _reply(b"")
+    while header := sys.stdin.buffer.read(JOB.size):
+        output_format, width, length = JOB.unpack(header)
+        data = sys.stdin.buffer.read(length)
+        try:
+            _reply(_convert(vips, data, output_format.decode(), width))
+        except (vips.Error, ValueError) as error:
+            _reply(error)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
