@@ -15,6 +15,7 @@ SETUP_STAMP := $(VENV)/.neurocache-setup
 NODE_STAMP := $(VENV)/.neurocache-node
 TOOLS_STAMP := $(VENV)/.neurocache-tools
 APPLICATIONS_STAMP := build/out/applications/.fetched
+BOTOCORE := build/out/programs/botocore-1.45.8
 # Do not depend on pyproject.toml: it changes often, and constraints.txt pins all of its packages.
 SETUP_INPUTS := constraints.txt packaging/make_venv.sh
 
@@ -28,7 +29,7 @@ RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-kubernetes test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -94,6 +95,13 @@ test-applications: tools test-programs $(APPLICATIONS_STAMP) ## test each recipe
 $(APPLICATIONS_STAMP): tests/applications/install.sh tests/applications/nextjs/package-lock.json | $(NODE_STAMP)
 	@PYTHON=$(PYTHON) tests/applications/install.sh $(@D)
 	@touch $@
+
+test-buckets: tools program $(BOTOCORE) ## test the single binary in front of Garage, MinIO and rclone; needs micromamba
+	@packaging/test_programs.sh buckets
+	@NEUROCACHE_REQUIRE_ALL=1 PYTHONPATH=$(BOTOCORE) $(PYTHON) -m pytest -n 0 tests/buckets/test_servers.py $(PYTEST_ARGS)
+
+$(BOTOCORE): | $(TOOLS_STAMP)
+	@$(PYTHON) -m pip install --quiet --target $@ $(subst -,==,$(@F))
 
 test-kubernetes: ## install, scale and upgrade the Helm chart on a real one-node Kubernetes (15 minutes); needs root and micromamba
 	@NEUROCACHE_REQUIRE_ALL=1 packaging/test_programs.sh kubernetes

@@ -31,6 +31,7 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     │   ├── UpstreamConnectError    upstream_unreachable
     │   ├── UpstreamTimeout         upstream_timeout        phase, timeout_ms
     │   ├── UpstreamProtocolError   upstream_protocol
+    │   ├── UpstreamBucketError     upstream_bucket
     │   ├── UpstreamClosed          upstream_closed         received_bytes
     │   │   └── UploadBroken        upload_broken           is_slow
     │   └── UpstreamBusy            upstream_busy           limit
@@ -275,6 +276,12 @@ class UpstreamProtocolError(UpstreamError):
     """The origin's response is not valid HTTP/1.1, or exceeds a limit."""
 
     code = "upstream_protocol"
+
+
+class UpstreamBucketError(UpstreamError):
+    """An S3 bucket responded with an error other than a missing object."""
+
+    code = "upstream_bucket"
 
 
 class UpstreamClosed(UpstreamError):

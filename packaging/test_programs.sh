@@ -3,7 +3,7 @@
 # Services that the Debian packages would start are kept stopped.
 # With NEUROCACHE_REQUIRE_ALL=1 a missing program is an error.
 #
-#     packaging/test_programs.sh [kubernetes]      # `kubernetes` adds the programs of `make test-kubernetes`
+#     packaging/test_programs.sh [buckets|kubernetes]   # NAME adds the programs of `make test-NAME`
 set -euo pipefail
 
 # program or library | Debian package | what is not tested without it
@@ -32,6 +32,10 @@ programs=(
 # Debian does not package these. micromamba installs them into build/out/programs/DIRECTORY.
 # program | directory | conda-forge packages | what is not tested without it
 conda_programs=("helm|helm|kubernetes-helm=4.2.0|the Helm chart")
+
+if [[ ${1:-} == buckets ]]; then
+    conda_programs+=("garage|buckets|garage=2.2.0 minio-server=2025.01.20.14.49.07 rclone=1.73.3|real S3 servers")
+fi
 
 if [[ ${1:-} == kubernetes ]]; then
     programs+=(

@@ -96,6 +96,7 @@ cdef extern from "neurocache.h" nogil:
         uint32_t connect_ms, is_tls, is_peer
 
     ctypedef struct nc_origin_stats:
+        uint64_t bucket_fallbacks, bucket_rejections
         uint64_t connections_open, connections_idle, connects, reused, retries, unsolicited
         uint64_t retries_refused, failovers, breaker_opens
         uint64_t bytes_sent, bytes_received
@@ -174,6 +175,7 @@ cdef extern from "neurocache.h" nogil:
             nc_origin *, const char *, const char *, const char *, const char *) noexcept nogil
         uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t) noexcept nogil
         void (*origin_close)(nc_engine *, nc_origin *) noexcept nogil
+        nc_status (*origin_use_bucket)(nc_origin *, const char *) noexcept nogil
         void (*origin_read_stats)(const nc_origin *, nc_origin_stats *) noexcept nogil
         nc_origin_set *(*origin_set_create)(
             nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t

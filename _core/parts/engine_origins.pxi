@@ -41,6 +41,12 @@ cdef class Origin:
         """Limit concurrent fast-path fetches to `count`, and return the number in progress."""
         return api.origin_allow(self.pointer, count, is_scarce, slow_path_count)
 
+    def use_bucket(self, tuple members not None):
+        """Make the origin an S3 bucket, or update it. No member may contain a line break."""
+        cdef bytes lines = b"\n".join(members)
+        if api.origin_use_bucket(self.pointer, lines) != NC_OK:
+            raise MemoryError
+
     def close(self):
         """Close idle connections and stop pooling."""
         api.origin_close(self.engine.pointer, self.pointer)

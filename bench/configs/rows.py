@@ -75,7 +75,7 @@ _REDIRECT: Final = Row(
 
 
 def _make_recipe_row(name: str, nginx: str, **fields: Any) -> Row:
-    rules = RECIPES[name].rules
+    rules = RECIPES[name].rules.replace('_file = "', '_file = "{files}/')
     return Row(name, rules, nginx, is_compressed="[site.compression]" in rules, **fields)
 
 
@@ -167,6 +167,12 @@ _ROWS: Final = (
         nginx_http='proxy_set_header Cookie "";',
         prefix="/videos",
         suffix=".ts",
+    ),
+    # nginx does less work here: it cannot sign requests without a scripting module.
+    _make_recipe_row(
+        "bucket",
+        f"proxy_cache_valid 200 1h; {_CLEAN_KEY};",
+        nginx_http='proxy_set_header Cookie "";',
     ),
     Row(
         "response-headers",

@@ -48,6 +48,7 @@ class Origin(Server):
             "password": CREDENTIALS,
             "htpasswd": CREDENTIALS.replace(":", ":{PLAIN}"),
             "secret": SIGNING_SECRET,
+            "s3.credentials": f"aws_access_key_id=bench\naws_secret_access_key={SIGNING_SECRET}",
             "error.html": "<h1>Unavailable</h1>",
         }.items():
             (self.folder.parent / name).touch(0o600)

@@ -29,6 +29,8 @@ SHARED_SECTIONS: Final = ("site", "https", "zone", "origin", "cache", "policy")
 FILE_KEYS: Final = {
     "site.tls_ca_file": False,
     "site.route.tls_ca_file": False,
+    "site.bucket.credentials_file": True,
+    "site.route.bucket.credentials_file": True,
     "site.error_page.file": False,
     "site.signed.key.file": True,
     "site.access.password_file": True,

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from neuro.config.schema import EdgeConfig, ObjectsConfig, OriginConfig
 from neuro.config.sections.prediction import PatternsConfig, PredictionConfig
+from neuro.config.sites.bucket import NO_BUCKET, BucketConfig
 from neuro.config.sites.origins import (
     RETRIES_DEFAULT,
     BalanceConfig,
@@ -67,6 +68,7 @@ class OriginSettings:
     tolerates_loose_framing: bool = False  # See zig/src/upstream/response_reader.zig.
     timeouts: UpstreamTimeouts = field(default_factory=UpstreamTimeouts)
     tls_ca_digest: bytes = b""  # Changes with the CAs, so that a reload replaces the pool.
+    bucket: BucketConfig = NO_BUCKET
 
     def __post_init__(self) -> None:
         check(self.connections_max > 0, "connections_max must be positive")

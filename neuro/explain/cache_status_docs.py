@@ -53,6 +53,7 @@ OTHER_DETAILS: Final = {
 ORIGIN_ERRORS: Final = {
     "upstream_unreachable": "502: the node could not connect to the origin",
     "upstream_closed": "502: the origin closed the connection before the response was complete",
+    "upstream_bucket": "502: an S3 bucket responded with an error, whose code is in the log",
     "upstream_protocol": "502: the origin's response is not valid HTTP/1.1 or exceeds a limit",
     "upstream_error": "502: any other origin failure",
     "upstream_busy": "503: all connections to the origin are in use and the queue is full",

@@ -21,7 +21,7 @@ from neuro.explain.matched_rules import add_locations, describe_image_rule, desc
 from neuro.explain.reason_codes import get_rule
 from neuro.http.caching.vary import selecting_values
 from neuro.http.headers import Headers
-from neuro.native import remove_dot_segments
+from neuro.native import call_caching_rule, remove_dot_segments
 from neuro.proxy.explain_query_parser import ExplainQuery
 from neuro.rules.compiler import Tag
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from neuro.cache import Plan, StoredResponse
     from neuro.clock import Clock
     from neuro.config import LoadedConfig
+    from neuro.config.sites.bucket import BucketConfig
     from neuro.proxy.cache_decision_log import Decision
     from neuro.proxy.cache_storage import CacheStorage
     from neuro.proxy.collapsed_requests import CollapsedRequests
@@ -284,13 +285,24 @@ def _describe_site(
     matched = describe_rules(rules.config, info, decision, stored)
     if request.is_image and decision.response is None:
         matched.append(describe_image_rule(rules.config, request, stored))
+    target = rules.origin_target(info, is_cached=True)
     return {
         "title": rules.title,
         "hosts": list(rules.hosts),
         "origins": sorted(site.origins.choose(info).urls),
-        "origin_target": _text(rules.origin_target(info, is_cached=True)),
+        "origin_target": _text(target),
+        "bucket": _describe_bucket(rules.config.origin_sets[rules.find_route(info)].bucket, target),
         "rules": matched,
     }
+
+
+def _describe_bucket(bucket: BucketConfig, target: bytes) -> str | None:
+    if not bucket.is_enabled:
+        return None
+    key = call_caching_rule("find_s3_key", bucket.prefix.encode(), bucket.index.encode(), target)
+    if key is None:
+        return "no request, because the path is not a valid object key"
+    return f"signed request for the object {key.decode()}" + (bucket.name and f" in {bucket.name}")
 
 
 def _describe_key(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _TABLES: Final = (
     *("origin_host", "pass_host", "key", "cache", "ttl", "rewrite", "request_headers"),
-    *("compression", "error_page", "purge", "images"),
+    *("compression", "error_page", "purge", "images", "bucket"),
 )
 _INHERITED: Final = (
     *("profile", "default_ttl_s", "negative_ttl_s", "heuristic_percent", "heuristic_max_s"),
@@ -29,6 +29,8 @@ _INHERITED: Final = (
 )
 _CONNECTION_SETTINGS: Final = {item.name for item in dataclasses.fields(OriginsConfig)} - {*_TABLES}
 """Settings of a route that do not change the request that its origins receive."""
+_NOT_HASHED: Final = ("credentials_file", "region")
+"""Settings that give access to a bucket without selecting its objects."""
 _DIGEST_BYTES: Final = 8
 # Digests are stored with every object and compared between nodes. Renamed settings are therefore
 # hashed under their original spelling.
@@ -74,7 +76,7 @@ def _non_default_settings(table: Any, names: tuple[str, ...] = ()) -> dict[str, 
         value, default = getattr(table, item.name), item.default
         if item.default_factory is not dataclasses.MISSING:
             default = item.default_factory()
-        if value != default and (not names or item.name in names):
+        if value != default and item.name not in _NOT_HASHED and (not names or item.name in names):
             if item.name in _HASHED_VALUES:
                 value = _HASHED_VALUES[item.name].get(value, value)
             found[_HASHED_NAMES.get(item.name, item.name)] = _to_plain(value)

@@ -16,6 +16,7 @@ from neuro.config.cache_sizing import (
     read_memory_limit_bytes,
 )
 from neuro.config.sections.https import OFF, REQUIRED, should_redirect_to_https
+from neuro.config.sites.bucket import NO_BUCKET
 from neuro.engine.settings import (
     EdgeSettings,
     ListenSettings,
@@ -237,6 +238,7 @@ def _make_origin(
         tls_ca_file=str(own.tls_ca_file) if own.tls_ca_file else None,
         tls_ca_digest=cas.get(own.tls_ca_file, b"") if url.lower().startswith("https:") else b"",
         tls_server_name=None if is_shield else own.tls_server_name,
+        bucket=NO_BUCKET if is_shield else own.bucket,
         connections_max=cap_connections(origin.connections_max, ORIGIN_DIVISOR),
         tolerates_loose_framing=(site.cache.profile or config.cache.profile) == PERMISSIVE,
         timeouts=UpstreamTimeouts(

@@ -138,6 +138,16 @@ _UPSTREAM_COUNTERS = (
         "Requests sent to the origin after another origin had failed",
     ),
     ("breaker_opens", "origin_breaker_opens", "Times the origin's circuit breaker opened"),
+    (
+        "bucket_fallbacks",
+        "origin_bucket_fallbacks",
+        "Fetches of a bucket's fallback document in place of a missing object",
+    ),
+    (
+        "bucket_rejections",
+        "origin_bucket_rejections",
+        "Requests not sent to a bucket because of their method or path",
+    ),
     ("probes", "origin_probes", "Health checks sent to the origin"),
     ("probe_failures", "origin_probe_failures", "Failed health checks of the origin"),
     ("connects", "origin_connects", "Connections opened to the origin"),

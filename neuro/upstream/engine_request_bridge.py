@@ -26,6 +26,7 @@ from neuro.engine.abi_constants import (
 from neuro.errors import (
     NeuroCacheError,
     UploadBroken,
+    UpstreamBucketError,
     UpstreamClosed,
     UpstreamConnectError,
     UpstreamError,
@@ -35,6 +36,7 @@ from neuro.errors import (
 from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import is_live_stream
 from neuro.proxy.client_exchange import BodyWithheld, Signal
+from neuro.upstream.bucket import CredentialsWatcher
 from neuro.upstream.request import METHODS_WITH_CONTENT
 from neuro.upstream.request_buffering import RequestBuffering, quota_key_of
 from neuro.upstream.response import ResponseHead, UpstreamResponse
@@ -100,6 +102,11 @@ def make_error(
         if failure is Failure.UNACKNOWLEDGED:
             text = f"origin {origin} did not acknowledge the request within {connect_ms} ms"
         return UpstreamTimeout(text, origin=origin, phase="connect", timeout_ms=connect_ms)
+    if failure is Failure.BUCKET:
+        text = f"bucket request to {origin} failed: {event.payload.decode('ascii').strip()}"
+        if event.payload.endswith(b"AccessDenied"):
+            text += "; without `s3:ListBucket`, this is also the response for a missing object"
+        return UpstreamBucketError(text, origin=origin)
     if failure is Failure.PROTOCOL:
         text = f"origin {origin} sent an invalid HTTP/1.1 response: {event.payload.decode('ascii')}"
         return UpstreamProtocolError(text, origin=origin)
@@ -149,6 +156,7 @@ class Exchanges:
         self.request_buffering = RequestBuffering(engine, settings)
         self.pools: dict[int, Pool] = {}  # by the number of their origin
         self.verifiers: dict[int, Callable[[int, bytes], None]] = {}  # By a peer's origin.
+        self.bucket_credentials = CredentialsWatcher()
         self.retry_listeners: dict[int, Callable[[FetchEvent], None]] = {}  # By origin set.
         self._going: dict[int, Exchange] = {}
         self._begun: dict[int, Begun] = {}

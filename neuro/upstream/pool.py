@@ -98,6 +98,7 @@ class OriginPool:
             with contextlib.suppress(OSError):
                 self.origin.publish(self._pack_fixed_address(), None)
         exchanges.pools[self.origin.number] = self
+        exchanges.bucket_credentials.add(self.origin, settings)
         if controller is not None:
             controller.limiter.add_listener(self._on_overload_change)
         self._share_with_engine()
@@ -183,6 +184,7 @@ class OriginPool:
         self._is_closed, self._is_secured = True, False
         self.disable_fast_path()
         self.origin.close()
+        self._exchanges.bucket_credentials.remove(self.origin)
 
     # ----------------------------------------------------------- exchanges
 

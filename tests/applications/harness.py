@@ -252,6 +252,9 @@ def open_site(name: str) -> Iterator[Site]:
         args = ("--admin", f"127.0.0.1:{admin}", "--cache-size", "128MiB")
         origin = f"http://127.0.0.1:{port}"
         page = (ROOT / f"docs/recipes/{name}.md").read_text()
+        if name == "bucket":
+            (credentials,) = re.findall(r"```ini\n(.*?)```", page, re.DOTALL)
+            (folder / "s3.credentials").write_text(credentials)
         if f"--for {name}" in page:
             _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *args)
         else:

@@ -276,6 +276,7 @@ def test_a_recipe_s_page_shows_the_lines_that_config_init_writes(
     page = (ROOT / f"docs/recipes/{name}.md").read_text()
     written = Path("neurocache.toml").read_text()
     assert f"```toml\n{written}```" in page, f"paste `neurocache config init - --for {name}`"
+    Path("s3.credentials").write_text("aws_access_key_id = a\naws_secret_access_key = b\n")
     assert run(capsys, "config", "validate")[0] == exit_codes.OK
     assert name in run(capsys, "config", "init", "--help")[1]
     assert (ROOT / f"tests/applications/test_{name}.py").exists()

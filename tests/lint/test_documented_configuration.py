@@ -30,6 +30,9 @@ def complete_example(block: str, directory: Path) -> str:
     secret.write_text("name:a-password-of-sufficient-length\n")
     secret.chmod(0o600)
     text = FILE_OPTION.sub(rf'\1"{secret}"', block)
+    credentials = directory / "credentials"
+    credentials.write_text("aws_access_key_id = a\naws_secret_access_key = b\n")
+    text = text.replace(f'credentials_file = "{secret}"', f'credentials_file = "{credentials}"')
     return SITE + text if "[site." in text and "[[site]]" not in text else text
 
 

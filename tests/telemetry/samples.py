@@ -80,7 +80,7 @@ def upstream_stats(**changes: Any) -> dict[str, Any]:
     names = (
         "requests retries connects reused connections_open connections_idle unsolicited "
         "taken_from_clients bytes_sent bytes_received first_byte_sum_us failovers retries_refused breaker_opens "
-        "probes probe_failures"
+        "probes probe_failures bucket_fallbacks bucket_rejections"
     )
     stats: dict[str, Any] = dict.fromkeys(names.split(), 0)
     stats |= {

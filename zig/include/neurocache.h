@@ -1000,6 +1000,8 @@ typedef struct nc_origin_stats {
     uint64_t connections_open, connections_idle, connects, reused, retries;
     uint64_t retries_refused;     /* because the retry budget was exhausted */
     uint64_t failovers;           /* requests sent here after another origin failed */
+    uint64_t bucket_fallbacks;    /* responses from a bucket's fallback document */
+    uint64_t bucket_rejections;   /* requests that were not sent to a bucket */
     uint64_t breaker_opens;
     uint64_t unsolicited;         /* idle connections on which the origin sent data */
     uint64_t connections_preempted; /* connections preempted from slow clients while others waited */
@@ -1029,6 +1031,8 @@ void nc_origin_publish(nc_origin *origin, const char *addresses, uint64_t length
 uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce, uint32_t slow_path_count);
 /* Close the origin's idle connections and stop pooling. */
 void nc_origin_close(nc_engine *engine, nc_origin *origin);
+/* Make the origin an S3 bucket, or update it. `lines` has the members of Bucket in upstream/s3.zig. */
+nc_status nc_origin_use_bucket(nc_origin *origin, const char *lines);
 void nc_origin_read_stats(const nc_origin *origin, nc_origin_stats *out);
 
 /* The origins of a site or route (upstream/origin_set.zig); freed with its engine. */
@@ -1150,6 +1154,7 @@ enum {
     NC_FAILURE_CONNECT_FAILED, NC_FAILURE_CLOSED, NC_FAILURE_PROTOCOL, NC_FAILURE_SEND_TIMEOUT,
     NC_FAILURE_HEAD_TIMEOUT, NC_FAILURE_BODY_TIMEOUT, NC_FAILURE_TOTAL_TIMEOUT,
     NC_FAILURE_CONNECT_TIMEOUT, NC_FAILURE_UNACKNOWLEDGED, NC_FAILURE_TLS_FAILED, NC_FAILURE_TLS_UNTRUSTED,
+    NC_FAILURE_BUCKET,
 };
 
 #define NC_DIRECTORY_COUNTER_COUNT 4194304u
@@ -1241,6 +1246,7 @@ typedef struct nc_engine_api {
     nc_status (*origin_secure)(nc_origin *, const char *, const char *, const char *, const char *);
     uint32_t (*origin_allow)(nc_origin *, uint32_t, uint8_t, uint32_t);
     void (*origin_close)(nc_engine *, nc_origin *);
+    nc_status (*origin_use_bucket)(nc_origin *, const char *);
     void (*origin_read_stats)(const nc_origin *, nc_origin_stats *);
     nc_origin_set *(*origin_set_create)(nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t);
     uint8_t (*origin_set_is_unresponsive)(nc_origin_set *, uint64_t);

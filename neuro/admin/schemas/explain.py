@@ -77,6 +77,7 @@ class ExplainedSite(TypedDict):
     hosts: list[str]
     origins: Annotated[list[str], "Origins for this request: its route's, or the site's"]
     origin_target: Annotated[str, "Path and query sent to the origin"]
+    bucket: Annotated[str | None, "The request to the S3 bucket, if the origin is one"]
     rules: Annotated[list[ExplainedRule], "Matching rules, in the order in which they are tested"]
 
 

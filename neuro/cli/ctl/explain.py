@@ -142,7 +142,9 @@ def _describe_site(site: dict[str, Any] | None) -> list[str]:
         return []
     rules = [*map(_describe_rule, site["rules"])] or ["no rule matches this request"]
     origin = [
-        f"origin  receives a request for {_escape(site['origin_target'])}",
+        f"bucket  {_escape(site['bucket'])}"
+        if site.get("bucket")
+        else f"origin  receives a request for {_escape(site['origin_target'])}",
         *(f"server  {url}" for url in site.get("origins", ())),
     ]
     return [

@@ -22,6 +22,7 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
 from neuro.config import cache_sizing
+from neuro.config.sites.bucket import read_credentials
 from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, ConfigError, StartError
 from neuro.fd_limits import RESERVED_FDS
@@ -91,7 +92,7 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
     node = check_node(config)
     yield node or CheckResult("ok", "node", f"not running at {config.admin.bind}")
     checks: list[Callable[[Config], Iterator[CheckResult]]] = [
-        *(check_data, check_cache, check_files, check_disk, check_origins),
+        *(check_data, check_cache, check_files, check_disk, check_origins, check_buckets),
         *(check_certificates, check_https, check_members, check_zone),
     ]
     if node is None:
@@ -291,6 +292,24 @@ def check_origins(config: Config) -> Iterator[CheckResult]:
             yield CheckResult("fail", "origin", f"{url}: {error.strerror or error}", fix)
         else:
             yield CheckResult("ok", "origin", f"{url} accepts connections")
+
+
+def check_buckets(config: Config) -> Iterator[CheckResult]:
+    """Check that each bucket accepts the credentials, the region and this host's time."""
+    if not any(each.bucket.is_enabled for site in config.sites for each in site.origin_sets):
+        return
+    from neuro.cli.local.doctor_bucket import diagnose  # noqa: PLC0415  (slow import)
+    from neuro.server.edge_settings import make_edge_settings  # noqa: PLC0415  (slow import)
+
+    sites = make_edge_settings(config, "doctor").sites
+    for origin in dict.fromkeys(each for site in sites for each in site.list_origins()):
+        if (file := origin.bucket.credentials_file) is None:
+            continue
+        title = f"{origin.url.rstrip('/')}/{origin.bucket.name}"
+        if (problem := diagnose(origin, read_credentials(file))) is None:
+            yield CheckResult("ok", "bucket", f"{title} accepts signed requests")
+        else:
+            yield CheckResult("fail", "bucket", f"{title}: {problem[0]}", problem[1])
 
 
 def check_certificates(config: Config) -> Iterator[CheckResult]:

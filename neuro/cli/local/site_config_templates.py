@@ -243,6 +243,31 @@ ttl = "7d"
 check_content_type = false
 """
 
+_BUCKET: Final = f"""\
+[site.bucket]
+name = "my-site"
+region = "us-east-1"
+credentials_file = "s3.credentials"
+# Serve only the objects below this prefix.
+# prefix = "www/"
+# For a single-page application, serve this object in place of missing pages.
+# fallback = "index.html"
+
+[site.key]
+ignore_tracking_parameters = true
+
+# All clients get the same objects, signed in or not.
+[[site.request_headers]]
+remove = ["Cookie"]
+
+# For objects that were uploaded without Cache-Control.
+[[site.ttl]]
+status = [200]
+ttl = "1h"
+stale_if_error = "1d"
+
+{_COMPRESSION}"""
+
 RECIPES: Final = {
     "wordpress": Recipe(_WORDPRESS, purges=True),
     "mediawiki": Recipe(_MEDIAWIKI, purges=True),
@@ -253,4 +278,5 @@ RECIPES: Final = {
     "webdav": Recipe(_WEBDAV),
     "mirror": Recipe(_MIRROR),
     "video": Recipe(_VIDEO),
+    "bucket": Recipe(_BUCKET),
 }

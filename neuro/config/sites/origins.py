@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from neuro.config.option_declaration import option, table
+from neuro.config.sites.bucket import BucketConfig
 from neuro.config.sites.conditions import KeyProblem
 from neuro.config.sites.rules import OriginRequestRule
 from neuro.config.sites.site_value_types import (
@@ -224,6 +225,7 @@ class OriginsConfig:
     retry: RetryConfig = table(RetryConfig)
     health: HealthConfig = table(HealthConfig)
     breaker: BreakerConfig = table(BreakerConfig)
+    bucket: BucketConfig = table(BucketConfig)
 
     def find_origin_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for conflicting keys, and for missing origins or CA file."""
@@ -233,6 +235,8 @@ class OriginsConfig:
             yield "origins", "every weight is 0; give at least one origin a positive weight"
         if self.pass_host and self.origin_host is not None:
             yield "origin_host", "cannot be combined with `pass_host = true`; remove one of them"
+        if self.pass_host and self.bucket.is_enabled:
+            yield "pass_host", "would let clients select another bucket; remove it"
         if self.tls_ca_file is not None and not self.tls_ca_file.is_file():
             yield "tls_ca_file", f"`{self.tls_ca_file}` is not a file"
 
@@ -244,8 +248,8 @@ class RouteRule(OriginsConfig, OriginRequestRule):
     The first matching rule applies. Conditions test the client's path, before any rewrite.
 
     A route takes the same tables as a site for its origins: `[site.route.balance]`,
-    `[site.route.timeouts]`, `[site.route.retry]`, `[site.route.health]` and `[site.route.breaker]`.
-    It inherits unset timeouts and retry settings from the site, and nothing else.
+    `[site.route.timeouts]`, `[site.route.retry]`, `[site.route.health]`, `[site.route.breaker]` and
+    `[site.route.bucket]`. It inherits only unset timeouts and retry settings from the site.
     """
 
     base_path: str = option(
@@ -257,4 +261,6 @@ class RouteRule(OriginsConfig, OriginRequestRule):
 
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for each invalid origin setting."""
-        return self.find_origin_errors()
+        yield from self.find_origin_errors()
+        if self.base_path and self.bucket.is_enabled:
+            yield "base_path", "cannot be combined with a bucket; use `bucket.prefix`"

@@ -320,6 +320,28 @@ TARGET = ValueType(
     _by_pattern(_TARGET, "a path like `/new/$1` or a URL like `https://example.org/$1`"),
     str,
 )
+BUCKET_NAME = ValueType(
+    "name",
+    "the name of a bucket or region",
+    "NAME",
+    _by_pattern(re.compile(r"\w[\w.-]{0,254}", re.ASCII), "letters, digits, `.`, `_` and `-`"),
+    str,
+)
+_KEY_SEGMENT = r"(?!\.\.?(?:/|$))[^\x00-\x1f\x7f/\\%?]{1,255}"
+KEY_PREFIX = ValueType(
+    "key prefix",
+    "a prefix like `www/`",
+    "PREFIX",
+    _by_pattern(re.compile(f"(?:{_KEY_SEGMENT}/)*"), "a prefix like `www/`, with its final slash"),
+    str,
+)
+OBJECT_KEY = ValueType(
+    "object key",
+    "a key like `index.html`",
+    "KEY",
+    _by_pattern(re.compile(f"|{_KEY_SEGMENT}(?:/{_KEY_SEGMENT})*"), "a key like `index.html`"),
+    str,
+)
 BASE_PATH = ValueType(
     "path",
     "a path like `/bucket`",

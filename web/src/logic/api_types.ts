@@ -319,6 +319,8 @@ export interface ExplainedSite {
   origins: string[];
   /** Path and query sent to the origin */
   origin_target: string;
+  /** The request to the S3 bucket, if the origin is one */
+  bucket: string | null;
   /** Matching rules, in the order in which they are tested */
   rules: ExplainedRule[];
 }

@@ -254,6 +254,7 @@ const Api = extern struct {
     origin_secure: *const @TypeOf(origins_abi.nc_origin_secure) = origins_abi.nc_origin_secure,
     origin_allow: *const @TypeOf(origins_abi.nc_origin_allow) = origins_abi.nc_origin_allow,
     origin_close: *const @TypeOf(origins_abi.nc_origin_close) = origins_abi.nc_origin_close,
+    origin_use_bucket: *const @TypeOf(origins_abi.nc_origin_use_bucket) = origins_abi.nc_origin_use_bucket,
     origin_read_stats: *const @TypeOf(origins_abi.nc_origin_read_stats) = origins_abi.nc_origin_read_stats,
     origin_set_create: *const @TypeOf(origins_abi.nc_origin_set_create) = origins_abi.nc_origin_set_create,
     origin_set_is_unresponsive: *const @TypeOf(origins_abi.nc_origin_set_is_unresponsive) = origins_abi.nc_origin_set_is_unresponsive,

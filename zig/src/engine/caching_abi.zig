@@ -22,6 +22,7 @@ const location_rewrite = @import("../http/proxying/location_rewrite.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const range = @import("../http/caching/range.zig");
 const reuse = @import("../http/caching/reuse.zig");
+const s3 = @import("../upstream/s3.zig");
 const sharing = @import("../http/caching/sharing.zig");
 const statuses = @import("../http/methods_and_statuses.zig");
 const storability = @import("../http/caching/storability.zig");
@@ -57,6 +58,11 @@ const rules = struct {
     pub fn decide_storability(scratch: *Scratch, context: storability.Context, status: u16, headers: Headers, targets: Names) !types.Decision {
         return storability.decide(context, status, headers, &try cache_control.ofResponse(scratch, headers, targets));
     }
+
+    // -- Buckets, for `doctor` and `ctl explain`.
+    pub const find_s3_key = s3.findKey;
+    pub const find_s3_error_code = s3.findErrorCode;
+    pub const sign_s3_request = s3.signRequest;
 
     // -- Freshness.
     pub const parse_age = freshness.parseAge;

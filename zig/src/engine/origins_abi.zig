@@ -49,6 +49,11 @@ pub export fn nc_origin_close(engine: *Engine, origin: *Origin) void {
     origin.tls.deinit();
 }
 
+pub export fn nc_origin_use_bucket(origin: *Origin, lines: [*:0]const u8) Status {
+    origin.bucket.replace(std.mem.span(lines)) catch return types.no_memory;
+    return types.ok;
+}
+
 pub export fn nc_origin_read_stats(origin: *const Origin, out: *origin_of.Stats) void {
     origin.readStats(out);
 }

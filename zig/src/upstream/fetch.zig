@@ -18,6 +18,7 @@ const types = @import("../shared/abi_types.zig");
 const response_parser = @import("../http/response_parser.zig");
 const Connection = @import("connection.zig").Connection;
 const Dial = @import("dial.zig").Dial;
+const Gateway = @import("bucket_gateway.zig").Gateway;
 const Origin = @import("origin_limits_and_counters.zig").Origin;
 const ResponseReader = @import("response_reader.zig").ResponseReader;
 const Spill = @import("spill.zig").Spill;
@@ -60,7 +61,7 @@ pub const FetchFlags = packed struct(u8) {
 };
 
 /// The reason that a fetch failed. Mirrors the constants in neurocache.h.
-pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout, connect_timeout, unacknowledged, tls_failed, tls_untrusted };
+pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout, connect_timeout, unacknowledged, tls_failed, tls_untrusted, bucket };
 
 /// In `draining`, the origin connection has been released and part of the body is still on disk.
 pub const Phase = enum { new, wanting, dialing, exchanging, draining, done, failed };
@@ -86,6 +87,8 @@ pub const Fetch = struct {
     sent: usize = 0,
     /// Whether sending was abandoned before the origin had the entire request.
     is_send_aborted: bool = false,
+    /// Set if the origin is a bucket, which gets other requests in place of `request`.
+    gateway: ?Gateway = null,
 
     reading: ResponseReader = .{},
     received_bytes: u64 = 0,
@@ -136,6 +139,7 @@ pub const Fetch = struct {
         if (self.spill) |spill| spill.close();
         self.request.deinit(memory);
         self.reading.deinit();
+        if (self.gateway) |*gateway| gateway.deinit();
         memory.destroy(self);
     }
 
@@ -144,6 +148,7 @@ pub const Fetch = struct {
     }
 
     pub fn hasHead(self: *const Fetch) bool {
+        if (self.gateway) |*gateway| if (!gateway.has_result) return false;
         return self.reading.state != .head;
     }
 
@@ -174,6 +179,23 @@ pub const Fetch = struct {
         self.reading = .{ .is_head_method = flags.is_head_method, .may_upgrade = flags.may_upgrade };
         self.phase = .wanting;
         self.started_us = self.fetches.loop.now_us;
+        self.wake();
+        if (self.origin.bucket.is_enabled.load(.acquire) and !flags.is_probe) {
+            self.gateway = .{};
+            self.gateway.?.advance(self);
+        }
+    }
+
+    /// Discard the response, and send the gateway's next request unless `reading` is complete.
+    pub fn restart(self: *Fetch, reading: ResponseReader) void {
+        self.dropConnection();
+        self.reading.deinit();
+        self.reading = reading;
+        self.phase = if (reading.state == .done) .done else .wanting;
+        if (self.phase == .done) return;
+        self.sent = 0;
+        self.received_bytes = 0;
+        self.is_send_aborted = false;
         self.wake();
     }
 
@@ -355,6 +377,7 @@ pub const Fetch = struct {
     }
 
     fn unsent(self: *const Fetch) []const u8 {
+        if (self.gateway) |*gateway| return gateway.signed_request[self.sent..];
         return self.request.items[self.sent..];
     }
 
@@ -369,7 +392,7 @@ pub const Fetch = struct {
             // An origin may respond without reading the entire request, so a response may still be
             // waiting.
             self.is_send_aborted = true;
-            self.sent = self.request.items.len;
+            self.sent += self.unsent().len;
             return transport.recordEvent(sys.EPOLLRDHUP);
         };
         self.sent += count;
@@ -391,10 +414,11 @@ pub const Fetch = struct {
             .failed => return self.handleConnectionLost(),
         }
         if (self.phase == .exchanging and self.reading.state == .done) self.finish();
+        if (self.gateway) |*gateway| gateway.advance(self);
     }
 
     fn take(self: *Fetch, bytes: []const u8) void {
-        const had_head = self.hasHead();
+        const had_head = self.reading.state != .head;
         const interim_count = self.reading.interim_count;
         self.received_bytes += bytes.len;
         self.fetches.received_bytes += bytes.len;
@@ -410,8 +434,8 @@ pub const Fetch = struct {
             return self.fail(.protocol);
         };
         // Incomplete headers do not restart the first-byte timeout.
-        if (self.hasHead() or self.reading.interim_count != interim_count) self.moved_ms = self.fetches.loop.now_ms;
-        if (had_head or !self.hasHead()) return;
+        if (self.reading.state != .head or self.reading.interim_count != interim_count) self.moved_ms = self.fetches.loop.now_ms;
+        if (had_head or self.reading.state == .head) return;
         const status = self.reading.head.status;
         self.first_byte_us = self.fetches.loop.now_us -| self.started_us;
         self.stats().recordHead(status, self.first_byte_us);

@@ -7,6 +7,7 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const types = @import("../shared/abi_types.zig");
 const Addresses = @import("dial.zig").Addresses;
+const BucketSettings = @import("bucket_gateway.zig").Settings;
 const Client = @import("../tls/origin_tls.zig").Client;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
@@ -40,6 +41,8 @@ pub const Stats = extern struct {
     retries: u64 = 0,
     retries_refused: u64 = 0,
     failovers: u64 = 0,
+    bucket_fallbacks: u64 = 0,
+    bucket_rejections: u64 = 0,
     breaker_opens: u64 = 0,
     unsolicited: u64 = 0,
     connections_preempted: u64 = 0,
@@ -72,6 +75,7 @@ pub const Origin = struct {
     per_thread: []ThreadState,
     addresses: Addresses = .{},
     tls: Client = .{},
+    bucket: BucketSettings = .{},
     next: ?*Origin = null,
     is_closed: Atomic(bool) = .init(false),
     /// The limit on concurrent fast path fetches, set by Python.
@@ -96,6 +100,7 @@ pub const Origin = struct {
 
     pub fn destroy(self: *Origin) void {
         self.tls.deinit();
+        self.bucket.deinit();
         std.heap.c_allocator.free(self.per_thread);
         std.heap.c_allocator.destroy(self);
     }
@@ -133,5 +138,5 @@ pub const Origin = struct {
 // These values must match zig/test/engine_abi_check.c.
 comptime {
     std.debug.assert(@sizeOf(Options) == 60);
-    std.debug.assert(@sizeOf(Stats) == 47 * 8);
+    std.debug.assert(@sizeOf(Stats) == 49 * 8);
 }

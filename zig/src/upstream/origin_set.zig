@@ -68,6 +68,8 @@ pub const Outcome = enum(u8) {
             .unacknowledged => .unacknowledged,
             .closed => if (fetch.received_bytes == 0) .closed else .invalid,
             .protocol => .invalid,
+            // S3 expects its clients to retry after a 500 or 503.
+            .bucket => if (fetch.reading.head.status >= 500) .closed else .invalid,
             .send_timeout, .head_timeout, .body_timeout, .total_timeout => .timeout,
         };
     }

@@ -1,0 +1,224 @@
+//! Makes a private S3 bucket look like a static web server to the listener of a fetch.
+//!
+//! The listener's request is never sent. The gateway derives signed requests from it: for the object,
+//! then for the index document of a directory with that name, then for the fallback document. The
+//! listener sees only the result: an object with the allowed headers, a response without a body, or a
+//! failure. The cache, slices, prefetching and health checks therefore need no code for buckets.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const http = @import("../http/headers.zig");
+const validation = @import("../http/caching/validation.zig");
+const s3 = @import("s3.zig");
+const Fetch = @import("fetch.zig").Fetch;
+const Headers = http.Headers;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Scratch = @import("../http/scratch.zig").Scratch;
+
+const memory = std.heap.c_allocator;
+const Error = error{OutOfMemory};
+
+/// An error response is read to its end, so that its connection can be reused, or up to this size.
+const error_body_bytes_max = 8192;
+const request_headers = http.staticNames(&.{ "range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since" });
+const response_headers = http.staticNames(&.{
+    "accept-ranges", "cache-control", "content-disposition", "content-encoding", "content-language", "content-length",
+    "content-range", "content-type",  "date",                "etag",             "expires",          "last-modified",
+});
+
+/// An origin's bucket, which Python replaces when the credentials change. Thread-safe.
+pub const Settings = struct {
+    is_enabled: std.atomic.Value(bool) = .init(false),
+    mutex: Mutex = .{},
+    /// The members of `s3.Bucket`, in order and one per line.
+    text: []const u8 = "",
+
+    pub fn deinit(self: *Settings) void {
+        memory.free(self.text);
+    }
+
+    pub fn replace(self: *Settings, text: []const u8) Error!void {
+        const copy = try memory.dupe(u8, text);
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        memory.free(self.text);
+        self.text = copy;
+        self.is_enabled.store(true, .release);
+    }
+
+    fn read(self: *Settings, scratch: *Scratch) Error!s3.Bucket {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        var lines = std.mem.splitScalar(u8, try scratch.concat(&.{self.text}), '\n');
+        var bucket: s3.Bucket = undefined;
+        inline for (comptime std.enums.values(std.meta.FieldEnum(s3.Bucket))) |field| @field(bucket, @tagName(field)) = lines.next() orelse "";
+        return bucket;
+    }
+};
+
+const Lookup = enum { object, directory, fallback };
+
+/// The state of one fetch from a bucket.
+pub const Gateway = struct {
+    lookup: ?Lookup = null,
+    signed_request: []const u8 = "",
+    ignores_range: bool = false,
+    /// Whether `fetch.reading` holds the response for the listener.
+    has_result: bool = false,
+    error_text: ["000 ".len + s3.error_code_bytes_max]u8 = undefined,
+
+    pub fn deinit(self: *Gateway) void {
+        memory.free(self.signed_request);
+    }
+
+    /// Sign the first request, or act on the bucket's response if enough of it has arrived.
+    pub fn advance(self: *Gateway, fetch: *Fetch) void {
+        const reading = &fetch.reading;
+        while (reading.interims.items.len > 0) reading.dropInterim();
+        if (self.has_result or fetch.phase == .failed) return;
+        if (self.lookup != null) {
+            if (reading.state == .head) return;
+            if (reading.head.status >= 300 and reading.state != .done and reading.body.items.len < error_body_bytes_max) return;
+        }
+        // The receive buffer is unused between two reads.
+        var scratch = Scratch.init(&fetch.fetches.inbox);
+        Step.run(self, fetch, &scratch) catch {
+            fetch.error_text = "headers too large";
+            fetch.fail(.bucket);
+        };
+    }
+};
+
+/// The inputs of one decision: the settings and the listener's request.
+const Step = struct {
+    gateway: *Gateway,
+    fetch: *Fetch,
+    scratch: *Scratch,
+    bucket: s3.Bucket,
+    method: []const u8,
+    path: []const u8,
+    /// With its question mark, or empty.
+    query: []const u8,
+    headers: Headers,
+
+    fn run(gateway: *Gateway, fetch: *Fetch, scratch: *Scratch) Error!void {
+        // This node serialized the request, so it is well-formed.
+        const request = fetch.request.items;
+        const line, const lines = http.partition(request[0 .. std.mem.indexOf(u8, request, "\r\n\r\n").? + 2], '\n');
+        const method, const rest = http.partition(line, ' ');
+        const target = std.mem.sliceTo(rest.?, ' ');
+        const path = std.mem.sliceTo(target, '?');
+        const self = Step{
+            .gateway = gateway,
+            .fetch = fetch,
+            .scratch = scratch,
+            .bucket = try fetch.origin.bucket.read(scratch),
+            .method = method,
+            .path = path,
+            .query = target[path.len..],
+            .headers = try .parse(scratch, lines.?),
+        };
+        return if (gateway.lookup) |lookup| self.handleResponse(lookup) else self.begin();
+    }
+
+    fn begin(self: Step) Error!void {
+        const is_read = http.indexOf(&.{ "GET", "HEAD" }, self.method) != null and !self.fetch.flags.has_body;
+        if (is_read and try self.send(.object)) return;
+        types.bump(&self.fetch.stats().bucket_rejections, 1);
+        return if (is_read) self.respond(404, "") else self.respond(405, "Allow: GET, HEAD\r\n");
+    }
+
+    /// Send the request for `lookup`. Returns false if there is no such key to request.
+    fn send(self: Step, lookup: Lookup) Error!bool {
+        const scratch = self.scratch;
+        const path = switch (lookup) {
+            .object => self.path,
+            .directory => try scratch.concat(&.{ self.path, "/" }),
+            .fallback => if (self.bucket.fallback.len > 0) try scratch.concat(&.{ "/", self.bucket.fallback }) else return false,
+        };
+        const key = try s3.findKey(scratch, self.bucket.prefix, self.bucket.index, path) orelse return false;
+        var headers = if (lookup == .directory) Headers{} else try self.headers.only(scratch, .{request_headers});
+        if (self.gateway.ignores_range) headers = try headers.without(scratch, .{http.staticNames(&.{"range"})});
+        // The entity tag takes precedence (RFC 9110 section 13.1.3), and the date of a deleted page
+        // says nothing about the fallback document.
+        if (lookup == .fallback or headers.has("if-none-match")) headers = try headers.without(scratch, .{http.staticNames(&.{"if-modified-since"})});
+        const method = if (lookup == .directory) "HEAD" else self.method;
+        const head = try s3.signRequest(scratch, self.bucket, method, key, try headers.serialize(scratch), self.fetch.fetches.loop.wall_s);
+        try replaceText(&self.gateway.signed_request, head);
+        self.gateway.lookup = lookup;
+        self.fetch.restart(.{ .is_head_method = std.mem.eql(u8, method, "HEAD") });
+        return true;
+    }
+
+    fn handleResponse(self: Step, lookup: Lookup) Error!void {
+        const reading = &self.fetch.reading;
+        const headers = try Headers.parse(self.scratch, reading.head.lines);
+        switch (reading.head.status) {
+            200, 206, 304 => try self.handleObject(lookup, headers),
+            412, 416 => |status| {
+                const range = try headers.only(self.scratch, .{http.staticNames(&.{"content-range"})});
+                if (status == 416 and self.headers.has("if-range") and try self.resendWithoutRange(lookup)) return;
+                try self.respond(status, try range.serialize(self.scratch));
+            },
+            else => |status| {
+                const code = s3.findErrorCode(reading.body.items);
+                if (status == 404 and !std.mem.eql(u8, code, "NoSuchBucket")) return self.handleMissing(lookup);
+                self.fail(code);
+            },
+        }
+    }
+
+    fn handleObject(self: Step, lookup: Lookup, headers: Headers) Error!void {
+        const head = &self.fetch.reading.head;
+        // Every object has an entity tag. A listing, which a wrong `virtual_hosted` can cause, has none.
+        if (head.status != 304 and !headers.has("etag")) return self.fail("without an ETag");
+        // A relative reference is also correct if a rewrite has changed the start of the path.
+        if (lookup == .directory) return self.respond(301, try self.scratch.concat(&.{ "Location: ./", self.lastSegment(), "/", self.query, "\r\n" }));
+        // S3 ignores If-Range, so a resumed download could mix two versions.
+        const now_s: i64 = @intCast(self.fetch.fetches.loop.wall_s);
+        const is_unwanted_part = head.status == 206 and validation.applicableRange(self.headers, .of(headers, now_s), now_s) == null;
+        if (is_unwanted_part and try self.resendWithoutRange(lookup)) return;
+        const allowed = try headers.only(self.scratch, .{response_headers});
+        try replaceText(&head.lines, try allowed.serialize(self.scratch));
+        if (lookup == .fallback) types.bump(&self.fetch.stats().bucket_fallbacks, 1);
+        self.gateway.has_result = true;
+    }
+
+    fn handleMissing(self: Step, lookup: Lookup) Error!void {
+        // A missing script or image stays a 404, and costs only one request.
+        const is_page = std.mem.indexOfScalar(u8, self.lastSegment(), '.') == null;
+        if (is_page and lookup == .object and try self.send(.directory)) return;
+        if (is_page and lookup != .fallback and try self.send(.fallback)) return;
+        try self.respond(404, "");
+    }
+
+    /// Request the whole object. Returns false if that has been tried.
+    fn resendWithoutRange(self: Step, lookup: Lookup) Error!bool {
+        if (self.gateway.ignores_range) return false;
+        self.gateway.ignores_range = true;
+        return self.send(lookup);
+    }
+
+    fn lastSegment(self: Step) []const u8 {
+        var segments = std.mem.splitBackwardsScalar(u8, self.path, '/');
+        return segments.first();
+    }
+
+    /// End the fetch with a response that has no body.
+    fn respond(self: Step, status: u16, headers: []const u8) Error!void {
+        const lines = try std.mem.concat(memory, u8, &.{ headers, "Content-Length: 0\r\n" });
+        self.fetch.restart(.{ .state = .done, .head = .{ .status = status, .lines = lines, .content_length = 0 } });
+        self.gateway.has_result = true;
+    }
+
+    fn fail(self: Step, code: []const u8) void {
+        self.fetch.error_text = std.fmt.bufPrint(&self.gateway.error_text, "{d} {s}", .{ self.fetch.reading.head.status, code }) catch "";
+        self.fetch.fail(.bucket);
+    }
+};
+
+fn replaceText(owned: *[]const u8, text: []const u8) Error!void {
+    const copy = try memory.dupe(u8, text);
+    memory.free(owned.*);
+    owned.* = copy;
+}
