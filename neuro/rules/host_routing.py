@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_FORMAT_VERSION: Final = 5
+_FORMAT_VERSION: Final = 6
 ENGINE_ROWS_MAX: Final = 16_384  # row_count in zig/src/shared/site_response_counters.zig
 
 

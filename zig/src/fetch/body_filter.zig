@@ -13,6 +13,8 @@ const allocator = std.heap.c_allocator;
 
 /// Input of one compression step, which takes up to about 1 ms.
 const step_bytes_max = 32 << 10;
+/// Compressing this much at once counts as one of the fetch steps of an event loop iteration.
+const bytes_per_fetch_step = 4 << 10;
 /// How long the encoder may hold bytes back while the origin pauses.
 const flush_after_ms = 20;
 
@@ -53,6 +55,7 @@ pub const BodyFilter = struct {
                 self.encoder = try Encoder.create(coding, if (arrived) |body| body.len else declared, &miss.loop().shared.buffer_budget);
                 if (arrived == null or arrived.?.len > step_bytes_max) return;
                 try self.encoder.?.write(arrived.?, .finish, &self.output);
+                fetch.fetches.steps_left -|= arrived.?.len / bytes_per_fetch_step;
                 self.complete = self.output.items;
             },
         }

@@ -17,7 +17,7 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 const row_count = @import("../shared/site_response_counters.zig").row_count;
 
-pub const format_version = 5;
+pub const format_version = 6;
 const object_api_prefix = "/cache/";
 
 pub const Flag = struct {

@@ -30,6 +30,8 @@ pub const Fetches = struct {
     /// Steps run in the millisecond before `counted_ms`, and in `counted_ms` itself.
     step_counts: [2]u32 = .{ 0, 0 },
     counted_ms: u64 = 0,
+    /// Steps that may still run in this iteration. A listener that does expensive work lowers it.
+    steps_left: usize = 0,
     by_id: std.AutoHashMapUnmanaged(u64, *Fetch) = .empty,
     id_count: u48 = 0,
     received_bytes: u64 = 0,
@@ -84,7 +86,8 @@ pub const Fetches = struct {
             self.step_counts = .{ before, 0 };
             self.counted_ms = now_ms;
         }
-        for (0..steps_max) |_| {
+        self.steps_left = steps_max;
+        while (self.steps_left > 0) : (self.steps_left -|= 1) {
             const fetch: *Fetch = @fieldParentPtr("in_due", self.due.popFirst() orelse break);
             fetch.is_due = false;
             self.step_counts[1] += 1;
