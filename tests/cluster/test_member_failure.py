@@ -137,11 +137,10 @@ def test_the_first_node_serves_after_losing_its_raft_directory_and_rejoins(
 
     wait_until(has_failed, "the failure")
 
-    assert node.get_json("/readyz")[1] == {
-        "ready": True,
-        "reasons": [],
-        "warnings": ["store_ended"],
-    }
+    readiness = node.get_json("/readyz")[1]
+    # The second warning follows after 15 s.
+    assert readiness.pop("warnings") in (["store_ended"], ["store_ended", "purges_lagging"])
+    assert readiness == {"ready": True, "reasons": []}
     metrics = node.get("/metrics", admin=True)[2].decode()
     assert "neurocache_store_ended 1.0" in metrics and "neurocache_store_leader 0.0" in metrics
     wait_until(lambda: cluster.list_dns_states(1) == ["unready", "live", "live"], "its DNS exit")

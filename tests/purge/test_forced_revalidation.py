@@ -123,6 +123,29 @@ async def test_object_that_the_origin_removed_is_not_served(origin: Origin, edge
     assert [(await edge.get(b"/a")).status for _ in range(2)] == [404, 404]
 
 
+async def test_sliced_object_is_revalidated_once_per_round(origin: Origin) -> None:
+    version, size = b"1", 1 << 16
+    last_slice = b"%d-%d" % (99 * size, 100 * size - 1)  # It causes no read-ahead.
+
+    @origin.on(b"/video")
+    async def respond(request: OriginRequest) -> None:
+        headers = (b"Cache-Control: max-age=600", b'ETag: "%b"' % version)
+        if request.get(b"if-none-match") == b'"%b"' % version:
+            await request.respond(b"", *headers, status=b"304 Not Modified")
+            return
+        wanted = (request.get(b"range") or b"").removeprefix(b"bytes=")
+        span = b"Content-Range: bytes %b/%d" % (wanted, 100 * size)
+        await request.respond(version * size, *headers, span, status=b"206 Partial Content")
+
+    async with run_edge(origin.url, slice_bytes=size) as edge:
+        for count, version in enumerate([b"1", b"1", b"2"], 1):
+            edge.slab.begin_revalidation_round()
+            for _ in range(3):
+                reply = await edge.get(b"/video", b"Range: bytes=" + last_slice)
+                assert reply.body == version * size
+            assert origin.counts[b"/video"] == count
+
+
 async def test_object_api_is_exempt(edge: Edge) -> None:
     await edge.request(b"PUT", b"/cache/a", body=b"1")
     edge.slab.begin_revalidation_round()
