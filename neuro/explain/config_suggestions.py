@@ -79,6 +79,17 @@ def suggest_for_stored(path: str, stored: StoredResponse) -> Suggestion | None:
     )
 
 
+def suggest_for_variants(vary_names: Sequence[bytes]) -> Suggestion | None:
+    """Suggest a narrower cache key for a URL that has one variant per `Cookie` header."""
+    if b"cookie" not in vary_names:
+        return None
+    return Suggestion(
+        "With `Vary: Cookie`, clients with different cookies do not share the response. If it "
+        "depends on no cookie other than NAME for anonymous users",
+        ["[site.key]", 'cookies = ["NAME"]', "[[site.bypass]]", "signed_in = true"],
+    )
+
+
 def _suggest_ttl(path: str, status: int) -> Suggestion:
     lines = [*_begin_rule(path, status), 'ttl = "5m"', 'mode = "override"']
     return Suggestion(

@@ -15,7 +15,11 @@ from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
 from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, url_of
 from neuro.cache.request_outcome_types import WORDS
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.explain.config_suggestions import suggest_for_stored, suggest_for_uncacheable
+from neuro.explain.config_suggestions import (
+    suggest_for_stored,
+    suggest_for_uncacheable,
+    suggest_for_variants,
+)
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.matched_rules import add_locations, describe_rules
 from neuro.explain.reason_codes import get_rule
@@ -40,8 +44,12 @@ if TYPE_CHECKING:
     from neuro.rules.rule_table import Decision as RuleDecision
 
 SCHEMA_VERSION: Final = 2
-_STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED")
+_STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "FROM-PEER")
 _FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
+_PUBLIC_HEADERS: Final = frozenset(
+    (b"accept", b"accept-encoding", b"accept-language", b"origin", b"user-agent")
+)
+"""Headers whose values are shown for stored variants. Others could hold a client's credentials."""
 _FLAGS: Final = (
     (AUTHORIZED_OK, "can be served to requests with an Authorization header"),
     (NEEDS_PYTHON, "served by Python, not by the edge engine"),
@@ -52,7 +60,8 @@ class Explainer:
     """Builder of `ctl explain` reports, which show how this node would handle a request.
 
     The optional `find_peers` callback maps a primary cache key to the names of the nodes that have
-    the object. It is None if the nodes do not share objects.
+    the object. It is None if the nodes do not share objects. `find_owner` returns the key's
+    owner, unless that is this node.
     """
 
     def __init__(
@@ -67,6 +76,7 @@ class Explainer:
         self._collapser = collapser
         self._clock = clock
         self.find_peers: Callable[[bytes], Sequence[str]] | None = None
+        self.find_owner: Callable[[bytes], str | None] = lambda _: None
         self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
 
     async def explain_with_locations(
@@ -125,6 +135,7 @@ class Explainer:
                 | {"site": _describe_site(site, info, access, found)}
                 | {"key": _describe_key(site, info, request, found)}
                 | {"stored": _describe_stored(found, now_s)}
+                | {"variants": self._list_variants(request, found, now_s)}
                 | {"freshness": _describe_freshness(site, found, now_s)}
                 | {"decision": decision}
                 | {
@@ -166,7 +177,17 @@ class Explainer:
         is_joined = plan.may_collapse and self._collapser.waiting(request.flight_key) is not None
         cache_status = "REVALIDATE" if isinstance(plan, Revalidate) else "MISS"
         decision = _describe_decision("COLLAPSED" if is_joined else cache_status, plan.reason)
-        return decision | {"forward": plan.forward.decode("ascii"), "then": _describe_fetch(plan)}
+        owner = None if self._storage.may_miss_purges else self.find_owner(request.key)
+        then = _describe_fetch(plan, owner if plan.may_collapse else None)
+        return decision | {"forward": plan.forward.decode("ascii"), "then": then}
+
+    def _list_variants(
+        self, request: CacheRequest, found: LookupResult | None, now_s: int
+    ) -> list[dict[str, Any]]:
+        if found is None or found.marker is None:
+            return []
+        variants = self._storage.sample_variants(found.marker)
+        return [_describe_variant(request, variant, now_s) for variant in variants]
 
     def _suggest(
         self, info: RequestInfo, request: CacheRequest, found: LookupResult | None
@@ -184,6 +205,8 @@ class Explainer:
             suggestion = suggest_for_uncacheable(
                 path, storability_events[-1].reason, storability_events[-1].status, unkeyed
             )
+        if suggestion is None and found is not None:
+            suggestion = suggest_for_variants(found.stored.meta.vary_names)
         return None if suggestion is None else suggestion._asdict()
 
     def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> dict[str, Any]:
@@ -215,7 +238,11 @@ class Explainer:
                 "waiting": self._collapser.waiting(collapse_key) or 0,
                 "filling": self._storage.run_count(key),
             },
-            "holders": {"this_node": stored is not None, "peers": peers},
+            "holders": {
+                "this_node": stored is not None,
+                "peers": peers,
+                "owner": self.find_owner(key),
+            },
             "events": [_describe_event(event) for event in events],
         }
 
@@ -264,12 +291,13 @@ def _describe_event(event: Decision) -> dict[str, Any]:
     }
 
 
-def _describe_fetch(plan: Fetch | Revalidate) -> str:
+def _describe_fetch(plan: Fetch | Revalidate, owner: str | None) -> str:
     names = ("if-none-match", "if-modified-since", "range", "if-range")
     sent = [name for name in names if name.encode("ascii") in plan.fields]
     conditions = f" with {', '.join(sent)}" if sent else ""
     others = "are collapsed" if plan.may_collapse else "are not collapsed"
-    return f"the request is sent to the origin{conditions}; concurrent requests {others}"
+    target = "the origin" if owner is None else "a peer or the origin"
+    return f"the request is sent to {target}{conditions}; concurrent requests {others}"
 
 
 def _describe_site(
@@ -315,6 +343,22 @@ def _describe_key(
         ],
         "variants_known": len(marker.meta.variants) if marker is not None else 0,
         "unkeyed": [_text(name) for name in sorted(request.unkeyed.difference(names))],
+    }
+
+
+def _describe_variant(request: CacheRequest, variant: StoredResponse, now_s: int) -> dict[str, Any]:
+    names, values = variant.meta.vary_names, variant.meta.vary_values
+    headers = []
+    for name, value, own in zip(
+        names, values, selecting_values(names, request.fields), strict=True
+    ):
+        shown = value if name in _PUBLIC_HEADERS or value in (None, own) else b"(hidden)"
+        headers.append([_text(name), "(absent)" if shown is None else _text(shown)])
+    return {
+        "headers": headers,
+        "status": variant.status,
+        "bytes": variant.whole_length,
+        "ttl_s": variant.ttl_s(now_s),
     }
 
 

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import functools
 import logging
+import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -82,6 +83,8 @@ _OF_THIS_CLIENT: Final = (
     *(b"range", b"if-range", b"if-none-match", b"if-modified-since", b"if-match"),
     *(b"if-unmodified-since", b"expect", b"content-length", b"host"),
 )
+_NOT_STORED: Final = re.compile(rb"; fwd-status=\d+; detail=(?!overload-)([a-z-]{1,40})$")
+"""The end of a peer's `Cache-Status` for a response that it did not store, with the reason."""
 
 
 @dataclass(slots=True)
@@ -129,6 +132,12 @@ class PeerPlain:
         """The end-to-end fields, without what is said anew."""
         kept = remove_hop_by_hop(self.response.head.fields)
         return kept.without(*OWN_FIELDS, b"content-length", b"cache-status")
+
+    @property
+    def not_stored_reason(self) -> str | None:
+        """The reason code for which the peer did not store the response, if it reported one."""
+        match = _NOT_STORED.search(self.response.head.fields.combined(b"cache-status") or b"")
+        return None if match is None else match[1].decode("ascii")
 
     @property
     def rules_digest(self) -> bytes:
@@ -290,6 +299,12 @@ class PeerClient:
             return None
         others = self._find_addresses()
         return (self.settings.node, *others) if others else ()
+
+    def find_owner(self, key: bytes) -> str | None:
+        """Return the ID of the peer that owns a key, or None if this node does."""
+        own = self.settings.node
+        owner = rank_nodes(key, {own, *self._find_addresses()})[0]
+        return None if owner == own else str(owner)
 
     def find_holders(self, key: bytes) -> list[str]:
         """The other nodes that are said to hold a key."""

@@ -110,10 +110,15 @@ class PeerFetcher:
             peer_response.close()  # not for all, or refused: this node finds out by itself
             return None
         if isinstance(peer_response, PeerPlain):
+            if reason := peer_response.not_stored_reason:
+                status, source = peer_response.response.head.status, f"node {peer_response.node}"
+                storage.decisions.record(request.key, "NOT-STORED", reason, status, source)
             return await _classify_plain(peer_response)
         if peer_response is None:
             return UpstreamError("no peer has the object") if is_copy else None
         stored = peer_response.entry.stored
+        node = peer_response.node
+        storage.decisions.record(request.key, "FROM-PEER", f"peer-{node}", stored.status)
         rules = self._sources.settings.rules
         # What renews a copy behind the back of clients has no reader but the slab.
         is_wanted = is_copy or (own is not None and found is not None and found.pinned is not None)

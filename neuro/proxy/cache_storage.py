@@ -118,7 +118,7 @@ class CacheStorage:
         names = selecting_names(marker.key, response, policy)
         if not names or set(names).issuperset(marker.meta.vary_names):
             return marker
-        variants = self._sample_variants(marker)
+        variants = self.sample_variants(marker)
         is_needed = needs_wider_selection(marker.key, response, variants, now_s, policy)
         return marker if is_needed else None
 
@@ -129,10 +129,11 @@ class CacheStorage:
             return False
         found.release()
         stored = found.stored
-        responses = self._sample_variants(stored) if stored.meta.is_marker else [stored]
+        responses = self.sample_variants(stored) if stored.meta.is_marker else [stored]
         return any(stored_etag(response.fields) == etag for response in responses)
 
-    def _sample_variants(self, marker: StoredResponse) -> list[StoredResponse]:
+    def sample_variants(self, marker: StoredResponse) -> list[StoredResponse]:
+        """Return the oldest and the newest stored variants of a URL."""
         suffixes, half = marker.meta.variants, VARIANT_SAMPLE_HALF
         variants = []
         for suffix in suffixes[:half] + suffixes[half:][-half:]:

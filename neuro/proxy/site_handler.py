@@ -120,8 +120,9 @@ class SiteHandler:
 
     async def handle(self, exchange: ClientExchange) -> None:
         """Answers one request."""
-        exchange.decisions = self.decisions
         facts = exchange.request
+        if not is_lookup(facts):  # A peer's lookup that finds nothing would be recorded as a 502.
+            exchange.decisions = self.decisions
         # A peer, or the engine just before a reload, may have admitted it under other rules.
         if (response := self.rules.decide(facts).response) is not None:
             send_synthetic(exchange, response, now_s=self._clock.wall_s())

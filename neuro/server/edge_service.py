@@ -221,6 +221,7 @@ class EdgeService:
         self._fast_path.find_nodes = self.peers.sources.find_nodes
         self.peers.sources.on_epoch = self._fast_path.update_cluster
         self.explainer.find_peers = self.peers.sources.find_holders
+        self.explainer.find_owner = self.peers.sources.find_owner
         if self.purger is not None:
             self._object_api.cluster = PeerObjects(
                 self.peers.sources, self.purger, self.peers.is_alone

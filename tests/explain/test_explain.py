@@ -162,7 +162,7 @@ async def test_the_last_response_is_explained_by_the_rule_that_decided(
     assert checked["origin"] == origin.url
     assert told["uncacheable_for_s"] > 0
     assert [event["cache_status"] for event in told["events"]] == ["NOT-STORED", "MISS"]
-    assert told["holders"] == {"this_node": False, "peers": None}
+    assert told["holders"] == {"this_node": False, "peers": None, "owner": None}
 
 
 async def test_a_response_that_breaks_off_is_explained_as_not_stored(
@@ -210,7 +210,11 @@ async def test_holders_are_looked_up_by_primary_key(edge: Any, origin: Any) -> N
         return ["2", "3"]
 
     edge.service.explainer.find_peers = find_peers
-    assert explain(edge, b"/v")["holders"] == {"this_node": True, "peers": ["2", "3"]}
+    assert explain(edge, b"/v")["holders"] == {
+        "this_node": True,
+        "peers": ["2", "3"],
+        "owner": None,
+    }
     assert requested == [b"http://site.test/v"]
 
 

@@ -117,6 +117,19 @@ class StoredObject(TypedDict):
     is_filling: Annotated[bool, "Whether the body is still being received"]
 
 
+class StoredVariant(TypedDict):
+    """One cached variant of the URL."""
+
+    headers: Annotated[
+        list[tuple[str, str]],
+        "Request headers that select it. A value is `(absent)` for a missing header, and "
+        "`(hidden)` if it could be another client's credential",
+    ]
+    status: int
+    bytes: Annotated[int | None, "Body size"]
+    ttl_s: Annotated[int, "Remaining freshness lifetime; 0 or less if it is stale"]
+
+
 class FreshnessTerm(TypedDict):
     """One term of the freshness and age calculation of RFC 9111 sections 4.2.1 and 4.2.3."""
 
@@ -151,6 +164,7 @@ class Holders(TypedDict):
     """Nodes that have the object cached."""
 
     this_node: bool
+    owner: Annotated[str | None, "Node that owns the key; null if it is this node"]
     peers: Annotated[
         list[str] | None, "Other nodes known to have it; null if the node does not share its cache"
     ]
@@ -184,6 +198,9 @@ class ExplainResponse(TypedDict):
     key: NotRequired[ExplainedKey]
     stored: NotRequired[
         Annotated[StoredObject | None, "Null if no response is cached for this request"]
+    ]
+    variants: NotRequired[
+        Annotated[list[StoredVariant], "The oldest and newest variants on this node, up to 32"]
     ]
     freshness: NotRequired[Freshness | None]
     filled_from: NotRequired[str | None]

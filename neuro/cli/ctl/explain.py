@@ -89,16 +89,7 @@ def describe(
 ) -> Iterator[str]:
     """Format an explanation as lines of text. Values from clients and origins are escaped."""
     yield f"{_escape(url)} on node {response['node']}"
-    decision = response["decision"]
-    status = f" (status {decision['status']})" if decision.get("status") else ""
-    yield from _section(
-        "decision",
-        [
-            f"{decision['cache_status']}{status}: {decision['reason']}",
-            f"{decision['explanation']} [{decision['source']}]",
-            *([decision["then"]] if decision.get("then") else []),
-        ],
-    )
+    yield from _section("decision", _describe_decision(response))
     yield from _section(
         "overload protection", [response["overload"]] if response.get("overload") else []
     )
@@ -113,6 +104,7 @@ def describe(
     yield from _section("site", _describe_site(response.get("site")))
     yield from _section("cache key", _describe_key(response.get("key") or {}))
     yield from _section("stored", _describe_stored(response))
+    yield from _section("stored variants", [*map(_describe_variant, response.get("variants", ()))])
     yield from _section("freshness", _describe_freshness(response.get("freshness")))
     if "events" in response:
         yield from _section("state", _describe_state(response))
@@ -135,6 +127,33 @@ def _format_time(seconds: int) -> str:
         return datetime.fromtimestamp(seconds, UTC).isoformat().replace("+00:00", "Z")
     except (ValueError, OverflowError, OSError):
         return f"{seconds} s"
+
+
+def _describe_decision(response: dict[str, Any]) -> list[str]:
+    """Describe the decision. For a miss, lead with why the last response was not stored."""
+    decision, last = response["decision"], response.get("storability")
+    status = f" (status {decision['status']})" if decision.get("status") else ""
+    is_absent = decision["cache_status"] == "MISS" and not response.get("stored")
+    cause, reason = decision, decision["reason"]
+    if is_absent and last and last["cache_status"] == "NOT-STORED":
+        cause, reason = last, f"not cacheable ({last['reason']})"
+    lines = [
+        f"{decision['cache_status']}{status}: {reason}",
+        f"{cause['explanation']} [{cause['source']}]",
+        *([decision["then"]] if decision.get("then") else []),
+    ]
+    if is_absent and not last and (owner := response["holders"].get("owner")):
+        lines.append(
+            "this node has no recent response for the URL: request it here once, or run this "
+            f"command on node {owner}, which owns the key"
+        )
+    return lines
+
+
+def _describe_variant(variant: dict[str, Any]) -> str:
+    headers = "; ".join(f"{name}: {value}" for name, value in variant["headers"])
+    state = f"fresh for {variant['ttl_s']} s" if variant["ttl_s"] > 0 else "stale"
+    return f"{_escape(headers)}; status {variant['status']}, {variant['bytes']} bytes, {state}"
 
 
 def _describe_site(site: dict[str, Any] | None) -> list[str]:

@@ -86,13 +86,9 @@ function RecentMisses({ site }: { site: Site | null }) {
 }
 
 /** Return the reason that matters most, and its source. For a miss, it is why nothing was stored. */
-function summarize({ decision, stored, storability, uncacheable_for_s, events = [] }: ExplainResponse): [string, string] {
-  if (decision.cache_status === "MISS" && !stored) {
-    if (storability?.cache_status === "NOT-STORED") return [`Not cacheable: ${storability.explanation}`, storability.source];
-    const peer = /^peer-(\d+)$/.exec(events.at(-1)?.reason ?? "")?.[1];
-    if (uncacheable_for_s && peer) {
-      return [`Not cacheable according to node ${peer}, which fetched it. Request the URL from this node once more to see the reason here.`, decision.source];
-    }
+function summarize({ decision, stored, storability }: ExplainResponse): [string, string] {
+  if (decision.cache_status === "MISS" && !stored && storability?.cache_status === "NOT-STORED") {
+    return [`Not cacheable: ${storability.explanation}`, storability.source];
   }
   return [capitalize(decision.explanation), decision.source];
 }
@@ -161,7 +157,7 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
   );
 }
 
-function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability }: ExplainResponse): [string, ReactNode][] {
+function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s, storability, variants = [] }: ExplainResponse): [string, ReactNode][] {
   const rows: [string, ReactNode][] = [];
   if (stored) {
     const size = stored.bytes === null ? "download in progress" : bytes(stored.bytes);
@@ -172,6 +168,10 @@ function describeStored({ stored, filled_from, holders, purge, uncacheable_for_s
     rows.push(["response", "not cached"]);
     if (storability) rows.push(["last response", <Prose text={`${storability.cache_status.toLowerCase().replace("-", " ")}: ${storability.explanation}`} />]);
   }
+  for (const { headers, ttl_s } of variants) {
+    rows.push([ttl_s > 0 ? "variant" : "stale variant", headers.map((header) => header.join(": ")).join("; ")]);
+  }
+  if (holders?.owner) rows.push(["key owner", `node ${holders.owner}`]);
   if (uncacheable_for_s) rows.push(["hit-for-miss", `marked as uncacheable for ${age(uncacheable_for_s)}`]);
   if (purge?.is_soft_purged) rows.push(["purged", "soft purge: stale until revalidated"]);
   for (const item of purge?.recent ?? []) rows.push(["purged", `${clock(item.at)} by ${item.by}`]);

@@ -258,6 +258,8 @@ export interface ExplainResponse {
   key?: ExplainedKey;
   /** Null if no response is cached for this request */
   stored?: StoredObject | null;
+  /** The oldest and newest variants on this node, up to 32 */
+  variants?: StoredVariant[];
   freshness?: Freshness | null;
   filled_from?: string | null;
   /** Whether the last origin response was stored, and why */
@@ -387,6 +389,8 @@ export interface History {
 /** Nodes that have the object cached. */
 export interface Holders {
   this_node: boolean;
+  /** Node that owns the key; null if it is this node */
+  owner: string | null;
   /** Other nodes known to have it; null if the node does not share its cache */
   peers: string[] | null;
 }
@@ -1433,6 +1437,17 @@ export interface StoredObject {
   headers: ([string, string])[];
   /** Whether the body is still being received */
   is_filling: boolean;
+}
+
+/** One cached variant of the URL. */
+export interface StoredVariant {
+  /** Request headers that select it. A value is `(absent)` for a missing header, and `(hidden)` if it could be another client's credential */
+  headers: ([string, string])[];
+  status: number;
+  /** Body size */
+  bytes: number | null;
+  /** Remaining freshness lifetime; 0 or less if it is stale */
+  ttl_s: number;
 }
 
 /** A URL that clients request after another URL. */
