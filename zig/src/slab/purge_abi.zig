@@ -55,7 +55,7 @@ export fn nc_slab_generation(slab: *Slab) u32 {
 }
 
 export fn nc_purge_set_revalidating(slab: *Slab, is_on: u32) void {
-    slab.revalidation.advance(if (is_on == 0) 0 else @max(1, slab.generation.load(.monotonic)));
+    slab.revalidation.advance(if (is_on == 0) null else slab.generation.load(.monotonic));
 }
 
 export fn nc_purge_is_revalidating(slab: *Slab) u32 {

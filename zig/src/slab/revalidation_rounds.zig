@@ -12,37 +12,38 @@ const isUpTo = @import("purge.zig").isUpTo;
 
 const Round = packed struct(u64) {
     /// Never reused, so the marks of earlier rounds need not be cleared.
-    number: u32 = 0,
-    /// The newest generation that must be revalidated, or 0 outside a round.
+    number: u31 = 0,
+    is_active: bool = false,
+    /// The newest generation that must be revalidated.
     generation: u32 = 0,
 };
 
 pub const Rounds = struct {
     current: std.atomic.Value(Round) = .init(.{}),
 
-    /// Begin a round for the objects up to `generation`, or end the round if that is 0. Calls must
-    /// not be concurrent.
-    pub fn advance(self: *Rounds, generation: u32) void {
+    /// Begin a round for the objects up to `generation`, or end the round if that is null. Calls
+    /// must not be concurrent.
+    pub fn advance(self: *Rounds, generation: ?u32) void {
         const number = self.current.load(.monotonic).number +% 1;
-        self.current.store(.{ .number = number, .generation = generation }, .monotonic);
+        self.current.store(.{ .number = number, .is_active = generation != null, .generation = generation orelse 0 }, .monotonic);
     }
 
     pub fn isActive(self: *const Rounds) bool {
-        return self.current.load(.monotonic).generation != 0;
+        return self.current.load(.monotonic).is_active;
     }
 };
 
 /// Whether the object must be revalidated before it is served, even if it is fresh.
 pub inline fn isDue(slab: *const Slab, object: *const Object) bool {
     const round = slab.revalidation.current.load(.monotonic);
-    if (round.generation == 0) return false;
+    if (!round.is_active) return false;
     return isUpTo(object.generation.load(.monotonic), round.generation) and markOf(slab, object).load(.monotonic) != round.number;
 }
 
 /// Exempt an object from the rest of the current round.
 pub fn markRevalidated(slab: *Slab, object: *const Object) void {
     const round = slab.revalidation.current.load(.monotonic);
-    if (round.generation != 0) markOf(slab, object).store(round.number, .monotonic);
+    if (round.is_active) markOf(slab, object).store(round.number, .monotonic);
 }
 
 /// Give a relocated object its own mark, instead of that of the slot's previous object.
