@@ -156,7 +156,7 @@ def find_orphans(directory: Path, mark: str) -> Iterator[ProcessId]:
 
 
 def _find_started_ticks(pid: int) -> int | None:
-    """Return the start time in clock ticks since boot, or None for a dead or zombie process."""
+    """Return the start time in clock ticks since boot, or None if the process has exited."""
     for child in tuple(_children):
         if child.poll() is not None:
             _children.remove(child)
@@ -165,4 +165,6 @@ def _find_started_ticks(pid: int) -> int | None:
     except OSError:
         return None
     fields = text.rpartition(")")[2].split()
-    return None if fields[_STAT_STATE] in "ZX" else int(fields[_STAT_STARTED])
+    # A child counts until it is reaped. It is shown as a zombie while its other threads still exit.
+    has_exited = fields[_STAT_STATE] in "ZX" and all(child.pid != pid for child in _children)
+    return None if has_exited else int(fields[_STAT_STARTED])

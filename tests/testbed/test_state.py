@@ -128,6 +128,19 @@ def test_what_a_dead_command_has_started_is_found_by_its_directory(tmp_path: Pat
             process.wait()
 
 
+def test_child_is_reaped_before_it_counts_as_stopped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    process = start_sleeper(tmp_path)
+    os.kill(process.pid, signal.SIGKILL)
+    os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+    with monkeypatch.context() as patch:
+        patch.setattr(subprocess.Popen, "poll", lambda _: None)  # Other threads are still exiting.
+        assert process.is_running()
+    assert not process.is_running()
+    assert not Path(f"/proc/{process.pid}").exists()
+
+
 def test_a_taken_port_is_named_with_who_has_it() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
