@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 12u
+#define NC_ABI_VERSION 13u
 
 uint32_t nc_abi_version(void);
 
