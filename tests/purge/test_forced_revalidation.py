@@ -255,6 +255,7 @@ def run_nodes(directory: Path, count: int) -> Iterator[tuple[SharingCluster, Ver
 def assert_revalidates(cluster: SharingCluster, origin: VersionedOrigin) -> None:
     node = cluster.nodes[1]
     wait_until(lambda: cluster.get(1, "/changed") == "2", "the new version")
+    wait_until(lambda: cluster.shared(1)["purge_revalidating"], "the report")
     status, readiness = node.get_json("/readyz")
     assert (status, "purges_lagging" in readiness["warnings"]) == (200, True)
     assert b"\nneurocache_purge_revalidating 1" in node.get("/metrics", admin=True)[2]
