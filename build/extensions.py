@@ -162,6 +162,7 @@ def link_archive(extension: Extension, archive: Path) -> None:
     path = str(archive.relative_to(ROOT))
     extension.extra_objects += [path, *protocol_libraries.link_inputs()]
     extension.libraries.append("m")  # Brotli calls log2.
+    extension.libraries.append("m")
     extension.depends += [*extension.extra_objects, *_relative(zig_archive.zig_sources())]
 
 

@@ -180,7 +180,7 @@ class PeerClient:
         self._clock = clock
         self._peers: dict[int, Peer] = {}
         self._succession = PreviousOwnerFallback()
-        self.on_epoch: Callable[[], None] = lambda: None
+        self.on_nodes_changed: Callable[[], None] = lambda: None
 
     @property
     def is_alone(self) -> bool:
@@ -197,7 +197,7 @@ class PeerClient:
     def record_epoch(self, _epoch: int) -> None:
         """This node is new in the group, or back: others have owned its keys until now."""
         self._succession.renew(self._clock.monotonic_ms())
-        self.on_epoch()
+        self.on_nodes_changed()
 
     async def fetch(
         self,

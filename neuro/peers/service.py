@@ -6,6 +6,7 @@ nor certificates, which whoever composes the node reads.
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -90,18 +91,18 @@ class PeerService:
             tls=parts.server_tls,
         )
         self.port = 0
-        self._leave: Callable[[], None] | None = None
+        self._subscriptions = contextlib.ExitStack()
 
     async def start(self) -> None:
         """Lets peers in, as soon as there are any."""
-        self._leave = self._parts.control.membership.watch_epoch(self.sources.record_epoch)
+        membership = self._parts.control.membership
+        self._subscriptions.callback(membership.watch_epoch(self.sources.record_epoch))
+        self._subscriptions.callback(membership.watch_nodes(self.sources.on_nodes_changed))
         self.port = await self.server.start(self._parts.listener, self._parts.company)
 
     async def stop(self) -> None:
         """Lets nobody in any more, and asks nobody. Idempotent."""
-        leave, self._leave = self._leave, None
-        if leave is not None:
-            leave()
+        self._subscriptions.close()
         await self.server.stop()
         self._parts.listener.close()
         self.sources.close()

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 CLUSTER_POLL_S: Final = 0.2
-"""How soon the engine learns that keys have other owners."""
+"""How soon the engine learns that this node has stopped querying the previous owners of keys."""
 PROJECTION_INTERVAL_S: Final = 0.05
 PROJECTION_BURST: Final = 10
 """Rate limit on the fetches that train an inactive staleness budget, which is expensive."""

@@ -221,7 +221,7 @@ class EdgeService:
             exchanges=self._exchanges,
         )
         self._engine_fetches.find_nodes = self.peers.sources.find_nodes
-        self.peers.sources.on_epoch = self._engine_fetches.update_cluster
+        self.peers.sources.on_nodes_changed = self._engine_fetches.update_cluster
         self.explainer.find_peers = self.peers.sources.find_holders
         self.explainer.find_owner = self.peers.sources.find_owner
         if self.purger is not None:

@@ -76,7 +76,7 @@ async def test_origin_vary_is_selected_natively(start_edge: Any, origin: Any) ->
             assert (await edge.get(b"/a", b"X-Kind: " + kind)).body == kind
         assert slow_path_count(edge) == before
         assert (await edge.get(b"/a", b"X-Kind: three")).body == b"three"
-        assert slow_path_count(edge) == before + 1
+        assert origin.counts[b"/a"] == 3
 
 
 @pytest.mark.parametrize("status", [b"404 Not Found", b"410 Gone", b"301 Moved Permanently"])
@@ -114,8 +114,7 @@ async def test_a_stale_hit_is_revalidated_once_and_its_crowd_is_served_natively(
         replies = await asyncio.gather(*(edge.get(b"/a") for _ in range(50)))
         assert {reply.body for reply in replies} == {b"old"}
         assert all(b"detail=stale-while-revalidate" in reply.cache_status for reply in replies)
-        # Allow one per second of the lease, however slow the host is.
-        assert 1 <= slow_path_count(edge) - before <= 10
+        assert slow_path_count(edge) == before
         await until(lambda: origin.counts[b"/a"] == 2)
         release.set()
         async with asyncio.timeout(30):

@@ -87,7 +87,7 @@ async def test_explained_decision_matches_the_node(
             met.add(result["cache_status"])
             is_checked = int(time.time()) == started_s
             word = (reply.get(b"x-cache") or b"").decode()
-            if word == "STALE":
+            if word == "STALE" or method == b"HEAD":
                 await settle(edge, target)
             if not is_checked:
                 continue

@@ -70,6 +70,11 @@ class FakeMembership:
     """Fake membership in which nodes have always been members, unless a test changes that."""
 
     listeners: list[Callable[[int], None]] = field(default_factory=list)
+    node_listeners: list[Callable[[], None]] = field(default_factory=list)
+
+    def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
+        self.node_listeners.append(listener)
+        return lambda: self.node_listeners.remove(listener)
 
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
         self.listeners.append(listener)

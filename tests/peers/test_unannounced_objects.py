@@ -36,6 +36,9 @@ def away(cluster: PeerCluster, *nodes: int) -> Iterator[None]:
     addresses = {node: cluster.addresses.pop(node) for node in nodes}
     yield
     cluster.addresses.update(addresses)
+    for member in cluster.members.values():
+        for listener in member.control.membership.node_listeners:
+            listener()
     for node in nodes:
         cluster[node].control.membership.begin_anew()
 

@@ -139,6 +139,10 @@ class ClusterControlPlane:
         record = self._log.machine.registry.find(self._log.node, self.member.epoch)
         return _describe(record) if record is not None else None
 
+    def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """Call `listener` whenever the nodes may have changed, until the result is called."""
+        return self._log.watch(listener)
+
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
         """Call `listener` with this node's epoch (lease ID), now and on each new registration.
 

@@ -124,6 +124,10 @@ class Membership(Protocol):
         """This node's registry entry, or None while it has no lease."""
         ...
 
+    def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """Call `listener` whenever the nodes may have changed, until the result is called."""
+        ...
+
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
         """Call `listener` with this node's epoch (lease ID), now and on each new registration.
 
