@@ -100,7 +100,7 @@ def to_markdown(results: Sequence[Result]) -> str:
     if recipes := _select_recipe_cells(results):
         lines += [
             "",
-            "## Recipes",
+            "## Summary for the recipes",
             "",
             "All cells of the recipes' rows, except for `webdav` and `new-2MB`:",
         ]

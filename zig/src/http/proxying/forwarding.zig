@@ -102,6 +102,7 @@ const Untrusted = struct {
     hop: *const Hop,
 
     pub fn has(self: Untrusted, name: []const u8) bool {
+        if (classes.isCommon(name)) return false;
         if (classes.isInternal(name) or (!self.hop.is_relayed and classes.isProxyHeader(name))) return true;
         return !self.hop.trusts_forwarded_host and classes.isMountHeader(name);
     }

@@ -130,6 +130,16 @@ const ignored_prefixes = words(
     \\x-nuget-protocol- x-nuget-session- x-operamini- x-railway- x-ucbrowser-
 );
 
+const common = nameSet(
+    \\accept accept-encoding accept-language cookie priority referer upgrade-insecure-requests user-agent
+);
+
+/// Whether browsers send this header with most requests. Such a header is ignored and is in no other
+/// class, so testing this first saves searching the lists.
+pub fn isCommon(name: []const u8) bool {
+    return std.ascii.startsWithIgnoreCase(name, "sec-") or common.has(name);
+}
+
 /// Whether a request header is internal to gateways or frameworks, and not sent by clients.
 pub fn isInternal(name: []const u8) bool {
     const plain = PlainName.of(name);
@@ -176,7 +186,7 @@ pub fn isIgnored(name: []const u8) bool {
 /// Some headers are ignored only together with the one that selects the kind of response. Legitimate
 /// clients never send them alone, and an origin might then return a page fragment.
 pub fn mayAffectResponse(name: []const u8, request: http.Headers) bool {
-    if (isIgnored(name)) return false;
+    if (isCommon(name) or isIgnored(name)) return false;
     return !request.has(companion_of.get(name) orelse return true);
 }
 
@@ -226,4 +236,10 @@ fn words(comptime text: []const u8) []const []const u8 {
     var rest = std.mem.tokenizeAny(u8, text, " \n");
     while (rest.next()) |word| list = list ++ [_][]const u8{word};
     return list;
+}
+
+test "the shortcut for common headers agrees with the lists" {
+    for (comptime common.keys() ++ [_][]const u8{"sec-fetch-mode"}) |name| {
+        try std.testing.expect(isIgnored(name) and !isInternal(name) and !isProxyHeader(name) and !isMountHeader(name));
+    }
 }
