@@ -19,3 +19,10 @@ def test_objects_are_cached_for_all_clients_until_a_purge(site: Site) -> None:
         assert site.shared("/docs/") == "first"
         site.purge_by_hand()
         assert site.shared("/docs/") == "second"
+
+
+def test_object_that_was_uploaded_without_a_type_is_cached(site: Site) -> None:
+    with run_stand_in(site.port) as server:
+        server.key_id = "YOUR_KEY_ID"
+        server.put("my-site/a.jpg", b"image", "")
+        assert site.shared("/a.jpg") == "image"

@@ -265,6 +265,8 @@ remove = ["Cookie"]
 status = [200]
 ttl = "1h"
 stale_if_error = "1d"
+# Many upload tools set no Content-Type.
+check_content_type = false
 
 {_COMPRESSION}"""
 
