@@ -85,6 +85,7 @@ class FetchEvent:
     is_last: bool
     has_socket: bool
     has_extra_bytes: bool
+    is_refused: bool
 
 Event = RequestEvent | BodyEvent | WritableEvent | ClosedEvent | FetchEvent
 

@@ -99,6 +99,7 @@ cdef class FetchEvent:
     cdef readonly bint is_last
     cdef readonly bint has_socket
     cdef readonly bint has_extra_bytes
+    cdef readonly bint is_refused
 
 
 cdef FetchEvent fetch_event(const nc_event *event):
@@ -113,6 +114,7 @@ cdef FetchEvent fetch_event(const nc_event *event):
     self.is_last = event.flags & NC_EVENT_LAST != 0
     self.has_socket = event.flags & NC_EVENT_UPGRADE != 0
     self.has_extra_bytes = event.flags & NC_EVENT_EXTRA_BYTES != 0
+    self.is_refused = event.flags & NC_EVENT_REFUSED != 0
     return self
 
 

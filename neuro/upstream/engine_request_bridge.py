@@ -391,7 +391,9 @@ class Exchange:
             if event.has_socket and length is not None:
                 self._socket, length = socket.socket(fileno=length), None
             fields = Headers.from_bytes(event.payload)
-            self._head = ResponseHead(event.number, event.minor_version, fields, length)
+            self._head = ResponseHead(
+                event.number, event.minor_version, fields, length, event.is_refused
+            )
         if event.data:
             self._pieces.append(event.data)
         if event.is_last:

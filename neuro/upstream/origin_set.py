@@ -201,6 +201,8 @@ class OriginSet:
                     self._failures.record(error)
                 else:
                     head = response.head
+                    if head.is_refused:
+                        return response
                     member.clock.record_response(head.fields, self._clock.wall_s())
                     index = self._finish(attempts, index, AttemptOutcome.RESPONSE, head.status)
                     if index is None:

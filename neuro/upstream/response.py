@@ -28,6 +28,7 @@ class ResponseHead:
     minor_version: int
     fields: Headers
     content_length: int | None
+    is_refused: bool = False  # The bucket gateway responded without a request to the origin.
 
 
 class UpstreamResponse:

@@ -91,6 +91,26 @@ def test_stale_object_is_served_after_a_bucket_error(site: BucketSite, server: S
     assert (site.get("/stale.txt").body, server.errors) == (b"stale", [])
 
 
+@pytest.mark.parametrize("fast_path", ["true", "false"])
+def test_client_can_neither_open_the_breaker_nor_keep_it_closed(
+    tmp_path: Path, fast_path: str
+) -> None:
+    keys = f'name = "a"\n[site.breaker]\nfailures = 2\nopen = "1h"\n[edge]\nfast_path = {fast_path}'
+    write_credentials(tmp_path / "credentials")
+    with run_stand_in() as server:
+        url = f"http://127.0.0.1:{server.server_port}"
+        with served(tmp_path, "--config", str(write_config(tmp_path, url, keys))) as node:
+            site = BucketSite(node, tmp_path, url, server.put)
+            server.errors = [(404, "NoSuchBucket"), (400, "InvalidURI"), (404, "NoSuchBucket")]
+            assert [site.get(path).status for path in ("/first", "/invalid")] == [502, 502]
+            assert site.get("/long", range="x" * 32_500, authorization="x").status == 502
+            for _ in range(3):
+                assert (site.get("/%ff").status, site.get("/", "POST").status) == (404, 405)
+            assert site.read_metric("origin_breaker_opens") == 0
+            assert site.get("/second").status == 502
+            assert site.read_metric("origin_breaker_opens") == 1
+
+
 def test_explain_shows_the_object_key(site: BucketSite) -> None:
     arguments = ("explain", "http://route.test/media/docs/", "--admin", str(site.node.admin))
     output = subprocess.check_output([*SOURCES, "ctl", *arguments], cwd=site.directory, text=True)

@@ -688,7 +688,7 @@ enum { /* nc_event.flags */
     NC_EVENT_REMAINDER = 1u << 9,
     /*
      * REQUEST: a site rule responds, unless the request is for the node itself. The payload is that
-     * response (format: `describe` in proxy/synthetic.zig).
+     * response (format: `describe` in proxy/synthetic.zig). FETCH: the origin got no request.
      */
     NC_EVENT_REFUSED = 1u << 10,
 };

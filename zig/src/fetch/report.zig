@@ -26,7 +26,7 @@ const numbers_bytes = 128;
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
     const context = miss.context;
     const now_ms = miss.loop().now_ms;
-    miss.attempts.?.succeed(now_ms);
+    if (miss.fetch.?.isRefused()) miss.attempts.?.cancel() else miss.attempts.?.succeed(now_ms);
     if (!miss.is_background) types.bump(&miss.fetch.?.stats().fast_path_responses, 1);
     var weight: u32 = 1;
     // The staleness budget decides for every stored response whether to retain it.

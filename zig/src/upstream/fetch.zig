@@ -147,6 +147,11 @@ pub const Fetch = struct {
         return &self.origin.per_thread[self.fetches.pool.number].stats;
     }
 
+    /// Whether the bucket gateway ended the fetch without a request to the origin.
+    pub fn isRefused(self: *const Fetch) bool {
+        return if (self.gateway) |*gateway| gateway.lookup == null else false;
+    }
+
     pub fn hasHead(self: *const Fetch) bool {
         if (self.gateway) |*gateway| if (!gateway.has_result) return false;
         return self.reading.state != .head;

@@ -61,6 +61,7 @@ pub const Outcome = enum(u8) {
     cancelled,
 
     pub fn of(fetch: *const Fetch) Outcome {
+        if (fetch.isRefused()) return .cancelled;
         if (fetch.hasHead()) return .response;
         return switch (fetch.failure) {
             .connect_failed, .tls_failed, .tls_untrusted => .connect_failed,
@@ -68,8 +69,13 @@ pub const Outcome = enum(u8) {
             .unacknowledged => .unacknowledged,
             .closed => if (fetch.received_bytes == 0) .closed else .invalid,
             .protocol => .invalid,
-            // S3 expects its clients to retry after a 500 or 503.
-            .bucket => if (fetch.reading.head.status >= 500) .closed else .invalid,
+            .bucket => switch (fetch.reading.head.status) {
+                // Any client can cause these with a path or a header that the server rejects.
+                400, 414, 431 => .cancelled,
+                // S3 expects its clients to retry after a 500 or 503.
+                500...599 => .closed,
+                else => .invalid,
+            },
             .send_timeout, .head_timeout, .body_timeout, .total_timeout => .timeout,
         };
     }

@@ -109,6 +109,7 @@ fn emitResponse(fetch: *Fetch) error{OutOfMemory}!void {
         event.payload = head.lines;
         event.length = head.content_length orelse types.length_unknown;
         event.minor_version = head.minor_version;
+        if (fetch.isRefused()) event.flags |= Flag.refused;
         if (head.status == 101) if (detach(fetch)) |descriptor| {
             event.length = @intCast(descriptor);
             event.flags |= Flag.upgrade;
