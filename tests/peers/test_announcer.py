@@ -56,6 +56,9 @@ class FakeMetadata:
 
     def report_load(self, load: int) -> None: ...
 
+    def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
+        return lambda: None
+
     def watch_epoch(self, listener: Callable[[int], None]) -> Callable[[], None]:
         listener(self.epoch)
         self._listeners.append(listener)
