@@ -47,7 +47,12 @@ NOT_IN_DRAFTS = ("load",)
 """Loaded only by `neurocache test`, never by a node."""
 VERSION_SCRIPT = ROOT / "build" / "exports.map"
 """Version script that exports only PyInit_*. Both gcc's linker and Zig's support it."""
-LINK_FLAGS = ("-Wl,--as-needed", f"-Wl,--version-script={VERSION_SCRIPT.relative_to(ROOT)}")
+LINK_FLAGS = (
+    "-Wl,--as-needed",
+    # Zig's debug objects would imply an executable stack, which glibc 2.41 refuses to load.
+    "-Wl,-z,noexecstack",
+    f"-Wl,--version-script={VERSION_SCRIPT.relative_to(ROOT)}",
+)
 
 CYTHON_DIRECTIVES = {
     "language_level": "3",
@@ -164,6 +169,10 @@ def link_archive(extension: Extension, archive: Path) -> None:
     extension.libraries.append("m")  # Brotli calls log2.
     extension.libraries.append("m")
     extension.depends += [*extension.extra_objects, *_relative(zig_archive.zig_sources())]
+    # After a change of the optimization mode, the archive can be older than the extension.
+    choice = zig_archive.OUT / "linked_archive"
+    _write_if_changed(choice, path.encode())
+    extension.depends += _relative([choice])
 
 
 def choose_compiler(compiler: Any) -> None:

@@ -75,6 +75,7 @@ def drop_debug_symbols(folder: Path) -> None:
 
 def _digest() -> str:
     seen = hashlib.sha256(sys.version.encode())
+    seen.update(os.environb.get(b"NEUROCACHE_ZIG_OPTIMIZE", b""))
     files = {file for pattern in SOURCES for file in ROOT.glob(pattern)}
     for file in sorted(files):
         if file.is_file() and file.suffix != ".pyc":

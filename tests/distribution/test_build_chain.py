@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import protocol_libraries
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -54,6 +56,31 @@ def test_archive_is_rebuilt_when_a_source_changes_and_only_then(source_copy: Pat
     root.write_text(root.read_text() + "export fn nc_second() u32 {\n    return 42;\n}\n")
     assert build(source_copy).stat().st_mtime_ns > first
     assert b"nc_second" in archive.read_bytes()
+
+
+def test_extension_links_the_archive_of_the_current_mode(source_copy: Path) -> None:
+    for name in ("setup.py", "build/dashboard.py", "build/extensions.py", "build/exports.map"):
+        shutil.copy(ROOT / name, source_copy / name)
+    (source_copy / "zig" / "src" / "root.zig").write_text("export fn nc_first() void {}\n")
+    (source_copy / "_core").mkdir()
+    (source_copy / "_core" / "slab.pyx").write_text("cdef extern void nc_first()\nnc_first()\n")
+
+    def link(mode: str) -> bytes:
+        variables = {
+            "NEUROCACHE_ZIG_OPTIMIZE": mode,
+            "NEUROCACHE_LIBRARIES": str(protocol_libraries.library_folder()),
+        }
+        build(source_copy, **variables)
+        command = [sys.executable, "setup.py", "-q", "build_ext", "--inplace"]
+        subprocess.run(command, cwd=source_copy, env=os.environ | variables, check=True)
+        (module,) = (source_copy / "_core").glob("*.so")
+        segments = subprocess.check_output(["readelf", "--segments", "--wide", module], text=True)
+        assert re.search(r"GNU_STACK.* RW ", segments), "the stack is executable"
+        return module.read_bytes()
+
+    safe = link("safe")
+    assert link("debug") != safe
+    assert link("safe") == safe
 
 
 def test_broken_source_is_an_error_and_leaves_no_archive_to_link(source_copy: Path) -> None:
