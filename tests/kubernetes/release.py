@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import http.client
+import io
 import itertools
 import json
 import subprocess
@@ -13,6 +14,8 @@ import time
 from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
+
+from PIL import Image
 
 from neuro.units import Address
 from tests.lint.repository import ROOT
@@ -46,7 +49,7 @@ def wait_until(is_true: Callable[[], object], what: str) -> None:
 
 
 class Origin(ThreadingHTTPServer):
-    """An origin that serves its current `version` on every path, and counts the requests."""
+    """An origin that serves its current `version`, or an image at `*.png`, and counts the requests."""
 
     request_queue_size = 128
 
@@ -64,8 +67,12 @@ class _OriginHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.server.requests[self.path] += 1
         body = b"%d" % self.server.version
-        head = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=86400\r\nContent-Length: %d\r\n\r\n"
-        self.wfile.write(head % len(body) + body)
+        head = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=86400\r\n"
+        if self.path.endswith(".png"):
+            file = io.BytesIO()
+            Image.effect_noise((256, 256), 64).save(file, "PNG")
+            head, body = head + b"Content-Type: image/png\r\n", file.getvalue()
+        self.wfile.write(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
 
 
 class Release:
@@ -159,14 +166,17 @@ class Release:
         """Send hits and misses to the Service meanwhile, and fail unless all get status 200."""
         service, results, is_done = self._find_service(), Counter[object](), threading.Event()
         paths = itertools.cycle([*["/popular"] * 4, ""])
+        latencies_s: list[float] = []
 
         def send_requests() -> None:
             while not is_done.wait(0.05):
                 path = next(paths) or f"/miss/{time.time_ns()}"
+                started_s = time.monotonic()
                 try:
                     results[request(service, "GET", path, None, HOST)[0]] += 1
                 except (OSError, http.client.HTTPException) as error:
                     results[f"{time.strftime('%X')} {error!r}"] += 1
+                latencies_s.append(time.monotonic() - started_s)
 
         client = threading.Thread(target=send_requests)
         client.start()
@@ -175,7 +185,7 @@ class Release:
         finally:
             is_done.set()
             client.join()
-        print(f"responses by status: {dict(results)}")
+        print(f"responses by status: {dict(results)}, slowest: {max(latencies_s):.2f} s")
         assert set(results) == {200}
 
     def _find_service(self) -> Address:

@@ -33,6 +33,14 @@ origins = ["{origin}"]
 [[site.access]]
 password_file = "/etc/neurocache/secrets/users/passwords"
 """
+IMAGE_SITE = """
+[[site]]
+hosts = ["images.example.org"]
+origins = ["{origin}"]
+[site.images]
+path = ["/*"]
+widths = [64]
+"""
 
 
 def create_volumes(release: Release) -> None:
@@ -102,7 +110,7 @@ def release(
         stack.callback(made.kubectl, "delete", "namespace", made.namespace)
         stack.callback(save_logs, made, "end")
         put_secret(made, "users", {"passwords": "ada:the-first-password\n"})
-        made.upgrade(secrets=["users"])
+        made.upgrade(secrets=["users"], config=IMAGE_SITE.format(origin=origin.url))
         yield made
 
 
@@ -122,14 +130,20 @@ def _no_container_crashes(release: Release, request: pytest.FixtureRequest) -> I
 
 
 def check_cluster(release: Release, count: int) -> None:
-    """Check that every pod sees `count` healthy members, and that one purge reaches them all."""
+    """Check that `count` pods are healthy and share objects, and that one purge reaches them all."""
 
     def is_healthy() -> bool:
         pods = release.list_addresses(9001)
         statuses = (json.loads(request(pod, "GET", "/api/v1/status")[2]) for pod in pods)
         return all([row["state"] for row in each["members"]] == ["up"] * count for each in statuses)
 
+    def is_sharing() -> bool:
+        paths = (release.cache_new_path() for _ in range(4 * count))  # A few for each owner.
+        return all(release.origin.requests[path] == 1 for path in paths)
+
     wait_until(is_healthy, f"{count} members are up")
+    # A replaced pod has a new address. Peers that kept the old one would fall back to the origin.
+    wait_until(is_sharing, "every object costs one origin request")
     path = release.cache_new_path()
     assert release.purge(path) == {"applied": [*range(1, count + 1)], "pending": [], "down": []}
     assert release.fetch_from_all(path) == {release.origin.version}
@@ -142,6 +156,13 @@ def test_pods_share_objects_and_one_purge_reaches_all(release: Release) -> None:
     assert "applied on 3 of 3 nodes" in release.ctl("purge", "--all")
     if release.namespace == "raft":
         assert release.ctl("members", "list").count("voter") == 3
+
+
+def test_image_worker_runs_in_a_restricted_pod(release: Release) -> None:
+    headers = {"Host": "images.example.org", "Accept": "image/avif"}
+    for pod in release.list_addresses():
+        received = request(pod, "GET", "/photo.png?width=64", None, headers)[1]
+        assert received["content-type"] == "image/avif", received
 
 
 def test_scaling_needs_no_commands_and_removed_pods_are_not_failures(release: Release) -> None:
@@ -199,7 +220,7 @@ def test_configuration_and_secrets_change_without_a_restart(release: Release) ->
 
     path, before = release.cache_new_path(), list_pod_ids(release)
     with release.under_load():
-        release.upgrade(config=PRIVATE_SITE.format(origin=release.origin.url))
+        release.upgrade(config=(IMAGE_SITE + PRIVATE_SITE).format(origin=release.origin.url))
         wait_for_status(401, "the-second-password")
         put_secret(release, "users", {"passwords": "ada:the-second-password\n"})
         wait_for_status(200, "the-second-password")
