@@ -64,6 +64,7 @@ SITES = {
     "plain": "",
     "wordpress": RECIPES["wordpress"].rules,
     "django": RECIPES["django"].rules,
+    "no-credentials": 'request_headers = [{ remove = ["Authorization", "Cookie"] }]',
     "edits": """
         x_cache = true
         cache.set_cookie = "strip"

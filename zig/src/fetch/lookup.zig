@@ -58,7 +58,9 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
         const meta = try readMetadata(scratch, object);
         if (is_purging or loop.slab.needsRevalidation(object)) return error.Unsupported;
         if (!std.mem.eql(u8, meta.rules_digest, miss.snapshot.settings.rules_digest)) return error.Unsupported;
-        if (!shareability.includes(&miss.snapshot.request, object)) {
+        // Credentials and cookies that a rule removes do not count.
+        const message = miss.request.message;
+        if (!shareability.audienceOf(object).includes(message.headers.has("authorization"), message.has_session_cookie)) {
             setForward(miss, .bypass);
         } else if (try planReuse(miss, scratch, object, &meta)) |final| return final else stale = object;
     } else setForward(miss, if (found.has_marker) .@"vary-miss" else .@"uri-miss");

@@ -13,10 +13,10 @@ const Request = @import("../http/request_semantics.zig").Request;
 /// Whether `object` may be served to `request`. See RFC 9111 section 3.5 for credentials and
 /// docs/development/decisions/0011 for cookies.
 pub fn includes(request: *const Request, object: *const Object) bool {
+    return audienceOf(object).includes(request.has(.authorization), request.has_session_cookie and !request.is_object_api);
+}
+
+pub fn audienceOf(object: *const Object) Audience {
     const flags = object.flags();
-    const audience = Audience{
-        .allows_authorized = flags & object_of.flag_authorized_ok != 0,
-        .allows_any_cookie = flags & object_of.flag_any_cookie != 0 or request.is_object_api,
-    };
-    return audience.includes(request.has(.authorization), request.has_session_cookie);
+    return .{ .allows_authorized = flags & object_of.flag_authorized_ok != 0, .allows_any_cookie = flags & object_of.flag_any_cookie != 0 };
 }
