@@ -268,6 +268,12 @@ stale_if_error = "1d"
 # Many upload tools set no Content-Type.
 check_content_type = false
 
+# A missing page costs up to two requests to the bucket.
+[[site.ttl]]
+status = [404]
+ttl = "10s"
+check_content_type = false
+
 {_COMPRESSION}"""
 
 RECIPES: Final = {
