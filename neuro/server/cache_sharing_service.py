@@ -117,6 +117,7 @@ class SharedCache:
         The node may still be catching up with the cluster after its start, be warming its cache, or
         have been removed from the cluster.
         """
+        self._wait.end_if_caught_up()
         problems = self._get_problems()
         if not problems and self._warmer is not None and self._warmer.is_due:
             return ["warming"]
@@ -235,6 +236,15 @@ class StartupReadinessGate:
     def start(self) -> None:
         """Start polling the cluster's state in the background."""
         self._task = keep_running(self._run, "wait for the cluster")
+
+    def end_if_caught_up(self) -> None:
+        """End a started wait now if the node has caught up, instead of at the next poll.
+
+        Otherwise, an outage between two polls would make a node unready after it reported ready.
+        """
+        if self._task is not None and not self._get_problems():
+            self.is_over = True
+            self._task.cancel()
 
     async def stop(self) -> None:
         """Cancel the wait. Idempotent."""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock, create_autospec
 
 import pytest
 
 from neuro.server import cache_sharing_service
-from neuro.server.cache_sharing_service import StartupReadinessGate
+from neuro.server.cache_sharing_service import SharedCache, StartupReadinessGate
 
 
 @pytest.fixture(autouse=True)
@@ -44,3 +45,25 @@ async def test_a_cluster_that_is_there_is_waited_for_until_the_node_has_caught_u
         while not wait.is_over:
             await asyncio.sleep(0.001)
     await wait.stop()
+
+
+@pytest.mark.parametrize("fault", sorted(cache_sharing_service.UNREACHABLE_REASONS))
+async def test_a_fault_right_after_the_first_ready_response_is_only_a_warning(
+    fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("Announcer", "PurgeLagMonitor"):
+        service = create_autospec(getattr(cache_sharing_service, name))
+        monkeypatch.setattr(cache_sharing_service, name, service)
+        service.return_value.is_lagging = False
+    faults = ["store_starting"]
+    control = Mock(find_faults=faults.copy)
+    shared = SharedCache(Mock(), Mock(is_catching_up=False), Mock(), control, purge_lag_max_ms=0)
+    shared.start()
+    try:  # Nothing is awaited here, so the background poll sees none of these states.
+        assert shared.find_unready_reasons() == ["store_starting"]
+        faults.clear()
+        assert shared.find_unready_reasons() == []
+        faults.append(fault)
+        assert (shared.find_unready_reasons(), shared.find_warnings()) == ([], [fault])
+    finally:
+        await shared.stop()
