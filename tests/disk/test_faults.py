@@ -133,6 +133,7 @@ def test_removals_during_a_freeze_take_effect_and_are_durable_after_it(disk: Pat
             assert (read(slab, b"kept"), read(slab, b"deleted")) == (body, None)
             with pytest.raises(OSError, match="cannot write deletions"):
                 slab.flush()
+        wait_until(lambda: not count(slab, "disk_frozen"), "the thaw is detected")
         slab.flush()
         assert (count(slab, "objects_filling"), count(slab, "objects_live")) == (0, 1)
     with contextlib.closing(open_slab(path)) as slab:
