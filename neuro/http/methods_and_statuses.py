@@ -19,8 +19,6 @@ HEURISTIC_STATUSES: Final = frozenset(status for status, flags in _CLASSES.items
 CONTENT_STATUSES: Final = frozenset(status for status in HEURISTIC_STATUSES if status < 400)
 # Statuses that stale-if-error covers (RFC 5861 section 4).
 SERVER_ERROR_STATUSES: Final = frozenset(status for status, flags in _CLASSES.items() if flags[1])
-# Statuses with which a proxy reports that its backend failed (RFC 9110 sections 15.6.3, 15.6.5).
-GATEWAY_STATUSES: Final = frozenset(status for status, flags in _CLASSES.items() if flags[2])
 
 
 def is_live_stream(headers: Headers) -> bool:

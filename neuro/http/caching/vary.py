@@ -36,11 +36,6 @@ def fitting_values(names: tuple[bytes, ...], request: Headers) -> tuple[Selectin
     )
 
 
-def kept_values(names: tuple[bytes, ...], request: Headers, response: Headers) -> SelectingValues:
-    """Return the values under which the response to a request is stored."""
-    return cast("SelectingValues", call_caching_rule("storage_values", names, request, response))
-
-
 def is_match(names: tuple[bytes, ...], stored: SelectingValues, request: Headers) -> bool:
     """Whether the request selects the variant that is stored under `stored`."""
     return cast("bool", call_caching_rule("matches_variant", names, stored, request))

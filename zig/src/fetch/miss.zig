@@ -275,7 +275,7 @@ pub const Miss = struct {
         events.pushFetchEvent(self.loop(), fetch_event) catch @panic("out of memory queuing an event for Python");
     }
 
-    /// Whether Python has room for a REPORT or REVALIDATE event.
+    /// Whether Python can accept a REPORT or REVALIDATE event.
     pub fn mayNotifyPython(self: *const Miss) bool {
         return self.loop().shared.unread_events.load(.monotonic) < unread_events_max;
     }

@@ -90,10 +90,6 @@ pub const Text = struct {
         inline for (parts.*) |part| try self.put(part);
     }
 
-    pub fn putLine(self: *Text, name: []const u8, value: []const u8) Unsupported!void {
-        try self.putAll(&.{ name, ": ", value, "\r\n" });
-    }
-
     pub fn putNumber(self: *Text, number: u64) Unsupported!void {
         var digits: [20]u8 = undefined;
         try self.put(digits[0..scan.writeDecimal(&digits, number)]);
@@ -103,11 +99,6 @@ pub const Text = struct {
     pub fn putSized(self: *Text, bytes: []const u8) Unsupported!void {
         try self.putNumber(bytes.len);
         try self.putAll(&.{ ":", bytes });
-    }
-
-    pub fn putMember(self: *Text, bytes: []const u8) Unsupported!void {
-        if (self.at > 0) try self.put(",");
-        try self.put(bytes);
     }
 
     /// Append a u64 for Python. This and `putText` use the format of shared/binary_reader.zig.

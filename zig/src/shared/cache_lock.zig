@@ -121,7 +121,7 @@ pub const CacheLocks = struct {
         return self.addWaiter(key, "engine") != null;
     }
 
-    /// Whether the lock is still held by whoever took it after `seen`, and its release will wake the
+    /// Whether the lock is still held by the fetch that took it after `seen`, and its release will wake the
     /// engine's waiters.
     pub fn isAwaited(self: *const CacheLocks, key: Key, seen: Release) bool {
         const slot = self.slots[key.collapse % slot_count].load(.seq_cst);

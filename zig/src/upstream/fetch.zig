@@ -311,7 +311,7 @@ pub const Fetch = struct {
         body.shrinkAndFree(memory, first);
     }
 
-    /// Move spilled bytes to `reading.body` if the window has room. Returns whether any were moved.
+    /// Move spilled bytes to `reading.body` unless the window is full. Returns whether any were moved.
     fn refill(self: *Fetch) bool {
         if (!self.hasSpilledBytes() or self.isHeld()) return false;
         const has_taken = self.spill.?.take(&self.reading.body) catch {

@@ -1,6 +1,6 @@
 //! A first-in, first-out byte queue in an unlinked temporary file, like nginx's `proxy_temp_path`.
 //!
-//! A fetch appends the body bytes that its slow client has no room for, and takes them back later.
+//! A fetch appends the body bytes that its slow client cannot accept yet, and reads them back later.
 //! A byte's offset in the file is its position in the queue:
 //!
 //!     0 ... freed ... taken ........... tail_start .......... end
