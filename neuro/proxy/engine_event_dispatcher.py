@@ -21,6 +21,7 @@ from neuro.proxy.client_exchange import ClientExchange
 from neuro.proxy.request_handler_wrapper import run_handler
 
 if TYPE_CHECKING:
+    from neuro.engine.queries import Query
     from neuro.http.headers import Headers
     from neuro.native import Engine, Event
     from neuro.proxy.engine_fetches import EngineFetches
@@ -66,11 +67,16 @@ class Dispatcher:
         self._is_batch_scheduled = False
         self._is_reading = False
         self.failures = 0  # Handlers that raised an unexpected exception.
+        fetches.queries.register("fetch", self._record_report)
 
     @property
     def in_flight(self) -> int:
         """The number of slow-path requests that have not finished."""
         return len(self._exchanges)
+
+    def count_failures(self) -> int:
+        """Return how many request and query handlers have raised an unexpected exception."""
+        return self.failures + self._fetches.queries.failures
 
     def start(self) -> None:
         """Start the engine's threads and begin dispatching its events on the running loop."""
@@ -127,9 +133,7 @@ class Dispatcher:
             if event.is_revalidation:
                 self._fetches.revalidate(event)
             elif event.is_report:
-                reason = self._fetches.record_report(event)
-                if self.log_reasons is not None:
-                    self.log_reasons[event.serial] = reason
+                self._fetches.queries.dispatch(event)
             else:
                 self._enqueue(ClientExchange(self._engine, event))
             return
@@ -143,6 +147,11 @@ class Dispatcher:
             exchange.on_body(event.data, event.is_last)
         else:
             exchange.on_writable()
+
+    def _record_report(self, query: Query) -> None:
+        reason = self._fetches.record_report(query.request, query.payload)
+        if self.log_reasons is not None:
+            self.log_reasons[query.request.serial] = reason
 
     def _enqueue(self, exchange: ClientExchange) -> None:
         exchange.log_reasons = self.log_reasons

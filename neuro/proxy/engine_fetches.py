@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro import native
 from neuro.cache import WORDS, Outcome
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
+from neuro.engine.queries import Queries
 from neuro.http.headers import Headers
 from neuro.proxy.client_exchange import ClientExchange
 from neuro.telemetry.spans import is_tracing
@@ -87,6 +88,7 @@ class EngineFetches:
     ) -> None:
         self._exchanges = exchanges
         self._engine = exchanges.engine
+        self.queries = Queries(exchanges.engine)
         self._collapser = collapser
         self._router = router
         self._storage = storage
@@ -204,9 +206,9 @@ class EngineFetches:
         else:
             self._exchanges.handle_event(event)
 
-    def record_report(self, event: RequestEvent) -> str:
+    def record_report(self, event: RequestEvent, payload: bytes) -> str:
         """Record a fetch of the engine, and return its reason code for the access log."""
-        report = Report.from_bytes(event.payload)
+        report = Report.from_bytes(payload)
         if report.weight and (site := self._router.sites.find(event.authority)) is not None:
             self._record_fetch(site, event, report)
             if not report.is_background:

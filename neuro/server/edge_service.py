@@ -368,7 +368,7 @@ class EdgeService:
         stats: dict[str, Any] = dict(self._engine.stats())
         stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
         stats["spill_errors"] += self._exchanges.request_buffering.error_count
-        stats["handler_failures"] = 0 if self._bridge is None else self._bridge.failures
+        stats["handler_failures"] = 0 if self._bridge is None else self._bridge.count_failures()
         stats["fast_path_fetches"] = self._engine_fetches.count_served()
         stats["overload_shed"] = self.overload.clients.shed_count
         stats["background_tasks"] = self._background.count + self._engine_fetches.count_background()

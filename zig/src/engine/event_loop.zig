@@ -167,11 +167,14 @@ pub const Thread = struct {
         self.loadTables();
         while (self.commands.pop()) |node| {
             const command: *Command = @fieldParentPtr("node", node);
-            if (command.kind != .fetch) {
-                commands.execute(&self.worker, command);
-                continue;
+            switch (command.kind) {
+                .fetch => python_fetch.execute(&self.fetches, command),
+                .reply => fetch_phases.onReply(&self.misses, command.request, command.data()),
+                else => {
+                    commands.execute(&self.worker, command);
+                    continue;
+                },
             }
-            python_fetch.execute(&self.fetches, command);
             command.destroy();
         }
     }

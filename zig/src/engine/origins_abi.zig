@@ -129,6 +129,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
     const key = LockKey{ .collapse = engine.slab.hashKey(text).lo, .url = engine.slab.hashKey(purge.primaryOf(text)).lo };
     const now_ms = sys.monotonicMicroseconds() / 1000;
     switch (std.enums.fromInt(types.ControlOperation, operation) orelse return -1) {
+        .reply => engine.post(engine.threadOf(number) orelse return -1, &(Command.create(.reply, number, text) orelse return -1).node),
         .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch return -1,
         .set_sharing_nodes => engine.sites.current.load(.monotonic).setSharingNodes(text) catch return -1,
         .find_fill => {

@@ -13,6 +13,7 @@ const events = @import("../proxy/request_events.zig");
 const commands = @import("../downstream/response_commands.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const python = @import("../upstream/python_fetch.zig");
+const control_plane = @import("control_plane.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -39,8 +40,9 @@ pub const Handover = error{ Unsupported, OutOfMemory };
 
 /// Working memory for one step. A typical request needs about 10 KiB.
 const scratch_bytes = 256 << 10;
-/// Limit on the events without a client that Python has not consumed yet, in case it stalls.
-const unread_events_max = 4096;
+
+/// Timers, ordered by deadline in milliseconds (high half) and miss ID (low half).
+const Timers = std.Treap(u128, std.math.order);
 
 pub const Context = struct {
     worker: *Worker,
@@ -48,6 +50,10 @@ pub const Context = struct {
     /// Nonce of the newest Vary marker.
     nonce: u64,
     all: List = .{},
+    last_id: u56 = 0,
+    timers: Timers = .{},
+    /// Misses that wait for Python, by query ID.
+    queries: std.AutoArrayHashMapUnmanaged(u64, *Miss) = .empty,
     /// Misses that wait for another request's fetch, oldest first.
     waiting: List = .{},
     /// The value of `CacheLocks.wake_count` when `waiting` was last checked.
@@ -60,6 +66,17 @@ pub const Context = struct {
     report_debt_ms: u64 = 0,
     unreported: u32 = 0,
     scratch_buffer: [scratch_bytes]u8 = undefined,
+
+    /// Return a new ID. As in a request ID, its top byte is the number of the thread.
+    pub fn nextId(self: *Context) u64 {
+        self.last_id += 1;
+        return @as(u64, self.worker.loop.number) << 56 | self.last_id;
+    }
+
+    /// Return the miss whose timer expires first.
+    pub fn nextTimer(self: *const Context) ?*Miss {
+        return @alignCast(@fieldParentPtr("timer", self.timers.getMin() orelse return null));
+    }
 
     /// Return empty working memory. Earlier results in it become invalid.
     pub fn scratch(self: *Context) Scratch {
@@ -86,6 +103,7 @@ pub const Forward = enum { method, bypass, @"uri-miss", @"vary-miss", stale, req
 
 pub const Miss = struct {
     context: *Context,
+    id: u64,
     /// Memory that lives as long as the miss.
     arena: std.heap.ArenaAllocator = .init(allocator),
     stage: Stage = .preparing,
@@ -94,12 +112,15 @@ pub const Miss = struct {
     queue: ?*List = null,
     in_queue: List.Node = .{},
     queued_ms: u64 = 0,
+    timer: Timers.Node = undefined,
+    deadline_ms: ?u64 = null,
+    query: ?control_plane.Query = null,
 
     /// The client's exchange, until its CLOSED event has been consumed.
     exchange: ?*Exchange,
     request_id: u64,
     is_background: bool,
-    /// The request event. Null once Python has it, as a request or a report.
+    /// The request event. Null once Python has it, after a handover.
     event: ?*events.Blob,
     /// Both point into `event`, and are valid while that is not null.
     snapshot: *events.Snapshot,
@@ -142,6 +163,7 @@ pub const Miss = struct {
         const self = allocator.create(Miss) catch return null;
         self.* = .{
             .context = context,
+            .id = context.nextId(),
             .exchange = event.exchange,
             .request_id = event.event.request,
             .is_background = event.exchange == null,
@@ -169,6 +191,8 @@ pub const Miss = struct {
     pub fn finish(self: *Miss) void {
         self.stage = .finished;
         self.dequeue();
+        self.cancelTimer();
+        _ = control_plane.takeQuery(self);
         self.endFill();
         self.releaseLock(.retry_lookup);
         self.endFetch();
@@ -215,6 +239,21 @@ pub const Miss = struct {
         if (!self.has_lock) return;
         self.has_lock = false;
         if (self.loop().shared.unlock(self.lock_key, result)) self.notifyPython(.{ .fetch_event = .lock_released, .number = @backingInt(result), .payload = self.collapse_key });
+    }
+
+    /// Run the current phase again after this time. Replaces the previous timer.
+    pub fn setTimer(self: *Miss, after_ms: u64) void {
+        self.cancelTimer();
+        self.deadline_ms = self.loop().now_ms +| after_ms;
+        var entry = self.context.timers.getEntryFor(@as(u128, self.deadline_ms.?) << 64 | self.id);
+        entry.set(&self.timer);
+    }
+
+    pub fn cancelTimer(self: *Miss) void {
+        if (self.deadline_ms == null) return;
+        self.deadline_ms = null;
+        var entry = self.context.timers.getEntryForExisting(&self.timer);
+        entry.set(null);
     }
 
     pub fn enqueue(self: *Miss, queue: *List) void {
@@ -277,7 +316,7 @@ pub const Miss = struct {
 
     /// Whether Python can accept a REPORT or REVALIDATE event.
     pub fn mayNotifyPython(self: *const Miss) bool {
-        return self.loop().shared.unread_events.load(.monotonic) < unread_events_max;
+        return control_plane.isResponsive(self);
     }
 
     /// Give the request event to Python, as an event of this kind.

@@ -9,6 +9,7 @@ const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
 const client_response = @import("client_response.zig");
+const control_plane = @import("control_plane.zig");
 const lookup = @import("lookup.zig");
 const miss_of = @import("miss.zig");
 const origin_request = @import("origin_request.zig");
@@ -24,6 +25,7 @@ const Miss = miss_of.Miss;
 const wait_ms_max = 500;
 /// Compression steps per event loop iteration, which bounds the delay to cache hits.
 const compression_steps_max = 2;
+const timers_per_iteration_max = 64;
 
 /// Do as much as the miss can without waiting.
 fn runPhase(miss: *Miss) Handover!void {
@@ -53,14 +55,32 @@ fn runPhase(miss: *Miss) Handover!void {
 
 /// Run the current phase. The miss may be freed.
 pub fn advance(miss: *Miss) void {
-    // If the client has just left, its CLOSED event decides what happens.
-    const is_closing = miss.exchange != null and !miss.hasClient() and miss.stage != .filling;
-    if (is_closing) return;
+    if (isClosing(miss)) return;
+    if (miss.query) |*query| {
+        query.has_deferred_work = true;
+        return;
+    }
     runPhase(miss) catch miss.handOver();
     miss.destroyIfDone();
 }
 
-fn onFetchProgress(fetch: *Fetch) void {
+/// Whether the client has just left. Then its CLOSED event decides what happens.
+fn isClosing(miss: *const Miss) bool {
+    return miss.exchange != null and !miss.hasClient() and miss.stage != .filling;
+}
+
+/// Continue the miss that waits for this query, if it still does. It may be freed.
+pub fn onReply(context: *Context, query_id: u64, reply: ?[]const u8) void {
+    if (isClosing(context.queries.get(query_id) orelse return)) processEvents(context);
+    const miss = context.queries.get(query_id) orelse return;
+    const query = control_plane.takeQuery(miss).?;
+    if (query.has_deferred_work and miss.fetch != null) miss.setTimer(0);
+    var scratch = context.scratch();
+    query.on_reply(miss, &scratch, reply) catch miss.handOver();
+    miss.destroyIfDone();
+}
+
+pub fn onFetchProgress(fetch: *Fetch) void {
     advance(@ptrCast(@alignCast(fetch.context.?)));
 }
 
@@ -121,11 +141,21 @@ fn bufferUpload(miss: *Miss, blob: *events.Blob) void {
 /// Resume waiting requests and do a bounded amount of compression. Call once per iteration.
 pub fn runQueues(context: *Context) void {
     if (context.waiting.first != null) resumeWaiting(context);
+    runTimers(context);
     for (0..compression_steps_max) |_| {
         const miss = Miss.firstIn(&context.compressing) orelse break;
         miss.dequeue();
         miss.body.may_compress = true;
         advance(miss);
+    }
+}
+
+fn runTimers(context: *Context) void {
+    for (0..timers_per_iteration_max) |_| {
+        const miss = context.nextTimer() orelse return;
+        if (miss.deadline_ms.? > context.worker.loop.now_ms) return;
+        miss.cancelTimer();
+        if (miss.query) |query| onReply(context, query.id, null) else advance(miss);
     }
 }
 
@@ -152,11 +182,14 @@ fn resumeWaiting(context: *Context) void {
 /// Return how long the thread may sleep before `runQueues` has work, or null for no limit.
 pub fn sleepMs(context: *const Context) ?u64 {
     if (context.compressing.first != null) return 0;
-    return (Miss.firstIn(&context.waiting) orelse return null).queued_ms + wait_ms_max -| context.worker.loop.now_ms;
+    const timer_ms = if (context.nextTimer()) |miss| miss.deadline_ms.? else std.math.maxInt(u64);
+    const wait_ms = if (Miss.firstIn(&context.waiting)) |miss| miss.queued_ms + wait_ms_max else std.math.maxInt(u64);
+    return @min(timer_ms, wait_ms) -| context.worker.loop.now_ms;
 }
 
 /// Abort the misses without a client. All clients are closed, and the thread pool is idle.
 pub fn closeAll(context: *Context) void {
+    defer context.queries.clearAndFree(std.heap.c_allocator);
     processEvents(context);
     while (context.all.first) |node| {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));

@@ -6,6 +6,7 @@
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
+const control_plane = @import("control_plane.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Handover = @import("miss.zig").Handover;
 const Miss = @import("miss.zig").Miss;
@@ -22,7 +23,7 @@ const flood_interval_ms = 100;
 const numbers_bytes = 128;
 
 /// Record that the origin has responded and `command` is about to be sent. `reason` says why the
-/// response is or is not stored. A report consumes the request event.
+/// response is or is not stored.
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
     const context = miss.context;
     const now_ms = miss.loop().now_ms;
@@ -39,11 +40,12 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) 
     }
     const event = miss.event.?;
     if ((weight == 0 and event.event.serial == types.serial_unlogged) or !miss.mayNotifyPython()) return;
-    event.attachPayload(writePayload(miss, command, reason, weight) catch return);
-    miss.sendEvent(types.EventKind.report);
+    const payload = writePayload(miss, command, reason, weight) catch return;
+    defer allocator.free(payload.out);
+    control_plane.notify(miss, "fetch", payload.written());
 }
 
-fn writePayload(miss: *const Miss, command: *const Command, reason: []const u8, weight: u32) Handover![]const u8 {
+fn writePayload(miss: *const Miss, command: *const Command, reason: []const u8, weight: u32) Handover!Text {
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
     var payload = Text{ .out = try allocator.alloc(u8, numbers_bytes + miss.reason.len + reason.len + head.lines.len) };
@@ -60,7 +62,7 @@ fn writePayload(miss: *const Miss, command: *const Command, reason: []const u8, 
         @intFromBool(miss.is_background),
     }) |number| try payload.putWide(number);
     for ([_][]const u8{ miss.reason, reason, head.lines }) |text| try payload.putText(text);
-    return payload.written();
+    return payload;
 }
 
 /// Record that a body has failed after its response had started, or that the fill for `primary_key`

@@ -60,6 +60,24 @@ pub const Blob = struct {
         self.snapshot = snapshot;
     }
 
+    /// Copy a request into an event of another kind, without its exchange and snapshot. Also returns
+    /// the payload of the copy, for the caller to fill.
+    pub fn copyRequest(self: *const Blob, kind: u16, payload_bytes: usize) ?struct { *Blob, []u8 } {
+        const table = std.mem.sliceAsBytes(self.event.headers.?[0..self.event.header_count]);
+        const payload_at = table.len + self.event.data_length;
+        const copy = create(kind, null, payload_at + payload_bytes) orelse return null;
+        const bytes = copy.tail(payload_at + payload_bytes);
+        @memcpy(bytes[0..table.len], table);
+        @memcpy(bytes[table.len..payload_at], self.event.data.?);
+        copy.event = self.event;
+        copy.event.kind = kind;
+        copy.event.headers = @ptrCast(@alignCast(bytes.ptr));
+        copy.event.data = bytes.ptr + table.len;
+        copy.event.payload = bytes.ptr + payload_at;
+        copy.event.payload_length = payload_bytes;
+        return .{ copy, bytes[payload_at..] };
+    }
+
     /// Attach a malloc'd payload, which the event then owns.
     pub fn attachPayload(self: *Blob, payload: []const u8) void {
         self.event.payload = payload.ptr;

@@ -70,6 +70,7 @@ pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, write, end,
 
 /// NC_CONTROL_* in neurocache.h.
 pub const ControlOperation = enum(u32) {
+    reply,
     set_fetch_settings,
     set_sharing_nodes,
     find_fill,

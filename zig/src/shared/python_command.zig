@@ -23,6 +23,8 @@ pub const Kind = enum(u8) {
     wake,
     /// Apply a fetch command to the fetch whose ID is in `request`.
     fetch,
+    /// Reply to the query whose ID is in `request`.
+    reply,
 };
 
 /// Longest chunk header: 16 hex digits and CRLF. `suffix_bytes` is for the CRLF after the data.

@@ -1,0 +1,76 @@
+//! Messages from a miss to the Python control plane; neuro/engine/queries.py receives them.
+//!
+//! A message has a topic, a payload and a copy of the request. A notification is one-way. A query
+//! suspends the miss until Python replies or a deadline passes, so a stalled event loop can delay a
+//! request but never block it.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const events = @import("../proxy/request_events.zig");
+const Handover = @import("miss.zig").Handover;
+const Miss = @import("miss.zig").Miss;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const Text = @import("../proxy/head_writer.zig").Text;
+
+const allocator = std.heap.c_allocator;
+
+/// Limit on the messages that Python has not read yet, in case it stalls.
+const unread_messages_max = 4096;
+
+/// Continues a miss. `reply` is null if Python has not replied in time, and is valid during the call.
+pub const OnReply = *const fn (miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void;
+
+/// The query that a miss waits for.
+pub const Query = struct {
+    id: u64,
+    on_reply: OnReply,
+    /// Whether the fetch or the client made progress in the meantime.
+    has_deferred_work: bool = false,
+};
+
+/// Send a query and suspend the miss. `on_reply` runs in a later step, unless the miss finishes first.
+/// The query uses the miss's timer.
+pub fn query(miss: *Miss, topic: []const u8, payload: []const u8, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
+    _ = takeQuery(miss);
+    const id = miss.context.nextId();
+    try miss.context.queries.put(allocator, id, miss);
+    miss.query = .{ .id = id, .on_reply = on_reply };
+    miss.setTimer(if (isResponsive(miss) and send(miss, topic, id, payload)) timeout_ms else 0);
+}
+
+/// Send a notification. It is dropped if Python is far behind.
+pub fn notify(miss: *const Miss, topic: []const u8, payload: []const u8) void {
+    if (isResponsive(miss)) _ = send(miss, topic, 0, payload);
+}
+
+/// Send a notification even if Python is far behind. The caller must bound their number, for example
+/// to one per query that Python has received.
+pub fn notifyAlways(miss: *const Miss, topic: []const u8, payload: []const u8) void {
+    _ = send(miss, topic, 0, payload);
+}
+
+/// Whether Python keeps up with the messages.
+pub fn isResponsive(miss: *const Miss) bool {
+    return miss.loop().shared.unread_events.load(.monotonic) < unread_messages_max;
+}
+
+/// Stop waiting for the pending query, if there is one. A later reply is ignored.
+pub fn takeQuery(miss: *Miss) ?Query {
+    const pending = miss.query orelse return null;
+    _ = miss.context.queries.swapRemove(pending.id);
+    miss.query = null;
+    miss.cancelTimer();
+    return pending;
+}
+
+fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const u8) bool {
+    const length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len + payload.len;
+    const message, const buffer = miss.event.?.copyRequest(types.EventKind.report, length) orelse return false;
+    var text = Text{ .out = buffer };
+    for ([_]u64{ miss.id, query_id }) |id| text.putWide(id) catch unreachable;
+    text.putText(topic) catch unreachable;
+    text.put(payload) catch unreachable;
+    _ = miss.loop().shared.unread_events.fetchAdd(1, .monotonic);
+    events.sendToPython(miss.loop(), message);
+    return true;
+}
