@@ -65,6 +65,10 @@ class AdmissionRegistry:
             controller.limiter.add_listener(lambda: self._on_state_change(url))
         return controller
 
+    def list_overloaded(self) -> set[str]:
+        """Return the URLs of the origins that are overloaded."""
+        return {url for url, each in self._controllers.items() if each.limiter.is_overloaded}
+
     def make_site(self, rules: SiteRules, urls: Sequence[str]) -> PriorityClassifier:
         """Create the request classifier for a site, and register the site's origin URLs."""
         for url in urls:

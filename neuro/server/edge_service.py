@@ -28,6 +28,7 @@ from neuro.objects.cluster_blob_transfer import ClusterBlobs
 from neuro.objects.cluster_read_write import PeerObjects
 from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.peers.service import PeerService
+from neuro.peers.topology import Topology
 from neuro.prefetch.early_hints import SiteHints
 from neuro.prefetch.scheduler import PrefetchScheduler
 from neuro.proxy.active_fills import ActiveFills
@@ -169,6 +170,7 @@ class EdgeService:
         )
         self._notices = FillNotifier(self._engine.notify_fill)
         self.peers: PeerService | None = None
+        self.topology: Topology | None = None
         self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
         self.explainer = Explainer(lambda: self.sites, self._storage, self._collapser, clock)
         self._notes: dict[int, str] = {}
@@ -211,6 +213,9 @@ class EdgeService:
 
     def enable_peer_sharing(self, parts: PeerServiceParts) -> None:
         """Enable fetching misses from peers and serving objects to them. Call before `start`."""
+        self.topology = Topology(parts.settings.node, parts.control.metadata)
+        self.topology.list_origins = self._origins.keys
+        self.topology.list_overloaded = self.overload.list_overloaded
         self.peers = PeerService(
             parts,
             store=self._store,

@@ -48,6 +48,7 @@ from neuro.server.startup_resources import (
     warn_about_limits,
     warn_about_old_data_dir,
 )
+from neuro.tasks import keep_running
 from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.member_health_schema import MemberCollector
@@ -121,6 +122,7 @@ class Node:
         self.policy: TuningService | None = None
         self.https: HttpsService | None = None
         self._dns: DnsService | None = None
+        self._monitor: MemberMonitor | None = None
         self.last_summary: Mapping[str, Any] = {}
         self._settings_factory = EdgeSettingsBuilder("")
         self.edge_address = config.edge.bind
@@ -229,9 +231,13 @@ class Node:
         self, stack: contextlib.AsyncExitStack, edge: EdgeService, status: NodeStatus
     ) -> DnsService:
         """Start the readiness endpoint, the DNS service and the cluster-wide analytics."""
-        edge.serve_readiness(status.get_unready_reasons)
+
+        def list_reasons() -> list[str]:
+            return [*status.get_unready_reasons(), *["no_origin"] * self._cannot_fetch(edge)]
+
+        edge.serve_readiness(list_reasons)
         self._dns = dns = DnsService(
-            lambda: self._config, self.control, edge.port, lambda: not status.get_unready_reasons()
+            lambda: self._config, self.control, edge.port, lambda: not list_reasons()
         )
         dns.start()
         stack.push_async_callback(dns.close)
@@ -241,6 +247,12 @@ class Node:
         stack.push_async_callback(status.analytics.stop)
         return dns
 
+    def _cannot_fetch(self, edge: EdgeService) -> bool:
+        """Whether other nodes reach the origins, and this node reaches neither origins nor them."""
+        relays = set() if self._monitor is None else self._monitor.list_origin_relays()
+        peers = () if edge.topology is None else edge.topology.list_reachable_peers()
+        return bool(relays) and relays.isdisjoint(peers)
+
     def _monitor_members(
         self,
         stack: contextlib.AsyncExitStack,
@@ -249,7 +261,7 @@ class Node:
         dns: DnsService,
     ) -> None:
         """Start reporting this node's health to the cluster, and tracking that of the others."""
-        monitor = MemberMonitor(
+        self._monitor = monitor = MemberMonitor(
             self._config,
             self.control,
             sampler.health,
@@ -261,6 +273,9 @@ class Node:
         stack.push_async_callback(monitor.stop)
         status.list_members = monitor.list_members
         status.is_unregistered = lambda: monitor.is_unregistered
+        if self._edge is not None and (topology := self._edge.topology) is not None:
+            topology.read_reports = monitor.read_origin_reports
+            stack.callback(keep_running(topology.run, "topology").cancel)
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """Open the object store, and start its restore logger and capacity monitor."""

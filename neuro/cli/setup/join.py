@@ -34,12 +34,15 @@ from neuro.cluster.join.join_token import (
 )
 from neuro.cluster.pki.ca import encode_key, read_key
 from neuro.config.revision import is_shared
+from neuro.engine.settings import OriginSettings
+from neuro.peers.round_trips import measure_round_trips
 from neuro.raft import Options
 from neuro.units import format_address, parse_address
 
 CONTACT_S: Final = 15.0
 """If no leader has contacted the node by then, its ports are probably blocked."""
 JOIN_S: Final = 300.0
+_ORIGINS_CHECKED_MAX: Final = 32
 _REDEEMED_FILE_NAME: Final = "invitation"
 """File next to the key that holds the ID of the redeemed join token. The ID is not secret."""
 
@@ -118,8 +121,25 @@ def _join(home: Home, host: str, token: JoinToken) -> None:
             "with two voters, the cluster loses quorum if either fails; add a third node, or a "
             "witness with `neurocache ctl join-token create --witness`"
         )
+    _warn_about_unreachable_origins(status)
     service.print_delegation(removed=replaces)
     service.print_certificates(own.host)
+
+
+def _warn_about_unreachable_origins(status: Status) -> None:
+    origins = [OriginSettings(origin["url"]) for origin in status["origins"][:_ORIGINS_CHECKED_MAX]]
+    addresses = {
+        origin.url: format_address(origin.host, origin.port)
+        for origin in origins
+        if origin.socket_path is None
+    }
+    for url, round_trip_s in asyncio.run(measure_round_trips(addresses)).items():
+        if round_trip_s is None:
+            print(
+                f"warning: this host cannot connect to the origin {url}, so it will fetch through "
+                "other nodes; check the origin's address and firewall",
+                file=sys.stderr,
+            )
 
 
 def _redeem(home: Home, host: str, token: JoinToken) -> int:

@@ -313,6 +313,13 @@ class SiteConfig(OriginsConfig):
         "Allow refresh-ahead and prefetch for this site; see `[prediction]`",
         default=True,
     )
+    peer_scope: str = option(
+        choice("near", "cluster"),
+        "The nodes that share one origin request per object. `near` uses only peers that add "
+        "little latency, so each region fetches an object once. `cluster` uses all nodes, even if "
+        "that makes misses slower",
+        default="near",
+    )
     early_hints: bool = option(
         BOOLEAN,
         "Announce the stylesheets and scripts that a page loaded last time, in a `103 Early "

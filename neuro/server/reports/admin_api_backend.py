@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.service.membership_admin import MembershipAdmin
 from neuro.errors import RestartFailed
+from neuro.peers.round_trips import measure_round_trips
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.purge.request_parser import parse_document
 from neuro.server.reports.alerts import evaluate_alerts
-from neuro.server.reports.member_latency import measure_round_trips
 from neuro.server.reports.stats_sampler import OBJECTS_HOST
 from neuro.telemetry.access_log_tail import merge_streams, parse_filter, stream_events
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES, OUTCOMES, NodeMetrics

@@ -130,6 +130,20 @@ class MemberMonitor:
         )
         return evaluate_members(view)
 
+    def read_origin_reports(self) -> dict[int, MemberReport]:
+        """Return the reports of the running nodes. This node's has only its unreachable origins."""
+        leases = {} if self._plane is None else self._plane.list_leases()
+        reports = self._read_reports().items()
+        current = {n: each for n, each in reports if n in leases and each.epoch == leases[n].epoch}
+        return current | {self._node: MemberReport(origins_down=tuple(sorted(self._origins.down)))}
+
+    def list_origin_relays(self) -> set[int]:
+        """If this node reaches none of its origins, return the members that reach one of them."""
+        if not self._origins.are_all_down:
+            return set()
+        down, reports = set(self._origins.down), self.read_origin_reports()
+        return {node for node, report in reports.items() if down.intersection(report.origins_up)}
+
     def _list_roles(self) -> dict[int, MemberRole]:
         roles: dict[int, MemberRole] = {self._node: "node"}
         if self._store is None:
@@ -202,6 +216,7 @@ class MemberMonitor:
                 self._purge_sequences.clear()
                 self._purge_sequences.append(0)
             self._purge_sequences.append(plane.purges.last_sequence)
+            self._origins.probes_new_origins = len(leases) > 1
             self._origins.watched = {
                 url
                 for node, report in plane.read_reports().items()

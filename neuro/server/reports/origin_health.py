@@ -1,10 +1,10 @@
-"""Health of the origins as seen from this node, for status output and alerts only.
+"""Health of the origins as seen from this node, for status output, alerts and the choice of peers.
 
 Circuit breakers and health checks (`neuro.upstream`) decide where requests go, and a single origin
 has neither by default. This module therefore watches the request counters. If requests fail without
 any response, it opens test connections until one succeeds, so that the result stays correct after
-the traffic has stopped. An origin without failures is probed only if another member reports it
-down.
+the traffic has stopped. An origin without failures is probed only in a cluster: once when it is
+new, and whenever another member reports it down.
 """
 
 from __future__ import annotations
@@ -73,6 +73,11 @@ class _Origin:
     probe_round: int = 0
 
     @property
+    def is_new(self) -> bool:
+        """Whether the origin has neither responded nor been tested yet."""
+        return not (self.probe_round or self.samples[-1].responses)
+
+    @property
     def is_unreachable(self) -> bool:
         recent = self.samples[-1].since(self.samples[0])
         is_silent = not recent.responses and recent.origin_faults >= FAILURES_MIN
@@ -86,6 +91,8 @@ class OriginHealth:
         self._origins: dict[str, _Origin] = {}
         self.watched: Collection[str] = ()
         """URLs to probe even without failures, because another member cannot reach them."""
+        self.probes_new_origins = False
+        """Whether to test each origin once, before any request has to fail."""
         self.down: Collection[str] = ()
         """URLs of the origins that are unreachable or out of rotation, as of the last sample."""
 
@@ -134,7 +141,9 @@ class OriginHealth:
             due = [
                 (url, origin)
                 for url, origin in self._origins.items()
-                if origin.is_suspect or url in self.watched
+                if origin.is_suspect
+                or url in self.watched
+                or (self.probes_new_origins and origin.is_new)
             ]
             due = sorted(due, key=lambda item: item[1].probe_round)[:PROBES_MAX]
             for _, origin in due:

@@ -1,7 +1,7 @@
-"""Round-trip times from this node to the other members, measured on request.
+"""Round-trip times from this node to peers and origins.
 
-Each measurement is one TCP handshake with the member's peer port. The time comes from the kernel,
-so a busy event loop on either node does not affect it.
+Each measurement is one TCP handshake. The time comes from the kernel, so a busy event loop at
+either end does not affect it.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro.units import parse_address
 
@@ -20,9 +20,10 @@ TIMEOUT_S: Final = 2.0
 _TCP_INFO_RTT_US: Final = struct.Struct("=68xI")
 """`tcpi_rtt` in Linux's `struct tcp_info`."""
 _US_PER_S: Final = 1_000_000
+_Name = TypeVar("_Name")
 
 
-async def measure_round_trips(addresses: Mapping[int, str]) -> dict[int, float | None]:
+async def measure_round_trips(addresses: Mapping[_Name, str]) -> dict[_Name, float | None]:
     """Return the round-trip time in seconds to each `HOST:PORT`, or None if it is unreachable."""
     found = await asyncio.gather(*map(_measure, addresses.values()))
     return dict(zip(addresses, found, strict=True))

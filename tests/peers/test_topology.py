@@ -1,0 +1,53 @@
+"""The choice of peers by round-trip time and origin health."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from neuro.peers.topology import NetworkView, PeerRoute, choose_route
+
+ORIGIN, BACKUP = "http://origin", "http://backup"
+# Node 2 is in the same data center. Node 3 is nearer than the origin, and node 4 is not.
+VIEW = NetworkView(1, {2: 0.001, 3: 0.030, 4: 0.200}, {ORIGIN: 0.100})
+
+
+def route(*, is_cluster_wide: bool = False, **changes: Any) -> PeerRoute:
+    return choose_route(replace(VIEW, **changes), [[ORIGIN]], is_cluster_wide=is_cluster_wide)
+
+
+def test_only_near_nodes_own_keys() -> None:
+    assert route() == PeerRoute((1, 2), (2, 3, 4), far=frozenset({3, 4}), slow=frozenset({4}))
+
+
+def test_a_peer_within_5_ms_is_near_however_near_the_origin_is() -> None:
+    assert route(peers_s={2: 0.005, 3: 0.006}, origins_s={ORIGIN: 0.0}).owners == (1, 2)
+
+
+def test_a_peer_is_near_if_the_detour_is_small_compared_with_a_distant_origin() -> None:
+    assert route(peers_s={2: 0.010, 3: 0.020}, origins_s={ORIGIN: 0.300}).owners == (1, 2)
+
+
+def test_all_nodes_own_keys_on_request_or_while_the_origin_is_overloaded() -> None:
+    expected = PeerRoute((1, 2, 3, 4), (2, 3, 4), far=frozenset({3, 4}))
+    assert route(is_cluster_wide=True) == route(overloaded=[ORIGIN]) == expected
+
+
+def test_a_peer_that_cannot_reach_the_origin_is_skipped() -> None:
+    found = route(origins_down={2: [ORIGIN]})
+    assert (found.owners, found.fallbacks) == ((1,), (3, 4))
+
+
+def test_a_peer_that_reaches_the_backup_origin_stays_an_owner() -> None:
+    view = replace(VIEW, origins_down={2: [ORIGIN]})
+    assert choose_route(view, [[ORIGIN, BACKUP]], is_cluster_wide=False).owners == (1, 2)
+
+
+def test_a_node_without_the_origin_uses_the_nearest_peer_that_reaches_it() -> None:
+    found = route(origins_down={1: [ORIGIN], 2: [ORIGIN]}, origins_up={3: [ORIGIN], 4: [ORIGIN]})
+    assert (found.owners, found.fallbacks, found.is_origin_unreachable) == ((3,), (3, 4), True)
+
+
+def test_keys_keep_their_owners_if_the_origin_is_down_for_all() -> None:
+    found = route(origins_down={node: [ORIGIN] for node in (1, 2, 3, 4)})
+    assert found == PeerRoute((1, 2), far=frozenset({3, 4}))
