@@ -1,13 +1,14 @@
-//! Builds and sends the response head of a miss, with Cache-Status (RFC 9211).
+//! Builds the response head of a miss, with Cache-Status (RFC 9211), and sends stored bodies.
 //!
 //! downstream/response_commands.zig adds the framing and the site's delivery headers.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const http = @import("../http/headers.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
-const statuses = @import("../http/methods_and_statuses.zig");
-const validation = @import("../http/caching/validation.zig");
+const reply_of = @import("../http/caching/reply.zig");
+const object_of = @import("../arena/object_layout.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const cache_entry = @import("cache_entry.zig");
 const report = @import("report.zig");
@@ -15,17 +16,22 @@ const Command = @import("../shared/python_command.zig").Command;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
 const Miss = @import("miss.zig").Miss;
-const Object = @import("../arena/object_layout.zig").Object;
+const Object = object_of.Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 const Spec = @import("../slab/fill.zig").Spec;
 
 /// Well below the size of a thread's output buffer.
 const head_bytes_max = 32768;
+/// A multipart boundary is random, so that content cannot be crafted to contain it.
+const boundary_bytes = 16;
 const content_length = http.staticNames(&.{"content-length"});
 
 /// The cache status, named as in X-Cache.
 pub const Outcome = enum(u8) {
+    HIT = types.Outcome.hit,
+    PREFETCHED = types.Outcome.prefetched,
+    STALE = types.Outcome.stale,
     MISS = types.Outcome.miss,
     REVALIDATED = types.Outcome.revalidated,
     COLLAPSED = types.Outcome.collapsed,
@@ -34,8 +40,7 @@ pub const Outcome = enum(u8) {
 
 /// Create the command that starts a response. `parameter` ends its Cache-Status.
 pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16, headers: Headers, parameter: []const u8) Handover!*Command {
-    const origin_status = if (miss.fetch) |fetch| try scratch.print("; fwd-status={d}", .{fetch.reading.head.status}) else "";
-    const cache_status = try scratch.concat(&.{ head_writer.cache_name ++ "; fwd=", @tagName(miss.forward), origin_status, parameter });
+    const cache_status = try scratch.concat(&.{ head_writer.cache_name, try describeSource(miss, scratch, outcome), parameter });
     var all = try (try headers.without(scratch, .{content_length})).extend(scratch, &.{.{ .name = "Cache-Status", .value = cache_status }});
     if (miss.snapshot.site.flags & SiteFlag.x_cache != 0) all = try all.replace(scratch, .{ .name = "X-Cache", .value = @tagName(outcome) });
     const lines = try all.serialize(scratch);
@@ -45,26 +50,38 @@ pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16,
     return command;
 }
 
-/// Create the command for a response that is about to be stored. `headers` may have lines that are only
-/// for this client.
-pub fn headOfStored(miss: *const Miss, scratch: *Scratch, outcome: Outcome, headers: Headers, spec: *const Spec) Handover!*Command {
-    return conditionalHead(miss, scratch, outcome, spec.status, headers, spec.born, "; stored");
+fn describeSource(miss: *const Miss, scratch: *Scratch, outcome: Outcome) Scratch.Error![]const u8 {
+    if (outcome == .HIT or outcome == .PREFETCHED or outcome == .STALE) return "; hit";
+    const has_status = miss.fetch != null and miss.fetch.?.hasHead();
+    const origin_status = if (has_status) try scratch.print("; fwd-status={d}", .{miss.fetch.?.reading.head.status}) else "";
+    return scratch.concat(&.{ "; fwd=", @tagName(miss.forward), origin_status });
 }
 
-/// Like `head`, with Age, and as a 304 if the client's preconditions match.
-fn conditionalHead(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16, headers: Headers, born_s: u64, parameter: []const u8) Handover!*Command {
-    const now_s = miss.loop().wall_s;
-    const request = &miss.snapshot.request;
-    var is_not_modified = statuses.isSuccessful(status) and (request.has(.if_none_match) or request.has(.if_modified_since));
-    if (is_not_modified) {
-        var validators = validation.Validators.of(headers, @intCast(now_s));
-        validators.date_s = validators.date_s orelse @intCast(now_s);
-        is_not_modified = validation.isNotModified(miss.request.message.headers, validators, @intCast(now_s));
-    }
-    var sent = if (is_not_modified) try validation.notModifiedHeaders(scratch, headers) else headers;
-    sent = try sent.without(scratch, .{http.staticNames(&.{"age"})});
-    sent = try sent.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{now_s -| born_s}) }});
-    return head(miss, scratch, outcome, if (is_not_modified) 304 else status, sent, parameter);
+/// Create the command for a response that is about to be stored. `headers` may have lines that are only
+/// for this client.
+pub fn headOfStored(miss: *Miss, scratch: *Scratch, outcome: Outcome, headers: Headers, spec: *const Spec) Handover!*Command {
+    return conditionalHead(miss, scratch, outcome, .{ .status = spec.status, .headers = headers, .born_s = spec.born, .length = knownLength(spec.body_length) }, "; stored");
+}
+
+/// Like `head`, with Age, and after applying the client's preconditions and ranges. The command's offset
+/// and length select the body, unless this sets `miss.multipart`.
+pub fn conditionalHead(miss: *Miss, scratch: *Scratch, outcome: Outcome, stored: reply_of.Stored, parameter: []const u8) Handover!*Command {
+    const request = &miss.request;
+    var random: [boundary_bytes]u8 = @splat(0);
+    const has_ranges = std.mem.indexOfScalar(u8, request.message.headers.first("range") orelse "", ',') != null;
+    if (has_ranges and !sys.fillRandom(&random)) return error.OutOfMemory;
+    const reply = try reply_of.build(scratch, request.method, request.message.headers, stored, miss.loop().wall_s, &std.fmt.bytesToHex(random, .lower));
+    const parts = try miss.arena.allocator().dupe(reply_of.Part, reply.parts);
+    for (parts) |*part| part.framing = try miss.keep(part.framing);
+    miss.multipart = parts;
+    const command = try head(miss, scratch, outcome, reply.status, reply.headers, parameter);
+    command.response.offset = reply.offset;
+    command.response.length = reply.length orelse types.length_unknown;
+    return command;
+}
+
+fn knownLength(length: u64) ?u64 {
+    return if (length == types.length_unknown) null else length;
 }
 
 /// Send the response from the object that this miss has stored or is filling, and wake the waiters.
@@ -75,18 +92,42 @@ pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: []con
     const is_fresh = object.expires() > loop.wall_s;
     if (is_fresh) loop.shared.cache_locks.forgetUncacheable(miss.lock_key, loop.now_ms);
     miss.releaseLock(if (is_fresh) .retry_lookup else .fetch_separately);
-    miss.execute(command);
+    sendWithBody(miss, command);
 }
 
-/// Send the response that another request has fetched, and finish.
-pub fn sendCollapsed(miss: *Miss, scratch: *Scratch, object: *Object) Handover!void {
+pub const CachedOptions = struct {
+    outcome: Outcome,
+    /// The reason code. For a hit, any other than "fresh" is also the detail in Cache-Status.
+    reason: []const u8 = "fresh",
+};
+
+/// Serve a stored object or a fill in progress, and finish. The caller need not pin the object.
+pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: CachedOptions) Handover!void {
+    if (!miss.hasClient()) return miss.finish();
     const loop = miss.loop();
-    const command = try conditionalHead(miss, scratch, .COLLAPSED, object.status(), try cache_entry.readHeaders(scratch, object), object.born(), "; collapsed");
+    const command = try headOfCached(miss, scratch, object, knownLength(object.bodyLength()), options);
     attachBody(miss, command, object);
     if (object.state() == .live) loop.slab.touch(object);
     types.bump(&loop.stats.hits_native, 1);
     miss.finish();
-    miss.execute(command);
+    sendWithBody(miss, command);
+}
+
+/// Create the command that serves a stored object. `length` is that of the complete representation.
+pub fn headOfCached(miss: *Miss, scratch: *Scratch, object: *Object, length: ?u64, options: CachedOptions) Handover!*Command {
+    const is_prefetched = options.outcome == .HIT and object.state() == .live and miss.loop().slab.takePrefetched(object);
+    const is_purged = options.outcome == .STALE and object.flags() & object_of.flag_soft_purged != 0;
+    const detail = if (is_prefetched) "prefetched" else if (is_purged) "soft-purged" else options.reason;
+    const parameter = switch (options.outcome) {
+        .HIT, .PREFETCHED, .STALE => try scratch.print("; ttl={d}{s}", .{
+            @as(i64, object.expires()) - @as(i64, @intCast(miss.loop().wall_s)),
+            if (std.mem.eql(u8, detail, "fresh")) "" else try scratch.concat(&.{ "; detail=", detail }),
+        }),
+        .COLLAPSED => "; collapsed",
+        else => "; stored",
+    };
+    const stored = reply_of.Stored{ .status = object.status(), .headers = try cache_entry.readHeaders(scratch, object), .born_s = object.born(), .length = length };
+    return conditionalHead(miss, scratch, if (is_prefetched) .PREFETCHED else options.outcome, stored, parameter);
 }
 
 fn attachBody(miss: *const Miss, command: *Command, object: *Object) void {
@@ -94,7 +135,31 @@ fn attachBody(miss: *const Miss, command: *Command, object: *Object) void {
     slab.pin(object);
     command.object = object;
     command.response.object = slab.handleOf(object);
-    if (command.response.status == 304) command.response.length = 0;
+}
+
+/// Execute a command from `conditionalHead` that has its object.
+fn sendWithBody(miss: *const Miss, command: *Command) void {
+    if (miss.multipart.len == 0) return miss.execute(command);
+    const object = command.object.?;
+    defer miss.loop().slab.unpin(object);
+    command.object = null;
+    command.response.flags |= types.ResponseFlag.more;
+    miss.execute(command);
+    sendParts(miss, object) catch miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+}
+
+fn sendParts(miss: *const Miss, object: *Object) error{OutOfMemory}!void {
+    const slab = miss.loop().slab;
+    for (miss.multipart) |part| {
+        const framing = try miss.command(.write, part.framing);
+        framing.is_last = part.span.length == 0;
+        miss.execute(framing);
+        if (part.span.length == 0) return;
+        const bytes = try miss.command(.write, "");
+        slab.pin(object);
+        bytes.object, bytes.handle, bytes.offset, bytes.length = .{ object, slab.handleOf(object), part.span.offset, part.span.length };
+        miss.execute(bytes);
+    }
 }
 
 /// Forward the interim responses that have arrived (RFC 9110 section 15.2).

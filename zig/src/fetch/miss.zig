@@ -29,6 +29,7 @@ const LockResult = @import("../shared/cache_lock.zig").LockResult;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Object = @import("../arena/object_layout.zig").Object;
 const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
+const Part = @import("../http/caching/reply.zig").Part;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Text = @import("../proxy/head_writer.zig").Text;
 const Worker = @import("../downstream/thread_state.zig").Worker;
@@ -148,6 +149,8 @@ pub const Miss = struct {
     stale: ?*Object = null,
     /// Whether the origin request has the validators of `stale`.
     is_conditional: bool = false,
+    /// The layout of the response body, if the client gets several ranges.
+    multipart: []const Part = &.{},
 
     /// The origin request without its Host header, which depends on the origin.
     origin_request: struct { method: []const u8, line: []const u8, headers: []const u8 } = undefined,
