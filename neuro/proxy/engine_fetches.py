@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro import native
 from neuro.cache import WORDS, Outcome
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
-from neuro.engine.queries import Queries
+from neuro.engine.background_fetches import BackgroundFetches
+from neuro.engine.queries import Queries, Query
 from neuro.http.headers import Headers
 from neuro.proxy.client_exchange import ClientExchange
 from neuro.telemetry.spans import is_tracing
@@ -89,6 +90,8 @@ class EngineFetches:
         self._exchanges = exchanges
         self._engine = exchanges.engine
         self.queries = Queries(exchanges.engine)
+        self.queries.register("background-rejected", self._record_rejection)
+        self.background = BackgroundFetches(exchanges.engine)
         self._collapser = collapser
         self._router = router
         self._storage = storage
@@ -198,6 +201,8 @@ class EngineFetches:
         """Handle an event that belongs to no request."""
         if event.kind == FetchEventKind.LOCK_RELEASED:
             self._collapser.record_completion(event.payload, is_shared=event.number == 0)
+        elif event.kind == FetchEventKind.BACKGROUND_ENDED:
+            self.background.handle_result(event.number, event.payload)
         elif event.kind == FetchEventKind.BODY_ABORTED:
             if event.payload:
                 self._storage.decisions.record(event.payload, "NOT-STORED", "incomplete")
@@ -205,6 +210,12 @@ class EngineFetches:
                 _log.info("origin response interrupted", extra={"reason": event.data.decode()})
         else:
             self._exchanges.handle_event(event)
+
+    def _record_rejection(self, query: Query) -> None:
+        status, origin = PackedReader(query.payload).read_integers(2)
+        reason = "background_fetch_rejected" if status < _SERVER_ERRORS else "origin_error"
+        url = self._exchanges.pools[origin].settings.url
+        self._storage.decisions.record(query.request.key, "FAILED", reason, 0, url)
 
     def record_report(self, event: RequestEvent, payload: bytes) -> str:
         """Record a fetch of the engine, and return its reason code for the access log."""

@@ -44,7 +44,7 @@ pub fn execute(worker: *Worker, command: *Command) void {
         .finish => finish(worker, exchange),
         .abort => teardown.close(worker, exchange.link),
         .tunnel => beginTunnel(worker, exchange, command),
-        .resume_body, .wake, .fetch, .reply => unreachable,
+        .resume_body, .wake, .fetch, .reply, .background => unreachable,
     }
     command.destroy();
 }

@@ -17,6 +17,7 @@ const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
 const session_of = @import("../downstream/multiplexed_session.zig");
 const tunnel = @import("../downstream/tunnel.zig");
+const background = @import("../fetch/background.zig");
 const fetch_phases = @import("../fetch/phases.zig");
 const connection_of = @import("../upstream/connection.zig");
 const python_fetch = @import("../upstream/python_fetch.zig");
@@ -169,6 +170,7 @@ pub const Thread = struct {
             const command: *Command = @fieldParentPtr("node", node);
             switch (command.kind) {
                 .fetch => python_fetch.execute(&self.fetches, command),
+                .background => background.execute(&self.misses, command.request, command.data()),
                 .reply => fetch_phases.onReply(&self.misses, command.request, command.data()),
                 else => {
                     commands.execute(&self.worker, command);

@@ -10,6 +10,7 @@ const forwarding = @import("../http/proxying/forwarding.zig");
 const reply_of = @import("../http/caching/reply.zig");
 const object_of = @import("../arena/object_layout.zig");
 const head_writer = @import("../proxy/head_writer.zig");
+const background = @import("background.zig");
 const cache_entry = @import("cache_entry.zig");
 const report = @import("report.zig");
 const Command = @import("../shared/python_command.zig").Command;
@@ -89,6 +90,7 @@ pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: []con
     const loop = miss.loop();
     attachBody(miss, command, object);
     report.recordResponse(miss, command, reason);
+    background.recordStored(miss, object);
     const is_fresh = object.expires() > loop.wall_s;
     if (is_fresh) loop.shared.cache_locks.forgetUncacheable(miss.lock_key, loop.now_ms);
     miss.releaseLock(if (is_fresh) .retry_lookup else .fetch_separately);

@@ -13,6 +13,7 @@ const object_of = @import("../arena/object_layout.zig");
 const change_feed = @import("../slab/change_feed.zig");
 const request_rules = @import("../rules/origin/request.zig");
 const shareability = @import("../proxy/credentialed_request_check.zig");
+const background = @import("background.zig");
 const Handover = @import("miss.zig").Handover;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
@@ -53,6 +54,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     // for the pending purge to match.
     const is_purging = locks.is_purging.load(.seq_cst);
     const found = try find(miss, scratch);
+    if (miss.is_background and !background.isNeeded(miss, found.object)) return .skip;
     var stale: ?*Object = null;
     if (found.object) |object| {
         const meta = try readMetadata(scratch, object);
@@ -64,7 +66,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
             setForward(miss, .bypass);
         } else if (try planReuse(miss, scratch, object, &meta)) |final| return final else stale = object;
     } else setForward(miss, if (found.has_marker) .@"vary-miss" else .@"uri-miss");
-    if (miss.is_background and stale == null) return .skip;
+    if (miss.is_background) try background.anonymize(miss, scratch, if (stale) |object| (try readMetadata(scratch, object)).vary_names else miss.snapshot.site.key.selecting_names);
     // Python forwards the HEAD, and then fetches a cacheable response in the background.
     if (miss.snapshot.request.method == .head and stale == null) return error.Unsupported;
 
@@ -84,7 +86,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
             return .wait;
         }
     }
-    if (miss.is_background and !miss.has_lock) return .skip;
+    if (miss.is_background and !(miss.has_lock and background.tryAcquireSlot(miss))) return .skip;
     locks.beginFetch(miss.lock_key);
     miss.uses_cache = true;
     if ((try find(miss, scratch)).object != found.object) return null;
@@ -135,7 +137,7 @@ fn planReuse(miss: *Miss, scratch: *Scratch, object: *Object, meta: *const Metad
     }, @intCast(miss.loop().wall_s), &settings.policy);
     const is_filling = object.state() != .live;
     if (miss.is_background) {
-        if (decision.reason == .fresh or is_filling) return .skip;
+        if (is_filling) return .skip;
     } else if (decision.reason == .fresh and (is_filling or miss.wait_count > 0)) {
         return .{ .serve = object };
     } else if (decision.is_allowed or is_filling) return error.Unsupported;
@@ -143,7 +145,6 @@ fn planReuse(miss: *Miss, scratch: *Scratch, object: *Object, meta: *const Metad
 
     miss.forward = if (miss.is_background or decision.reason == .stale) .stale else .request;
     miss.reason = decision.reason.code();
-    if (miss.is_background) miss.request = try request_rules.anonymize(scratch, miss.request, meta.vary_names);
     return null;
 }
 

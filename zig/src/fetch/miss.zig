@@ -13,6 +13,7 @@ const events = @import("../proxy/request_events.zig");
 const commands = @import("../downstream/response_commands.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const python = @import("../upstream/python_fetch.zig");
+const background = @import("background.zig");
 const control_plane = @import("control_plane.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
@@ -129,7 +130,7 @@ pub const Miss = struct {
     upload: std.ArrayList(u8) = .empty,
     is_upload_complete: bool,
     is_handed_over: bool = false,
-    has_background_slot: bool = false,
+    background: background.State = .{},
 
     forward: Forward = .@"uri-miss",
     /// The reason code for going to the origin.
@@ -196,11 +197,11 @@ pub const Miss = struct {
         self.dequeue();
         self.cancelTimer();
         _ = control_plane.takeQuery(self);
+        background.finish(self);
         self.endFill();
         self.releaseLock(.retry_lookup);
         self.endFetch();
         self.body.deinit();
-        self.releaseBackgroundSlot();
         if (self.attempts) |*attempts| attempts.cancel();
         self.stopUsingCache();
     }
@@ -230,11 +231,6 @@ pub const Miss = struct {
         self.counted_origin = null;
         _ = origin.fast_path_count.fetchSub(1, .seq_cst);
         if (origin.is_scarce.load(.seq_cst)) self.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
-    }
-
-    fn releaseBackgroundSlot(self: *Miss) void {
-        if (self.has_background_slot) _ = self.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
-        self.has_background_slot = false;
     }
 
     /// Release the cache lock if this miss holds it, and wake the requests that wait for it.
@@ -325,7 +321,7 @@ pub const Miss = struct {
     /// Give the request event to Python, as an event of this kind.
     pub fn sendEvent(self: *Miss, kind: u16) void {
         const event = self.event.?;
-        self.releaseBackgroundSlot();
+        background.finish(self);
         self.event = null;
         event.event.kind = kind;
         if (kind != types.EventKind.request) _ = self.loop().shared.unread_events.fetchAdd(1, .monotonic);

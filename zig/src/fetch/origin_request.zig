@@ -60,10 +60,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
     const set: *origin_set.OriginSet = @ptrFromInt(routeOf(miss).origin_set);
     // Python serves the stale response at once.
     if (miss.stale != null and !miss.is_background and set.isUnresponsive(now_ms)) return error.Unsupported;
-    if (miss.is_background) {
-        miss.has_background_slot = true;
-        if (snapshot.settings.background_slots.fetchSub(1, .monotonic) <= 0) return miss.finish();
-    }
+    if (miss.background.kind == .peer_copy) return miss.finish();
     try serialize(miss, scratch, try planHeaders(miss, scratch));
     try keepRequest(miss);
     const method = miss.origin_request.method;

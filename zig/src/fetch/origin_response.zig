@@ -14,6 +14,7 @@ const catalog = @import("../slab/object_registration.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const response_rules = @import("../rules/origin/response.zig");
 const fetch_of = @import("../upstream/fetch.zig");
+const background = @import("background.zig");
 const cache_entry = @import("cache_entry.zig");
 const cache_fill = @import("cache_fill.zig");
 const client_response = @import("client_response.zig");
@@ -52,6 +53,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
         try checkInvalidation(miss, scratch, response.evaluated);
         return passthrough.begin(miss, scratch, &response, miss.reason);
     }
+    if (!background.acceptsStatus(miss, head.status)) return pass(miss, scratch, &response, background.rejected_reason, false);
     if (head.status == 304 and miss.is_conditional) return update(miss, scratch, &response, stored.?);
     if (try isForOneClient(miss, scratch, response.evaluated, &.{})) return pass(miss, scratch, &response, "unkeyed-header", true);
     if (head.status == 304) return pass(miss, scratch, &response, "client-precondition", false);
@@ -65,6 +67,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
     switch (outcome) {
         .store => |*decided| if (!startBuffering(miss)) try store(miss, scratch, &response, &decided.entry, decided.reason),
         .pass => |reason| {
+            if (background.isAnonymous(miss)) return pass(miss, scratch, &response, reason.code(), false);
             const is_definite = evaluation.describesResource(head.status, miss.forward == .request) and !miss.request.message.headers.has("authorization");
             // Python deletes the superseded response, and tells the staleness budget.
             if (miss.stale != null and is_definite and !miss.request.message.isPersonal()) return error.Unsupported;
@@ -80,9 +83,9 @@ fn needsPython(miss: *const Miss, received: Headers) bool {
     if (!miss.uses_cache) return false;
     if (head.status == 206 or head.status == 416 or (head.content_length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return true;
     if (received.has("content-digest") or received.has("repr-digest")) return true;
-    const stale = miss.stale orelse return false;
+    if (miss.stale == null) return false;
     if (head.status == 304) return received.has("set-cookie") or received.has("set-cookie2");
-    return head.status >= 500 or (miss.is_background and head.status != stale.status());
+    return head.status >= 500 and !miss.is_background;
 }
 
 fn applySiteRules(miss: *Miss, scratch: *Scratch, received: Headers, stored: ?Headers) Handover!Transformed {
@@ -153,7 +156,7 @@ fn startBuffering(miss: *Miss) bool {
 
 /// Forward a response that is not stored. With `is_hit_for_miss`, requests for its key stop collapsing.
 fn pass(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8, is_hit_for_miss: bool) Handover!void {
-    if (miss.is_background) return error.Unsupported;
+    if (miss.is_background) return background.reject(miss);
     // The client's preconditions were not forwarded, so Python evaluates them.
     const now_s: i64 = @intCast(miss.loop().wall_s);
     if (miss.may_collapse and validation.isNotModified(miss.request.message.headers, .of(response.headers, now_s), now_s)) return error.Unsupported;

@@ -52,10 +52,15 @@ pub const Blob = struct {
 
     /// Attach the current request and its decision to its REQUEST event.
     pub fn attachSnapshot(self: *Blob, loop: *const LoopContext, request: *const Request, site: *const site_table.Site, settings: *FetchSettings) error{OutOfMemory}!void {
-        const decision = try loop.evaluation.decision.createCopy();
+        try self.attachCopyOf(.{ .request = request.*, .table = @constCast(loop.sites), .site = site, .settings = settings, .decision = &loop.evaluation.decision });
+    }
+
+    fn attachCopyOf(self: *Blob, source: Snapshot) error{OutOfMemory}!void {
+        const decision = try source.decision.createCopy();
         errdefer decision.destroyCopy();
         const snapshot = try std.heap.c_allocator.create(Snapshot);
-        snapshot.* = .{ .request = request.*, .table = loop.sites.retain(), .site = site, .settings = settings, .decision = decision };
+        snapshot.* = source;
+        snapshot.table, snapshot.decision = .{ source.table.retain(), decision };
         rebaseRequest(&snapshot.request, &self.event);
         self.snapshot = snapshot;
     }
@@ -76,6 +81,24 @@ pub const Blob = struct {
         copy.event.payload = bytes.ptr + payload_at;
         copy.event.payload_length = payload_bytes;
         return .{ copy, bytes[payload_at..] };
+    }
+
+    /// Copy a REQUEST event with its snapshot. Returns null if out of memory.
+    pub fn copyWithSnapshot(self: *const Blob) ?*Blob {
+        const copy, _ = self.copyRequest(types.EventKind.request, 0) orelse return null;
+        copy.attachCopyOf(self.snapshot.?.*) catch {
+            copy.destroy();
+            return null;
+        };
+        return copy;
+    }
+
+    /// Turn a REQUEST event with a snapshot into a GET without a client.
+    pub fn detach(self: *Blob) void {
+        const request = &self.snapshot.?.request;
+        request.method, request.head.method = .{ .get, "GET" };
+        self.exchange = null;
+        self.event.serial = types.serial_unlogged;
     }
 
     /// Attach a malloc'd payload, which the event then owns.
@@ -116,6 +139,23 @@ pub fn sendRequest(loop: *LoopContext, exchange: *Exchange, blob: *Blob) void {
 
 /// Create a REQUEST event without emitting it. Returns null if out of memory.
 pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, is_known: bool) ?*Blob {
+    const blob = createWithoutClient(loop, request, key, hash) orelse return null;
+    exchange.generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
+    blob.exchange = exchange;
+    const event = &blob.event;
+    event.request = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | exchange.generation;
+    event.flags = flagsOf(exchange, request, is_known);
+    event.serial = exchange.account.access.serial;
+    event.peer_family = exchange.peer.client.address.family;
+    event.peer_address = exchange.peer.client.address.bytes;
+    event.peer_port = exchange.peer.port;
+    event.client_family = exchange.client.address.family;
+    event.client_address = exchange.client.address.bytes;
+    return blob;
+}
+
+/// Like `createRequest`, but without an exchange and addresses.
+pub fn createWithoutClient(loop: *const LoopContext, request: *const Request, key: []const u8, hash: Hash) ?*Blob {
     const head = request.head;
     const header_table_bytes = head.headers.len * @sizeOf(Field);
     const authority = request.authority.slice();
@@ -125,10 +165,7 @@ pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Re
         @intFromPtr(request.target.ptr) < @intFromPtr(head.bytes.ptr) + head.bytes.len;
     const outside: []const u8 = if (is_inside) "" else request.target;
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
-    const generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
-    const name = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | generation;
-    const blob = Blob.create(types.EventKind.request, exchange, header_table_bytes + data_bytes) orelse return null;
-    exchange.generation = generation;
+    const blob = Blob.create(types.EventKind.request, null, header_table_bytes + data_bytes) orelse return null;
     const event = &blob.event;
     const tail = blob.tail(header_table_bytes + data_bytes);
     @memcpy(tail[0..header_table_bytes], std.mem.sliceAsBytes(head.headers));
@@ -143,15 +180,12 @@ pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Re
     const target_at = if (is_inside) @intFromPtr(request.target.ptr) - @intFromPtr(head.bytes.ptr) else outside_at;
     event.* = .{
         .kind = types.EventKind.request,
-        .flags = flagsOf(exchange, request, is_known),
-        .request = name,
         .data = data.ptr,
         .data_length = data.len,
         .headers = @ptrCast(@alignCast(tail.ptr)),
         .header_count = @intCast(head.headers.len),
         .content_length = request.content_length,
         .received_ms = loop.wallUs() / 1000,
-        .serial = exchange.account.access.serial,
         .hash = .{ hash.lo, hash.hi },
         .method_length = @intCast(head.method.len),
         .target_offset = @intCast(target_at),
@@ -161,12 +195,7 @@ pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Re
         .key_offset = @intCast(key_at),
         .key_length = @intCast(key.len),
         .minor_version = head.minor_version,
-        .peer_family = exchange.peer.client.address.family,
-        .peer_address = exchange.peer.client.address.bytes,
-        .peer_port = exchange.peer.port,
         .scheme = @backingInt(request.scheme),
-        .client_family = exchange.client.address.family,
-        .client_address = exchange.client.address.bytes,
     };
     return blob;
 }
@@ -269,8 +298,7 @@ pub fn popLocal(loop: *LoopContext) ?*Blob {
 /// Queue a REQUEST event with a snapshot as a background revalidation, which has no client.
 pub fn sendRevalidation(loop: *LoopContext, blob: *Blob) void {
     _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
-    blob.exchange = null;
-    blob.event.serial = types.serial_unlogged;
+    blob.detach();
     loop.local_events.append(&blob.in_local);
 }
 

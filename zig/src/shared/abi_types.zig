@@ -63,7 +63,7 @@ pub const EventKind = struct {
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { resolve, verify, interim, head, body, sent, buffered, failed, body_aborted, lock_released, slot_freed, retried };
+pub const FetchEvent = enum(i16) { resolve, verify, interim, head, body, sent, buffered, failed, body_aborted, background_ended, lock_released, slot_freed, retried };
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
 pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, write, end, read, set_body_timeout, set_client, close };
@@ -77,6 +77,7 @@ pub const ControlOperation = enum(u32) {
     next_fill,
     invalidate_fills,
     charge_fill,
+    start_background,
     count_background,
     set_purge_sequence,
     set_purging,

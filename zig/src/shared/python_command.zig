@@ -25,6 +25,8 @@ pub const Kind = enum(u8) {
     fetch,
     /// Reply to the query whose ID is in `request`.
     reply,
+    /// Start a background fetch, whose ID is in `request`.
+    background,
 };
 
 /// Longest chunk header: 16 hex digits and CRLF. `suffix_bytes` is for the CRLF after the data.

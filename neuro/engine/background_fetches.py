@@ -1,0 +1,83 @@
+"""Commands that make the engine fetch a URL without a client (zig/src/fetch/background.zig)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from enum import IntEnum
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+from neuro.engine.abi_constants import Control, PackedReader, encode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from neuro.engine.internal_request_info import RequestInfo
+    from neuro.native import Engine
+
+Kind = Literal["prefetch", "refresh_ahead", "peer_copy"]
+
+
+class FetchOutcome(IntEnum):
+    """How a background fetch ended."""
+
+    SKIPPED = 0
+    """No request was sent: it is unnecessary, already in progress, or over the site's limit."""
+    FAILED = 1
+    STORED = 2
+    REVALIDATED = 3
+
+
+class FetchResult(NamedTuple):
+    """The result of a background fetch, once its body is complete."""
+
+    outcome: int = FetchOutcome.SKIPPED
+    status: int = 0
+    """The status of the response, or 0 if there was none."""
+    retry_after_s: int = 0
+    first_byte_us: int = 0
+    was_awaited: int = False
+    """Whether a client was waiting for the response when it arrived."""
+    body_bytes: int = 0
+    handle: int = 0
+    """Slab handle of the stored or revalidated object."""
+
+
+class BackgroundFetches:
+    """The background fetches that Python has started in one engine."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._ids = itertools.count(1)
+        self._pending: dict[int, asyncio.Future[FetchResult]] = {}
+
+    def start(
+        self,
+        kind: Kind,
+        request: RequestInfo,
+        headers: Iterable[tuple[bytes, bytes]],
+        *,
+        key: bytes,
+        skipped_tags: int,
+    ) -> asyncio.Future[FetchResult]:
+        """Start a fetch for a site that is open. Canceling the future does not stop it.
+
+        Args:
+            key: The primary cache key, or that of the variant to refresh.
+            skipped_tags: The site's rules with one of these tags do not apply.
+        """
+        lines = b"".join(b"%b: %b\r\n" % header for header in headers)
+        head = b"GET %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (request.target, request.authority, lines)
+        number, command = next(self._ids), encode((kind, request.scheme, key, head, skipped_tags))
+        result: asyncio.Future[FetchResult] = asyncio.get_running_loop().create_future()
+        if self._engine.control(Control.START_BACKGROUND, command, number=number) < 0:
+            result.set_result(FetchResult())
+        else:
+            self._pending[number] = result
+        return result
+
+    def handle_result(self, number: int, payload: bytes) -> None:
+        """Complete the future of the fetch with this ID."""
+        if not (result := self._pending.pop(number)).cancelled():
+            numbers = PackedReader(payload).read_integers(len(FetchResult._fields))
+            result.set_result(FetchResult._make(numbers))

@@ -1,0 +1,260 @@
+//! Fetches for which no client waits: background revalidations, prefetches and cache warming.
+//!
+//! Such a fetch is an ordinary miss without an exchange. Its response will be served to all clients, so
+//! neither this host nor the client that triggered it may influence it: the request is an anonymous GET.
+//!
+//! A response is accepted only if it is cacheable and has the status that clients got. An origin or its
+//! firewall may reject just the background request; the next client request shows whether the error is real.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const binary = @import("../shared/binary_reader.zig");
+const cache_control = @import("../http/caching/cache_control.zig");
+const request_of = @import("../http/request_semantics.zig");
+const request_parser = @import("../http/request_parser.zig");
+const response_parser = @import("../http/response_parser.zig");
+const catalog = @import("../slab/object_registration.zig");
+const purge = @import("../slab/purge.zig");
+const request_rules = @import("../rules/origin/request.zig");
+const events = @import("../proxy/request_events.zig");
+const cache_fill = @import("cache_fill.zig");
+const control_plane = @import("control_plane.zig");
+const Address = @import("../net/remote_address.zig").Address;
+const Context = @import("miss.zig").Context;
+const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+const Miss = @import("miss.zig").Miss;
+const Object = @import("../arena/object_layout.zig").Object;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const SliceLayout = @import("../slab/slice_layout.zig").Layout;
+
+/// The reason code of a response that is not accepted.
+pub const rejected_reason = "background_fetch_rejected";
+
+pub const Kind = enum {
+    /// Revalidate a stale response that a client has been served.
+    revalidation,
+    /// Fetch a missing or stale response, for example after a HEAD has shown that it is cacheable.
+    fill,
+    /// Like `fill`, for a predicted request.
+    prefetch,
+    /// Revalidate a response before it expires.
+    refresh_ahead,
+    /// Like `prefetch`, but only from a peer's cache and never from an origin.
+    peer_copy,
+};
+
+/// The result of a command. Mirrored in neuro/engine/background_fetches.py.
+const Result = struct {
+    outcome: enum { skipped, failed, stored, revalidated } = .skipped,
+    /// The status of the response, or 0 if there was none.
+    status: u16 = 0,
+    retry_after_s: u32 = 0,
+    first_byte_us: u64 = 0,
+    was_awaited: bool = false,
+    body_bytes: u64 = 0,
+    handle: u64 = 0,
+};
+
+pub const State = struct {
+    kind: Kind = .revalidation,
+    /// Python's ID for the command, until the result is sent. 0 if there is no command.
+    command_id: u64 = 0,
+    /// The key of the variant to refresh, and later that of the stored response.
+    key: []const u8 = "",
+    has_slot: bool = false,
+    result: Result = .{},
+
+    /// Whether no client request has triggered the fetch.
+    pub fn isPrefetch(self: *const State) bool {
+        return self.kind != .revalidation and self.kind != .fill;
+    }
+};
+
+// ---------------------------------------------------------------- starting
+
+/// Create a background GET from the request of another miss. It first runs in a later step, so the
+/// caller may adjust it, and must release its own cache lock. Returns null if out of memory.
+pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
+    return create(parent.context, parent.event.?.copyWithSnapshot() orelse return null, kind);
+}
+
+fn create(context: *Context, event: *events.Blob, kind: Kind) ?*Miss {
+    event.detach();
+    const miss = Miss.create(context, event) orelse {
+        event.destroy();
+        return null;
+    };
+    _ = miss.loop().shared.background_count.fetchAdd(1, .seq_cst);
+    miss.background.kind = kind;
+    miss.setTimer(0);
+    return miss;
+}
+
+/// Start a fetch for Python, which gets exactly one result for `id`.
+pub fn execute(context: *Context, id: u64, encoded: []const u8) void {
+    startCommand(context, id, encoded) catch sendResult(&context.worker.loop, id, .{});
+}
+
+const Command = struct {
+    kind: Kind,
+    scheme: request_of.Scheme,
+    /// A primary key, or the key of the variant to refresh.
+    key: []const u8,
+    /// The request in HTTP/1.1 syntax.
+    head: []const u8,
+    /// Tags of the rules that do not apply.
+    skipped_tags: u8,
+};
+
+fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
+    const loop = &context.worker.loop;
+    var scratch = context.scratch();
+    var reader = binary.Reader{ .bytes = encoded };
+    const command = try reader.value(Command, scratch.fixed.allocator());
+    var request = request_of.Request{ .scheme = command.scheme };
+    const table = try scratch.alloc(request_of.Header, request_parser.header_count_ceiling);
+    if (request_parser.parse(command.head, .{}, table, &request.head) != .complete) return error.Invalid;
+    if (request_of.interpret(&request) != 0 or request.hasBody() or request.is_upgrade or !request.head.is_encoded) return error.Invalid;
+    if (command.key.len > types.key_bytes_max) return error.Invalid;
+
+    const key = purge.primaryOf(command.key);
+    const host = loop.sites.findHost(request.authority.slice());
+    const settings = host.fetch_settings.load(.acquire) orelse return error.Invalid;
+    const address = anonymousAddress();
+    try loop.evaluation.evaluate(
+        host.site.rules,
+        .{ .request = &request, .key = key, .address = &address, .limiter = null, .now_s = loop.wall_s, .skipped_tags = command.skipped_tags },
+        &loop.rule_scratch,
+    );
+    if (loop.evaluation.decision.response != null or loop.evaluation.decision.bypasses_cache) return error.Invalid;
+
+    const event = events.createWithoutClient(loop, &request, key, loop.slab.hashKey(key)) orelse return error.OutOfMemory;
+    event.event.client_family, event.event.client_address = .{ address.family, address.bytes };
+    event.event.peer_family, event.event.peer_address = .{ address.family, address.bytes };
+    event.attachSnapshot(loop, &request, host.site, settings) catch |err| {
+        event.destroy();
+        return err;
+    };
+    const miss = create(context, event, command.kind) orelse return error.OutOfMemory;
+    miss.background.command_id = id;
+    miss.background.key = miss.arena.allocator().dupe(u8, command.key) catch "";
+}
+
+fn anonymousAddress() Address {
+    return Address.parse(request_rules.anonymous_address).?;
+}
+
+// ---------------------------------------------------------------- the request
+
+/// Whether the fetch is still needed, given the response or fill that its request selects.
+pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
+    const loop = miss.loop();
+    const kind = miss.background.kind;
+    const object = found orelse return kind != .revalidation and kind != .refresh_ahead;
+    if (object.state() != .live) return false;
+    const expires_s: u64 = object.expires();
+    return switch (kind) {
+        .refresh_ahead => loop.wall_s < expires_s and std.mem.eql(u8, object.key(), miss.background.key) and SliceLayout.of(object) == null,
+        .revalidation, .fill => loop.wall_s >= expires_s or loop.slab.needsRevalidation(object),
+        .prefetch, .peer_copy => loop.wall_s >= expires_s + object.staleWhileRevalidate() or loop.slab.needsRevalidation(object),
+    };
+}
+
+/// Remove what identifies the client from `miss.request`, except the headers that select the variant.
+pub fn anonymize(miss: *Miss, scratch: *Scratch, selecting_names: []const []const u8) Scratch.Error!void {
+    miss.request = try request_rules.anonymize(scratch, miss.request, selecting_names);
+    if (!miss.background.isPrefetch()) return;
+    // Sec-Purpose could make the origin respond differently.
+    const headers = &miss.request.message.headers;
+    headers.* = try headers.extend(scratch, &.{.{ .name = "NeuroCache-Purpose", .value = "prefetch" }});
+}
+
+/// Count the fetch toward the site's limit on background requests. Returns false if that is reached.
+pub fn tryAcquireSlot(miss: *Miss) bool {
+    if (miss.background.has_slot) return true;
+    miss.background.has_slot = true;
+    if (miss.snapshot.settings.background_slots.fetchSub(1, .monotonic) <= 0) return false;
+    miss.background.result.outcome = .failed;
+    return true;
+}
+
+// ---------------------------------------------------------------- the response
+
+/// Whether this is a background request of this node or of a peer.
+pub fn isAnonymous(miss: *const Miss) bool {
+    const event = &miss.event.?.event;
+    const address = anonymousAddress();
+    return miss.is_background or (event.client_family == address.family and std.mem.eql(u8, &event.client_address, &address.bytes));
+}
+
+/// Whether a response with this status may change the cache.
+pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
+    const stored = if (miss.stale) |stale| stale.status() else 200;
+    return status == (if (stored == 206) 200 else stored) or status == 206 or status == 304 or !isAnonymous(miss);
+}
+
+/// Whether a status describes the URL, as opposed to a busy or failing origin.
+pub fn isSpecificToUrl(status: u16) bool {
+    return status < 500 and status != 408 and status != 429;
+}
+
+/// Discard a response that is not accepted, and finish. The stored response stays in the cache.
+pub fn reject(miss: *Miss) void {
+    const status = miss.fetch.?.reading.head.status;
+    if (miss.attempts) |*attempts| if (!miss.fetch.?.isRefused()) attempts.succeed(miss.loop().now_ms);
+    // The page may be gone or private now, so the next client must wait for the origin.
+    if (miss.background.kind == .revalidation and isSpecificToUrl(status)) if (miss.stale) |stale| if (stale.expires() <= miss.loop().wall_s) {
+        _ = catalog.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeSince(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
+    };
+    control_plane.notify(miss, "background-rejected", std.mem.asBytes(&[_]u64{ status, @intFromPtr(miss.fetch.?.origin) }));
+    miss.finish();
+}
+
+/// Record that the response is stored in `object`, or is being stored. Call before releasing the lock.
+pub fn recordStored(miss: *Miss, object: *Object) void {
+    const state = &miss.background;
+    if (!state.isPrefetch()) return;
+    const loop = miss.loop();
+    const locks = &loop.shared.cache_locks;
+    if (loop.slab.arena.probe.isWritable() and SliceLayout.of(object) == null) object.setPrefetched();
+    state.key = miss.arena.allocator().dupe(u8, object.key()) catch return;
+    state.result.outcome = .stored;
+    state.result.was_awaited = locks.isAwaited(miss.lock_key, locks.lastRelease(miss.lock_key));
+}
+
+/// Release the slot and send the result. Call while the miss has its fetch. Idempotent.
+pub fn finish(miss: *Miss) void {
+    const state = &miss.background;
+    if (state.has_slot) _ = miss.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
+    state.has_slot = false;
+    if (state.command_id != 0) sendResult(miss.loop(), state.command_id, completeResult(miss));
+    state.command_id = 0;
+}
+
+fn completeResult(miss: *const Miss) Result {
+    var result = miss.background.result;
+    if (miss.fetch) |fetch| if (fetch.hasHead()) {
+        const head = &fetch.reading.head;
+        result.status, result.first_byte_us = .{ head.status, fetch.first_byte_us };
+        if (response_parser.Lines.find(head.lines, "retry-after")) |line| result.retry_after_s = cache_control.parseDeltaSeconds(line.value) orelse 0;
+    };
+    if (result.outcome != .stored) return result;
+    const slab = miss.loop().slab;
+    const key = miss.background.key;
+    result.outcome = .failed;
+    const object = slab.find(slab.hashKey(key), key) orelse return result;
+    result.handle = slab.handleOf(object);
+    if (result.status == 304) {
+        result.outcome = .revalidated;
+    } else if (object != miss.stale) {
+        result.outcome = .stored;
+        result.body_bytes = if (SliceLayout.of(object)) |layout| layout.slice_bytes else object.bodyLength();
+    }
+    return result;
+}
+
+fn sendResult(loop: *LoopContext, id: u64, result: Result) void {
+    const numbers = [_]u64{ @backingInt(result.outcome), result.status, result.retry_after_s, result.first_byte_us, @intFromBool(result.was_awaited), result.body_bytes, result.handle };
+    events.pushFetchEvent(loop, .{ .fetch_event = .background_ended, .number = id, .payload = std.mem.asBytes(&numbers) }) catch
+        @panic("out of memory queuing an event for Python");
+}
