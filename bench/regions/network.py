@@ -1,0 +1,116 @@
+"""A simulated wide area network: one network namespace per host, with delays between them.
+
+Each host has a TUN device, and a child process forwards the packets after half the round-trip time.
+Unlike a delaying proxy, this also delays TCP handshakes; unlike netem, it works on every kernel.
+The namespaces have no names, so they end with their processes. Requires root.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import heapq
+import multiprocessing
+import os
+import select
+import struct
+import subprocess
+import time
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+_CLONE_NEWNET: Final = 0x4000_0000
+_TUNSETIFF: Final = 0x4004_54CA
+_IFF_TUN_NO_PI: Final = 0x1001
+_DESTINATION_HOST_OFFSET: Final = 19
+"""The last byte of the destination address in an IPv4 header."""
+_FIRST_HOST: Final = 10
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def get_address(host: int) -> str:
+    """Return the IP address of a host."""
+    return f"10.77.0.{_FIRST_HOST + host}"
+
+
+def _check(result: int) -> None:
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _open_namespace() -> int:
+    return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+
+
+class Network:
+    """Hosts numbered from 0, with a round-trip time in milliseconds for each pair.
+
+    Raises:
+        OSError: Namespaces or TUN devices are not available.
+    """
+
+    def __init__(self, round_trips_ms: Mapping[tuple[int, int], float]) -> None:
+        self._count = 1 + max(map(max, round_trips_ms))
+        context = multiprocessing.get_context("fork")
+        self._delays_s = context.RawArray("d", self._count**2)
+        for pair, round_trip_ms in round_trips_ms.items():
+            self.set_link(*pair, round_trip_ms)
+        self._home = _open_namespace()
+        self._namespaces: list[int] = []
+        self._devices: list[int] = []
+        for host in range(self._count):
+            self._add_host(host)
+        self._forwarder = context.Process(target=self._forward, daemon=True)
+        self._forwarder.start()
+
+    def close(self) -> None:
+        """Stop forwarding, and release the namespaces."""
+        self._forwarder.kill()
+        self._forwarder.join()
+        for descriptor in (self._home, *self._namespaces, *self._devices):
+            os.close(descriptor)
+
+    def set_link(self, one: int, other: int, round_trip_ms: float | None) -> None:
+        """Set the round-trip time between two hosts. None drops all packets, as a firewall does."""
+        for index in (one * self._count + other, other * self._count + one):
+            self._delays_s[index] = -1 if round_trip_ms is None else round_trip_ms / 2_000
+
+    @contextlib.contextmanager
+    def enter(self, host: int) -> Iterator[None]:
+        """Create this thread's new sockets and processes on a host."""
+        _check(_libc.setns(self._namespaces[host], _CLONE_NEWNET))
+        try:
+            yield
+        finally:
+            _check(_libc.setns(self._home, _CLONE_NEWNET))
+
+    def _add_host(self, host: int) -> None:
+        _check(_libc.unshare(_CLONE_NEWNET))
+        self._namespaces.append(_open_namespace())
+        with self.enter(host):
+            self._devices.append(os.open("/dev/net/tun", os.O_RDWR))
+            request = struct.pack("16sH22x", b"wan", _IFF_TUN_NO_PI)
+            fcntl.ioctl(self._devices[host], _TUNSETIFF, request)
+            script = f"link set lo up\nlink set wan up\naddr add {get_address(host)}/24 dev wan\n"
+            subprocess.run(["ip", "-batch", "-"], input=script, text=True, check=True)
+
+    def _forward(self) -> None:
+        queue: list[tuple[float, int, int, bytes]] = []
+        order = count()
+        while True:
+            timeout_s = max(0.0, queue[0][0] - time.monotonic()) if queue else None
+            for device in select.select(self._devices, [], [], timeout_s)[0]:
+                packet = os.read(device, 65_536)
+                target = packet[_DESTINATION_HOST_OFFSET] - _FIRST_HOST
+                if packet[0] >> 4 != 4 or not 0 <= target < self._count:
+                    continue
+                delay_s = self._delays_s[self._devices.index(device) * self._count + target]
+                if delay_s >= 0:
+                    heapq.heappush(queue, (time.monotonic() + delay_s, next(order), target, packet))
+            while queue and queue[0][0] <= time.monotonic():
+                _, _, target, packet = heapq.heappop(queue)
+                os.write(self._devices[target], packet)
