@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 # The bits of `Flag` in zig/src/rules/site_table.zig.
 _X_CACHE: Final = 64
-_PYTHON_WITH_DIRECTIVES: Final = 128
+_RESPECTS_DIRECTIVES: Final = 128
 _NO_IMPLICIT_VARY: Final = {
     b"accept": 1_024,
     b"content-type": 2_048,
@@ -176,7 +176,7 @@ class SiteRules:
         self.handled_vary = frozenset(name for name, is_so in handled.items() if is_so)
         """Names in an origin's `Vary` that the key settings or the CORS rules stand in for."""
         self._classify_request_headers()
-        flags = (_X_CACHE * self.x_cache) | (_PYTHON_WITH_DIRECTIVES * obeys_directives)
+        flags = (_X_CACHE * self.x_cache) | (_RESPECTS_DIRECTIVES * obeys_directives)
         flags |= sum(
             flag for name, flag in _NO_IMPLICIT_VARY.items() if name not in self.vary_names
         )

@@ -7,27 +7,36 @@ const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const http = @import("../http/headers.zig");
 const metadata = @import("../http/caching/metadata.zig");
+const request_plan = @import("../http/caching/request_plan.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const vary = @import("../http/caching/vary.zig");
 const object_of = @import("../arena/object_layout.zig");
+const catalog = @import("../slab/object_registration.zig");
+const quarantine = @import("../slab/maintenance/corruption_check.zig");
+const implicit_vary = @import("../rules/implicit_vary.zig");
 const change_feed = @import("../slab/change_feed.zig");
 const request_rules = @import("../rules/origin/request.zig");
 const shareability = @import("../proxy/credentialed_request_check.zig");
 const background = @import("background.zig");
+const client_response = @import("client_response.zig");
+const verification = @import("verification.zig");
 const Handover = @import("miss.zig").Handover;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
 const Miss = @import("miss.zig").Miss;
 const Object = object_of.Object;
+const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// A request waits a second time if the first response was another variant, was invalidated or failed.
 const waits_max = 2;
 const attempts_max = 3;
+/// Variants that a request reads in search of its language. The most common ones were stored first.
+const language_candidates_max = 32;
 
-pub const Plan = union(enum) {
-    /// Serve this response, which another request has fetched. It is valid in this iteration.
-    serve: *Object,
+pub const Plan = enum {
+    /// The request has been served, or something else will continue it.
+    handled,
     wait,
     fetch,
     /// A background revalidation is no longer needed.
@@ -37,7 +46,7 @@ pub const Plan = union(enum) {
 /// Decide what to do with a request, and record in `miss` what a fetch needs.
 pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
     miss.purge_sequence = miss.loop().shared.cache_locks.purge_sequence.load(.seq_cst);
-    if (try bypassesCache(miss)) return .fetch;
+    if (bypassesCache(miss)) return .fetch;
     for (0..attempts_max) |_| {
         if (try tryPlan(miss, scratch)) |result| return result;
         miss.releaseLock(.retry_lookup);
@@ -48,33 +57,43 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
 
 /// Returns null if another thread has changed the object or released its lock in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
+    // Read this after the sequence number and before the lookup.
+    miss.found_during_purge = miss.loop().shared.cache_locks.is_purging.load(.seq_cst);
+    const found, const decision = try findAndDecide(miss, scratch);
+    if (found.object) |object| {
+        if (object.flags() & object_of.flag_needs_python != 0 and found.meta.complete_length != 0) return error.Unsupported;
+        if (decision.action != .fetch and try verification.mustWait(miss, object)) return .handled;
+    }
+    if (miss.is_background) {
+        if (decision.action == .serve_fresh or decision.action == .fetch or found.isFilling()) return .skip;
+        miss.request = try request_rules.anonymize(scratch, miss.request, found.meta.vary_names);
+    } else if (decision.action.serves()) {
+        try serve(miss, scratch, &found, decision);
+        return .handled;
+    } else if (decision.action == .reject) return error.Unsupported;
+
+    miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
+    miss.reason = decision.reason;
+    miss.may_collapse = decision.may_collapse or miss.is_background;
+    const stale = if (decision.action == .fetch) null else found.object;
+    if (!miss.is_background) {
+        // A range miss is fetched in slices.
+        if (miss.request.message.headers.has("range")) return error.Unsupported;
+        if (stale != null and miss.snapshot.settings.has_staleness_budget) return error.Unsupported;
+        if (miss.snapshot.request.method == .head and stale == null) return error.Unsupported;
+    }
+    return collapse(miss, scratch, &found, stale);
+}
+
+/// Take the cache lock, or wait for the request that has it.
+fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Handover!?Plan {
     const loop = miss.loop();
     const locks = &loop.shared.cache_locks;
-    // Read this after the sequence number and before the lookup. A revalidated copy would be too new
-    // for the pending purge to match.
-    const is_purging = locks.is_purging.load(.seq_cst);
-    const found = try find(miss, scratch);
-    if (miss.is_background and !background.isNeeded(miss, found.object)) return .skip;
-    var stale: ?*Object = null;
-    if (found.object) |object| {
-        const meta = try readMetadata(scratch, object);
-        if (is_purging or loop.slab.needsRevalidation(object)) return error.Unsupported;
-        if (!std.mem.eql(u8, meta.rules_digest, miss.snapshot.settings.rules_digest)) return error.Unsupported;
-        // Credentials and cookies that a rule removes do not count.
-        const message = miss.request.message;
-        if (!shareability.audienceOf(object).includes(message.headers.has("authorization"), message.has_session_cookie)) {
-            setForward(miss, .bypass);
-        } else if (try planReuse(miss, scratch, object, &meta)) |final| return final else stale = object;
-    } else setForward(miss, if (found.has_marker) .@"vary-miss" else .@"uri-miss");
-    if (miss.is_background) try background.anonymize(miss, scratch, if (stale) |object| (try readMetadata(scratch, object)).vary_names else miss.snapshot.site.key.selecting_names);
-    // Python forwards the HEAD, and then fetches a cacheable response in the background.
-    if (miss.snapshot.request.method == .head and stale == null) return error.Unsupported;
-
     const key = miss.primaryKey();
     const url_hash = miss.event.?.event.hash[0];
     miss.collapse_key = try miss.arena.allocator().dupe(u8, try request_rules.collapseKey(scratch, miss.request));
     miss.lock_key = .{ .url = url_hash, .collapse = if (miss.collapse_key.len == key.len) url_hash else loop.slab.hashKey(miss.collapse_key).lo };
-    miss.may_collapse = !miss.request.message.headers.has("authorization") and locks.uncacheableForMs(miss.lock_key, loop.now_ms) == 0;
+    miss.may_collapse = miss.may_collapse and locks.uncacheableForMs(miss.lock_key, loop.now_ms) == 0;
     if (miss.may_collapse) {
         try checkOwnership(miss, stale != null);
         miss.has_lock = locks.tryLock(miss.lock_key, miss.purge_sequence);
@@ -89,7 +108,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     if (miss.is_background and !(miss.has_lock and background.tryAcquireSlot(miss))) return .skip;
     locks.beginFetch(miss.lock_key);
     miss.uses_cache = true;
-    if ((try find(miss, scratch)).object != found.object) return null;
+    if (try hasChanged(miss, scratch, found)) return null;
     if (stale) |object| loop.slab.pin(object);
     miss.stale = stale;
     return .fetch;
@@ -100,33 +119,67 @@ fn mayWait(miss: *const Miss) bool {
     return miss.wait_count == 0 or miss.loop().shared.cache_locks.lastRelease(miss.lock_key).result == .retry_lookup;
 }
 
-fn setForward(miss: *Miss, forward: @FieldType(Miss, "forward")) void {
-    miss.forward = forward;
-    miss.reason = @tagName(forward);
-}
-
-fn bypassesCache(miss: *Miss) Handover!bool {
+fn bypassesCache(miss: *Miss) bool {
     const snapshot = miss.snapshot;
-    if (snapshot.decision.bypasses_cache) {
-        miss.forward = .bypass;
-        miss.reason = "rule";
-        return true;
-    }
-    const reason = reuse.findBypassReason(miss.request.method, miss.request.message.headers, snapshot.request.hasBody()) orelse {
-        // A range miss is fetched in slices.
-        return if (snapshot.request.has(.range) and !miss.is_background) error.Unsupported else false;
-    };
-    if (reason != .method) return error.Unsupported;
-    setForward(miss, .method);
+    const reason = reuse.findBypassReason(miss.request.method, miss.request.message.headers, snapshot.request.hasBody());
+    miss.reason = if (snapshot.request.is_upgrade) "upgrade" else if (snapshot.decision.bypasses_cache) "rule" else (reason orelse return false).code();
+    miss.forward = if (std.mem.eql(u8, miss.reason, "method")) .method else .bypass;
     return true;
 }
 
-/// Return the plan if a stored response makes a fetch unnecessary. Otherwise, record why it is
-/// revalidated and return null.
-fn planReuse(miss: *Miss, scratch: *Scratch, object: *Object, meta: *const Metadata) Handover!?Plan {
-    const settings = miss.snapshot.settings;
-    const message = &miss.request.message;
-    const decision = try reuse.decide(scratch, message.headers, .{
+fn serve(miss: *Miss, scratch: *Scratch, found: *const Found, decision: request_plan.Plan) Handover!void {
+    if (decision.action == .serve_and_revalidate) return error.Unsupported;
+    // Variants are unreachable without their marker.
+    if (found.marker) |marker| miss.loop().slab.touch(marker);
+    const is_collapsed = miss.wait_count > 0 or found.isFilling();
+    const outcome: client_response.Outcome = if (is_collapsed) .COLLAPSED else if (decision.action == .serve_fresh) .HIT else .STALE;
+    try client_response.sendCached(miss, scratch, found.object.?, .{ .outcome = outcome, .reason = decision.reason });
+}
+
+/// Find the response for the request, and decide what to do with it.
+fn findAndDecide(miss: *const Miss, scratch: *Scratch) Scratch.Error!struct { Found, request_plan.Plan } {
+    const snapshot = miss.snapshot;
+    const message = miss.request.message;
+    // A browser prefetch may use the response for normal requests; see proxy/browser_prefetch.zig.
+    if (message.has_implicit_vary and !miss.is_background and implicit_vary.isBrowserPrefetch(&snapshot.request, snapshot.site.flags)) {
+        var normal = message;
+        normal.uri.len -= implicit_vary.key_suffix.len;
+        normal.has_implicit_vary = false;
+        const found = try find(miss, scratch, normal, .with_fills);
+        const decision = try decide(miss, scratch, normal, &found);
+        if (decision.action == .serve_fresh) return .{ found, decision };
+    }
+    const newest = try find(miss, scratch, message, .with_fills);
+    const decision = try decide(miss, scratch, message, &newest);
+    if (decision.action.serves() or !newest.isFilling()) return .{ newest, decision };
+    // Only a complete object can be revalidated.
+    const stored = try find(miss, scratch, message, .stored_only);
+    return .{ stored, try decide(miss, scratch, message, &stored) };
+}
+
+fn decide(miss: *const Miss, scratch: *Scratch, request: Request, found: *const Found) Scratch.Error!request_plan.Plan {
+    const snapshot = miss.snapshot;
+    var message = request;
+    // The directives of the client that has caused a background request do not apply to it.
+    if (miss.is_background) message.headers = try message.headers.without(scratch, .{http.staticNames(&.{ "cache-control", "pragma" })});
+    return request_plan.decide(scratch, &.{
+        .request = message,
+        .is_image = snapshot.site.key.images.appliesTo(&snapshot.request),
+        .stored = if (found.object) |object| .{
+            .head = object.headers(),
+            .meta = found.meta,
+            .freshness = freshnessOf(object, &found.meta),
+            .audience = shareability.audienceOf(object),
+            .needs_revalidation = !found.isFilling() and miss.loop().slab.needsRevalidation(object),
+        } else null,
+        .has_marker = found.marker != null,
+        .rules_digest = snapshot.settings.rules_digest,
+        .now_s = @intCast(miss.loop().wall_s),
+    }, &snapshot.settings.policy);
+}
+
+pub fn freshnessOf(object: *const Object, meta: *const Metadata) reuse.Stored {
+    return .{
         .born_s = object.born(),
         .expires_s = object.expires(),
         .stale_while_revalidate_s = object.staleWhileRevalidate(),
@@ -134,64 +187,97 @@ fn planReuse(miss: *Miss, scratch: *Scratch, object: *Object, meta: *const Metad
         .must_validate = meta.must_validate,
         .may_serve_stale = meta.may_serve_stale,
         .provenance = meta.freshness_source,
-    }, @intCast(miss.loop().wall_s), &settings.policy);
-    const is_filling = object.state() != .live;
-    if (miss.is_background) {
-        if (is_filling) return .skip;
-    } else if (decision.reason == .fresh and (is_filling or miss.wait_count > 0)) {
-        return .{ .serve = object };
-    } else if (decision.is_allowed or is_filling) return error.Unsupported;
-    if (settings.has_staleness_budget and !miss.is_background) return error.Unsupported;
-
-    miss.forward = if (miss.is_background or decision.reason == .stale) .stale else .request;
-    miss.reason = decision.reason.code();
-    return null;
+    };
 }
 
 // ---------------------------------------------------------------- stored objects
 
-/// Return the response or fill that the request selects.
-fn find(miss: *Miss, scratch: *Scratch) Handover!struct { object: ?*Object, has_marker: bool } {
-    const key = miss.primaryKey();
-    const primary = try findObject(miss, key);
-    const marker = try readMarker(scratch, primary) orelse return .{ .object = primary, .has_marker = false };
-    const headers = miss.request.message.headers;
-    for (try marker.acceptableKeys(scratch, key, headers)) |variant_key| {
-        if (try findObject(miss, variant_key)) |variant| return .{ .object = variant, .has_marker = true };
+pub const Scope = enum { with_fills, stored_only };
+
+/// The result of a lookup. The slab's epoch keeps its objects valid in this iteration.
+pub const Found = struct {
+    scope: Scope,
+    object: ?*Object = null,
+    meta: Metadata = .{},
+    marker: ?*Object = null,
+
+    pub fn isFilling(self: *const Found) bool {
+        return self.object != null and self.object.?.state() == .filling;
+    }
+
+    fn asMarker(self: *const Found) ?Marker {
+        if (!self.meta.is_marker) return null;
+        return .{ .nonce = self.meta.nonce, .names = self.meta.vary_names, .variants = self.meta.variants };
+    }
+};
+
+/// Return the response that a request selects (RFC 9111 section 4.1).
+pub fn find(miss: *const Miss, scratch: *Scratch, request: Request, scope: Scope) Scratch.Error!Found {
+    const primary = try findKey(miss, scratch, request.uri, scope);
+    const marker = primary.asMarker() orelse return primary;
+    var found = try findVariant(miss, scratch, request, marker, scope);
+    found.marker = primary.object;
+    return found;
+}
+
+/// Whether another thread has stored or removed the request's response since the lookup.
+pub fn hasChanged(miss: *const Miss, scratch: *Scratch, found: *const Found) Scratch.Error!bool {
+    return (try find(miss, scratch, miss.request.message, found.scope)).object != found.object;
+}
+
+fn findVariant(miss: *const Miss, scratch: *Scratch, request: Request, marker: Marker, scope: Scope) Scratch.Error!Found {
+    for (try marker.acceptableKeys(scratch, request.uri, request.headers)) |key| {
+        const found = try findKey(miss, scratch, key, scope);
+        if (found.object != null) return found;
     }
     // A variant that was stored for another Accept-Language may be in the preferred language.
-    if (http.indexOf(marker.names, "accept-language") != null and try vary.preferredLanguage(scratch, headers) != null) return error.Unsupported;
-    return .{ .object = null, .has_marker = true };
+    if (http.indexOf(marker.names, "accept-language") == null or try vary.preferredLanguage(scratch, request.headers) == null) return .{ .scope = scope };
+    const unused = scratch.*;
+    for (marker.variants[0..@min(marker.variants.len, language_candidates_max)]) |suffix| {
+        const found = try findKey(miss, scratch, try marker.keyOf(scratch, request.uri, suffix), .stored_only);
+        if (try isInLanguage(scratch, &found, request)) return .{ .scope = scope, .object = found.object, .meta = found.meta };
+        scratch.* = unused;
+    }
+    return .{ .scope = scope };
+}
+
+fn isInLanguage(scratch: *Scratch, found: *const Found, request: Request) Scratch.Error!bool {
+    const headers = try http.Headers.parse(scratch, (found.object orelse return false).headers());
+    return vary.matchesByLanguage(scratch, found.meta.vary_names, found.meta.vary_values, request.headers, headers.single("content-language") orelse return false);
 }
 
 /// Return the Vary marker of the request's URL, if there is one.
-pub fn findMarker(miss: *const Miss, scratch: *Scratch) Handover!?Marker {
-    return readMarker(scratch, try findObject(miss, miss.primaryKey()));
+pub fn findMarker(miss: *const Miss, scratch: *Scratch) Scratch.Error!?Marker {
+    return (try findKey(miss, scratch, miss.primaryKey(), .with_fills)).asMarker();
 }
 
-fn readMarker(scratch: *Scratch, primary: ?*Object) Handover!?Marker {
-    if (primary == null or primary.?.flags() & object_of.flag_variants == 0) return null;
-    const meta = try readMetadata(scratch, primary.?);
-    return .{ .nonce = meta.nonce, .names = meta.vary_names, .variants = meta.variants };
+/// Return the fill or else the object with exactly this key. One with unreadable metadata is removed.
+pub fn findKey(miss: *const Miss, scratch: *Scratch, key: []const u8, scope: Scope) Scratch.Error!Found {
+    const object = findObject(miss, key, scope) orelse return .{ .scope = scope };
+    if (object.meta().len == 0) return .{ .scope = scope, .object = object };
+    if (try metadata.decode(scratch, object.meta())) |meta| return .{ .scope = scope, .object = object, .meta = meta };
+    catalog.delete(miss.loop().slab, key) catch {};
+    return .{ .scope = scope };
 }
 
-/// Return the fill or else the object with this key. The slab's epoch keeps it valid in this iteration.
-fn findObject(miss: *const Miss, key: []const u8) Handover!?*Object {
-    const slab = miss.loop().slab;
+pub fn findObject(miss: *const Miss, key: []const u8, scope: Scope) ?*Object {
+    const loop = miss.loop();
+    const slab = loop.slab;
     const hash = slab.hashKey(key);
-    const fill = miss.loop().shared.active_fills.find(slab, hash, key);
-    if (fill) |pinned| slab.unpin(pinned);
-    const object = fill orelse slab.find(hash, key) orelse {
-        const purged = slab.findMatch(hash, key) orelse return null;
-        // Applying a soft purge writes to the cache file.
-        return if (slab.purge.match(slab.pages.object(purged.ref)) == .hard) null else error.Unsupported;
-    };
-    const is_partial = object.flags() & (object_of.flag_needs_python | object_of.flag_variants) == object_of.flag_needs_python;
-    return if (is_partial or object.isUnverified() or object.isDamaged()) error.Unsupported else object;
+    const fill = if (scope == .with_fills) loop.shared.active_fills.find(slab, hash, key) else null;
+    if (fill == null) {
+        const object = slab.pages.object((slab.findMatch(hash, key) orelse return null).ref);
+        if (slab.purge.match(object) == .none and quarantine.classify(slab, object, loop.stats.requests) != .rejected) return object;
+    }
+    // `acquire` applies a soft purge, and removes a corrupt object.
+    const pinned = fill orelse catalog.acquire(slab, key, false) orelse return null;
+    slab.unpin(pinned);
+    return pinned;
 }
 
-pub fn readMetadata(scratch: *Scratch, object: *const Object) Handover!Metadata {
-    return try metadata.decode(scratch, object.meta()) orelse error.Unsupported;
+/// Return the metadata of an object that a lookup has found.
+pub fn readMetadata(scratch: *Scratch, object: *const Object) Scratch.Error!Metadata {
+    return try metadata.decode(scratch, object.meta()) orelse .{};
 }
 
 // ---------------------------------------------------------------- clusters

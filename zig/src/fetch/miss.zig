@@ -23,6 +23,7 @@ const CommandKind = @import("../shared/python_command.zig").Kind;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
+const Forward = @import("../http/caching/request_plan.zig").Forward;
 const List = std.DoublyLinkedList;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const LockRelease = @import("../shared/cache_lock.zig").Release;
@@ -33,6 +34,7 @@ const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
 const Part = @import("../http/caching/reply.zig").Part;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Text = @import("../proxy/head_writer.zig").Text;
+const Verification = @import("verification.zig").Verification;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 
 const allocator = std.heap.c_allocator;
@@ -100,9 +102,6 @@ pub const Stage = enum {
     finished,
 };
 
-/// Why a request was forwarded: the `fwd` parameter of RFC 9211 section 2.2.
-pub const Forward = enum { method, bypass, @"uri-miss", @"vary-miss", stale, request };
-
 pub const Miss = struct {
     context: *Context,
     id: u64,
@@ -139,6 +138,9 @@ pub const Miss = struct {
     uses_cache: bool = false,
     /// Sequence number of the newest purge before the cache lookup.
     purge_sequence: u64 = 0,
+    /// Whether a purge was still being written to disk at the lookup, so that it may match `stale`.
+    found_during_purge: bool = false,
+    verification: Verification = .none,
     lock_key: LockKey = undefined,
     collapse_key: []const u8 = "",
     may_collapse: bool = false,
@@ -202,6 +204,7 @@ pub const Miss = struct {
         self.releaseLock(.retry_lookup);
         self.endFetch();
         self.body.deinit();
+        self.verification.cancel();
         if (self.attempts) |*attempts| attempts.cancel();
         self.stopUsingCache();
     }

@@ -5,6 +5,7 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const http = @import("../http/headers.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
+const request_plan = @import("../http/caching/request_plan.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
 const request_rules = @import("../rules/origin/request.zig");
@@ -118,10 +119,10 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Handover!Headers {
     var headers = miss.request.message.headers;
     var validators = Headers{};
     if (miss.stale) |stale| {
-        validators = try validation.preconditions(scratch, try .parse(scratch, stale.headers()), @intCast(miss.loop().wall_s));
+        const meta = try lookup.readMetadata(scratch, stale);
+        if (request_plan.maySendValidators(&meta, miss.snapshot.settings.rules_digest)) validators = try validation.preconditions(scratch, try .parse(scratch, stale.headers()), @intCast(miss.loop().wall_s));
         miss.is_conditional = validators.lines.len > 0;
         // Request the stored coding, or the origin would validate another representation.
-        const meta = try lookup.readMetadata(scratch, stale);
         for (meta.vary_values, meta.vary_names[0..meta.vary_values.len]) |value, name| {
             if (std.mem.eql(u8, name, vary.accept_encoding)) headers = try headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value orelse break });
         }

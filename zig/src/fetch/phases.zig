@@ -36,7 +36,7 @@ fn runPhase(miss: *Miss) Handover!void {
             miss.dequeue();
             try origin_request.prepare(miss, &scratch);
             switch (try lookup.plan(miss, &scratch)) {
-                .serve => |object| try client_response.sendCached(miss, &scratch, object, .{ .outcome = .COLLAPSED }),
+                .handled => {},
                 .wait => miss.enqueue(&miss.context.waiting),
                 .fetch => try origin_request.send(miss, &scratch, onFetchProgress),
                 .skip => miss.finish(),

@@ -75,8 +75,7 @@ pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: 
 /// Whether the request is subject to a setting that only Python implements.
 pub fn needsPython(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.is_object_api) return request.scheme == .http and loop.requires_certificate;
-    return site.flags & SiteFlag.python != 0 or
-        (site.flags & SiteFlag.python_directives != 0 and (request.has(.cache_control) or request.has(.pragma)));
+    return site.flags & SiteFlag.python != 0;
 }
 
 /// Whether the engine may serve this kind of request from the cache.
@@ -87,6 +86,7 @@ fn isNative(loop: *const LoopContext, site: *const Site, request: *const Request
     if (request.has(.if_match) or request.has(.if_unmodified_since)) return false;
     // Multiple ranges need a multipart body, which Python frames around the stored bytes.
     if (request.has(.range) and std.mem.indexOfScalar(u8, request.value(.range), ',') != null) return false;
+    if (site.flags & SiteFlag.respects_directives != 0 and !request.is_object_api and (request.has(.cache_control) or request.has(.pragma))) return false;
     return !needsPython(loop, site, request);
 }
 

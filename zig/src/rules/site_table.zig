@@ -24,8 +24,8 @@ pub const Flag = struct {
     /// Every request goes to Python.
     pub const python: u32 = 1 << 0;
     pub const x_cache: u32 = 1 << 6;
-    /// Requests with Cache-Control or Pragma go to Python.
-    pub const python_directives: u32 = 1 << 7;
+    /// The Cache-Control and Pragma of requests are honored.
+    pub const respects_directives: u32 = 1 << 7;
     // Bits 10 to 13 are `SiteFlag` of rules/implicit_vary.zig.
 };
 

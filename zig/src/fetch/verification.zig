@@ -1,0 +1,62 @@
+//! Reads and verifies a body that was restored after a restart, before its response starts. A corrupt
+//! body then causes a miss instead of an aborted response.
+
+const std = @import("std");
+const bodies = @import("../slab/body_disk_reads.zig");
+const quarantine = @import("../slab/maintenance/corruption_check.zig");
+const phases = @import("phases.zig");
+const Job = @import("../shared/thread_pool.zig").Job;
+const Miss = @import("miss.zig").Miss;
+const Object = @import("../arena/object_layout.zig").Object;
+const Slab = @import("../slab/slab.zig").Slab;
+
+const allocator = std.heap.c_allocator;
+
+/// A miss verifies at most one object. The body source verifies any other while sending it.
+pub const Verification = union(enum) {
+    none,
+    running: *Task,
+    done,
+
+    /// Stop waiting. The task runs to its end.
+    pub fn cancel(self: *Verification) void {
+        if (self.* == .running) self.running.miss = null;
+        self.* = .done;
+    }
+};
+
+/// Start verifying the object if it needs that. Returns whether the miss must wait to be advanced again.
+pub fn mustWait(miss: *Miss, object: *Object) error{OutOfMemory}!bool {
+    const slab = miss.loop().slab;
+    if (miss.verification != .none) return miss.verification == .running;
+    if (!object.isUnverified() or bodies.isResident(slab, object)) return false;
+    const task = try allocator.create(Task);
+    task.* = .{ .slab = slab, .object = object, .miss = miss };
+    slab.pin(object);
+    miss.verification = .{ .running = task };
+    miss.loop().submit(&task.job);
+    return true;
+}
+
+const Task = struct {
+    job: Job = .{ .run = run, .done = end },
+    slab: *Slab,
+    object: *Object,
+    miss: ?*Miss,
+
+    fn run(job: *Job) void {
+        const self: *Task = @alignCast(@fieldParentPtr("job", job));
+        if (!self.object.isUnverified()) return;
+        if (!bodies.load(self.slab, self.object, 0, self.object.filled())) return quarantine.removeCorruptBody(self.slab, self.object);
+        _ = quarantine.verify(self.slab, self.object);
+    }
+
+    fn end(job: *Job) void {
+        const self: *Task = @alignCast(@fieldParentPtr("job", job));
+        defer allocator.destroy(self);
+        self.slab.unpin(self.object);
+        const miss = self.miss orelse return;
+        miss.verification = .done;
+        if (miss.stage == .preparing) phases.advance(miss);
+    }
+};
