@@ -57,16 +57,15 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
 
 /// Returns null if another thread has changed the object or released its lock in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
-    // Read this after the sequence number and before the lookup.
-    miss.found_during_purge = miss.loop().shared.cache_locks.is_purging.load(.seq_cst);
     const found, const decision = try findAndDecide(miss, scratch);
-    if (found.object) |object| {
+    const stale = if (decision.action == .fetch) null else found.object;
+    if (stale) |object| {
         if (object.flags() & object_of.flag_needs_python != 0 and found.meta.complete_length != 0) return error.Unsupported;
-        if (decision.action != .fetch and try verification.mustWait(miss, object)) return .handled;
+        if (try verification.mustWait(miss, object)) return .handled;
     }
     if (miss.is_background) {
-        if (decision.action == .serve_fresh or decision.action == .fetch or found.isFilling()) return .skip;
-        miss.request = try request_rules.anonymize(scratch, miss.request, found.meta.vary_names);
+        if (found.isFilling() or !background.isNeeded(miss, stale)) return .skip;
+        try background.anonymize(miss, scratch, if (stale != null) found.meta.vary_names else miss.snapshot.site.key.selecting_names);
     } else if (decision.action.serves()) {
         try serve(miss, scratch, &found, decision);
         return .handled;
@@ -75,7 +74,6 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
     miss.reason = decision.reason;
     miss.may_collapse = decision.may_collapse or miss.is_background;
-    const stale = if (decision.action == .fetch) null else found.object;
     if (!miss.is_background) {
         // A range miss is fetched in slices.
         if (miss.request.message.headers.has("range")) return error.Unsupported;
@@ -128,7 +126,7 @@ fn bypassesCache(miss: *Miss) bool {
 }
 
 fn serve(miss: *Miss, scratch: *Scratch, found: *const Found, decision: request_plan.Plan) Handover!void {
-    if (decision.action == .serve_and_revalidate) return error.Unsupported;
+    if (decision.action == .serve_and_revalidate and miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms)) _ = background.start(miss, .revalidation);
     // Variants are unreachable without their marker.
     if (found.marker) |marker| miss.loop().slab.touch(marker);
     const is_collapsed = miss.wait_count > 0 or found.isFilling();

@@ -138,8 +138,6 @@ pub const Miss = struct {
     uses_cache: bool = false,
     /// Sequence number of the newest purge before the cache lookup.
     purge_sequence: u64 = 0,
-    /// Whether a purge was still being written to disk at the lookup, so that it may match `stale`.
-    found_during_purge: bool = false,
     verification: Verification = .none,
     lock_key: LockKey = undefined,
     collapse_key: []const u8 = "",
