@@ -71,20 +71,29 @@ class SitePriorities(Protocol):
         Dry-run mode uses this to report what enforcement would do.
         """
 
-    def record_queued(self, info: AnyRequest) -> None:
-        """Record that a request was queued."""
-
 
 class Admission:
     """State of one request that needs a concurrency slot at an origin."""
 
-    __slots__ = ("arrived_s", "controller", "info", "is_continuation", "priority", "sent_s", "site")
+    __slots__ = (
+        "arrived_s",
+        "controller",
+        "info",
+        "is_continuation",
+        "is_from_peer",
+        "priority",
+        "sent_s",
+        "site",
+        "was_queued",
+    )
 
     def __init__(self, site: SitePriorities, info: AnyRequest) -> None:
         self.site = site
         self.info = info
         self.is_continuation = False
         """Whether the client has already received part of the response, so it cannot be shed."""
+        self.is_from_peer = False
+        self.was_queued = False
         self.controller: AdmissionController | None = None
         self.priority: Priority | None = None
         """The request's priority, or None if it is not subject to admission control."""
@@ -225,7 +234,7 @@ class AdmissionController:
             self.counts.returning_delayed += (
                 priority.is_returning and now_s - admission.arrived_s > NOTICEABLE_WAIT_S
             )
-            admission.site.record_queued(admission.info)
+            admission.was_queued = True
 
     def record_response(self, admission: Admission, status: int) -> None:
         """Release a request's slot when its response headers arrive, and record the latency."""

@@ -13,7 +13,7 @@ import re
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.config.sites.conditions import Conditions
-from neuro.engine.internal_request_info import is_background_request, peer_node_of
+from neuro.engine.internal_request_info import is_background_request
 from neuro.http.headers import Headers
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.http.proxying.implicit_vary import GROUPS
@@ -23,7 +23,6 @@ from neuro.overload.client_history import (
     JS_CHECK_COOKIE,
     QUEUE_COOKIE,
     USAGE_MAX,
-    ExpiringMap,
     compute_js_check,
 )
 from neuro.overload.priority_class import Priority, PriorityClass
@@ -113,7 +112,6 @@ class PriorityClassifier:
             [Conditions(networks=exempt)] if exempt else [], PathMode.STRICT
         )
         self._ignored_cookies = rules.ignored_cookies
-        self._waited: ExpiringMap[bool] = ExpiringMap(600.0)
 
     def classify(self, admission: Admission) -> Priority:
         """Return a request's priority in the queue of an overloaded origin.
@@ -124,7 +122,7 @@ class PriorityClassifier:
         info = admission.info
         if is_background_request(info):
             return _BACKGROUND_PRIORITY
-        if peer_node_of(info) and not admission.is_continuation:
+        if admission.is_from_peer and not admission.is_continuation:
             return _PEER_PRIORITY
         return self._classify(
             info, _original_headers(info), is_continuation=admission.is_continuation, is_real=True
@@ -145,17 +143,6 @@ class PriorityClassifier:
         for controller in self._controllers:
             if controller.limiter.is_enforced and self.is_enabled:
                 controller.donate_priority(Admission(self, info))
-
-    def record_queued(self, info: AnyRequest) -> None:
-        """Record that a request was queued, so that `was_queued` can report it."""
-        self._waited.put(
-            cast("RequestEvent", info).request, True, self._controllers[0].limiter.now_s()
-        )
-
-    def was_queued(self, info: RequestEvent) -> bool:
-        """Whether the request had to wait in an origin's admission queue."""
-        waited = self._waited
-        return bool(waited and waited.get(info.request, self._controllers[0].limiter.now_s()))
 
     def explain(self, info: AnyRequest, headers: Headers, urls: frozenset[str]) -> str | None:
         """Describe how overload protection would treat a request that needs the origin.

@@ -9,25 +9,18 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.cache import Outcome
-from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.proxying import proxy_status as proxy
 from neuro.overload.client_history import DAY_S, JS_CHECK_COOKIE, QUEUE_COOKIE, RETRY_AFTER_S
-from neuro.proxy.synthetic_responses import find_error_page, send_text, text_headers
 
 if TYPE_CHECKING:
-    from neuro.errors import RequestShed
+    from neuro.http.headers import Header
     from neuro.overload.admission import Admission
-    from neuro.proxy.client_exchange import ClientExchange
 
-REASON_QUEUED: Final = "overload-queued"
 REASON_WAITING_PAGE: Final = "overload-waiting-page"
 REASON_SHED: Final = "overload-shed"
 
-_STATUS: Final = 503
-_TEXT: Final = "This site is temporarily overloaded. Please try again in a few seconds."
 # The script mirrors `compute_js_check` in client_history.py. It also preserves the URL fragment,
 # which `Refresh` would lose.
 _SCRIPT: Final = (
@@ -53,40 +46,43 @@ _POLICY: Final = (
 )
 
 
-def send_shed_response(exchange: ClientExchange, error: RequestShed, *, now_s: int) -> None:
-    """Send the 503 response for a shed request, and count it.
+class ShedResponse(NamedTuple):
+    """The parts from which the engine builds a 503. A site's custom 503 page replaces the body."""
 
-    Browser navigations get the waiting page and a queue cookie; other requests get plain text. A
-    site's custom 503 page replaces either body.
-    """
-    admission, info = cast("Admission", error.claim), exchange.request
+    reason: str
+    headers: list[Header]
+    page: bytes = b""  # If this is empty, the body is plain text.
+    page_policy: bytes = b""  # The Content-Security-Policy of `page`.
+
+
+def make_shed_response(admission: Admission) -> ShedResponse:
+    """Return the waiting page and a queue cookie for a browser navigation, or else plain text."""
+    priority = admission.priority
+    assert priority is not None
+    # A peer that receives this Proxy-Status fetches from the origin itself.
+    proxy_status = proxy.proxy_status(proxy.CONNECTION_LIMIT_REACHED)
+    headers = [(proxy.PROXY_STATUS, proxy_status), (b"Retry-After", b"%d" % RETRY_AFTER_S)]
+    if not priority.is_page:
+        return ShedResponse(REASON_SHED, headers)
+    url = _reload_url(admission.info.target)
+    headers.append((b"Refresh", b"%d; url=%b" % (RETRY_AFTER_S, url)))
+    if not priority.queue_cookie:
+        cookie = (QUEUE_COOKIE, admission.site.clients.cookies.make(), DAY_S)
+        headers.append((b"Set-Cookie", b"%b=%b; Path=/; Max-Age=%d; SameSite=Lax" % cookie))
+    return ShedResponse(REASON_WAITING_PAGE, headers, PAGE, _POLICY)
+
+
+def record_shed(admission: Admission) -> None:
+    """Count a request that gets a 503, and remember its client, whose retry then has priority."""
     priority, controller, clients = admission.priority, admission.controller, admission.site.clients
     assert priority is not None
     assert controller is not None
-    exchange.reason = REASON_WAITING_PAGE if priority.is_page else REASON_SHED
-    status = CacheStatus(detail=exchange.reason.encode("ascii"))
-    # A peer that receives this Proxy-Status fetches from the origin itself.
-    proxy_status = proxy.proxy_status(proxy.CONNECTION_LIMIT_REACHED)
-    header_lines = [(proxy.PROXY_STATUS, proxy_status), (b"Retry-After", b"%d" % RETRY_AFTER_S)]
     if priority.is_from_client:
-        clients.record_shed(info.client_address, info.key)
+        clients.record_shed(admission.info.client_address, admission.info.key)
         clients.shed_by_site[admission.site.title] += 1
         controller.counts.waiting_page += priority.is_page
         controller.counts.shed += not priority.is_page
         controller.counts.returning_delayed += priority.is_returning
-    if priority.is_page:
-        header_lines.append((b"Refresh", b"%d; url=%b" % (RETRY_AFTER_S, _reload_url(info.target))))
-    if priority.is_page and not priority.queue_cookie:
-        cookie = b"%b=%b; Path=/; Max-Age=%d" % (QUEUE_COOKIE, clients.cookies.make(), DAY_S)
-        header_lines.append((b"Set-Cookie", cookie + b"; SameSite=Lax"))
-    if not priority.is_page or find_error_page(exchange, _STATUS):
-        send_text(
-            exchange, _STATUS, _TEXT, now_s=now_s, cache_status=status, extra_headers=header_lines
-        )
-        return
-    headers = text_headers(now_s, status, [*header_lines, (b"Content-Security-Policy", _POLICY)])
-    headers = headers.replace(b"Content-Type", b"text/html; charset=utf-8")
-    exchange.send_bytes(_STATUS, headers, PAGE, outcome=Outcome.ERROR)
 
 
 def _reload_url(target: bytes) -> bytes:

@@ -237,7 +237,7 @@ class EngineFetches:
         for origins in site.origins.sets:
             origins.record_fast_path(pool, headers)
         if status < _SERVER_ERRORS and not event.has_body:
-            pool.record_fast_path(event, latency_ms / 1_000, report.weight)
+            pool.slots.record_direct(event, latency_ms / 1_000, report.weight)
         weight = report.weight * is_stored
         if weight and not site.stale_server.is_active:
             weight = self._sample_for_projection(weight)

@@ -23,7 +23,6 @@ from neuro.cache import (
 from neuro.errors import RequestShed, UpstreamBusy, UpstreamError, UpstreamTimeout
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.headers import Headers
-from neuro.overload.waiting_page import REASON_QUEUED, send_shed_response
 from neuro.peers.inbound_request import is_lookup, peer_operation
 from neuro.proxy.cached_response_sender import send_reply
 from neuro.proxy.fetch_result import (
@@ -212,7 +211,7 @@ class Responder:
         # Another node has a line of its own, in which its client may stand better.
         is_for_node = peer_operation(exchange.request) is not None
         if isinstance(error, RequestShed) and (is_for_node or isinstance(plan, PassThrough)):
-            send_shed_response(exchange, error, now_s=now_s)
+            send_origin_error(exchange, error, now_s=now_s)
             return
         if isinstance(plan, PassThrough) or is_lookup(exchange.request):
             exchange.reason = error.code
@@ -232,7 +231,7 @@ class Responder:
             )
             return
         if isinstance(error, RequestShed):
-            send_shed_response(exchange, error, now_s=now_s)
+            send_origin_error(exchange, error, now_s=now_s)
             return
         # A full pool is no failure of the origin, which the fallback speaks of.
         is_busy = isinstance(error, UpstreamBusy)
@@ -241,10 +240,7 @@ class Responder:
 
     def _record_queue_wait(self, exchange: ClientExchange, status: CacheStatus) -> CacheStatus:
         """Where a request has stood in a line, that is why it took so long."""
-        if not self._line.was_queued(exchange.request):
-            return status
-        exchange.reason = REASON_QUEUED
-        return replace(status, detail=REASON_QUEUED.encode("ascii"))
+        return status
 
 
 def _forward_of(plan: Plan) -> bytes | None:

@@ -385,8 +385,8 @@ def _routes(site: SiteConfig) -> Iterator[Row]:
 
 
 def _origin_rules(site: SiteConfig) -> Iterator[Row]:
-    if site.limits.client_in_flight_max is not None:
-        yield Row("limits", 0, _unless_exempt(site))
+    if (count_max := site.limits.client_in_flight_max) is not None:
+        yield Row("limits", 0, _unless_exempt(site), ("in_flight_limit", count_max))
     for index, rule in enumerate(site.request_headers):
         action = ("request_headers", _header_edit(rule, rule.remove_cookies))
         row = Row("request_headers", index, rule, action, _header_path_mode(rule))

@@ -27,6 +27,7 @@ from neuro.objects.api import ObjectApi
 from neuro.objects.cluster_blob_transfer import ClusterBlobs
 from neuro.objects.cluster_read_write import PeerObjects
 from neuro.overload.admission_registry import AdmissionRegistry
+from neuro.overload.slot_queries import SlotQueries
 from neuro.peers.service import PeerService
 from neuro.peers.topology import Topology
 from neuro.prefetch.early_hints import SiteHints
@@ -167,6 +168,11 @@ class EdgeService:
             storage=self._storage,
             background=self._background,
             is_enabled=settings.listen.fast_path,
+        )
+        self._slot_queries = SlotQueries(
+            self._engine_fetches.queries,
+            lambda origin: self._exchanges.pools[origin].slots,
+            lambda authority: site.line if (site := self.sites.find(authority)) else None,
         )
         self._notices = FillNotifier(self._engine.notify_fill)
         self.peers: PeerService | None = None
@@ -360,6 +366,7 @@ class EdgeService:
         if self.purger is not None:
             await self.purger.stop()
         await self._background.stop()
+        await self._slot_queries.stop()
         await self._images.stop()
         await self.agent.stop()
         for pool in self._pools.values():

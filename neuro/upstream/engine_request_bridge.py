@@ -201,7 +201,7 @@ class Exchanges:
         elif event.kind == FetchEventKind.VERIFY:
             self.verifiers[event.number](event.fetch, event.payload)
         elif event.kind == FetchEventKind.SLOT_FREED:
-            self.pools[event.number].record_freed()
+            self.pools[event.number].slots.synchronize()
         elif event.kind == FetchEventKind.RETRIED:
             if listener := self.retry_listeners.get(event.number):
                 listener(event)

@@ -24,10 +24,7 @@ from neuro.record_decorator import record
 from neuro.upstream.client_networks import ClientCounts, networks_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from neuro.upstream.admission_interfaces import AdmissionControl, AdmissionState
-    from neuro.upstream.client_concurrency import InFlight
     from neuro.upstream.client_networks import Networks
 
 FREE_MULTIPLE: Final = 4
@@ -59,14 +56,8 @@ class SlotHolder:
 
     client: str  # IP address; empty for a health check, which is always admitted.
     is_upload: bool
-    in_flight: InFlight | None = None  # Stays counted while the slot is held.
-    is_left: Callable[[], bool] | None = None  # Whether all waiting clients are gone.
+    is_shared: bool = False  # Whether collapsed requests may be waiting for the response.
     admission: AdmissionState | None = None  # State for overload protection.
-
-    @property
-    def has_left(self) -> bool:
-        """Whether every client that was waiting for the response has disconnected."""
-        return self.is_left is not None and self.is_left()
 
     @property
     def networks(self) -> Networks:
@@ -104,7 +95,6 @@ class FairQueue:
         self.waiting_max = waiting_max
         self.limit = limit
         self._controller = controller
-        self._uploads_max = max(1, limit * UPLOADS_QUARTERS // 4)
         self.count = 0
         self._upload_count = 0
         self._held = ClientCounts()
@@ -153,8 +143,6 @@ class FairQueue:
         self.count -= 1
         self._upload_count -= holder.is_upload
         self._held.add(holder.networks, -1)
-        if holder.in_flight is not None:
-            holder.in_flight.release()
         if self._controller is not None and holder.admission is not None:
             self._controller.release(holder.admission)
         self._serve_next()
@@ -198,22 +186,6 @@ class FairQueue:
         for waiter in self._waiters():
             waiter.granted.set_exception(error)
 
-    def fail_abandoned(self, error: Exception) -> int:
-        """Fail the queued requests whose clients have disconnected, if connections are scarce.
-
-        Returns:
-            The number of remaining requests that wait for a connection, as opposed to the
-            concurrency limit. It is 0 if connections are not scarce.
-        """
-        count = 0
-        for waiter in self._waiters() if self.is_scarce else ():
-            holder = waiter.holder
-            if holder.has_left:
-                waiter.granted.set_exception(error)
-            else:
-                count += not (self._has_connection(holder) and self._has_share(holder.networks))
-        return count
-
     # --------------------------------------------- for overload protection
 
     @property
@@ -231,7 +203,7 @@ class FairQueue:
         return len(set(islice(chain.from_iterable(queues), COUNTED_MAX)))
 
     def serve_one(self) -> bool:
-        """Grant a slot to the next eligible queued request, or reject it; False if there is none.
+        """Grant a slot to the next eligible queued request; False if there is none.
 
         Clients within their share of the concurrency limit go first. A free slot goes to a client
         over its share only if no other client can use it.
@@ -244,17 +216,15 @@ class FairQueue:
         return any(self._serve_rank(rank, by) for by in (controller, None) for rank in ranks)
 
     def review(self, controller: AdmissionControl, now_s: float) -> None:
-        """Shed the queued requests that have timed out or been abandoned, and reprioritize the
-        rest.
-        """
+        """Shed the queued requests that have timed out, and reprioritize the rest."""
         for waiter in self._waiters():
             holder, admission = waiter.holder, waiter.holder.admission
             if admission is None:
                 continue
-            priority = controller.reprioritize(admission, is_shared=holder.is_left is not None)
+            priority = controller.reprioritize(admission, is_shared=holder.is_shared)
             if priority is None:
                 continue
-            if now_s - admission.arrived_s >= priority.timeout_s or holder.has_left:
+            if now_s - admission.arrived_s >= priority.timeout_s:
                 self._shed(waiter, controller)
             elif (rank := self._rank_of(holder)) != waiter.rank:
                 self._remove(waiter)
@@ -300,7 +270,7 @@ class FairQueue:
         )
 
     def _has_connection(self, holder: SlotHolder) -> bool:
-        has_upload_capacity = self._upload_count < self._uploads_max
+        has_upload_capacity = self._upload_count < max(1, self.limit * UPLOADS_QUARTERS // 4)
         return self.count < self.limit and holder.is_upload <= has_upload_capacity
 
     def _has_share(self, networks: Networks) -> bool:
@@ -318,8 +288,6 @@ class FairQueue:
         self.count += 1
         self._upload_count += holder.is_upload
         self._held.add(holder.networks, 1)
-        if holder.in_flight is not None:
-            holder.in_flight.hold()
         if self._controller is not None and holder.admission is not None:
             self._controller.acquire(holder.admission, is_upload=holder.is_upload)
         return True
@@ -349,9 +317,6 @@ class FairQueue:
                     if self._has_connection(holder) and self._has_capacity_for_others(rank):
                         break  # Try a network with no request in flight.
                     return False
-                if self._controller is not None and waiter.has_priority and holder.has_left:
-                    self._shed(waiter, self._controller)
-                    return True
                 if (
                     controller is None or controller.is_within_share(holder.networks)
                 ) and self._acquire_if_allowed(holder):

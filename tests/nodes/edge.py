@@ -243,7 +243,11 @@ class Edge:
     def begun_count(self) -> int:
         """Number of requests in progress, excluding slow-path requests that are still queued."""
         exchanges = self.service._bridge._exchanges.values()  # type: ignore[union-attr]
-        alone = sum(pool.fast_path_count for pool in self.service._pools.values())
+        alone = 0
+        for pool in self.service._pools.values():
+            pool.slots.synchronize()
+            queue = pool.slots.queue
+            alone += pool.settings.connections_max - queue.limit + queue.count + queue.waiting_count
         return alone + sum(each is not None and each.task is not None for each in exchanges)
 
     def count(self, name: str) -> int:

@@ -250,6 +250,7 @@ pub const Engine = struct {
         self.pools.deinit();
         self.shared.events.deinit();
         sys.free(self.shared.rate_limits);
+        self.shared.client_counts.deinit();
         self.sites.deinit();
         self.credentials.deinit();
         std.heap.c_allocator.free(self.threads.ptr[0..count]);

@@ -12,6 +12,7 @@ const Address = @import("../upstream/dial.zig").Address;
 const Command = @import("../shared/python_command.zig").Command;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
 const LockKey = @import("../shared/cache_lock.zig").Key;
+const Load = @import("../upstream/connection_slots.zig").Load;
 const Origin = origin_of.Origin;
 const OriginSet = origin_set.OriginSet;
 const SpillResource = @import("../shared/spill_space.zig").Resource;
@@ -36,11 +37,9 @@ pub export fn nc_origin_publish(origin: *Origin, addresses: [*]const Address, le
     origin.addresses.publish(addresses[0..@intCast(length / @sizeOf(Address))], expires_ms);
 }
 
-pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8, slow_path_count: u32) u32 {
-    origin.slow_path_count.store(slow_path_count, .monotonic);
+pub export fn nc_origin_allow(origin: *Origin, count: u32, is_scarce: u8, load: u32) u32 {
     origin.is_scarce.store(is_scarce != 0, .seq_cst);
-    origin.allowed.store(count, .seq_cst);
-    return origin.fast_path_count.load(.seq_cst);
+    return origin.slots.synchronize(count, std.enums.fromInt(Load, load) orelse .normal);
 }
 
 pub export fn nc_origin_close(engine: *Engine, origin: *Origin) void {

@@ -33,9 +33,14 @@ pub const Query = struct {
 pub fn query(miss: *Miss, topic: []const u8, payload: []const u8, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
     _ = takeQuery(miss);
     const id = miss.context.nextId();
-    try miss.context.queries.put(allocator, id, miss);
-    miss.query = .{ .id = id, .on_reply = on_reply };
-    miss.setTimer(if (isResponsive(miss) and send(miss, topic, id, payload)) timeout_ms else 0);
+    try awaitReply(miss, id, if (isResponsive(miss) and send(miss, topic, id, payload)) timeout_ms else 0, on_reply);
+}
+
+/// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call this again.
+pub fn awaitReply(miss: *Miss, query_id: u64, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
+    try miss.context.queries.put(allocator, query_id, miss);
+    miss.query = .{ .id = query_id, .on_reply = on_reply };
+    miss.setTimer(timeout_ms);
 }
 
 /// Send a notification. It is dropped if Python is far behind.
@@ -63,7 +68,8 @@ pub fn takeQuery(miss: *Miss) ?Query {
     return pending;
 }
 
-fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const u8) bool {
+/// Send a message, or return false if out of memory. The `query_id` of a notification is 0.
+pub fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const u8) bool {
     const length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len + payload.len;
     const message, const buffer = miss.event.?.copyRequest(types.EventKind.report, length) orelse return false;
     var text = Text{ .out = buffer };

@@ -14,6 +14,8 @@ const commands = @import("../downstream/response_commands.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const python = @import("../upstream/python_fetch.zig");
 const background = @import("background.zig");
+const admission_of = @import("admission.zig");
+const client_limit = @import("client_limit.zig");
 const control_plane = @import("control_plane.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
@@ -30,7 +32,6 @@ const LockRelease = @import("../shared/cache_lock.zig").Release;
 const LockResult = @import("../shared/cache_lock.zig").LockResult;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Object = @import("../arena/object_layout.zig").Object;
-const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
 const Part = @import("../http/caching/reply.zig").Part;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Text = @import("../proxy/head_writer.zig").Text;
@@ -154,11 +155,11 @@ pub const Miss = struct {
     multipart: []const Part = &.{},
 
     /// The origin request without its Host header, which depends on the origin.
-    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8 } = undefined,
+    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8, listener: *const fn (*Fetch) void = undefined } = undefined,
     attempts: ?origin_set.Attempts = null,
     member: *const origin_set.Member = undefined,
-    /// The origin toward whose connection limit this miss counts.
-    counted_origin: ?*Origin = null,
+    admission: admission_of.Admission = .{},
+    client_ticket: ?*client_limit.Ticket = null,
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
     fill: ?*CacheFill = null,
@@ -201,6 +202,7 @@ pub const Miss = struct {
         self.endFill();
         self.releaseLock(.retry_lookup);
         self.endFetch();
+        client_limit.leave(self);
         self.body.deinit();
         self.verification.cancel();
         if (self.attempts) |*attempts| attempts.cancel();
@@ -228,10 +230,7 @@ pub const Miss = struct {
     }
 
     pub fn releaseOriginSlot(self: *Miss) void {
-        const origin = self.counted_origin orelse return;
-        self.counted_origin = null;
-        _ = origin.fast_path_count.fetchSub(1, .seq_cst);
-        if (origin.is_scarce.load(.seq_cst)) self.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
+        admission_of.release(self);
     }
 
     /// Release the cache lock if this miss holds it, and wake the requests that wait for it.
@@ -337,6 +336,7 @@ pub const Miss = struct {
         if (fetch) |one| self.attachFetch(one) catch @panic("out of memory handing a fetch over to Python");
         self.releaseLock(.retry_lookup);
         if (self.attempts) |*attempts| attempts.cancel();
+        self.releaseOriginSlot();
         self.is_handed_over = true;
         self.sendEvent(if (self.is_background) types.EventKind.revalidate else types.EventKind.request);
         if (self.upload.items.len > 0) events.sendBodyToPython(self.loop(), self.request_id, self.upload.items, self.is_upload_complete);

@@ -10,6 +10,7 @@ const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
 const request_rules = @import("../rules/origin/request.zig");
 const origin_set = @import("../upstream/origin_set.zig");
+const admission = @import("admission.zig");
 const lookup = @import("lookup.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = @import("miss.zig").Handover;
@@ -67,6 +68,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
     const method = miss.origin_request.method;
     miss.attempts = .{
         .set = set,
+        .full = admission.findFullMembers(miss, set),
         .key = miss.primaryKey(),
         .is_retryable = !snapshot.request.hasBody() and http.indexOf(&.{ "POST", "PATCH" }, method) == null,
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
@@ -92,11 +94,14 @@ pub fn routeOf(miss: *const Miss) Route {
 }
 
 fn sendTo(miss: *Miss, member: *const origin_set.Member, listener: Listener) Handover!void {
-    // Python queues the request if the origin is overloaded or short of connections.
-    if (!member.origin.tryAcquireFastPathSlot()) return error.Unsupported;
-    miss.counted_origin = member.origin;
     miss.member = member;
-    const fetch = try miss.context.fetches.create(member.origin, listener);
+    miss.origin_request.listener = listener;
+    try admission.acquire(miss, member.origin, startFetch);
+}
+
+fn startFetch(miss: *Miss) Handover!void {
+    const member = miss.member;
+    const fetch = try miss.context.fetches.create(member.origin, miss.origin_request.listener);
     errdefer fetch.destroy();
     const request = &miss.origin_request;
     const host = if (member.host.len > 0) member.host else miss.snapshot.request.authority.slice();

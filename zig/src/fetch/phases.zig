@@ -8,6 +8,7 @@ const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const exchange_of = @import("../proxy/exchange.zig");
+const admission = @import("admission.zig");
 const client_response = @import("client_response.zig");
 const control_plane = @import("control_plane.zig");
 const lookup = @import("lookup.zig");
@@ -43,6 +44,7 @@ fn runPhase(miss: *Miss) Handover!void {
             }
         },
         .fetching, .buffering => {
+            admission.recordHead(miss);
             try client_response.sendInterim(miss, &scratch);
             if (origin_request.hasFailed(miss)) return origin_request.retry(miss, onFetchProgress);
             if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, &scratch);

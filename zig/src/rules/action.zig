@@ -46,6 +46,9 @@ pub const Action = union(enum) {
     preflight: Preflight,
     body_limit: BodyLimit,
 
+    /// Applies only to misses; see fetch/client_limit.zig.
+    in_flight_limit: struct { count_max: u64 },
+
     // These change the origin request.
     rewrite: Rewrite,
     route: Route,
@@ -64,7 +67,7 @@ pub const Action = union(enum) {
     pub fn run(self: *const Action, evaluation: *Evaluation) Error!bool {
         const request = evaluation.subject.request;
         switch (self.*) {
-            .none, .request_headers, .storage_headers, .ttl, .headers, .error_page => {},
+            .none, .in_flight_limit, .request_headers, .storage_headers, .ttl, .headers, .error_page => {},
             .cors => |*policy| evaluation.decision.allowed_origin = policy.allowedOrigin(request),
             .respond => |*template| evaluation.respond(template),
             .redirect_to_https => |*template| {

@@ -33,6 +33,12 @@ pub const Limit = struct {
 /// A client's address or one of the networks around it, which counts as `client_count` clients.
 const Scope = struct { prefix_bytes: usize, client_count: u64 = 1 };
 
+/// Return the scopes in which a client with this address family counts.
+pub fn clientScopes(family: u8) []const Scope {
+    if (family == 4) return &.{.{ .prefix_bytes = 4 }};
+    return &.{ .{ .prefix_bytes = 8 }, .{ .prefix_bytes = 7, .client_count = 4 }, .{ .prefix_bytes = 6, .client_count = 16 } };
+}
+
 /// The rate limit state of one request's site and client.
 pub const Limiter = struct {
     buckets: *Buckets,
@@ -65,9 +71,7 @@ pub const Limiter = struct {
     }
 
     fn scopesOf(self: *const Limiter, limit: Limit) []const Scope {
-        if (!limit.is_per_client) return &.{.{ .prefix_bytes = 0 }};
-        if (self.address.family == 4) return &.{.{ .prefix_bytes = 4 }};
-        return &.{ .{ .prefix_bytes = 8 }, .{ .prefix_bytes = 7, .client_count = 4 }, .{ .prefix_bytes = 6, .client_count = 16 } };
+        return if (limit.is_per_client) clientScopes(self.address.family) else &.{.{ .prefix_bytes = 0 }};
     }
 
     fn tagOf(self: *const Limiter, limit: Limit, scope: Scope) u64 {

@@ -10,6 +10,7 @@ const CacheLocks = @import("cache_lock.zig").CacheLocks;
 const LockKey = @import("cache_lock.zig").Key;
 const LockResult = @import("cache_lock.zig").LockResult;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
+const ClientCounts = @import("client_counts.zig").ClientCounts;
 const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
 const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
@@ -21,6 +22,7 @@ pub const Shared = struct {
     options: types.Options,
     events: Queue,
     rate_limits: *RateLimitBuckets,
+    client_counts: ClientCounts = .{},
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     cache_locks: CacheLocks = .{},

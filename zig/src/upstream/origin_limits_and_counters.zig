@@ -1,4 +1,4 @@
-//! State of one origin or peer node, shared by all threads: limits, counters and fast path quota.
+//! State of one origin or peer node, shared by all threads: limits, counters and connection slots.
 //!
 //! The record lives as long as the engine, so it needs no reference count. Python resolves its
 //! name and runs the health checks (neuro/upstream).
@@ -8,6 +8,7 @@ const Atomic = std.atomic.Value;
 const types = @import("../shared/abi_types.zig");
 const Addresses = @import("dial.zig").Addresses;
 const BucketSettings = @import("bucket_gateway.zig").Settings;
+const ConnectionSlots = @import("connection_slots.zig").ConnectionSlots;
 const Client = @import("../tls/origin_tls.zig").Client;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
@@ -78,13 +79,9 @@ pub const Origin = struct {
     bucket: BucketSettings = .{},
     next: ?*Origin = null,
     is_closed: Atomic(bool) = .init(false),
-    /// The limit on concurrent fast path fetches, set by Python.
-    allowed: Atomic(u32) = .init(0),
     /// Whether Python has requests waiting for a connection.
     is_scarce: Atomic(bool) = .init(false),
-    fast_path_count: Atomic(u32) align(64) = .init(0),
-    /// Python's requests in flight.
-    slow_path_count: Atomic(u32) = .init(0),
+    slots: ConnectionSlots = .{},
     open_count: Atomic(u32) = .init(0),
     idle_count: Atomic(u32) = .init(0),
     /// Counters of rare events, which any thread may increment.
@@ -105,22 +102,8 @@ pub const Origin = struct {
         std.heap.c_allocator.destroy(self);
     }
 
-    /// Acquire a fast path slot, and return whether one was free. This increments before it
-    /// compares, and Python lowers the limit before it reads the count, so one side always sees the
-    /// other.
-    pub fn tryAcquireFastPathSlot(self: *Origin) bool {
-        if (self.allowed.load(.monotonic) == 0) return false;
-        if (self.fast_path_count.fetchAdd(1, .seq_cst) < self.allowed.load(.seq_cst)) return true;
-        _ = self.fast_path_count.fetchSub(1, .seq_cst);
-        return false;
-    }
-
-    pub fn hasFastPathSlot(self: *const Origin) bool {
-        return self.fast_path_count.load(.monotonic) < self.allowed.load(.monotonic);
-    }
-
     pub fn countInFlight(self: *const Origin) u32 {
-        return self.fast_path_count.load(.monotonic) + self.slow_path_count.load(.monotonic);
+        return self.slots.count.load(.monotonic);
     }
 
     /// Increment a counter from any thread.

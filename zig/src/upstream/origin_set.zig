@@ -349,7 +349,7 @@ pub const Attempts = struct {
         if (!may_resend) return null;
         const tried = self.tried | bit(self.index);
         const candidates = self.findCandidates(tried, now_ms);
-        if (candidates == 0 or !(self.is_slow_path or self.haveFastPathSlots(candidates))) return null;
+        if (candidates == 0) return null;
         if (self.isLoop(status)) return candidates;
 
         const origin = self.current().origin;
@@ -366,13 +366,6 @@ pub const Attempts = struct {
         origin.count(.retries);
         self.retry_count += 1;
         return candidates;
-    }
-
-    fn haveFastPathSlots(self: *const Attempts, candidates: Mask) bool {
-        for (self.set.members, 0..) |*member, index| {
-            if (candidates & bit(index) != 0 and !member.origin.hasFastPathSlot()) return false;
-        }
-        return true;
     }
 
     /// Return the best members that are not in `tried`, or else those that may be tried again.

@@ -1,0 +1,171 @@
+//! Gets a connection slot for each attempt at an origin.
+//!
+//! Under normal load, a miss takes a slot directly. If the origin is short of connections or is
+//! overloaded, the miss waits in Python's fair queue (neuro/overload/slot_queries.py), which grants a
+//! slot or sheds the request. If Python stalls, only the origin's connection limit applies.
+//!
+//! Every request that Python receives is followed by exactly one release message, so no slot can leak.
+
+const std = @import("std");
+const http = @import("../http/headers.zig");
+const binary = @import("../shared/binary_reader.zig");
+const origin_set = @import("../upstream/origin_set.zig");
+const control_plane = @import("control_plane.zig");
+const origin_request = @import("origin_request.zig");
+const Handover = @import("miss.zig").Handover;
+const Miss = @import("miss.zig").Miss;
+const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const SlotKind = @import("../upstream/connection_slots.zig").Kind;
+
+/// How often a waiting miss checks that Python is running and that its response is still wanted.
+const poll_interval_ms = 250;
+/// Python counts as stalled if it has not reacted for this long.
+const stalled_ms = 2000;
+
+pub const queued_reason = "overload-queued";
+
+/// Starts the fetch once the miss has a slot.
+const Start = *const fn (miss: *Miss) Handover!void;
+
+pub const Admission = struct {
+    /// Whether the client already has part of the response, so that it cannot get the waiting page.
+    is_continuation: bool = false,
+    is_from_peer: bool = false,
+    /// Whether overload protection has delayed the request.
+    was_queued: bool = false,
+
+    // The rest describes the latest attempt.
+    origin: *Origin = undefined,
+    start: Start = undefined,
+    slot: ?SlotKind = null,
+    waiting_since_ms: u64 = 0,
+    query_id: u64 = 0,
+    /// Whether Python has received a request and awaits its release.
+    has_claim: bool = false,
+    /// Whether Python has granted the slot. It then measures the latency itself.
+    is_granted: bool = false,
+    is_head_reported: bool = false,
+};
+
+/// Mirrors `ShedResponse` in neuro/overload/waiting_page.py.
+const ShedResponse = struct { reason: []const u8, headers: []const http.Header, page: []const u8, page_policy: []const u8 };
+const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse, busy };
+
+/// Call `start` with a slot at the origin, now or in a later step. Without one, respond and finish.
+pub fn acquire(miss: *Miss, origin: *Origin, start: Start) Handover!void {
+    release(miss);
+    const self = &miss.admission;
+    self.origin = origin;
+    self.start = start;
+    self.is_granted = false;
+    self.is_head_reported = false;
+    if ((origin.slots.hasQuota() or isPythonStalled(miss, origin)) and tryTakeSlot(miss)) return start(miss);
+    self.waiting_since_ms = miss.loop().now_ms;
+    self.query_id = miss.context.nextId();
+    try wait(miss);
+}
+
+/// Release the slot, or leave the queue. Idempotent.
+pub fn release(miss: *Miss) void {
+    const self = &miss.admission;
+    if (self.slot) |kind| {
+        self.slot = null;
+        self.origin.slots.release(kind);
+        if (kind == .direct and self.origin.is_scarce.load(.seq_cst)) requestSynchronization(miss, self.origin);
+    }
+    if (self.has_claim) control_plane.notifyAlways(miss, "slot-release", "");
+    self.has_claim = false;
+}
+
+/// Report the response headers once they have arrived. Overload protection counts a request until then.
+pub fn recordHead(miss: *Miss) void {
+    const self = &miss.admission;
+    const fetch = miss.fetch.?;
+    if (!self.has_claim or self.is_head_reported or !fetch.hasHead()) return;
+    self.is_head_reported = true;
+    control_plane.notifyAlways(miss, "slot-response", &std.mem.toBytes(std.mem.nativeToLittle(u16, fetch.reading.head.status)));
+}
+
+/// Let the queued fetch that this miss waits for inherit its priority.
+pub fn donatePriority(miss: *const Miss) void {
+    if (miss.is_background or miss.admission.is_from_peer) return;
+    const set: *const origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
+    for (set.members) |*member| {
+        if (member.origin.slots.load.load(.monotonic) != .normal) return control_plane.notify(miss, "slot-donate", "");
+    }
+}
+
+/// Return the origins at which overload protection would queue a request.
+pub fn findFullMembers(miss: *const Miss, set: *const origin_set.OriginSet) origin_set.Mask {
+    var full: origin_set.Mask = 0;
+    if (set.members.len > 1) for (set.members, 0..) |*member, index| {
+        if (member.origin.slots.load.load(.monotonic) != .full) continue;
+        full |= @as(origin_set.Mask, 1) << @intCast(index);
+        // Nothing else updates the state of an origin that gets no requests.
+        requestSynchronization(miss, member.origin);
+    };
+    return full;
+}
+
+fn tryTakeSlot(miss: *Miss) bool {
+    const self = &miss.admission;
+    const kind: SlotKind = if (self.is_granted) .granted else .direct;
+    if (!self.origin.slots.tryAcquire(kind, self.origin.options.connections_max)) return false;
+    if (kind == .direct) release(miss);
+    self.slot = kind;
+    return true;
+}
+
+fn wait(miss: *Miss) Handover!void {
+    const self = &miss.admission;
+    if (!self.has_claim and control_plane.isResponsive(miss)) self.has_claim = sendRequest(miss);
+    try control_plane.awaitReply(miss, self.query_id, poll_interval_ms, onReply);
+}
+
+fn sendRequest(miss: *Miss) bool {
+    const self = &miss.admission;
+    var numbers = [_]u64{
+        @intFromPtr(self.origin),
+        @intFromBool(miss.is_background and !self.is_continuation),
+        @intFromBool(self.is_from_peer),
+        @intFromBool(self.is_continuation),
+        @intFromBool(miss.has_lock),
+        @intFromBool(miss.stale != null),
+    };
+    for (&numbers) |*number| number.* = std.mem.nativeToLittle(u64, number.*);
+    return control_plane.send(miss, "slot-acquire", self.query_id, std.mem.asBytes(&numbers));
+}
+
+fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
+    const self = &miss.admission;
+    if (reply) |bytes| {
+        var reader = binary.Reader{ .bytes = bytes };
+        switch (reader.value(Reply, scratch.fixed.allocator()) catch .busy) {
+            .go => |grant| {
+                self.is_granted = true;
+                self.was_queued = self.was_queued or grant.was_queued;
+            },
+            .shed => return error.Unsupported,
+            .busy => return error.Unsupported,
+        }
+    } else requestSynchronization(miss, self.origin);
+
+    // Even a granted slot may be unavailable, if other misses took slots during a stall.
+    const may_start = self.is_granted or isPythonStalled(miss, self.origin);
+    if (may_start and tryTakeSlot(miss)) return self.start(miss);
+    const is_timed_by_python = self.has_claim and !may_start;
+    if (!is_timed_by_python and miss.loop().now_ms - self.waiting_since_ms >= self.origin.options.first_byte_ms) return error.Unsupported;
+    try wait(miss);
+}
+
+/// Make Python read the origin's slot counts. At most one such event per origin is pending.
+fn requestSynchronization(miss: *const Miss, origin: *Origin) void {
+    if (origin.slots.requested_ms.cmpxchgStrong(0, miss.loop().now_ms, .seq_cst, .seq_cst) != null) return;
+    miss.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
+}
+
+fn isPythonStalled(miss: *const Miss, origin: *const Origin) bool {
+    const requested_ms = origin.slots.requested_ms.load(.monotonic);
+    return requested_ms != 0 and miss.loop().now_ms -| requested_ms >= stalled_ms;
+}
