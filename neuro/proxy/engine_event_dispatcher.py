@@ -68,6 +68,7 @@ class Dispatcher:
         self._is_reading = False
         self.failures = 0  # Handlers that raised an unexpected exception.
         fetches.queries.register("fetch", self._record_report)
+        fetches.queries.register("response", self._record_report)
 
     @property
     def in_flight(self) -> int:
@@ -149,7 +150,9 @@ class Dispatcher:
             exchange.on_writable()
 
     def _record_report(self, query: Query) -> None:
-        reason = self._fetches.record_report(query.request, query.payload)
+        fetches = self._fetches
+        record = fetches.record_report if query.topic == "fetch" else fetches.record_local_response
+        reason = record(query.request, query.payload)
         if self.log_reasons is not None:
             self.log_reasons[query.request.serial] = reason
 

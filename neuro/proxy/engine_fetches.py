@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro import native
@@ -18,6 +17,7 @@ from neuro.cache import WORDS, Outcome
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
 from neuro.engine.background_fetches import BackgroundFetches
 from neuro.engine.queries import Queries, Query
+from neuro.errors import UpstreamOpen
 from neuro.http.headers import Headers
 from neuro.proxy.client_exchange import ClientExchange
 from neuro.telemetry.spans import is_tracing
@@ -37,9 +37,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 CLUSTER_POLL_S: Final = 0.2
 """How soon the engine learns that this node has stopped querying the previous owners of keys."""
-PROJECTION_INTERVAL_S: Final = 0.05
-PROJECTION_BURST: Final = 10
-"""Rate limit on the fetches that train an inactive staleness budget, which is expensive."""
 _SERVER_ERRORS: Final = 500
 
 
@@ -54,7 +51,6 @@ class Report(NamedTuple):
     status: int
     outcome: int
     is_stored: int
-    was_stale: int
     is_background: int
     forward_reason: str
     storage_reason: str
@@ -100,8 +96,8 @@ class EngineFetches:
         self._nodes: tuple[int, ...] | None = ()
         self._timer: asyncio.TimerHandle | None = None
         self._held_locks: dict[int, bytes] = {}  # Request collapsing keys, by request ID.
-        self._projected_until_s = 0.0
-        self._unprojected_count = 0
+        self.queries.register("fetch-failed", self._record_failure)
+        self.queries.register("step-failed", self._log_failed_step)
         self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
         """Returns the nodes that share their caches, this one first; None while that changes."""
 
@@ -223,7 +219,10 @@ class EngineFetches:
         if report.weight and (site := self._router.sites.find(event.authority)) is not None:
             self._record_fetch(site, event, report)
             if not report.is_background:
-                self._record_response(event, report)
+                self._record_response(event, report.status, report.outcome, report.reason)
+                self._storage.costs.record_miss(
+                    event.key, report.origin_status, is_cacheable=bool(report.is_stored)
+                )
         return report.reason
 
     def _record_fetch(self, site: SiteHandler, event: RequestEvent, report: Report) -> None:
@@ -238,37 +237,44 @@ class EngineFetches:
             origins.record_fast_path(pool, headers)
         if status < _SERVER_ERRORS and not event.has_body:
             pool.slots.record_direct(event, latency_ms / 1_000, report.weight)
-        weight = report.weight * is_stored
-        if weight and not site.stale_server.is_active:
-            weight = self._sample_for_projection(weight)
-        if weight and site.stale_server.find_budget(key) is not None:
-            site.stale_server.record_fast_path_fetch(
-                site.request_origin(event, Headers(event.headers)),
-                weight,
-                latency_ms / 1_000,
-                was_stale=bool(report.was_stale),
-                is_background=bool(report.is_background),
-            )
 
-    def _sample_for_projection(self, weight: int) -> int:
-        """Return how many fetches this one represents, or 0 if it is skipped."""
-        now_s = time.monotonic()
-        self._unprojected_count += weight
-        if self._projected_until_s > now_s + PROJECTION_BURST * PROJECTION_INTERVAL_S:
-            return 0
-        self._projected_until_s = max(self._projected_until_s, now_s) + PROJECTION_INTERVAL_S
-        weight, self._unprojected_count = self._unprojected_count, 0
-        return weight
+    def record_local_response(self, event: RequestEvent, payload: bytes) -> str:
+        """Record a cached or synthetic response, and return its reason code for the access log."""
+        reader = PackedReader(payload)
+        weight, status, outcome = reader.read_integers(3)
+        reason = reader.read_bytes().decode("ascii")
+        if weight:
+            self._record_response(event, status, outcome, reason)
+        return reason
 
-    def _record_response(self, event: RequestEvent, report: Report) -> None:
-        cache_status, storage = WORDS[report.outcome].decode("ascii"), self._storage
-        storage.decisions.record(event.key, cache_status, report.reason, report.status)
-        is_stored = bool(report.is_stored)
-        storage.costs.record_miss(event.key, report.origin_status, is_cacheable=is_stored)
+    def _record_response(self, event: RequestEvent, status: int, outcome: int, reason: str) -> None:
+        self._storage.decisions.record(event.key, WORDS[outcome].decode("ascii"), reason, status)
         if self._router.on_response is not None:
             exchange = ClientExchange(self._engine, event)
-            exchange.sent, exchange.reason = (report.status, report.outcome), report.reason
+            exchange.sent, exchange.reason = (status, outcome), reason
             self._router.on_response(exchange)
+
+    def _record_failure(self, query: Query) -> None:
+        reader, event = PackedReader(query.payload), query.request
+        weight, number, index, status = reader.read_integers(4)
+        reason, site = reader.read_bytes().decode("ascii"), self._router.sites.find(event.authority)
+        for origins in site.origins.sets if site else ():
+            if origins.native.number == number and origins.members:
+                url = origins.members[index].pool.settings.url
+                action = "FELL-BACK" if status else "FAILED"
+                self._storage.decisions.record(event.key, action, reason, status, url)
+                if reason == UpstreamOpen.code:
+                    origins.record_unavailable(weight)
+                return
+
+    def _log_failed_step(self, query: Query) -> None:
+        request, error = query.request, query.payload.decode("ascii")
+        fields = {"method": request.method, "target": request.target}
+        if error == "OutOfMemory":
+            _log.info("headers too large to process", extra=fields)
+        else:
+            self.queries.failures += 1
+            _log.error("request failed", extra=fields | {"error": error})
 
 
 def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[object, ...]:

@@ -241,6 +241,11 @@ class OriginSet:
             self._failures.record(error, count)
         self._log_breaker(index)
 
+    def record_unavailable(self, count: int) -> None:
+        """Log requests that failed because no origin could be tried."""
+        text = "no origin is available: all circuit breakers are open"
+        self._failures.record(UpstreamOpen(text, origin=self.url), count)
+
     def _log_breaker(self, index: int) -> None:
         member = self.members[index]
         trips = self.native.read_state(index, self._clock.monotonic_ms())["trip_count"]

@@ -111,6 +111,7 @@ pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: Cach
     attachBody(miss, command, object);
     if (object.state() == .live) loop.slab.touch(object);
     types.bump(&loop.stats.hits_native, 1);
+    report.recordLocalResponse(miss, command, options.reason);
     miss.finish();
     sendWithBody(miss, command);
 }

@@ -20,6 +20,7 @@ const shareability = @import("../proxy/credentialed_request_check.zig");
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");
 const verification = @import("verification.zig");
+const failure = @import("failure.zig");
 const Handover = @import("miss.zig").Handover;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
@@ -80,6 +81,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
         if (stale != null and miss.snapshot.settings.has_staleness_budget) return error.Unsupported;
         if (miss.snapshot.request.method == .head and stale == null) return error.Unsupported;
     }
+    if (stale) |object| if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
     return collapse(miss, scratch, &found, stale);
 }
 

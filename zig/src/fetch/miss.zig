@@ -17,6 +17,7 @@ const background = @import("background.zig");
 const admission_of = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const control_plane = @import("control_plane.zig");
+const report = @import("report.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -67,9 +68,7 @@ pub const Context = struct {
     compressing: List = .{},
     /// Misses whose fill is in the thread pool, oldest first.
     writing: List = .{},
-    /// Rate limiter state; see report.zig.
-    report_debt_ms: u64 = 0,
-    unreported: u32 = 0,
+    samplers: report.Samplers = .{},
     scratch_buffer: [scratch_bytes]u8 = undefined,
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.

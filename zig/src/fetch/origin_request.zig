@@ -12,6 +12,8 @@ const request_rules = @import("../rules/origin/request.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
 const lookup = @import("lookup.zig");
+const failure = @import("failure.zig");
+const background = @import("background.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -60,8 +62,6 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
     const snapshot = miss.snapshot;
     const now_ms = miss.loop().now_ms;
     const set: *origin_set.OriginSet = @ptrFromInt(routeOf(miss).origin_set);
-    // Python serves the stale response at once.
-    if (miss.stale != null and !miss.is_background and set.isUnresponsive(now_ms)) return error.Unsupported;
     if (miss.background.kind == .peer_copy) return miss.finish();
     try serialize(miss, scratch, try planHeaders(miss, scratch));
     try keepRequest(miss);
@@ -73,18 +73,20 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
         .is_retryable = !snapshot.request.hasBody() and http.indexOf(&.{ "POST", "PATCH" }, method) == null,
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
-    try sendTo(miss, miss.attempts.?.first(now_ms) orelse return error.Unsupported, listener);
+    try sendTo(miss, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable), listener);
 }
 
 /// Whether the origin gave no response, or one whose status counts as a failure.
 pub fn hasFailed(miss: *const Miss) bool {
     const fetch = miss.fetch.?;
-    return if (fetch.hasHead()) miss.attempts.?.isFailure(fetch.reading.head.status) else fetch.phase == .failed;
+    return if (fetch.hasHead()) miss.attempts.?.is_open and miss.attempts.?.isFailure(fetch.reading.head.status) else fetch.phase == .failed;
 }
 
-/// Send a failed request to the next origin. Without one, Python serves stale or sends the error.
-pub fn retry(miss: *Miss, listener: Listener) Handover!void {
-    const member = miss.attempts.?.retry(miss.fetch.?, miss.loop().now_ms) orelse return error.Unsupported;
+/// Send a failed request to the next origin. Without one, the failure or the error status stands.
+pub fn retry(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
+    const fetch = miss.fetch.?;
+    const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
+        return if (fetch.hasHead()) miss.setTimer(0) else failure.respond(miss, scratch, .of(fetch));
     miss.endFetch();
     try sendTo(miss, member, listener);
 }

@@ -85,7 +85,7 @@ fn needsPython(miss: *const Miss, received: Headers) bool {
     if (received.has("content-digest") or received.has("repr-digest")) return true;
     if (miss.stale == null) return false;
     if (head.status == 304) return received.has("set-cookie") or received.has("set-cookie2");
-    return head.status >= 500 and !miss.is_background;
+    return false;
 }
 
 fn applySiteRules(miss: *Miss, scratch: *Scratch, received: Headers, stored: ?Headers) Handover!Transformed {

@@ -16,6 +16,7 @@ const miss_of = @import("miss.zig");
 const origin_request = @import("origin_request.zig");
 const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
+const failure = @import("failure.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = miss_of.Handover;
@@ -46,7 +47,8 @@ fn runPhase(miss: *Miss) Handover!void {
         .fetching, .buffering => {
             admission.recordHead(miss);
             try client_response.sendInterim(miss, &scratch);
-            if (origin_request.hasFailed(miss)) return origin_request.retry(miss, onFetchProgress);
+            if (origin_request.hasFailed(miss)) return origin_request.retry(miss, &scratch, onFetchProgress);
+            if (miss.fetch.?.hasHead() and try failure.tryReplaceError(miss, &scratch)) return;
             if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, &scratch);
         },
         .filling => try miss.fill.?.advance(),
@@ -62,7 +64,7 @@ pub fn advance(miss: *Miss) void {
         query.has_deferred_work = true;
         return;
     }
-    runPhase(miss) catch miss.handOver();
+    runPhase(miss) catch |err| if (err == error.OutOfMemory) failure.abort(miss, err) else miss.handOver();
     miss.destroyIfDone();
 }
 
@@ -78,7 +80,7 @@ pub fn onReply(context: *Context, query_id: u64, reply: ?[]const u8) void {
     const query = control_plane.takeQuery(miss).?;
     if (query.has_deferred_work and miss.fetch != null) miss.setTimer(0);
     var scratch = context.scratch();
-    query.on_reply(miss, &scratch, reply) catch miss.handOver();
+    query.on_reply(miss, &scratch, reply) catch |err| if (err == error.OutOfMemory) failure.abort(miss, err) else miss.handOver();
     miss.destroyIfDone();
 }
 

@@ -8,7 +8,6 @@ const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const control_plane = @import("control_plane.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Handover = @import("miss.zig").Handover;
 const Miss = @import("miss.zig").Miss;
 const Text = @import("../proxy/head_writer.zig").Text;
 
@@ -20,37 +19,73 @@ const report_interval_ms = 20;
 const burst_count = 100;
 /// Interval between reports under heavy load, when each represents many fetches.
 const flood_interval_ms = 100;
-const numbers_bytes = 128;
+
+/// Rate limiter for one kind of report.
+const Sampler = struct {
+    debt_ms: u64 = 0,
+    unreported: u32 = 0,
+
+    /// Count an event. Returns how many events its report represents, or 0 if it is not sampled.
+    fn sample(self: *Sampler, now_ms: u64) u32 {
+        self.unreported +|= 1;
+        const debt_ms = @max(self.debt_ms, now_ms);
+        if (debt_ms >= now_ms + burst_count * report_interval_ms) return 0;
+        defer self.unreported = 0;
+        self.debt_ms = debt_ms + std.math.clamp(self.unreported, report_interval_ms, flood_interval_ms);
+        return self.unreported;
+    }
+};
+
+pub const Samplers = struct { fetches: Sampler = .{}, failures: Sampler = .{}, local_responses: Sampler = .{} };
+
+/// Record that `command` is about to be sent, with a cached or a synthetic response.
+pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
+    const weight = miss.context.samplers.local_responses.sample(miss.loop().now_ms);
+    if (weight > 0 or isLogged(miss)) send(miss, "response", &.{ weight, command.response.status, command.response.outcome }, &.{reason});
+}
+
+/// Record that there is no usable response. `status` is that of an error that a stale response replaces,
+/// or 0. upstream/origin_set.zig counts the failed attempts.
+pub fn recordFailure(miss: *Miss, reason: []const u8, status: u16) void {
+    // A request that has only waited for another one has no failure of its own.
+    if (miss.attempts == null) return;
+    if (miss.fetch) |fetch| if (fetch.hasHead()) endAttempt(miss);
+    const weight = miss.context.samplers.failures.sample(miss.loop().now_ms);
+    if (weight > 0) send(miss, "fetch-failed", &.{ weight, @intFromPtr(miss.attempts.?.set), miss.attempts.?.index, status }, &.{reason});
+}
+
+fn endAttempt(miss: *Miss) void {
+    const attempts = &(miss.attempts orelse return);
+    if (!attempts.is_open) return;
+    if (miss.fetch.?.isRefused()) attempts.cancel() else attempts.succeed(miss.loop().now_ms);
+    if (!miss.is_background) types.bump(&miss.fetch.?.stats().fast_path_responses, 1);
+}
+
+/// Whether the access log needs the request's reason code.
+fn isLogged(miss: *const Miss) bool {
+    return miss.event.?.event.serial != types.serial_unlogged;
+}
+
+/// Send a notification that Python reads with a `PackedReader`.
+pub fn send(miss: *const Miss, topic: []const u8, numbers: []const u64, texts: []const []const u8) void {
+    var length = numbers.len * @sizeOf(u64);
+    for (texts) |text| length += @sizeOf(u32) + text.len;
+    var payload = Text{ .out = allocator.alloc(u8, length) catch return };
+    defer allocator.free(payload.out);
+    for (numbers) |number| payload.putWide(number) catch unreachable;
+    for (texts) |text| payload.putText(text) catch unreachable;
+    control_plane.notify(miss, topic, payload.out);
+}
 
 /// Record that the origin has responded and `command` is about to be sent. `reason` says why the
 /// response is or is not stored.
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
-    const context = miss.context;
-    const now_ms = miss.loop().now_ms;
-    if (miss.fetch.?.isRefused()) miss.attempts.?.cancel() else miss.attempts.?.succeed(now_ms);
-    if (!miss.is_background) types.bump(&miss.fetch.?.stats().fast_path_responses, 1);
-    var weight: u32 = 1;
-    // The staleness budget decides for every stored response whether to retain it.
-    if (command.object == null or !miss.snapshot.settings.has_staleness_budget) {
-        context.unreported +|= 1;
-        const debt_ms = @max(context.report_debt_ms, now_ms);
-        weight = if (debt_ms < now_ms + burst_count * report_interval_ms) context.unreported else 0;
-        if (weight > 0) context.report_debt_ms = debt_ms + std.math.clamp(weight, report_interval_ms, flood_interval_ms);
-        context.unreported -= weight;
-    }
-    const event = miss.event.?;
-    if ((weight == 0 and event.event.serial == types.serial_unlogged) or !miss.mayNotifyPython()) return;
-    const payload = writePayload(miss, command, reason, weight) catch return;
-    defer allocator.free(payload.out);
-    control_plane.notify(miss, "fetch", payload.written());
-}
-
-fn writePayload(miss: *const Miss, command: *const Command, reason: []const u8, weight: u32) Handover!Text {
+    endAttempt(miss);
+    const weight = miss.context.samplers.fetches.sample(miss.loop().now_ms);
+    if (weight == 0 and !isLogged(miss)) return;
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
-    var payload = Text{ .out = try allocator.alloc(u8, numbers_bytes + miss.reason.len + reason.len + head.lines.len) };
-    errdefer allocator.free(payload.out);
-    for ([_]u64{
+    send(miss, "fetch", &.{
         @intFromPtr(fetch.origin),
         weight,
         fetch.first_byte_us,
@@ -58,11 +93,8 @@ fn writePayload(miss: *const Miss, command: *const Command, reason: []const u8, 
         command.response.status,
         command.response.outcome,
         @intFromBool(command.object != null),
-        @intFromBool(miss.stale != null),
         @intFromBool(miss.is_background),
-    }) |number| try payload.putWide(number);
-    for ([_][]const u8{ miss.reason, reason, head.lines }) |text| try payload.putText(text);
-    return payload;
+    }, &.{ miss.reason, reason, head.lines });
 }
 
 /// Record that a body has failed after its response had started, or that the fill for `primary_key`

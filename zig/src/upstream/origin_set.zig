@@ -223,6 +223,8 @@ pub const Attempts = struct {
     index: u6 = 0,
     started_ms: u64 = 0,
     is_trial: bool = false,
+    /// Whether the latest attempt has no result yet.
+    is_open: bool = false,
 
     /// Begin the first attempt. Returns null if no member may be tried.
     pub fn first(self: *Attempts, now_ms: u64) ?*const Member {
@@ -246,24 +248,24 @@ pub const Attempts = struct {
         return self.set.isFailureStatus(status) or self.isLoop(status);
     }
 
-    /// End the attempt with a response that is not a failure.
+    /// End the attempt with a response that is not a failure, unless it has already ended.
     pub fn succeed(self: *Attempts, now_ms: u64) void {
+        if (!self.is_open) return;
         self.set.mutex.lock();
         defer self.set.mutex.unlock();
         self.record(.response, 200, now_ms);
     }
 
-    /// Handle a failed fetch or a failure status on the fast path. If it may make another attempt,
-    /// record the failure and return the next member. Otherwise record nothing and return null.
+    /// Record a failed fetch or a failure status. Returns the next member if another attempt is allowed.
     pub fn retry(self: *Attempts, fetch: *const Fetch, now_ms: u64) ?*const Member {
-        self.set.mutex.lock();
-        defer self.set.mutex.unlock();
         const outcome = Outcome.of(fetch);
         const status = if (outcome == .response) fetch.reading.head.status else 0;
-        const candidates = self.admitRetry(outcome, status, now_ms) orelse return null;
-        self.record(outcome, status, now_ms);
-        self.report(fetch, outcome);
-        return self.beginRetry(candidates, now_ms);
+        if (outcome == .cancelled) self.cancel();
+        self.set.mutex.lock();
+        defer self.set.mutex.unlock();
+        if (outcome != .cancelled) self.record(outcome, status, now_ms);
+        if (outcome == .response or !fetch.hasHead()) self.report(fetch, outcome);
+        return self.beginRetry(self.admitRetry(outcome, status, now_ms) orelse return null, now_ms);
     }
 
     /// Record any result, and begin another attempt if one is needed and allowed. `status` is 0
@@ -281,6 +283,7 @@ pub const Attempts = struct {
 
     /// End the attempt without a result. Idempotent.
     pub fn cancel(self: *Attempts) void {
+        self.is_open = false;
         if (!self.is_trial) return;
         self.set.mutex.lock();
         defer self.set.mutex.unlock();
@@ -298,6 +301,7 @@ pub const Attempts = struct {
 
     fn begin(self: *Attempts, index: u6, now_ms: u64) *const Member {
         self.index = index;
+        self.is_open = true;
         self.started_ms = now_ms;
         self.is_trial = self.current().breaker.begin(now_ms);
         return self.current();
@@ -313,6 +317,7 @@ pub const Attempts = struct {
     fn record(self: *Attempts, outcome: Outcome, status: u16, now_ms: u64) void {
         const member = self.current();
         defer self.is_trial = false;
+        self.is_open = false;
         member.is_reachable = !outcome.isUnreachable();
         if (outcome == .response) {
             member.responded_ms = now_ms;
@@ -360,7 +365,7 @@ pub const Attempts = struct {
         // A request that reached no origin adds no load by going to another one.
         const is_free = is_failover and outcome.isUnreachable();
         if (!is_free and !self.set.budget.trySpend()) {
-            if (self.is_slow_path) origin.count(.retries_refused);
+            origin.count(.retries_refused);
             return null;
         }
         origin.count(.retries);

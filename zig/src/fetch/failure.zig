@@ -1,0 +1,250 @@
+//! Responds to a request that the origin cannot serve: with a stale response if that is allowed
+//! (RFC 5861 section 4), or else with an error. Errors never reveal the origin's address.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const statuses = @import("../http/methods_and_statuses.zig");
+const reuse = @import("../http/caching/reuse.zig");
+const revalidation_rounds = @import("../slab/revalidation_rounds.zig");
+const head_writer = @import("../proxy/head_writer.zig");
+const background = @import("background.zig");
+const client_response = @import("client_response.zig");
+const control_plane = @import("control_plane.zig");
+const lookup = @import("lookup.zig");
+const report = @import("report.zig");
+const origin_request = @import("origin_request.zig");
+const Fetch = @import("../upstream/fetch.zig").Fetch;
+const Handover = @import("miss.zig").Handover;
+const Miss = @import("miss.zig").Miss;
+const Object = @import("../arena/object_layout.zig").Object;
+const OriginSet = @import("../upstream/origin_set.zig").OriginSet;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const SiteFlag = @import("../rules/site_table.zig").Flag;
+
+/// Why there is no usable response.
+pub const Cause = struct {
+    /// RFC 9110 sections 15.6.3 to 15.6.5.
+    status: u16 = 502,
+    /// The error code, as in neuro/errors.py.
+    code: []const u8,
+    /// The error type of Proxy-Status (RFC 9209 section 2.3).
+    proxy_error: []const u8 = "http_protocol_error",
+    text: []const u8 = "The origin server did not return a valid response",
+
+    /// The response is well-formed, but not what was requested.
+    pub const invalid = Cause{ .code = "upstream_error" };
+    pub const busy = Cause{
+        .status = 503,
+        .code = "upstream_busy",
+        .proxy_error = "connection_limit_reached",
+        .text = "All connections to the origin server are in use; try again later",
+    };
+    /// All circuit breakers are open.
+    pub const unavailable = Cause{
+        .status = 503,
+        .code = "upstream_open",
+        .proxy_error = "destination_unavailable",
+        .text = "The origin server is unavailable after repeated failures; try again later",
+    };
+    pub const head_too_large = Cause{
+        .code = "upstream_protocol",
+        .proxy_error = "http_response_header_section_size",
+        .text = "The response headers of the origin server are too large to process",
+    };
+
+    /// Return the cause of a failed fetch.
+    pub fn of(fetch: *const Fetch) Cause {
+        return switch (fetch.failure) {
+            .connect_failed => connectError(switch (@as(std.os.linux.E, @enumFromInt(fetch.errno))) {
+                .CONNREFUSED => "connection_refused",
+                .HOSTUNREACH, .NETUNREACH => "destination_ip_unroutable",
+                // Only an origin with a host name limits the lifetime of its connections.
+                .SUCCESS => if (fetch.origin.options.life_ms != 0) "dns_error" else "destination_unavailable",
+                else => "destination_unavailable",
+            }),
+            .tls_failed => connectError("tls_protocol_error"),
+            .tls_untrusted => connectError("tls_certificate_error"),
+            .connect_timeout, .unacknowledged => timeout("connection_timeout", "connecting"),
+            .send_timeout => timeout("connection_write_timeout", "sending the request"),
+            .head_timeout => timeout("http_response_timeout", "waiting for response headers"),
+            .body_timeout => timeout("connection_read_timeout", "reading the response body"),
+            .total_timeout => timeout("http_response_timeout", "total time limit"),
+            .closed => .{ .code = "upstream_closed", .proxy_error = "connection_terminated" },
+            .protocol => .{ .code = "upstream_protocol" },
+            .bucket => .{ .code = "upstream_bucket" },
+        };
+    }
+
+    fn connectError(proxy_error: []const u8) Cause {
+        return .{ .code = "upstream_unreachable", .proxy_error = proxy_error, .text = "The origin server is unreachable" };
+    }
+
+    fn timeout(proxy_error: []const u8, comptime phase: []const u8) Cause {
+        return .{ .status = 504, .code = "upstream_timeout", .proxy_error = proxy_error, .text = "The request to the origin server timed out (" ++ phase ++ ")" };
+    }
+};
+
+/// Serve `miss.stale` if that is allowed, or else the error, and finish. The requests that wait for this
+/// one fail with it, because together they would overwhelm a weak origin.
+pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Handover!void {
+    report.recordFailure(miss, cause.code, 0);
+    const fallback = try findFallback(miss, scratch, miss.stale, null);
+    share(miss, cause);
+    if (fallback == .serve) return serve(miss, scratch, fallback.serve);
+    const reason = if (cause.status == 504) "origin-timeout" else "origin-failed";
+    try send(miss, scratch, .{
+        .status = if (fallback == .must_revalidate and cause.status != 503) 504 else cause.status,
+        .reason = if (fallback == .must_revalidate) "must-revalidate" else if (miss.uses_cache) reason else cause.code,
+        .text = cause.text,
+        .cache_status = try scratch.concat(&.{ "fwd=miss; detail=", cause.code }),
+        .proxy_error = cause.proxy_error,
+        .lines = if (cause.status == 503) retry_soon else "",
+    });
+}
+
+fn share(miss: *Miss, cause: Cause) void {
+    // An origin may fail only background requests, so one of the waiting clients tries again.
+    if (background.isAnonymous(miss)) return;
+    if (miss.stale) |stale| revalidation_rounds.markRevalidated(miss.loop().slab, stale);
+    _ = cause;
+}
+
+// ---------------------------------------------------------------- stale responses
+
+const Fallback = union(enum) { none, must_revalidate, serve: client_response.CachedOptions };
+
+/// Decide whether a stored object may replace a response with this status, or a missing response.
+fn findFallback(miss: *const Miss, scratch: *Scratch, object: ?*Object, status: ?u16) Handover!Fallback {
+    const stale = object orelse return .none;
+    const loop = miss.loop();
+    const meta = try lookup.readMetadata(scratch, stale);
+    // The origin allows this response without revalidation, even with `must-revalidate`.
+    const is_usable = loop.wall_s < @as(u64, stale.expires()) + stale.staleWhileRevalidate() and !meta.must_validate;
+    if (is_usable and (loop.slab.needsRevalidation(stale) or std.mem.eql(u8, miss.reason, "purge-lag"))) return .{ .serve = .{ .outcome = .STALE, .reason = "purge-lag" } };
+    const decision = reuse.decideOnFailure(lookup.freshnessOf(stale, &meta), status, @intCast(loop.wall_s), &miss.snapshot.settings.policy);
+    if (!decision.is_allowed) return if (decision.reason == .must_revalidate) .must_revalidate else .none;
+    return .{ .serve = .{ .outcome = if (decision.reason == .origin_failed) .HIT else .STALE, .reason = decision.reason.code() } };
+}
+
+fn serve(miss: *Miss, scratch: *Scratch, options: client_response.CachedOptions) Handover!void {
+    try client_response.sendCached(miss, scratch, miss.stale.?, options);
+}
+
+/// Whether the client would get a stale response if the origin did not respond.
+pub fn mayServeStale(miss: *const Miss, scratch: *Scratch) Handover!bool {
+    return try findFallback(miss, scratch, miss.stale, null) == .serve;
+}
+
+/// Serve that stale response, without failing other requests. Returns false if there is none.
+pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Handover!bool {
+    const fallback = try findFallback(miss, scratch, miss.stale, null);
+    if (fallback == .serve) try serve(miss, scratch, fallback.serve);
+    return fallback == .serve;
+}
+
+/// If the origins hang, serve now what a timeout would serve later, and revalidate in the background.
+/// Returns false if the client must wait for the origin.
+pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Handover!bool {
+    const loop = miss.loop();
+    const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
+    if (miss.is_background or miss.forward != .stale or !miss.may_collapse or !origins.isUnresponsive(loop.now_ms)) return false;
+    const fallback = try findFallback(miss, scratch, stale, null);
+    if (fallback != .serve) return false;
+    _ = background.start(miss, .revalidation);
+    try client_response.sendCached(miss, scratch, stale, fallback.serve);
+    return true;
+}
+
+/// Serve a stale response in place of the origin's server error. Returns false if that is not allowed.
+pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Handover!bool {
+    const status = miss.fetch.?.reading.head.status;
+    if (!statuses.isServerFailure(status) or background.isAnonymous(miss)) return false;
+    const fallback = try findFallback(miss, scratch, miss.stale, status);
+    if (fallback != .serve) return false;
+    report.recordFailure(miss, fallback.serve.reason, status);
+    share(miss, .invalid);
+    try serve(miss, scratch, fallback.serve);
+    return true;
+}
+
+// ---------------------------------------------------------------- synthetic responses
+
+const retry_soon = "Retry-After: 1\r\n";
+const rejection_texts = std.StaticStringMap([]const u8).initComptime(.{
+    .{ "only-if-cached", "The request has `Cache-Control: only-if-cached`, and no cached response can be used" },
+    .{ "rate-limited", "Too many requests; try again later" },
+    .{ "tunnels-full", "Too many WebSocket connections; try again later" },
+    .{ "headers-too-large", "The request headers are too large to process" },
+    .{ "failure", "Internal server error. The NeuroCache log has the details" },
+});
+
+pub const Synthetic = struct {
+    status: u16,
+    /// The reason code for the access log.
+    reason: []const u8,
+    /// The body without its final newline, unless the site has an error page for the status.
+    text: []const u8,
+    media_type: []const u8 = "text/plain; charset=utf-8",
+    /// The parameters of Cache-Status. By default, `reason` is the detail.
+    cache_status: ?[]const u8 = null,
+    proxy_error: ?[]const u8 = null,
+    /// Additional header lines.
+    lines: []const u8 = "",
+};
+
+/// Send an error for a request that the node does not forward, and finish.
+pub fn reject(miss: *Miss, scratch: *Scratch, status: u16, reason: []const u8) Handover!void {
+    const text = rejection_texts.get(reason) orelse try scratch.concat(&.{ "Request rejected: ", reason });
+    try send(miss, scratch, .{ .status = status, .reason = reason, .text = text, .lines = if (status == 429) retry_soon else "" });
+}
+
+/// Send an uncacheable response of the node, and finish.
+pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Handover!void {
+    if (!miss.hasClient()) return miss.finish();
+    if (miss.exchange.?.state != .dispatched) return closeClient(miss);
+    var pages = miss.snapshot.decision.actions(.error_page, .{ .status = response.status, .content_type = "text/plain" });
+    const page = pages.next();
+    const body = if (page) |found| found.content.body else try scratch.concat(&.{ response.text, "\n" });
+    const is_error = response.status >= 400;
+    const has_content = response.status != 204;
+    const lines = try scratch.concat(&.{
+        try scratch.concat(&.{ "Date: ", miss.loop().dateText(), "\r\n" }),
+        if (has_content) try scratch.concat(&.{ "Content-Type: ", if (page) |found| found.content.media_type else response.media_type, "\r\n" }) else "",
+        "Cache-Control: no-store\r\nCache-Status: " ++ head_writer.cache_name ++ "; ",
+        response.cache_status orelse try scratch.concat(&.{ "detail=", response.reason }),
+        "\r\n",
+        if (response.proxy_error) |name| try scratch.concat(&.{ "Proxy-Status: " ++ head_writer.cache_name ++ "; error=", name, "\r\n" }) else "",
+        response.lines,
+        if (miss.snapshot.site.flags & SiteFlag.x_cache == 0) "" else if (is_error) "X-Cache: ERROR\r\n" else "X-Cache: BYPASS\r\n",
+    });
+    const head = try miss.command(.respond, lines);
+    errdefer head.destroy();
+    const rest = if (has_content and body.len > 0 and !miss.exchange.?.is_head_method) try miss.command(.write, body) else null;
+    head.response = std.mem.zeroInit(types.Response, .{ .status = response.status });
+    head.response.length = if (has_content) body.len else types.length_unknown;
+    head.response.outcome = if (is_error) types.Outcome.err else types.Outcome.bypass;
+    if (rest != null) head.response.flags = types.ResponseFlag.more;
+    report.recordLocalResponse(miss, head, response.reason);
+    miss.finish();
+    miss.execute(head);
+    (rest orelse return).is_last = true;
+    miss.execute(rest.?);
+}
+
+/// End a miss whose step has failed, usually because the headers do not fit into the working memory.
+pub fn abort(miss: *Miss, err: Handover) void {
+    control_plane.notify(miss, "step-failed", @errorName(err));
+    var scratch = miss.context.scratch();
+    const result = if (err != error.OutOfMemory)
+        reject(miss, &scratch, 500, "failure")
+    else if (miss.fetch != null)
+        respond(miss, &scratch, .head_too_large)
+    else
+        reject(miss, &scratch, 431, "headers-too-large");
+    result catch closeClient(miss);
+}
+
+fn closeClient(miss: *Miss) void {
+    miss.finish();
+    miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+}
