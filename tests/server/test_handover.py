@@ -35,7 +35,7 @@ from tests.nodes.program import SOURCES
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 
 PAGE = b"the page"
-FILM = random.Random(1).randbytes(12 << 20)  # Much more than the socket buffers hold.
+VIDEO = random.Random(1).randbytes(12 << 20)  # Much more than the socket buffers hold.
 CACHEABLE = (b"Cache-Control: max-age=3600", b'ETag: "1"', b"Accept-Ranges: bytes")
 H3_NO_ERROR = 0x100
 PROGRAM = """
@@ -58,18 +58,18 @@ os.execv(sys.argv[2], sys.argv[2:])
 
 @pytest.fixture
 def origin() -> Iterator[RecordingOrigin]:
-    def send_film(asked: RecordedRequest) -> None:
+    def send_video(asked: RecordedRequest) -> None:
         if (wanted := asked.get(b"range")) is None:
-            asked.send(build_response(FILM, *CACHEABLE))
+            asked.send(build_response(VIDEO, *CACHEABLE))
             return
         first, _, last = wanted.removeprefix(b"bytes=").partition(b"-")
-        part = FILM[int(first) : int(last or len(FILM)) + 1]
-        line = b"Content-Range: bytes %s-%d/%d" % (first, int(first) + len(part) - 1, len(FILM))
+        part = VIDEO[int(first) : int(last or len(VIDEO)) + 1]
+        line = b"Content-Range: bytes %s-%d/%d" % (first, int(first) + len(part) - 1, len(VIDEO))
         asked.send(build_response(part, *CACHEABLE, line, status=b"206 Partial Content"))
 
     with RecordingOrigin() as origin:
         origin.responses[b"/page"] = build_response(PAGE, *CACHEABLE)
-        origin.responses[b"/film"] = send_film
+        origin.responses[b"/video"] = send_video
         yield origin
 
 
@@ -175,21 +175,21 @@ def test_a_restart_finishes_requests_in_flight_and_keeps_the_cache(
     may_finish = threading.Event()
 
     def send_slowly(asked: RecordedRequest) -> None:
-        response = build_response(FILM[:500_000], *CACHEABLE)
+        response = build_response(VIDEO[:500_000], *CACHEABLE)
         asked.send(response[:100_000])
         may_finish.wait(DEADLINE_S)
         asked.send(response[100_000:])
 
     origin.responses[b"/slow"] = send_slowly
     with restartable(tmp_path, "--origin", origin.url) as node:
-        assert get(node, "/film") == FILM
-        with download(node, "/film") as hit, download(node, "/slow") as miss:
+        assert get(node, "/video") == VIDEO
+        with download(node, "/video") as hit, download(node, "/slow") as miss:
             restart(node)
-            assert get(node, "/film") == FILM
-            assert origin.count(b"/film") == 1
+            assert get(node, "/video") == VIDEO
+            assert origin.count(b"/video") == 1
             assert node.process.poll() is None
             may_finish.set()
-            assert (hit.read(), miss.read()) == (FILM, FILM[:500_000])
+            assert (hit.read(), miss.read()) == (VIDEO, VIDEO[:500_000])
         assert node.wait() == 0
         assert node.get_json("/readyz")[0] == 200
         assert [line for line in node.log() if line["level"] == "error"] == []
@@ -204,27 +204,27 @@ def test_ten_restarts_and_an_upgrade_under_load_fail_no_request(
     done = threading.Event()
     args = ("--origin", origin.url, "--threads", "2")
     with restartable(tmp_path, *args, program=(sys.executable, str(program))) as node:
-        assert (get(node, "/page"), get(node, "/film")) == (PAGE, FILM)
-        with ThreadPoolExecutor() as threads, download(node, "/film") as film:
+        assert (get(node, "/page"), get(node, "/video")) == (PAGE, VIDEO)
+        with ThreadPoolExecutor() as threads, download(node, "/video") as video:
             clients = (load_http1, load_new_connections, load_http2)
             loads = [threads.submit(each, node, lambda: done.wait(0.005)) for each in clients]
             received = b""
             try:
                 for _ in range(10):
                     restart(node)
-                    received += film.read(400_000)
+                    received += video.read(400_000)
                 program.write_text(PROGRAM.format(version="2.0.0"))
                 upgrade = run_ctl_restart(node)
             finally:
                 done.set()
             for load in loads:
                 load.result()
-            assert received + film.read() == FILM
+            assert received + video.read() == VIDEO
         assert upgrade.stdout.split()[-1:] == ["2.0.0"], upgrade.stderr
         wait_until(lambda: len(find_all(node, "stopped")) == 11, "the old processes have drained")
         origin.responses.clear()
-        assert (get(node, "/page"), get(node, "/film")) == (PAGE, FILM)
-        assert origin.count(b"/film") == 1
+        assert (get(node, "/page"), get(node, "/video")) == (PAGE, VIDEO)
+        assert origin.count(b"/video") == 1
 
 
 @pytest.mark.slow
@@ -236,20 +236,20 @@ def test_downloads_that_need_more_cache_space_continue_from_the_origin(
 
     def send_chunks(asked: RecordedRequest) -> None:
         head = b"\r\n".join((b"HTTP/1.1 200 OK", *CACHEABLE, b"Transfer-Encoding: chunked"))
-        asked.send(head + b"\r\n\r\n%x\r\n%s\r\n" % (1_000, FILM[:1_000]))
+        asked.send(head + b"\r\n\r\n%x\r\n%s\r\n" % (1_000, VIDEO[:1_000]))
         may_finish.wait(DEADLINE_S)
-        asked.send(b"%x\r\n%s\r\n0\r\n\r\n" % (499_000, FILM[1_000:500_000]))
+        asked.send(b"%x\r\n%s\r\n0\r\n\r\n" % (499_000, VIDEO[1_000:500_000]))
 
     origin.responses[b"/chunks"] = send_chunks
     with restartable(tmp_path, "--origin", origin.url) as node:
-        for first in range(0, len(FILM), 1 << 20):
+        for first in range(0, len(VIDEO), 1 << 20):
             headers = {"Host": HOST, "Range": f"bytes={first}-{first + 9}"}
-            assert request(node.edge, "GET", "/film", headers=headers)[0] == 206
-        with download(node, "/film") as sliced, download(node, "/chunks") as chunked:
+            assert request(node.edge, "GET", "/video", headers=headers)[0] == 206
+        with download(node, "/video") as sliced, download(node, "/chunks") as chunked:
             restart(node)
             may_finish.set()
-            assert chunked.read() == FILM[:500_000]
-            assert sliced.read() == FILM
+            assert chunked.read() == VIDEO[:500_000]
+            assert sliced.read() == VIDEO
 
 
 @pytest.mark.slow
@@ -293,9 +293,9 @@ def test_http3_clients_are_closed_and_can_reconnect(
 ) -> None:
     args = ("--origin", origin.url, "--tls", "auto", "--threads", "3")
     with restartable(tmp_path, *args) as node:
-        assert get(node, "/film") == FILM
+        assert get(node, "/video") == VIDEO
         # The download keeps the old process alive, which must not keep the UDP port.
-        with download(node, "/film"), contextlib.closing(QuicClient(node.edge.port)) as before:
+        with download(node, "/video"), contextlib.closing(QuicClient(node.edge.port)) as before:
             assert before.get("/page").body == PAGE
             before.begin("/upload", method="POST", is_end=False)
             assert before.get("/page").body == PAGE
