@@ -29,7 +29,7 @@ RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-regions bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-torch test-zig test-zig-bench test-race test-python test-python-slow check check-pythons bench bench-macro bench-misses bench-configs bench-comparison bench-regions bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -154,6 +154,9 @@ bench-misses: tools ## compare cache misses with nginx, HAProxy, Varnish and Tra
 
 bench-configs: tools ## compare common site configurations with nginx, and count the requests that need Python (5 minutes)
 	@$(PYTHON) -m bench.configs.run $(BENCH_ARGS)
+
+bench-comparison: tools ## compare the recipes and hits on each protocol with nginx, Varnish and Traffic Server (4 minutes)
+	@$(PYTHON) -m bench.comparison.run $(BENCH_ARGS)
 
 bench-regions: tools ## compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
 	@$(PYTHON) -m bench.regions.run --check $(BENCH_ARGS)

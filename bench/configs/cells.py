@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench.configs.columns import BROWSER_HEADERS
 from bench.configs.origin import STALE_AFTER_S
-from bench.configs.servers import Nginx
+from bench.configs.servers import Nginx, Node
 from neuro.cache.rendezvous_hash import rank_nodes
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from bench.configs.columns import Column
     from bench.configs.rows import Row
-    from bench.configs.servers import Node
+    from bench.hits.servers import Server
 
 _SYLLABLES: Final = [consonant + vowel for consonant in "bcdfghklmnprstvz" for vowel in "aeiou"]
 _RANDOM: Final = random.Random(1)
@@ -37,7 +37,7 @@ class Cell:
 
     row: Row
     column: Column
-    servers: Sequence[Node | Nginx]
+    servers: Sequence[Server]
     headers: dict[str, str] = field(init=False)
     _repeated: list[str] = field(default_factory=list)
     _expires_at_s: float = 0.0
@@ -82,9 +82,7 @@ class Cell:
             path = f"{prefix}/{column.segment}/{name}{row.suffix}"
             key = f"http://{row.host}{path}".encode()
             if not column.owner or rank_nodes(key, range(1, row.nodes + 1))[0] == column.owner:
-                targets.append(
-                    server.sign_url(row.host, path) if row.is_signed else path + row.query
-                )
+                targets.append(self._sign(path) if row.is_signed else path + row.query)
         return targets
 
     def send(
@@ -104,6 +102,11 @@ class Cell:
                 responses.append(connection.getresponse())
                 responses[-1].read()
         return responses
+
+    def _sign(self, path: str) -> str:
+        server = self.servers[0]
+        assert isinstance(server, Node | Nginx)
+        return server.sign_url(self.row.host, path)
 
     def _make_headers(self, extra: dict[str, str]) -> dict[str, str]:
         headers = {"Host": self.row.host, **BROWSER_HEADERS, **self.row.headers, **extra}

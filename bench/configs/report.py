@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 ENGINE_SHARE_MIN: Final = 0.99
 MEAN_RATIO_MAX: Final = 1.0
 CELL_RATIO_MAX: Final = 1.5
+PEER_RATIO_MAX: Final = 2.0
 RECIPE_CELL_RATIO_MAX: Final = 2.5
 
 
@@ -102,7 +103,7 @@ def to_markdown(results: Sequence[Result]) -> str:
             "",
             "## Summary for the recipes",
             "",
-            "All cells of the recipes' rows, except for `webdav` and `new-2MB`:",
+            "All cells of the recipes' rows, except for `webdav`:",
         ]
         lines += ["", *_render_summary(recipes)]
     for title, needs_no_origin in (
@@ -115,29 +116,32 @@ def to_markdown(results: Sequence[Result]) -> str:
 
 
 def list_missed_targets(results: Sequence[Result]) -> list[str]:
-    """Describe the missed targets: for hits and synthetic responses, and for the recipes."""
+    """Describe the missed targets: for hits and synthetic responses, recipes and clusters."""
     hits = _check([result for result in results if result.needs_no_origin], CELL_RATIO_MAX)
     recipes = _check(_select_recipe_cells(results), RECIPE_CELL_RATIO_MAX)
-    return hits + [f"recipes: {each}" for each in recipes]
+    in_python = [
+        f"{each.row}, {each.column}: {each.engine_share:.1%} without Python"
+        for each in results
+        if each.engine_share < ENGINE_SHARE_MIN
+    ]
+    peers = [
+        f"{each.row}, {each.column}: {each.ratio:.2f} times two tiers of nginx"
+        for each in results
+        if "peer" in each.column and each.ratio > PEER_RATIO_MAX
+    ]
+    return in_python + hits + [f"recipes: {each}" for each in recipes] + peers
 
 
 def _select_recipe_cells(results: Sequence[Result]) -> list[Result]:
-    return [
-        each
-        for each in results
-        if each.row in RECIPES and ROWS[each.row].is_cached and each.column != "new-2MB"
-    ]
+    return [each for each in results if each.row in RECIPES and ROWS[each.row].is_cached]
 
 
 def _check(checked: Sequence[Result], cell_ratio_max: float) -> list[str]:
-    missed = []
-    for result in checked:
-        if result.engine_share < ENGINE_SHARE_MIN:
-            missed.append(
-                f"{result.row}, {result.column}: {result.engine_share:.1%} without Python"
-            )
-        if result.ratio > cell_ratio_max:
-            missed.append(f"{result.row}, {result.column}: {result.ratio:.2f} times nginx")
+    missed = [
+        f"{result.row}, {result.column}: {result.ratio:.2f} times nginx"
+        for result in checked
+        if result.ratio > cell_ratio_max
+    ]
     if checked and (mean := geometric_mean(result.ratio for result in checked)) >= MEAN_RATIO_MAX:
         missed.append(f"geometric mean: {mean:.2f} times nginx")
     return missed
