@@ -229,10 +229,6 @@ class Engine:
     def write_object(self, request: int, object_handle: int, offset: int, length: int) -> bool: ...
     def finish(self, request: int) -> bool: ...
     def abort(self, request: int) -> bool: ...
-    def tunnel(
-        self, request: int, descriptor: int, headers: bytes, rest: bytes, *, idle_ms: int
-    ) -> bool:
-        """Respond with 101 and tunnel the client to an origin socket, which the engine then owns."""
     def command(
         self,
         fetch: int,

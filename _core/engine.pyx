@@ -389,20 +389,6 @@ cdef class Engine:
         """
         return self.check_command(api.abort(self.pointer, request), "aborting")
 
-    def tunnel(self, uint64_t request, int descriptor, bytes headers not None, bytes rest not None, *,
-               uint32_t idle_ms):
-        """Respond with 101 and tunnel the client to an origin socket, which the engine then owns.
-
-        `rest` is what the origin sent after its headers. Returns False if the client has
-        disconnected; the caller then still owns the socket.
-        """
-        cdef bytes buffer = headers + b"\r\n" + rest
-        return self.check_command(
-            api.tunnel(self.pointer, request, descriptor, idle_ms,
-                       <const uint8_t *>PyBytes_AS_STRING(buffer), <uint64_t>PyBytes_GET_SIZE(buffer),
-                       <uint64_t>(PyBytes_GET_SIZE(headers) + 2)),
-            "tunnelling")
-
     def command(self, uint64_t fetch, uint32_t opcode, uint64_t number=0, bytes data not None=b"",
                 Origin subject=None):
         """Send an NC_FETCH_COMMAND_* to a fetch. Returns False if the engine is not running.
@@ -483,6 +469,9 @@ cdef class Engine:
             "buffer_pressure": stats.buffer_pressure,
             "buffer_drops": stats.buffer_drops,
             "requests_aborted": stats.requests_aborted,
+            "tunnels_open": stats.tunnels_open,
+            "tunnels_joined": stats.tunnels_joined,
+            "tunnels_dropped": stats.tunnels_dropped,
             "spill_bytes": stats.spill_bytes,
             "spill_errors": stats.spill_errors,
             "outcomes": {OUTCOME_NAMES[i]: stats.outcomes[i] for i in range(NC_OUTCOME_COUNT)},

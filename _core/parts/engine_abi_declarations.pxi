@@ -72,7 +72,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t bytes_received, bytes_sent
         uint64_t rejected_400, rejected_408, rejected_414, rejected_431, rejected_501, rejected_505
         uint64_t buffer_bytes, buffer_pressure, buffer_drops, requests_aborted
-        uint64_t spill_bytes, spill_errors
+        uint64_t tunnels_open, tunnels_joined, tunnels_dropped, spill_bytes, spill_errors
         uint64_t timeouts_idle, timeouts_send, timeouts_body, access_recorded, access_dropped
         uint64_t text_dropped
         uint64_t requests_in_flight
@@ -165,8 +165,6 @@ cdef extern from "neurocache.h" nogil:
         nc_status (*set_joinable)(nc_engine *, nc_object, uint8_t) noexcept nogil
         void (*defer_wakes)(nc_engine *, uint8_t) noexcept nogil
         void (*wake)(nc_engine *) noexcept nogil
-        nc_status (*tunnel)(nc_engine *, nc_request, int32_t, uint32_t, const uint8_t *, uint64_t,
-                            uint64_t) noexcept nogil
         nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t) noexcept nogil
         nc_status (*listen)(
             nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *) noexcept nogil

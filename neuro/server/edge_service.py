@@ -379,14 +379,10 @@ class EdgeService:
         """Return the engine's counters, merged with those kept in Python."""
         stats: dict[str, Any] = dict(self._engine.stats())
         stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
-        stats["spill_errors"] += self._exchanges.request_buffering.error_count
         stats["handler_failures"] = 0 if self._bridge is None else self._bridge.count_failures()
         stats["fast_path_fetches"] = self._engine_fetches.count_served()
         stats["overload_shed"] = self.overload.clients.shed_count
         stats["background_tasks"] = self._background.count + self._engine_fetches.count_background()
-        stats["tunnels_open"] = len(self._tunnel_slots)
-        stats["tunnels_joined"] = self._tunnel_slots.taken_count
-        stats["tunnels_dropped"] = self._tunnel_slots.dropped_count
         return stats | self._images.stats()
 
     def read_site_counts(self) -> SiteCounts:

@@ -806,15 +806,6 @@ nc_status nc_request_write_object(nc_engine *engine, nc_request request, nc_obje
 nc_status nc_request_finish(nc_engine *engine, nc_request request);
 /* Abort the response, so that the client can tell that the body is incomplete. */
 nc_status nc_request_abort(nc_engine *engine, nc_request request);
-/*
- * Respond to an NC_EVENT_UPGRADE request with 101, and relay bytes between the client and the
- * origin socket `descriptor`. On NC_OK the engine owns the socket.
- *
- * The first `head_length` bytes of `data` are the header lines and the blank line; the rest is what
- * the origin sent after them. NC_EVENT_CLOSED follows when both sides have finished, one has
- * disconnected, or the tunnel has been idle for `idle_ms`.
- */
-nc_status nc_request_tunnel(nc_engine *engine, nc_request request, int32_t descriptor, uint32_t idle_ms, const uint8_t *data, uint64_t length, uint64_t head_length);
 /* Wake the readers of a fill. Call after advance, publish, complete and abort. */
 nc_status nc_engine_notify_fill(nc_engine *engine, nc_object fill);
 /*
@@ -957,8 +948,11 @@ typedef struct nc_engine_stats {
     uint64_t buffer_pressure; /* 1 while windows and read-ahead are reduced */
     uint64_t buffer_drops;    /* connections closed to stay within buffer_bytes_max */
     uint64_t requests_aborted; /* requests that ended without a complete response */
+    uint64_t tunnels_open;    /* WebSocket connections */
+    uint64_t tunnels_joined;
+    uint64_t tunnels_dropped; /* closed to give their slot to another client */
     uint64_t spill_bytes;     /* part of spill_bytes_max that is reserved */
-    uint64_t spill_errors;    /* failed operations on the files of buffered responses */
+    uint64_t spill_errors;    /* failed operations on the files of buffered bodies */
 } nc_engine_stats;
 
 void nc_engine_read_stats(nc_engine *engine, nc_engine_stats *out);
@@ -1239,7 +1233,6 @@ typedef struct nc_engine_api {
     nc_status (*set_joinable)(nc_engine *, nc_object, uint8_t);
     void (*defer_wakes)(nc_engine *, uint8_t);
     void (*wake)(nc_engine *);
-    nc_status (*tunnel)(nc_engine *, nc_request, int32_t, uint32_t, const uint8_t *, uint64_t, uint64_t);
     nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t);
     nc_status (*listen)(nc_engine *, const char *, uint32_t, const int32_t *, uint32_t, int32_t *);
     nc_origin *(*origin_create)(nc_engine *, const nc_origin_options *);

@@ -4,7 +4,6 @@
 //! that runs on Python's thread is engine/lifecycle_and_commands.zig. A command for a finished request is dropped,
 //! and its object is unpinned.
 
-const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const head_writer = @import("../proxy/head_writer.zig");
@@ -43,16 +42,14 @@ pub fn execute(worker: *Worker, command: *Command) void {
         .write => return write(worker, exchange, command),
         .finish => finish(worker, exchange),
         .abort => teardown.close(worker, exchange.link),
-        .tunnel => beginTunnel(worker, exchange, command),
         .resume_body, .wake, .fetch, .reply, .background => unreachable,
     }
     command.destroy();
 }
 
-/// Free a command whose request has ended, along with its pin and file descriptor.
+/// Free a command whose request has ended, along with its pin.
 pub fn discard(worker: *Worker, command: *Command) void {
     if (command.object) |object| worker.loop.slab.unpin(object);
-    if (command.descriptor >= 0) _ = sys.close(command.descriptor);
     command.destroy();
 }
 
@@ -147,8 +144,9 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     proceed(worker, exchange);
 }
 
-fn beginTunnel(worker: *Worker, exchange: *Exchange, command: *Command) void {
-    if (!tunnel.prepare(worker, exchange, command)) return;
+/// Send the response to an upgrade request, and start relaying.
+pub fn beginTunnel(worker: *Worker, exchange: *Exchange, upgrade: tunnel.Upgrade) void {
+    if (!tunnel.prepare(worker, exchange, upgrade)) return;
     if (Stream.of(exchange.link)) |stream| stream_output.proceed(worker, stream);
     if (exchange.isOpen()) tunnel.start(worker, exchange);
 }

@@ -11,6 +11,7 @@ const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;
+const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
 const Worker = @import("thread_state.zig").Worker;
 
 /// Limits of a lingering close: the time without input, and the total time.
@@ -40,7 +41,7 @@ fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
 fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     const pipe = exchange.tunnel orelse return;
     for (&pipe.flows) |*flow| flow.pending.deinit();
-    _ = sys.close(pipe.origin_fd);
+    UpgradedSocket.of(pipe).close();
     accounting.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
     sys.free(pipe);
     events.endRequest(&worker.loop, exchange, 0);

@@ -1,7 +1,7 @@
 //! Bidirectional byte relay between a client and an origin after a protocol upgrade, such as
 //! WebSocket.
 //!
-//! Python negotiates the upgrade and passes the origin socket to the engine. One side is not read
+//! fetch/long_lived.zig negotiates the upgrade and provides the origin socket. One side is not read
 //! until the other has accepted the previous bytes, which wait in net/tunnel_state.zig. The client
 //! may be an HTTP/2 or HTTP/3 stream (RFC 8441, RFC 9220), in which case its session does the
 //! client I/O.
@@ -11,13 +11,13 @@ const types = @import("../shared/abi_types.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const session_of = @import("multiplexed_session.zig");
 const teardown = @import("teardown.zig");
-const Command = @import("../shared/python_command.zig").Command;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Pending = @import("../net/buffers.zig").Pending;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
 const Side = @import("../net/tunnel_state.zig").Side;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;
+const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
 const Worker = @import("thread_state.zig").Worker;
 
 /// Tag bit in epoll data, set on an (aligned) exchange pointer to denote the tunnel's origin
@@ -29,21 +29,30 @@ const piece_bytes_max = 16384;
 const half_closed_ms_max = 60_000;
 const status_line_bytes_max = 64;
 
-/// Execute `nc_request_tunnel`: queue the 101 response and any early origin bytes for the client.
+/// An upgrade that the origin has accepted.
+pub const Upgrade = struct {
+    origin: UpgradedSocket,
+    /// The header lines of the response, and the bytes that the origin has sent after it.
+    headers: []const u8,
+    early_bytes: []const u8,
+    idle_ms: u64,
+};
+
+/// Take the origin socket, and queue the 101 response and any early origin bytes for the client.
 /// Returns false if the exchange has ended. Otherwise call `start` next; for a stream, do so after
 /// submitting the headers.
-pub fn prepare(worker: *Worker, exchange: *Exchange, command: *Command) bool {
+pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
     const link = exchange.link;
     // A client that half-closed before the 101 cannot use a tunnel.
     const is_shut = if (Socket.of(link)) |socket| socket.inflow == .ended else false;
     const is_wanted = exchange.state == .dispatched and !is_shut;
     const raw = if (is_wanted) sys.malloc(@sizeOf(Pipe)) else null;
     const tunnel: *Pipe = @ptrCast(@alignCast(raw orelse {
-        _ = sys.close(command.descriptor);
+        upgrade.origin.close();
         teardown.close(worker, link);
         return false;
     }));
-    tunnel.* = .{ .origin_fd = command.descriptor, .idle_ms = command.count };
+    tunnel.* = .{ .origin_fd = upgrade.origin.fd, .origin_tls = upgrade.origin.ssl, .idle_ms = upgrade.idle_ms };
     exchange.tunnel = tunnel;
     exchange.move(.respond);
     exchange.slot.trade(&worker.loop.shared.responding);
@@ -58,13 +67,13 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, command: *Command) bool {
     var writer = head_writer.Writer{ .buffer = &line };
     writer.statusLine(access.status);
     // A stream's headers are not among the bytes that its session pulls.
-    tunnel.head_bytes = if (is_stream) 0 else writer.length + command.offset;
+    tunnel.head_bytes = if (is_stream) 0 else writer.length + upgrade.headers.len + "\r\n".len;
     const to_client = if (is_stream) &link.pending else &tunnel.from(.origin).pending;
     // Bytes that the client sent after its request are forwarded only now.
     const to_origin = &tunnel.from(.client).pending;
     const is_kept = (is_stream or to_client.append(link.pending.slice())) and
-        to_client.append(line[0..writer.length]) and to_client.append(command.data()) and
-        to_origin.append(link.input.slice());
+        to_client.append(line[0..writer.length]) and to_client.append(upgrade.headers) and to_client.append("\r\n") and
+        to_client.append(upgrade.early_bytes) and to_origin.append(link.input.slice());
     if (!is_stream) link.pending.deinit();
     link.input.skip(link.input.length());
     if (is_kept and !link.is_broken and worker.buffers.saveLeftover(&link.input)) return true;
@@ -153,7 +162,7 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
     const received = if (socketOf(exchange, side)) |socket|
         socket.receive(worker.inbox, piece_bytes_max, &worker.loop.stats)
     else
-        sys.tryReceive(exchange.tunnel.?.origin_fd, worker.inbox[0..piece_bytes_max]);
+        UpgradedSocket.of(exchange.tunnel.?).receive(worker.inbox[0..piece_bytes_max]);
     switch (received) {
         .bytes => |count| {
             const piece = worker.inbox[0..count];
@@ -191,7 +200,7 @@ fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
 fn send(worker: *Worker, exchange: *Exchange, side: Side, bytes: []const u8) ?usize {
     const tunnel = exchange.tunnel.?;
     const vectors = [_]sys.Vector{.{ .base = bytes.ptr, .length = bytes.len }};
-    const sent = if (socketOf(exchange, side)) |socket| socket.send(&vectors, &worker.loop.stats) else sys.trySend(tunnel.origin_fd, &vectors);
+    const sent = if (socketOf(exchange, side)) |socket| socket.send(&vectors, &worker.loop.stats) else UpgradedSocket.of(tunnel).send(bytes);
     const count = sent orelse {
         tunnel.from(side.other()).drop();
         return null;
@@ -219,7 +228,7 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
     const to_origin = tunnel.from(.client);
     const to_client = tunnel.from(.origin);
     if (to_origin.isEndDue()) {
-        _ = sys.shutdown(tunnel.origin_fd, sys.SHUT_WR);
+        UpgradedSocket.of(tunnel).shutDown();
         to_origin.is_closed = true;
     }
     if (client) |socket| {

@@ -146,18 +146,6 @@ export fn nc_request_abort(engine: *Engine, request: u64) Status {
     return engine.abort(request);
 }
 
-export fn nc_request_tunnel(
-    engine: *Engine,
-    request: u64,
-    descriptor: i32,
-    idle_ms: u32,
-    data: ?[*]const u8,
-    length: u64,
-    head_length: u64,
-) Status {
-    return engine.tunnel(request, descriptor, idle_ms, bytesOf(data, length), head_length);
-}
-
 export fn nc_engine_notify_fill(engine: *Engine, fill: u64) Status {
     engine.notifyFill(fill);
     return types.ok;
@@ -247,7 +235,6 @@ const Api = extern struct {
     set_joinable: *const @TypeOf(nc_engine_set_joinable) = nc_engine_set_joinable,
     defer_wakes: *const @TypeOf(nc_engine_defer_wakes) = nc_engine_defer_wakes,
     wake: *const @TypeOf(nc_engine_wake) = nc_engine_wake,
-    tunnel: *const @TypeOf(nc_request_tunnel) = nc_request_tunnel,
     set_credentials: *const @TypeOf(nc_engine_set_credentials) = nc_engine_set_credentials,
     listen: *const @TypeOf(nc_engine_listen) = nc_engine_listen,
     origin_create: *const @TypeOf(origins_abi.nc_origin_create) = origins_abi.nc_origin_create,

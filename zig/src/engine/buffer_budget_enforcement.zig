@@ -41,7 +41,7 @@ const quic_bytes = 32 << 10;
 const stream_bytes = 1 << 10;
 /// A Python task with its objects, or the state of a fast-path miss.
 const request_bytes = 20 << 10;
-/// The most that Python holds of one request body: its read window, plus the object API's memory buffer.
+/// The most memory that one request body takes: its read window, plus its buffer.
 const upload_bytes_max = 512 << 10;
 /// HTTP/2 and HTTP/3 library memory beyond this is queued frames or unordered data.
 const library_base_bytes_max = 96 << 10;

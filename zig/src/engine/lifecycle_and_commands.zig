@@ -67,6 +67,7 @@ pub const Engine = struct {
                 .options = options.*,
                 .events = undefined,
                 .wake = wakeThreads,
+                .abort = abortRequest,
                 .rate_limits = @ptrCast(@alignCast(rate_limits)),
                 .buffer_budget = .{ .bytes_max = options.buffer_bytes_max },
                 .waiting = .{ .count_max = options.requests_in_flight_max },
@@ -429,26 +430,10 @@ pub const Engine = struct {
         return self.send(.abort, request, 0, "");
     }
 
-    /// Turn a request into a tunnel to the origin socket `descriptor`, which the engine owns on
-    /// success.
-    pub fn tunnel(
-        self: *Engine,
-        request: u64,
-        descriptor: i32,
-        idle_ms: u32,
-        bytes: []const u8,
-        head_length: u64,
-    ) types.Status {
-        if (descriptor < 0 or idle_ms == 0 or head_length > bytes.len) return types.invalid;
-        const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.responded_request == request) return types.wrong_state;
-        const command = Command.create(.tunnel, request, bytes) orelse return types.no_memory;
-        command.descriptor = descriptor;
-        command.count = idle_ms;
-        command.offset = head_length;
-        exchange.seen.responded_request = request;
-        self.post(self.threadOf(request).?, &command.node);
-        return types.ok;
+    fn abortRequest(shared: *Shared, request: u64) void {
+        const self: *Engine = @alignCast(@fieldParentPtr("shared", shared));
+        const command = Command.create(.abort, request, "") orelse return;
+        self.threadOf(request).?.commands.push(&command.node);
     }
 
     pub fn notifyFill(self: *Engine, handle: u64) void {
@@ -485,6 +470,7 @@ pub const Engine = struct {
         for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.loop.stats);
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
         out.buffer_bytes = buffer_census.usedBytes(self.threads);
+        out.tunnels_open = self.shared.tunnels.count.load(.monotonic);
         out.spill_bytes = self.shared.spill_space.reservedBytes();
         out.buffer_pressure = @intFromBool(self.shared.buffer_budget.isUnderPressure());
     }

@@ -27,6 +27,7 @@ const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const Forward = @import("../http/caching/request_plan.zig").Forward;
+const Lease = @import("long_lived.zig").Lease;
 const List = std.DoublyLinkedList;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const LockRelease = @import("../shared/cache_lock.zig").Release;
@@ -37,6 +38,7 @@ const Part = @import("../http/caching/reply.zig").Part;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Text = @import("../proxy/head_writer.zig").Text;
 const Verification = @import("verification.zig").Verification;
+const Upload = @import("upload.zig").Upload;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 
 const allocator = std.heap.c_allocator;
@@ -126,8 +128,9 @@ pub const Miss = struct {
     /// Both point into `event`, and are valid while that is not null.
     snapshot: *events.Snapshot,
     request: CacheRequest = undefined,
-    upload: std.ArrayList(u8) = .empty,
-    is_upload_complete: bool,
+    upload: Upload = .{},
+    /// The slot of a WebSocket connection or a live stream.
+    lease: ?*Lease = null,
     is_handed_over: bool = false,
     background: background.State = .{},
 
@@ -154,7 +157,7 @@ pub const Miss = struct {
     multipart: []const Part = &.{},
 
     /// The origin request without its Host header, which depends on the origin.
-    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8, listener: *const fn (*Fetch) void = undefined } = undefined,
+    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8, authenticates_connection: bool = false, listener: *const fn (*Fetch) void = undefined } = undefined,
     attempts: ?origin_set.Attempts = null,
     member: *const origin_set.Member = undefined,
     admission: admission_of.Admission = .{},
@@ -173,7 +176,6 @@ pub const Miss = struct {
             .is_background = event.exchange == null,
             .event = event,
             .snapshot = event.snapshot.?,
-            .is_upload_complete = event.event.content_length == 0,
         };
         if (event.exchange) |exchange| exchange.miss = self;
         context.all.append(&self.in_all);
@@ -186,7 +188,7 @@ pub const Miss = struct {
         if (self.is_background and !self.is_handed_over) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         self.context.all.remove(&self.in_all);
         if (self.event) |event| event.destroy();
-        self.upload.deinit(allocator);
+        if (self.lease) |lease| lease.release();
         self.arena.deinit();
         allocator.destroy(self);
     }
@@ -203,6 +205,7 @@ pub const Miss = struct {
         self.endFetch();
         client_limit.leave(self);
         self.body.deinit();
+        self.upload.deinit();
         self.verification.cancel();
         if (self.attempts) |*attempts| attempts.cancel();
         self.stopUsingCache();
@@ -338,7 +341,7 @@ pub const Miss = struct {
         self.releaseOriginSlot();
         self.is_handed_over = true;
         self.sendEvent(if (self.is_background) types.EventKind.revalidate else types.EventKind.request);
-        if (self.upload.items.len > 0) events.sendBodyToPython(self.loop(), self.request_id, self.upload.items, self.is_upload_complete);
+        if (self.upload.memory.items.len > 0) events.sendBodyToPython(self.loop(), self.request_id, self.upload.memory.items, self.upload.is_complete);
         if (fetch) |one| python.adopt(one);
         if (!self.hasClient()) return; // Its CLOSED event still refers to this miss.
         self.exchange.?.miss = null;
@@ -348,7 +351,7 @@ pub const Miss = struct {
     /// Attach the fetch in progress to the request event, as neuro/upstream/engine_request_bridge.py
     /// reads it. The cache lock stays taken until Python has registered the fetch.
     fn attachFetch(self: *Miss, fetch: *Fetch) Handover!void {
-        const head = fetch.request.items[0 .. fetch.request.items.len - self.upload.items.len];
+        const head = fetch.request.items[0 .. fetch.request.items.len -| self.upload.memory.items.len];
         var payload = Text{ .out = try allocator.alloc(u8, 64 + self.collapse_key.len + head.len) };
         try payload.putWide(@intFromPtr(fetch.origin));
         try payload.putWide(self.purge_sequence);

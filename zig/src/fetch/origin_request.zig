@@ -14,6 +14,8 @@ const admission = @import("admission.zig");
 const lookup = @import("lookup.zig");
 const failure = @import("failure.zig");
 const background = @import("background.zig");
+const long_lived = @import("long_lived.zig");
+const upload = @import("upload.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -25,8 +27,8 @@ const Listener = *const fn (*Fetch) void;
 
 /// Browsers send about 20 headers. Python shares its time fairly among clients that send far more.
 const header_count_max = 64;
-const methods_without_content = [_][]const u8{ "GET", "HEAD", "DELETE", "OPTIONS" };
-const methods_with_content = [_][]const u8{ "POST", "PUT", "PATCH" };
+/// RFC 9110 section 9.2.2.
+const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
 const client_conditionals = http.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
 /// Set `miss.request` to the client's request as the cache and the origin see it.
@@ -35,7 +37,6 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Handover!void {
     const request = &snapshot.request;
     const head = &request.head;
     if (head.headers.len > header_count_max) return error.Unsupported;
-    if (!hasContent(head.method) and (request.hasBody() or http.indexOf(&methods_without_content, head.method) == null)) return error.Unsupported;
     const lines = try scratch.alloc(http.Header, head.headers.len);
     for (head.headers, lines) |header, *line| line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
     const headers = Headers{ .lines = lines };
@@ -70,7 +71,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
         .set = set,
         .full = admission.findFullMembers(miss, set),
         .key = miss.primaryKey(),
-        .is_retryable = !snapshot.request.hasBody() and http.indexOf(&.{ "POST", "PATCH" }, method) == null,
+        .is_retryable = !snapshot.request.hasBody() and http.indexOf(&idempotent_methods, method) != null,
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
     try sendTo(miss, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable), listener);
@@ -107,14 +108,17 @@ fn startFetch(miss: *Miss) Handover!void {
     errdefer fetch.destroy();
     const request = &miss.origin_request;
     const host = if (member.host.len > 0) member.host else miss.snapshot.request.authority.slice();
-    fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, "\r\n", miss.upload.items }));
+    fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, "\r\n", miss.upload.inlineBody() orelse "" }));
     fetch.context = miss;
     if (miss.hasClient()) fetch.client_hash = miss.exchange.?.client.hash;
     fetch.start(.{
         .is_head_method = std.mem.eql(u8, request.method, "HEAD"),
         .is_repeatable = miss.attempts.?.is_retryable,
-        .has_body = miss.upload.items.len > 0,
-        .has_content = hasContent(request.method),
+        .has_body = miss.snapshot.request.hasBody(),
+        .has_more_body = miss.upload.inlineBody() == null,
+        .may_upgrade = miss.snapshot.request.is_upgrade,
+        .authenticates_connection = request.authenticates_connection,
+        .has_content = upload.hasContent(request.method),
     });
     miss.fetch = fetch;
     miss.stage = .fetching;
@@ -149,13 +153,14 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
         .is_cached = miss.uses_cache,
         .is_behind_proxies = snapshot.settings.is_behind_proxies,
     });
-    // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
-    if (http.startsWithAny(headers.first("authorization") orelse "", &.{ "ntlm", "negotiate" })) return error.Unsupported;
     headers = try headers.without(scratch, .{http.staticNames(&.{"host"})});
-    if (hasContent(method)) headers = try headers.extend(scratch, &.{.{ .name = "Content-Length", .value = try scratch.print("{d}", .{miss.upload.items.len}) }});
+    headers = try upload.addFraming(miss, scratch, method, headers);
+    if (snapshot.request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
     const target = try request_rules.target(scratch, snapshot.site, snapshot.decision, snapshot.request.target, miss.primaryKey(), snapshot.request.authority.slice(), miss.uses_cache);
     miss.origin_request = .{
         .method = method,
+        // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
+        .authenticates_connection = http.startsWithAny(headers.first("authorization") orelse "", &.{ "ntlm", "negotiate" }),
         .line = try miss.keep(try scratch.concat(&.{ method, " ", target, " HTTP/1.1\r\n" })),
         .headers = try miss.keep(try headers.serialize(scratch)),
     };
@@ -173,9 +178,4 @@ fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
 fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
     const event = &miss.event.?.event;
     return sys.writeAddress(event.client_family, &event.client_address, (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes]);
-}
-
-/// Whether the method requires Content-Length even with an empty body.
-fn hasContent(method: []const u8) bool {
-    return http.indexOf(&methods_with_content, method) != null;
 }

@@ -18,6 +18,7 @@ const background = @import("background.zig");
 const cache_entry = @import("cache_entry.zig");
 const cache_fill = @import("cache_fill.zig");
 const client_response = @import("client_response.zig");
+const long_lived = @import("long_lived.zig");
 const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
@@ -46,6 +47,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
     const head = &fetch.reading.head;
     if (fetch.phase == .failed or fetch.reading.has_extra_bytes or head.lines.len > head_bytes_max) return error.Unsupported;
     const received = try Headers.parse(scratch, head.lines);
+    if (head.status == 101) return long_lived.openTunnel(miss, scratch, try endToEndHeaders(miss, scratch, received));
     if (needsPython(miss, received)) return error.Unsupported;
     const stored: ?Headers = if (miss.stale) |stale| try cache_entry.readHeaders(scratch, stale) else null;
     var response = try applySiteRules(miss, scratch, received, stored);
@@ -79,7 +81,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
 /// Whether the response needs slices, a digest check, the limit on live streams or stale-if-error.
 fn needsPython(miss: *const Miss, received: Headers) bool {
     const head = &miss.fetch.?.reading.head;
-    if (content_type.isLiveStream(received) or (head.status == 200 and received.has("content-range"))) return true;
+    if (head.status == 200 and received.has("content-range")) return true;
     if (!miss.uses_cache) return false;
     if (head.status == 206 or head.status == 416 or (head.content_length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return true;
     if (received.has("content-digest") or received.has("repr-digest")) return true;
@@ -88,20 +90,26 @@ fn needsPython(miss: *const Miss, received: Headers) bool {
     return false;
 }
 
-fn applySiteRules(miss: *Miss, scratch: *Scratch, received: Headers, stored: ?Headers) Handover!Transformed {
+/// Return the headers without those of the origin's hop, and with Via, Date and the site's own URLs.
+fn endToEndHeaders(miss: *Miss, scratch: *Scratch, received: Headers) Handover!Headers {
     const snapshot = miss.snapshot;
-    const head = &miss.fetch.?.reading.head;
-    const now_s: i64 = @intCast(miss.loop().wall_s);
     const origin_host = origin_request.routeOf(miss).origin_host;
-    const headers = try response_rules.receive(scratch, snapshot.site, snapshot.decision, received, .{
+    return response_rules.receive(scratch, snapshot.site, snapshot.decision, received, .{
         .cdn_id = snapshot.settings.cdn_id,
-        .minor_version = head.minor_version,
+        .minor_version = miss.fetch.?.reading.head.minor_version,
         .origin_url = miss.member.url,
         .origin_host = if (origin_host.len > 0) origin_host else null,
         .scheme = @tagName(snapshot.request.scheme),
         .authority = snapshot.request.authority.slice(),
-        .now_s = now_s,
+        .now_s = @intCast(miss.loop().wall_s),
     });
+}
+
+fn applySiteRules(miss: *Miss, scratch: *Scratch, received: Headers, stored: ?Headers) Handover!Transformed {
+    const snapshot = miss.snapshot;
+    const head = &miss.fetch.?.reading.head;
+    const now_s: i64 = @intCast(miss.loop().wall_s);
+    const headers = try endToEndHeaders(miss, scratch, received);
     return response_rules.transform(scratch, snapshot.site, snapshot.decision, miss.request, .{
         .method = miss.origin_request.method,
         .path = std.mem.sliceTo(snapshot.request.target, '?'),

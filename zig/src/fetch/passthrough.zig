@@ -2,8 +2,11 @@
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
+const content_type = @import("../http/caching/content_type.zig");
 const fetch_of = @import("../upstream/fetch.zig");
 const client_response = @import("client_response.zig");
+const failure = @import("failure.zig");
+const long_lived = @import("long_lived.zig");
 const report = @import("report.zig");
 const Handover = @import("miss.zig").Handover;
 const Miss = @import("miss.zig").Miss;
@@ -14,7 +17,7 @@ const Transformed = @import("../rules/origin/response.zig").Transformed;
 /// A client that stalls the origin for longer loses its origin connection if another request needs
 /// one.
 const slow_client_ms = 2000;
-const poll_interval_ms = 500;
+pub const poll_interval_ms = 500;
 /// A complete body up to this size is sent together with the headers.
 const inline_bytes_max = 16384;
 
@@ -25,6 +28,8 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
     const response = if (transformed.unstripped != null) try transformed.withCookies(scratch) else transformed.*;
     const has_content = origin_head.status != 204 and origin_head.status != 304;
     const has_body = has_content and miss.snapshot.request.method != .head;
+    const is_live = has_body and fetch.phase == .exchanging and miss.hasClient() and content_type.isLiveStream(response.headers);
+    if (is_live and !long_lived.admitStream(miss)) return failure.respond(miss, scratch, .busy);
     if (has_body) try miss.body.open(miss, response.body);
     const detail = if (miss.forward == .method) "" else try scratch.concat(&.{ "; detail=", reason });
     const command = try client_response.head(miss, scratch, if (miss.uses_cache) .MISS else .BYPASS, origin_head.status, try response.forClient(scratch), detail);
@@ -47,6 +52,7 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
         return if (!is_inline) write(miss, body, true);
     }
     miss.stage = .passing;
+    if (is_live) miss.releaseOriginSlot();
     fetch.openWindow();
     fetch.alarm_ms = fetch_of.never;
     if (miss.body.encoder == null and fetch.reading.body.items.len > 0) command.response.flags = types.ResponseFlag.more;
@@ -73,10 +79,15 @@ pub fn advance(miss: *Miss) void {
     }
     if (fetch.phase == .draining) return miss.releaseOriginSlot();
     if (!fetch.isHeld() or fetch.hasAlarm()) return;
-    const is_needed = fetch.origin.is_scarce.load(.monotonic) and miss.loop().now_ms - fetch.moved_ms > slow_client_ms;
-    if (!is_needed) return fetch.setAlarm(poll_interval_ms);
+    if (tryPreempt(miss, miss.loop().now_ms - fetch.moved_ms)) abort(miss) else fetch.setAlarm(poll_interval_ms);
+}
+
+/// Decide whether a client that has stalled the origin for this long loses its connection, and count it.
+pub fn tryPreempt(miss: *const Miss, stalled_ms: u64) bool {
+    const fetch = miss.fetch.?;
+    if (stalled_ms <= slow_client_ms or miss.lease != null or !fetch.origin.is_scarce.load(.monotonic)) return false;
     types.bump(&fetch.stats().connections_preempted, 1);
-    abort(miss);
+    return true;
 }
 
 /// Resume reading from the origin after the client has drained most of its queue.
@@ -94,7 +105,8 @@ fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
     miss.execute(command);
 }
 
-fn abort(miss: *Miss) void {
+/// Finish the miss, and abort its response.
+pub fn abort(miss: *Miss) void {
     miss.finish();
     closeClient(miss);
 }

@@ -7,16 +7,17 @@
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
-const exchange_of = @import("../proxy/exchange.zig");
 const admission = @import("admission.zig");
 const client_response = @import("client_response.zig");
 const control_plane = @import("control_plane.zig");
+const long_lived = @import("long_lived.zig");
 const lookup = @import("lookup.zig");
 const miss_of = @import("miss.zig");
 const origin_request = @import("origin_request.zig");
 const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
 const failure = @import("failure.zig");
+const upload = @import("upload.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = miss_of.Handover;
@@ -32,9 +33,11 @@ const timers_per_iteration_max = 64;
 /// Do as much as the miss can without waiting.
 fn runPhase(miss: *Miss) Handover!void {
     var scratch = miss.context.scratch();
+    try upload.send(miss, &scratch);
     switch (miss.stage) {
         .preparing => {
-            if (!miss.is_upload_complete) return miss.enqueue(&miss.context.waiting);
+            if (!try upload.buffer(miss)) return;
+            if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, &scratch);
             miss.dequeue();
             try origin_request.prepare(miss, &scratch);
             switch (try lookup.plan(miss, &scratch)) {
@@ -114,7 +117,7 @@ pub fn processEvents(context: *Context) void {
 /// Handle an event for a miss. Returns false if the event must go to Python.
 fn consume(miss: *Miss, blob: *events.Blob) bool {
     switch (blob.event.kind) {
-        types.EventKind.body => bufferUpload(miss, blob),
+        types.EventKind.body => upload.receive(miss, blob),
         types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss),
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
@@ -128,16 +131,6 @@ fn consume(miss: *Miss, blob: *events.Blob) bool {
     }
     blob.destroy();
     return true;
-}
-
-fn bufferUpload(miss: *Miss, blob: *events.Blob) void {
-    const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == exchange_of.bodies_out_max;
-    if (was_full) miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
-    if (miss.is_upload_complete) return;
-    const bytes = blob.event.data.?[0..blob.event.data_length];
-    miss.upload.appendSlice(std.heap.c_allocator, bytes) catch @panic("out of memory buffering a request body");
-    miss.is_upload_complete = blob.event.flags & types.EventFlag.last != 0;
-    if (miss.is_upload_complete) advance(miss);
 }
 
 // ---------------------------------------------------------------- queues
@@ -173,7 +166,7 @@ fn resumeWaiting(context: *Context) void {
         while (next) |node| {
             next = node.next;
             const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
-            if (miss.is_upload_complete and !locks.isAwaited(miss.lock_key, miss.seen_release)) advance(miss);
+            if (!locks.isAwaited(miss.lock_key, miss.seen_release)) advance(miss);
         }
     }
     while (Miss.firstIn(&context.waiting)) |miss| {

@@ -35,6 +35,8 @@ const Flow = struct {
 
 pub const Pipe = struct {
     origin_fd: i32,
+    /// The TLS state of that socket, if any; see tls/upgraded_socket.zig.
+    origin_tls: ?*anyopaque,
     origin_watched: u32 = 0,
     idle_ms: u64,
     /// Total bytes sent to the client, and how many of them were response headers.

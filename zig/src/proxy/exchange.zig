@@ -20,6 +20,8 @@ const Table = @import("../rules/site_table.zig").Table;
 
 /// Maximum BODY events of one request that Python may hold at a time.
 pub const bodies_out_max = 8;
+/// How far a client may send a body ahead of the origin.
+pub const upload_window_bytes = 128 << 10;
 
 /// State shared with Python's thread. It keeps its address and meaning when the exchange is reused.
 const Seen = struct {

@@ -23,6 +23,7 @@ const Limiter = rate_limit.Limiter;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Request = @import("../http/request_semantics.zig").Request;
 const Site = site_table.Site;
+const upload_window_bytes = @import("exchange.zig").upload_window_bytes;
 
 /// Limit on the requests for the node itself from a client that the site's rules reject, so that it
 /// cannot flood Python with them. The burst is for applications that purge many URLs at once.
@@ -139,7 +140,7 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
     // Without memory for a snapshot, Python gets the request.
     if (fetch_settings) |settings| blob.attachSnapshot(loop, request, site, settings) catch {};
     exchange.is_fast_path = blob.snapshot != null;
-    exchange.credit = if (exchange.is_fast_path) request.content_length else 0;
+    exchange.credit = if (exchange.is_fast_path and request.hasBody() and !request.expects_continue) upload_window_bytes else 0;
     events.sendRequest(loop, exchange, blob);
 }
 
@@ -166,8 +167,8 @@ fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request,
 
 /// Return the settings with which the engine may fetch for this request, or null if only Python can.
 fn findFetchSettings(loop: *const LoopContext, host: *const site_table.Host, request: *const Request) ?*FetchSettings {
-    if (request.is_object_api or request.is_upgrade or hit.needsPython(loop, host.site, request)) return null;
-    if (request.content_length > types.body_chunk_bytes_max or request.expects_continue or !request.head.is_encoded) return null;
+    if (request.is_object_api or hit.needsPython(loop, host.site, request)) return null;
+    if (!request.head.is_encoded) return null;
     if (host.site.key.images.appliesTo(request)) return null;
     // Paths that start with `/.` include those that the node serves itself.
     if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return null;

@@ -18,6 +18,10 @@ pub const FetchSettings = struct {
     edited_names: []const Pattern,
     vary_names_max: u32,
     variants_max: u32,
+    request_buffering: enum { auto, always, off },
+    /// Limits on the node's WebSocket connections.
+    tunnels_max: u32,
+    tunnel_idle_ms: u64,
     /// This node's name in Via and CDN-Loop.
     cdn_id: []const u8,
     is_behind_proxies: bool,

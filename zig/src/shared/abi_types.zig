@@ -237,6 +237,9 @@ pub const Stats = extern struct {
     buffer_pressure: u64 = 0,
     buffer_drops: u64 = 0,
     requests_aborted: u64 = 0,
+    tunnels_open: u64 = 0,
+    tunnels_joined: u64 = 0,
+    tunnels_dropped: u64 = 0,
     spill_bytes: u64 = 0,
     spill_errors: u64 = 0,
 };
@@ -268,6 +271,6 @@ comptime {
     std.debug.assert(@offsetOf(Response, "status") == 36);
     std.debug.assert(@sizeOf(Access) == 64);
     std.debug.assert(@offsetOf(Access, "status") == 52);
-    std.debug.assert(@sizeOf(Stats) == 95 * 8);
+    std.debug.assert(@sizeOf(Stats) == 98 * 8);
     std.debug.assert(@offsetOf(Stats, "outcomes") == 24 * 8);
 }

@@ -16,7 +16,6 @@ pub const Kind = enum(u8) {
     write,
     finish,
     abort,
-    tunnel,
     /// Resume reading the request body, because BODY events were freed after the limit was reached.
     resume_body,
     /// Wake fill waiters. The thread's bitmask says which.
@@ -37,10 +36,8 @@ pub const Command = struct {
     node: Node = .{},
     kind: Kind,
     request: u64,
-    /// For `read`: bytes granted. For `tunnel`: idle timeout in milliseconds.
+    /// For `read`: bytes granted.
     count: u64 = 0,
-    /// For `tunnel`: the origin socket.
-    descriptor: i32 = -1,
     status: u16 = 0,
     fetch_command: types.FetchCommand = .close,
     /// For `write`: whether this ends the body.
@@ -51,8 +48,7 @@ pub const Command = struct {
     /// The body object of a response or write, pinned by the calling thread.
     object: ?*Object = null,
     handle: u64 = 0,
-    /// For an object write: its start offset, and the bytes sent so far. For `tunnel`: `offset` is
-    /// the length of the head in `data`.
+    /// For an object write: its start offset, and the bytes sent so far.
     offset: u64 = 0,
     taken: u64 = 0,
     /// Length of the copied data that follows the node, or of the object range.

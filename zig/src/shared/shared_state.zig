@@ -11,6 +11,7 @@ const LockKey = @import("cache_lock.zig").Key;
 const LockResult = @import("cache_lock.zig").LockResult;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const ClientCounts = @import("client_counts.zig").ClientCounts;
+const FairSlots = @import("fair_slots.zig").FairSlots;
 const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
 const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
@@ -40,6 +41,9 @@ pub const Shared = struct {
     /// Quotas for requests awaiting a response, and for those whose response has started.
     waiting: RequestQuota,
     responding: RequestQuota,
+    tunnels: FairSlots = .{},
+    /// Aborts a request of any thread. Thread-safe.
+    abort: *const fn (*Shared, request: u64) void,
     /// Wakes every thread, or with a handle, those that have readers of that fill. Thread-safe.
     wake: *const fn (*Shared, fill: ?u64) void,
 

@@ -206,3 +206,16 @@ pub fn staple(ssl: *SSL, response: []const u8) void {
     // The connection frees `copy`.
     _ = SSL_ctrl(ssl, ctrl_set_status_response, @intCast(response.len), copy);
 }
+
+/// Write to a nonblocking socket. Returns how many bytes were accepted, or null after an error. The
+/// next call must begin with the remaining bytes.
+pub fn write(ssl: *SSL, bytes: []const u8) ?usize {
+    var count: usize = 0;
+    clearErrors();
+    while (count < bytes.len) {
+        const result = SSL_write(ssl, bytes[count..].ptr, @intCast(bytes.len - count));
+        if (result <= 0) return if (SSL_get_error(ssl, result) == error_want_write) count else null;
+        count += @intCast(result);
+    }
+    return count;
+}

@@ -8,6 +8,7 @@ const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
 const openssl = @import("../tls/openssl.zig");
 const Origin = @import("origin_limits_and_counters.zig").Origin;
+const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
 
 /// Tag bit in epoll data, set on an (aligned) pointer to denote an origin connection.
 pub const mark: u64 = 2;
@@ -97,21 +98,20 @@ pub const Transport = struct {
 
     /// Send `bytes`, and return how many were accepted, or null if the connection is broken.
     pub fn send(self: *Transport, bytes: []const u8) ?usize {
-        const count = if (self.ssl) |ssl| encrypt(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .length = bytes.len }});
+        const count = if (self.ssl) |ssl| openssl.write(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .length = bytes.len }});
         if (count == null) self.is_broken = true;
         if ((count orelse return null) < bytes.len) self.is_writable = false;
         return count;
     }
 
-    fn encrypt(ssl: *openssl.SSL, bytes: []const u8) ?usize {
-        var count: usize = 0;
-        openssl.clearErrors();
-        while (count < bytes.len) {
-            const result = openssl.SSL_write(ssl, bytes[count..].ptr, @intCast(bytes.len - count));
-            if (result <= 0) return if (openssl.SSL_get_error(ssl, result) == openssl.error_want_write) count else null;
-            count += @intCast(result);
-        }
-        return count;
+    /// Give up the socket after a 101 response. Bytes that have already been read are appended to `early`.
+    pub fn detach(self: *Transport, epoll: i32, early: *std.ArrayList(u8)) error{OutOfMemory}!UpgradedSocket {
+        const socket = UpgradedSocket{ .fd = self.fd, .ssl = self.ssl };
+        try socket.drainReadAhead(early);
+        sys.unwatch(epoll, self.fd);
+        self.fd = -1;
+        self.ssl = null;
+        return socket;
     }
 
     /// After `receive` returned `.end`: whether that may be a truncation instead of the origin's own close.

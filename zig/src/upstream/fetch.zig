@@ -54,7 +54,7 @@ pub const FetchFlags = packed struct(u8) {
     has_body: bool = false,
     /// Whether the method is one whose body origins read.
     has_content: bool = false,
-    /// Whether more of the request body will follow.
+    /// Whether more of the request body will follow. Until then, every step calls the listener.
     has_more_body: bool = false,
     /// Whether to only open and close a new connection, without a request.
     is_probe: bool = false,
@@ -263,11 +263,13 @@ pub const Fetch = struct {
             self.fetches.scheduleScan(self.deadline().at_ms);
         }
         const is_over = self.phase == .draining or self.phase == .done or self.phase == .failed;
-        if (is_over or has_refilled or self.received_bytes != before or self.is_sending_awaited) self.listener(self);
+        if (is_over or has_refilled or self.received_bytes != before or self.flags.has_more_body) self.listener(self);
     }
 
     /// Whether more bytes may be read from the origin.
     fn hasRoom(self: *const Fetch) bool {
+        // The listener takes an upgraded connection over.
+        if (self.reading.head.status == 101) return false;
         return if (self.spilling == .active) self.spill.?.hasRoom() else !self.isHeld();
     }
 
@@ -277,7 +279,7 @@ pub const Fetch = struct {
 
     /// Start spilling if the window has stayed full, and stop once the listener has caught up.
     fn updateSpilling(self: *Fetch) void {
-        if (self.spilling == .forbidden or !self.hasHead() or self.reading.head.status == 101) return;
+        if (self.spilling == .forbidden or !self.hasHead()) return;
         const loop = self.fetches.loop;
         if (!self.isHeld()) {
             self.spill_at_ms = never;
@@ -411,9 +413,8 @@ pub const Fetch = struct {
             .nothing => return,
             .bytes => |count| self.take(inbox[0..count]),
             .end => {
-                // Over TLS, only close_notify completes a close-delimited body (RFC 9112 section 9.8). An upgraded
-                // connection has its own framing.
-                if (!self.connection.?.transport.mayBeTruncated() or self.reading.head.status == 101) self.reading.takeEnd();
+                // Over TLS, only close_notify completes a close-delimited body (RFC 9112 section 9.8).
+                if (!self.connection.?.transport.mayBeTruncated()) self.reading.takeEnd();
                 if (self.reading.state != .done) return self.handleConnectionLost();
             },
             .failed => return self.handleConnectionLost(),
@@ -495,7 +496,7 @@ pub const Fetch = struct {
     /// total timeout.
     pub fn deadline(self: *const Fetch) Deadline {
         const options = &self.origin.options;
-        if (self.phase != .exchanging or self.reading.head.status == 101) return .{};
+        if (self.phase != .exchanging) return .{};
         const total = Deadline{ .at_ms = if (options.total_ms == 0) never else self.started_us / 1000 + options.total_ms };
         if (!self.hasRoom() or (self.isSent() and self.flags.has_more_body and !self.is_send_aborted)) return total;
         const own: Deadline = if (self.hasHead())

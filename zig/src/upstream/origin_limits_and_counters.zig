@@ -10,6 +10,7 @@ const Addresses = @import("dial.zig").Addresses;
 const BucketSettings = @import("bucket_gateway.zig").Settings;
 const ConnectionSlots = @import("connection_slots.zig").ConnectionSlots;
 const Client = @import("../tls/origin_tls.zig").Client;
+const FairSlots = @import("../shared/fair_slots.zig").FairSlots;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
 pub const Options = extern struct {
@@ -76,6 +77,8 @@ pub const Origin = struct {
     per_thread: []ThreadState,
     addresses: Addresses = .{},
     tls: Client = .{},
+    /// Live streams, which have `connections_max` slots of their own.
+    streams: FairSlots = .{},
     bucket: BucketSettings = .{},
     next: ?*Origin = null,
     is_closed: Atomic(bool) = .init(false),

@@ -30,6 +30,7 @@ pub const ResponseReader = struct {
     /// All 1xx responses so far, and the short 102 responses among them.
     interim_count: u16 = 0,
     processing_count: u16 = 0,
+    has_continue: bool = false,
     head: response_parser.Head = .{},
     decoder: Decoder = .{},
     /// Decoded body bytes that have not been consumed.
@@ -95,6 +96,7 @@ pub const ResponseReader = struct {
         const is_interim = head.status < 200 and head.status != 101;
         if (is_interim) {
             self.interim_count += 1;
+            if (head.status == 100) self.has_continue = true;
             if (head.status == 102 and bytes.len <= processing_bytes_max) self.processing_count += 1;
             if (self.processing_count > processing_count_max) return error.Interims;
             if (self.interim_count - self.processing_count > interim_count_max) return error.Interims;

@@ -1,6 +1,6 @@
 //! A first-in, first-out byte queue in an unlinked temporary file, like nginx's `proxy_temp_path`.
 //!
-//! A fetch appends the body bytes that its slow client cannot accept yet, and reads them back later.
+//! It holds the part of a response that a slow client cannot accept yet, or a buffered upload.
 //! A byte's offset in the file is its position in the queue:
 //!
 //!     0 ... freed ... taken ........... tail_start .......... end
@@ -84,6 +84,11 @@ pub const Spill = struct {
 
     pub fn hasRoom(self: *const Spill) bool {
         return self.tail.items.len < piece_bytes;
+    }
+
+    /// Whether a file operation is in progress. If not, only `take` can make room.
+    pub fn isChanging(self: *const Spill) bool {
+        return self.change != null;
     }
 
     pub fn memoryBytes(self: *const Spill) usize {

@@ -1,0 +1,81 @@
+//! Responses that may never end: WebSocket connections and live streams such as server-sent events.
+//!
+//! Both give up their slot at the origin, so that they cannot starve ordinary requests, and count
+//! toward a limit of their own (shared/fair_slots.zig). downstream/tunnel.zig relays WebSocket traffic.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const http = @import("../http/headers.zig");
+const fair_slots = @import("../shared/fair_slots.zig");
+const commands = @import("../downstream/response_commands.zig");
+const failure = @import("failure.zig");
+const report = @import("report.zig");
+const Handover = @import("miss.zig").Handover;
+const Miss = @import("miss.zig").Miss;
+const Scratch = @import("../http/scratch.zig").Scratch;
+
+/// The least time that a live stream may be silent. It equals the default for WebSocket connections.
+const stream_silence_ms = 600_000;
+
+pub const upgrade_headers = [_]http.Header{ .{ .name = "Connection", .value = "Upgrade" }, .{ .name = "Upgrade", .value = "websocket" } };
+
+/// A slot that a request holds until its client has gone.
+pub const Lease = struct {
+    pool: *fair_slots.FairSlots,
+    slot: fair_slots.Slot,
+
+    pub fn release(self: *Lease) void {
+        self.pool.release(&self.slot);
+    }
+};
+
+/// Whether this is a WebSocket handshake that would get no slot, so that the origin need not see it.
+pub fn exceedsTunnelLimit(miss: *const Miss) bool {
+    if (!miss.snapshot.request.is_upgrade) return false;
+    var slot = slotFor(miss);
+    return !miss.loop().shared.tunnels.isAvailable(&slot, miss.snapshot.settings.tunnels_max);
+}
+
+pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Handover!void {
+    try failure.reject(miss, scratch, 503, "tunnels-full");
+}
+
+/// Forward the origin's 101 response with these headers, join the two connections, and finish.
+pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Handover!void {
+    const loop = miss.loop();
+    const fetch = miss.fetch.?;
+    const settings = miss.snapshot.settings;
+    const lines = try (try headers.extend(scratch, &upgrade_headers)).serialize(scratch);
+    const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch return rejectTunnel(miss, scratch);
+    types.bump(&loop.stats.tunnels_dropped, @intFromBool(has_revoked));
+    types.bump(&loop.stats.tunnels_joined, 1);
+    report.recordResponse(miss, &.{ .kind = .respond, .request = miss.request_id, .response = std.mem.zeroInit(types.Response, .{ .status = 101, .outcome = types.Outcome.bypass }) }, miss.reason);
+    const origin = try fetch.connection.?.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
+    commands.beginTunnel(miss.context.worker, miss.exchange.?, .{ .origin = origin, .headers = lines, .early_bytes = fetch.reading.body.items, .idle_ms = settings.tunnel_idle_ms });
+    miss.finish();
+}
+
+/// Move a live stream to the origin's limit for streams. Returns false if that is reached.
+pub fn admitStream(miss: *Miss) bool {
+    const fetch = miss.fetch.?;
+    const has_revoked = acquire(miss, &fetch.origin.streams, fetch.origin.options.connections_max) catch return false;
+    types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
+    fetch.body_timeout_ms = stream_silence_ms;
+    return true;
+}
+
+fn slotFor(miss: *const Miss) fair_slots.Slot {
+    const exchange = miss.exchange.?;
+    return .init(miss.request_id, exchange.client.address, exchange.row);
+}
+
+/// Acquire a slot, and return whether another request was aborted for it.
+fn acquire(miss: *Miss, pool: *fair_slots.FairSlots, count_max: u32) error{ Full, OutOfMemory }!bool {
+    const lease = try miss.arena.allocator().create(Lease);
+    lease.* = .{ .pool = pool, .slot = slotFor(miss) };
+    const victim = try pool.acquire(&lease.slot, count_max);
+    miss.lease = lease;
+    const shared = miss.loop().shared;
+    shared.abort(shared, victim orelse return false);
+    return true;
+}

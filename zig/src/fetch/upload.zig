@@ -1,0 +1,281 @@
+//! Forwards a request body from the client to the origin.
+//!
+//! By default the body is received before the origin is contacted, so that a slow client does not
+//! occupy an application worker (nginx's `proxy_request_buffering`). Its start stays in memory, and
+//! the rest goes to a temporary file. Buffering is best effort: at a limit, or if the disk fails or
+//! hangs, the origin gets what has been buffered and then the rest as it arrives, with backpressure.
+//!
+//! No byte is consumed until the request head has been sent, so a failed connection attempt can still
+//! fail over. The upload continues during the response, because an origin may respond while it reads.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const http = @import("../http/headers.zig");
+const exchange_of = @import("../proxy/exchange.zig");
+const failure = @import("failure.zig");
+const passthrough = @import("passthrough.zig");
+const phases = @import("phases.zig");
+const Blob = @import("../proxy/request_events.zig").Blob;
+const Fetch = @import("../upstream/fetch.zig").Fetch;
+const Handover = @import("miss.zig").Handover;
+const Miss = @import("miss.zig").Miss;
+const Request = @import("../http/request_semantics.zig").Request;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const Spill = @import("../upstream/spill.zig").Spill;
+
+const allocator = std.heap.c_allocator;
+const window_bytes = exchange_of.upload_window_bytes;
+
+/// Buffered bytes beyond these go to disk. Nearly every form and API call is smaller.
+const memory_bytes_max = 128 << 10;
+/// A client that pauses for longer may be waiting for the response before it sends more.
+const pause_ms_max = 1000;
+/// A write that takes longer ends buffering, because the file system may be frozen.
+const write_ms_max = 2000;
+/// How long to wait for an origin that may not support 100 Continue (RFC 9110 section 10.1.1).
+const continue_wait_ms = 1000;
+/// A client is slow if the origin waits more than `passthrough.slow_client_ms` for this many bytes.
+const slow_client_bytes = 128 << 10;
+/// Media types of bodies that clients send completely before they read the response.
+const half_duplex_types = [_][]const u8{ "multipart/form-data", "application/x-www-form-urlencoded", "application/json" };
+
+pub const Upload = struct {
+    state: enum {
+        buffering,
+        /// Waiting until the request head has been sent.
+        connecting,
+        /// Waiting for the origin's 100 Continue.
+        expecting,
+        sending,
+        /// The fetch has the whole body or wants no more of it, or there is no body.
+        done,
+        /// The body did not have its declared length, or could not be buffered.
+        broken,
+    } = .buffering,
+    /// Bytes that the fetch has not taken. Those in `spill` follow those in `memory`.
+    memory: std.ArrayList(u8) = .empty,
+    spill: ?*Spill = null,
+    received_bytes: u64 = 0,
+    is_complete: bool = false,
+    /// When the current wait for the client, the disk or 100 Continue began.
+    waiting_since_ms: ?u64 = null,
+    /// Time spent waiting for the current `slow_client_bytes`, before the current wait.
+    waited_ms: u64 = 0,
+
+    /// Discard the buffered bytes, and ignore any further ones. Idempotent.
+    pub fn deinit(self: *Upload) void {
+        self.memory.deinit(allocator);
+        if (self.spill) |spill| spill.close();
+        self.* = .{ .state = .done };
+    }
+
+    /// Return the body if it is sent together with the request head, or null if `send` streams it.
+    pub fn inlineBody(self: *const Upload) ?[]const u8 {
+        return if (self.state == .done) self.memory.items else null;
+    }
+
+    /// Begin a wait unless one is in progress, and return how long it has lasted.
+    fn wait(self: *Upload, now_ms: u64) u64 {
+        self.waiting_since_ms = self.waiting_since_ms orelse now_ms;
+        return now_ms - self.waiting_since_ms.?;
+    }
+};
+
+/// Whether origins read the body of a request with this method.
+pub fn hasContent(method: []const u8) bool {
+    return http.indexOf(&.{ "POST", "PUT", "PATCH" }, method) != null;
+}
+
+/// Add the headers that frame the body of the origin request.
+pub fn addFraming(miss: *const Miss, scratch: *Scratch, method: []const u8, headers: http.Headers) Scratch.Error!http.Headers {
+    const request = &miss.snapshot.request;
+    if (!request.hasBody() and !hasContent(method)) return headers;
+    var all = try headers.extend(scratch, &.{if (request.is_chunked)
+        .{ .name = "Transfer-Encoding", .value = "chunked" }
+    else
+        .{ .name = "Content-Length", .value = try scratch.print("{d}", .{request.content_length}) }});
+    // An origin that ignores this body would parse it as the next request.
+    if (!hasContent(method)) all = try all.extend(scratch, &.{.{ .name = "Connection", .value = "close" }});
+    return if (forwardsExpect(miss)) all.extend(scratch, &.{.{ .name = "Expect", .value = "100-continue" }}) else all;
+}
+
+fn forwardsExpect(miss: *const Miss) bool {
+    const request = &miss.snapshot.request;
+    return request.hasBody() and request.expects_continue and miss.snapshot.settings.request_buffering != .always;
+}
+
+// ---------------------------------------------------------------- receiving
+
+/// Take the bytes of a BODY event. The miss may be freed.
+pub fn receive(miss: *Miss, blob: *const Blob) void {
+    const self = &miss.upload;
+    const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == exchange_of.bodies_out_max;
+    if (was_full) miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
+    if (self.state == .done or self.state == .broken) return;
+    append(miss, blob.event.data.?[0..blob.event.data_length], blob.event.flags & types.EventFlag.last != 0) catch {
+        self.state = .broken;
+    };
+    if (self.state != .connecting) phases.advance(miss);
+}
+
+fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, WrongLength }!void {
+    const self = &miss.upload;
+    const request = &miss.snapshot.request;
+    const total = self.received_bytes + bytes.len;
+    // In HTTP/2 and HTTP/3 the end of the stream delimits the body, but the origin relies on the header.
+    if (!request.is_chunked and (total > request.content_length or (is_last and total < request.content_length))) return error.WrongLength;
+    if (self.spill) |spill| try spill.append(bytes) else try self.memory.appendSlice(allocator, bytes);
+    if (self.state == .sending) self.waited_ms += self.wait(miss.loop().now_ms);
+    if (total / slow_client_bytes != self.received_bytes / slow_client_bytes) self.waited_ms = 0;
+    self.waiting_since_ms = null;
+    self.received_bytes = total;
+    self.is_complete = is_last;
+}
+
+/// Let the client send up to a window of bytes. The first call sends 100 Continue if it expects that.
+fn requestMore(miss: *Miss) error{OutOfMemory}!void {
+    const exchange = miss.exchange.?;
+    const requested = exchange.credit + (exchange.uploaded_bytes - miss.upload.received_bytes);
+    if (requested > window_bytes / 2) return;
+    const command = try miss.command(.read, "");
+    command.count = window_bytes - requested;
+    miss.execute(command);
+}
+
+fn onSpillProgress(owner: *anyopaque) void {
+    const miss: *Miss = @ptrCast(@alignCast(owner));
+    if (miss.upload.state == .connecting) return;
+    miss.upload.waiting_since_ms = null;
+    phases.advance(miss);
+}
+
+// ---------------------------------------------------------------- buffering
+
+/// Buffer the body as far as the settings allow. Returns whether the origin may be contacted.
+pub fn buffer(miss: *Miss) error{OutOfMemory}!bool {
+    const self = &miss.upload;
+    const request = &miss.snapshot.request;
+    if (!request.hasBody()) self.state = .done;
+    if (self.state != .buffering) return true;
+    miss.cancelTimer();
+    if (try continueBuffering(miss)) return false;
+    self.waiting_since_ms = null;
+    self.state = if (self.is_complete and self.spill == null and !request.is_chunked) .done else .connecting;
+    return true;
+}
+
+fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
+    const self = &miss.upload;
+    const request = &miss.snapshot.request;
+    const mode = miss.snapshot.settings.request_buffering;
+    if (self.is_complete or mode == .off or forwardsExpect(miss)) return false;
+    // A body of unknown length may be an endless stream, so only its first bytes are awaited.
+    const is_stream = mode == .auto and request.is_chunked;
+    if (is_stream and self.received_bytes > 0) return false;
+    if (self.spill == null and self.memory.items.len >= memory_bytes_max) {
+        self.spill = Spill.create(miss.loop(), miss.exchange.?.client.hash, miss, onSpillProgress) orelse return false;
+    }
+    if (self.spill) |spill| if (!spill.hasRoom()) {
+        if (!spill.isChanging()) return false;
+        if (waitUpTo(miss, write_ms_max)) return true;
+        types.bump(&miss.loop().stats.spill_errors, 1);
+        return false;
+    };
+    try requestMore(miss);
+    return mode == .always or (!is_stream and hasHalfDuplexType(request)) or waitUpTo(miss, pause_ms_max);
+}
+
+/// Begin or continue a wait. Returns false once it has lasted for `limit_ms`.
+fn waitUpTo(miss: *Miss, limit_ms: u64) bool {
+    const left_ms = limit_ms -| miss.upload.wait(miss.loop().now_ms);
+    if (left_ms > 0) miss.setTimer(left_ms);
+    return left_ms > 0;
+}
+
+fn hasHalfDuplexType(request: *const Request) bool {
+    const head = &request.head;
+    for (head.headers) |header| {
+        if (!std.ascii.eqlIgnoreCase(header.name(head.bytes), "content-type")) continue;
+        const media_type = std.mem.trim(u8, std.mem.sliceTo(header.value(head.bytes), ';'), " \t");
+        for (half_duplex_types) |known| if (std.ascii.eqlIgnoreCase(media_type, known)) return true;
+    }
+    return false;
+}
+
+// ---------------------------------------------------------------- sending
+
+/// Pass the next bytes to the fetch if it has sent the previous ones. This may finish the miss.
+pub fn send(miss: *Miss, scratch: *Scratch) Handover!void {
+    const self = &miss.upload;
+    if (self.state == .done) return;
+    if (self.state == .broken) return fail(miss, scratch, 400);
+    const fetch = miss.fetch orelse return;
+    if (fetch.phase != .exchanging or !fetch.isSent()) return;
+    if (fetch.is_send_aborted or !miss.hasClient()) return end(miss, .incomplete);
+    if (self.state == .connecting) self.state = if (forwardsExpect(miss)) .expecting else .sending;
+    if (self.state == .expecting) {
+        if (!fetch.reading.has_continue) {
+            // The client gets the final response instead of 100 Continue, and sends no body.
+            if (fetch.hasHead()) return end(miss, .incomplete);
+            if (waitUpTo(miss, continue_wait_ms)) return;
+        }
+        self.state = .sending;
+        self.waiting_since_ms = null;
+    }
+    const is_chunked = miss.snapshot.request.is_chunked;
+    writeBuffered(self, fetch, is_chunked) catch return fail(miss, scratch, 400);
+    if (self.spill != null) return;
+    if (self.is_complete) {
+        if (is_chunked) try fetch.write("0\r\n\r\n");
+        return end(miss, .complete);
+    }
+    if (fetch.isSent()) {
+        if (passthrough.tryPreempt(miss, self.waited_ms + self.wait(miss.loop().now_ms))) return fail(miss, scratch, 408);
+        if (miss.deadline_ms == null) miss.setTimer(passthrough.poll_interval_ms);
+    }
+    try requestMore(miss);
+}
+
+fn writeBuffered(self: *Upload, fetch: *Fetch, is_chunked: bool) error{ OutOfMemory, ReadFailed }!void {
+    if (self.spill) |spill| {
+        if (self.memory.items.len == 0 and !spill.isEmpty()) _ = try spill.take(&self.memory);
+        if (spill.isEmpty()) {
+            spill.close();
+            self.spill = null;
+        }
+    }
+    const bytes = self.memory.items;
+    if (bytes.len == 0) return;
+    var size_line: ["ffffffffffffffff\r\n".len]u8 = undefined;
+    if (is_chunked) try fetch.write(std.fmt.bufPrint(&size_line, "{x}\r\n", .{bytes.len}) catch unreachable);
+    try fetch.write(bytes);
+    if (is_chunked) try fetch.write("\r\n");
+    self.memory.clearAndFree(allocator);
+    fetch.wake();
+}
+
+/// End the upload. From now on the response is subject to its own timeouts.
+fn end(miss: *Miss, body: enum { complete, incomplete }) void {
+    const fetch = miss.fetch.?;
+    miss.upload.deinit();
+    fetch.flags.has_more_body = false;
+    fetch.is_send_aborted = body == .incomplete;
+    fetch.wake();
+}
+
+/// Close the origin connection, so that the origin cannot mistake the body for a complete one.
+fn fail(miss: *Miss, scratch: *Scratch, status: u16) Handover!void {
+    miss.upload.deinit();
+    switch (miss.stage) {
+        .passing => passthrough.abort(miss),
+        // The fill may be in the thread pool, so it must end by itself.
+        .filling => if (miss.fetch) |fetch| fetch.fail(.closed),
+        else => try failure.send(miss, scratch, .{
+            .status = status,
+            .reason = "upload_broken",
+            .text = "The request body was incomplete or arrived too slowly",
+            .cache_status = "fwd=miss; detail=upload_broken",
+            .proxy_error = "http_request_error",
+        }),
+    }
+}
