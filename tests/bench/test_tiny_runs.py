@@ -154,3 +154,12 @@ def test_prefetch_policies_are_compared(capsys: pytest.CaptureFixture[str]) -> N
     assert learned_policy.main(["--seeds", "1", "--check"]) == 0
     page = capsys.readouterr().out
     assert all(f"| {name} |" in page for name in ("baseline", "PPO alone", "**node's choice**"))
+
+
+@pytest.mark.needs("nginx", "varnishd", "traffic_server", "wrk", "h2load")
+def test_the_comparison_measures_all_four_servers() -> None:
+    options = ["--recipes", "php", "--rounds", "1", "--seconds", "0.02"]
+    command = [sys.executable, "-m", "bench.comparison.run", *options]
+    page = subprocess.check_output(command, cwd=ROOT, text=True)
+    row = next(line for line in page.splitlines() if line.startswith("| php |"))
+    assert [float(cell.strip(" *")) > 0 for cell in row.split("|")[2:-1]] == [True] * 4
