@@ -49,6 +49,7 @@ Control = IntEnum(
         "INVALIDATE_FILLS",
         "CHARGE_FILL",
         "START_BACKGROUND",
+        "RELEASE_IMAGE_BYTES",
         "COUNT_BACKGROUND",
         "SET_PURGE_SEQUENCE",
         "SET_PURGING",

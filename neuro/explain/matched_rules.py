@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, cast
 from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS
+from neuro.images.image_queries import RESULT_HEADER, parse_variant
 from neuro.proxy.background_request import make_prefetch_request
-from neuro.proxy.image_filter import RESULT_HEADER, parse_variant
 from neuro.rules.compiler import Row
 from neuro.rules.condition_encoding import PathMode
 from neuro.rules.rule_table import ConditionList

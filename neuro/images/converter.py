@@ -1,4 +1,4 @@
-"""The node's side of the image worker: its queue, its lifecycle and its counters.
+"""The node's side of the image worker: its queue and its lifecycle.
 
 The worker starts on first use, and again after any failure. Its replies are untrusted input.
 """
@@ -38,22 +38,14 @@ class Result(enum.StrEnum):
 
 
 class ImageConverter:
-    """The queue of a node's image worker.
-
-    Callers count the results, and add the originals that they hold in memory to `queued_bytes`.
-    """
+    """The queue of a node's image worker."""
 
     def __init__(self) -> None:
-        self.results = dict.fromkeys(Result, 0)
-        self.saved_bytes = 0
-        self.queued_bytes = 0
         self.worker_starts = 0
         self._lock = asyncio.Lock()
         self._process: subprocess.Popen[bytes] | None = None
         self._socket: socket.socket
-        self._job: asyncio.Task[bytes | Result] | None = None
         self._jobs_left = 0
-        self._is_stopped = False
 
     async def convert(
         self, data: bytes, output_format: str | None, width: int, timeout_s: float
@@ -73,31 +65,16 @@ class ImageConverter:
                 await self._lock.acquire()
         except TimeoutError:
             return Result.BUSY
-        # A client that disconnects must not interrupt the exchange with the worker.
-        job = self._run(data, output_format or input_format, width, timeout_s)
-        self._job = asyncio.create_task(job)
-        self._job.add_done_callback(lambda _: self._lock.release())
-        return await asyncio.shield(self._job)
-
-    def stats(self) -> dict[str, object]:
-        """Return the values that `neuro.telemetry.metrics` exports."""
-        return {
-            "image_results": dict(self.results),
-            "image_saved_bytes": self.saved_bytes,
-            "image_queue_bytes": self.queued_bytes,
-            "image_worker_starts": self.worker_starts,
-        }
+        try:
+            return await self._run(data, output_format or input_format, width, timeout_s)
+        finally:
+            self._lock.release()
 
     async def stop(self) -> None:
-        """End the worker for good. Idempotent."""
-        self._is_stopped = True
-        if self._job is not None and self._job.cancel():
-            await asyncio.wait([self._job])
+        """End the worker. No conversion may be in progress. Idempotent."""
         await self._stop_worker()
 
     async def _run(self, data: bytes, name: str, width: int, timeout_s: float) -> bytes | Result:
-        if self._is_stopped:
-            return Result.BUSY
         try:
             async with asyncio.timeout(timeout_s):
                 if self._process is None or self._process.poll() is not None or not self._jobs_left:

@@ -11,7 +11,6 @@ import base64
 import hashlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.http.proxying import proxy_status as proxy
 from neuro.overload.client_history import DAY_S, JS_CHECK_COOKIE, QUEUE_COOKIE, RETRY_AFTER_S
 
 if TYPE_CHECKING:
@@ -59,9 +58,7 @@ def make_shed_response(admission: Admission) -> ShedResponse:
     """Return the waiting page and a queue cookie for a browser navigation, or else plain text."""
     priority = admission.priority
     assert priority is not None
-    # A peer that receives this Proxy-Status fetches from the origin itself.
-    proxy_status = proxy.proxy_status(proxy.CONNECTION_LIMIT_REACHED)
-    headers = [(proxy.PROXY_STATUS, proxy_status), (b"Retry-After", b"%d" % RETRY_AFTER_S)]
+    headers = [(b"Retry-After", b"%d" % RETRY_AFTER_S)]
     if not priority.is_page:
         return ShedResponse(REASON_SHED, headers)
     url = _reload_url(admission.info.target)

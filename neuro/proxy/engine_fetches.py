@@ -52,6 +52,9 @@ class Report(NamedTuple):
     outcome: int
     is_stored: int
     is_background: int
+    is_granted: int
+    """Whether the slot came from the fair queue, which has measured the latency."""
+    was_queued: int
     forward_reason: str
     storage_reason: str
     header_lines: bytes
@@ -67,6 +70,8 @@ class Report(NamedTuple):
     @property
     def reason(self) -> str:
         """The reason code for the access log."""
+        if self.was_queued:
+            return "overload-queued"
         return self.forward_reason if self.is_stored else self.storage_reason
 
 
@@ -129,7 +134,7 @@ class EngineFetches:
         """
         config = site.rules.config
         uses_hints = config.early_hints or config.speculation_rules
-        needs_python = uses_hints or config.limits.client_in_flight_max or site.is_canary
+        needs_python = uses_hints or site.is_canary
         if self._is_enabled and not needs_python and not is_tracing():
             encoded = encode((list(site.rules.hosts), _list_fetch_settings(site, settings)))
             status = self._engine.control(Control.SET_FETCH_SETTINGS, encoded)
@@ -235,7 +240,7 @@ class EngineFetches:
         headers = Headers.from_bytes(report.header_lines)
         for origins in site.origins.sets:
             origins.record_fast_path(pool, headers)
-        if status < _SERVER_ERRORS and not event.has_body:
+        if status < _SERVER_ERRORS and not (event.has_body or report.is_granted):
             pool.slots.record_direct(event, latency_ms / 1_000, report.weight)
 
     def record_local_response(self, event: RequestEvent, payload: bytes) -> str:
@@ -290,6 +295,7 @@ def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[obj
         site.rules.edited_patterns,
         policy.vary_names_max,
         policy.variants_max,
+        site.rules.config.images.timeout_ms,
         settings.listen.request_buffering,
         settings.listen.tunnels_max,
         settings.listen.tunnel_idle_timeout_ms,

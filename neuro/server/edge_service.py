@@ -21,7 +21,7 @@ from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.explain.request_dry_run import Explainer
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.images.converter import ImageConverter
+from neuro.images.image_queries import ImageQueries
 from neuro.learning.agent import Agent
 from neuro.objects.api import ObjectApi
 from neuro.objects.cluster_blob_transfer import ClusterBlobs
@@ -131,7 +131,6 @@ class EdgeService:
         self._engine = _make_engine(store, settings.listen, inherited or {})
         self._tunnel_slots = FairSlots(settings.listen.tunnels_max, self._engine.abort)
         self._background = BackgroundTasks()
-        self._images = ImageConverter()
         self.costs = OriginCosts(clock)
         self._storage = CacheStorage(
             store, ActiveFills(self._engine), DecisionLog(clock), self.costs
@@ -169,6 +168,7 @@ class EdgeService:
             background=self._background,
             is_enabled=settings.listen.fast_path,
         )
+        self._images = ImageQueries(self._engine, self._engine_fetches.queries)
         self._slot_queries = SlotQueries(
             self._engine_fetches.queries,
             lambda origin: self._exchanges.pools[origin].slots,

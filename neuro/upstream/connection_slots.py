@@ -39,6 +39,7 @@ class ConnectionSlots:
         self._origin = origin
         self._settings = settings
         self._controller = controller
+        self.direct_max = settings.connections_max // 2
         self.queue = FairQueue(settings.connections_max, WAITERS_MAX, controller)
         if controller is not None:
             controller.limiter.add_listener(self.synchronize)
@@ -75,7 +76,7 @@ class ConnectionSlots:
     def synchronize(self) -> None:
         """Give the engine its quota of direct slots, and the queue all that it does not use."""
         queue, controller, limit = self.queue, self._controller, self._settings.connections_max
-        quota, load = 0 if queue.is_scarce else max(0, limit // 2 - queue.count), _NORMAL
+        quota, load = 0 if queue.is_scarce else max(0, self.direct_max - queue.count), _NORMAL
         if controller is not None and controller.limiter.is_overloaded:
             quota = 0  # Even a dry run must see each request.
             if controller.limiter.is_enforced:

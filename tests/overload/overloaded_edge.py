@@ -67,9 +67,11 @@ class OverloadedSite:
     def browse(self, target: bytes, *lines: bytes, client: str = "") -> asyncio.Task[Reply]:
         return self.start_request(target, *BROWSER, *lines, client=client)
 
-    def leave_to_python(self) -> None:
+    def queue_all_requests(self) -> None:
+        """Deny the engine direct slots, so that latencies are measured by the frozen clock."""
         for pool in self.edge.service._pools.values():
-            pool.disable_fast_path()
+            pool.slots.direct_max = 0
+            pool.slots.synchronize()
 
     def overload(self) -> None:
         """Report a normal second and then a slow, busy one, as the engine would."""

@@ -36,7 +36,7 @@ def with_js_cookie(ticket: bytes) -> bytes:
 
 
 async def learn_baseline(site: OverloadedSite) -> None:
-    site.leave_to_python()  # The engine's clock cannot be frozen.
+    site.queue_all_requests()
     for _ in range(8):
         site.clock.pass_s(0.1)
         await site.browse(b"/page")
@@ -289,7 +289,6 @@ async def test_client_queues_on_its_own_node(start_edge: Any, origin: Origin) ->
         owner, other = (
             OverloadedSite(each.edge, origin, clock) for each in cluster.ranked(b"/cached")
         )
-        other.leave_to_python()  # Its engine may not know about the cluster yet.
         owner.overload()
         owner.line.limiter.limit = 0
         reply = await other.browse(b"/cached")

@@ -112,7 +112,7 @@ async def test_client_that_triggers_overload_gets_no_one_shed(
     site: OverloadedSite, by_engine: bool
 ) -> None:
     if not by_engine:
-        site.leave_to_python()
+        site.queue_all_requests()
     await site.start_request(b"/page")
     await site.hold(20, "192.0.2.1")
     site.overload()
@@ -133,7 +133,7 @@ async def request_expensive_pages(
 
 async def trigger_overload(site: OverloadedSite, target: str, client: str) -> None:
     """Trigger overload protection with a URL that always takes 3 s, then repeat the requests."""
-    site.leave_to_python()  # The engine's clock cannot be frozen.
+    site.queue_all_requests()
     site.line.limiter.baseline_latency_s = 0.2
     first = site.start_request(b"/hold")  # From here on, requests are not collapsed.
     await poll_until(lambda: bool(site.held))

@@ -140,6 +140,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .invalidate_fills => shared.active_fills.invalidate(engine.slab, text),
         .charge_fill => return @intFromBool(shared.active_fills.charge(engine.slab, std.mem.readVarInt(u64, text, .little), number)),
         .start_background => engine.post(engine.threads[@intCast(number % engine.threads.len)], &(Command.create(.background, number, text) orelse return -1).node),
+        .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
         .count_background => return shared.background_count.load(.seq_cst),
         .set_purge_sequence => cache_locks.purge_sequence.store(number, .seq_cst),
         .set_purging => cache_locks.is_purging.store(number != 0, .seq_cst),

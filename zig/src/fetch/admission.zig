@@ -11,7 +11,9 @@ const http = @import("../http/headers.zig");
 const binary = @import("../shared/binary_reader.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const control_plane = @import("control_plane.zig");
+const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
+const report = @import("report.zig");
 const Handover = @import("miss.zig").Handover;
 const Miss = @import("miss.zig").Miss;
 const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
@@ -23,7 +25,7 @@ const poll_interval_ms = 250;
 /// Python counts as stalled if it has not reacted for this long.
 const stalled_ms = 2000;
 
-pub const queued_reason = "overload-queued";
+const shed_text = "This site is temporarily overloaded. Please try again in a few seconds.";
 
 /// Starts the fetch once the miss has a slot.
 const Start = *const fn (miss: *Miss) Handover!void;
@@ -53,7 +55,7 @@ const ShedResponse = struct { reason: []const u8, headers: []const http.Header, 
 const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse, busy };
 
 /// Call `start` with a slot at the origin, now or in a later step. Without one, respond and finish.
-pub fn acquire(miss: *Miss, origin: *Origin, start: Start) Handover!void {
+pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin, start: Start) Handover!void {
     release(miss);
     const self = &miss.admission;
     self.origin = origin;
@@ -63,7 +65,7 @@ pub fn acquire(miss: *Miss, origin: *Origin, start: Start) Handover!void {
     if ((origin.slots.hasQuota() or isPythonStalled(miss, origin)) and tryTakeSlot(miss)) return start(miss);
     self.waiting_since_ms = miss.loop().now_ms;
     self.query_id = miss.context.nextId();
-    try wait(miss);
+    try wait(miss, scratch);
 }
 
 /// Release the slot, or leave the queue. Idempotent.
@@ -85,6 +87,13 @@ pub fn recordHead(miss: *Miss) void {
     if (!self.has_claim or self.is_head_reported or !fetch.hasHead()) return;
     self.is_head_reported = true;
     control_plane.notifyAlways(miss, "slot-response", &std.mem.toBytes(std.mem.nativeToLittle(u16, fetch.reading.head.status)));
+}
+
+/// Return the final parameters of Cache-Status. A delay in the queue replaces any other detail.
+pub fn describeDelay(miss: *const Miss, scratch: *Scratch, parameters: []const u8) Scratch.Error![]const u8 {
+    if (!miss.admission.was_queued) return parameters;
+    const end = std.mem.indexOf(u8, parameters, "; detail=") orelse parameters.len;
+    return scratch.concat(&.{ parameters[0..end], "; detail=overload-queued" });
 }
 
 /// Let the queued fetch that this miss waits for inherit its priority.
@@ -117,13 +126,13 @@ fn tryTakeSlot(miss: *Miss) bool {
     return true;
 }
 
-fn wait(miss: *Miss) Handover!void {
+fn wait(miss: *Miss, scratch: *Scratch) Handover!void {
     const self = &miss.admission;
-    if (!self.has_claim and control_plane.isResponsive(miss)) self.has_claim = sendRequest(miss);
+    if (!self.has_claim and control_plane.isResponsive(miss)) self.has_claim = sendRequest(miss, try failure.mayServeStale(miss, scratch));
     try control_plane.awaitReply(miss, self.query_id, poll_interval_ms, onReply);
 }
 
-fn sendRequest(miss: *Miss) bool {
+fn sendRequest(miss: *Miss, has_stale_fallback: bool) bool {
     const self = &miss.admission;
     var numbers = [_]u64{
         @intFromPtr(self.origin),
@@ -131,10 +140,10 @@ fn sendRequest(miss: *Miss) bool {
         @intFromBool(self.is_from_peer),
         @intFromBool(self.is_continuation),
         @intFromBool(miss.has_lock),
-        @intFromBool(miss.stale != null),
+        @intFromBool(has_stale_fallback),
     };
     for (&numbers) |*number| number.* = std.mem.nativeToLittle(u64, number.*);
-    return control_plane.send(miss, "slot-acquire", self.query_id, std.mem.asBytes(&numbers));
+    return control_plane.send(miss, "slot-acquire", self.query_id, &.{std.mem.asBytes(&numbers)});
 }
 
 fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
@@ -146,8 +155,8 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
                 self.is_granted = true;
                 self.was_queued = self.was_queued or grant.was_queued;
             },
-            .shed => return error.Unsupported,
-            .busy => return error.Unsupported,
+            .shed => |response| return shed(miss, scratch, &response),
+            .busy => return failure.respond(miss, scratch, .busy),
         }
     } else requestSynchronization(miss, self.origin);
 
@@ -155,8 +164,25 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
     const may_start = self.is_granted or isPythonStalled(miss, self.origin);
     if (may_start and tryTakeSlot(miss)) return self.start(miss);
     const is_timed_by_python = self.has_claim and !may_start;
-    if (!is_timed_by_python and miss.loop().now_ms - self.waiting_since_ms >= self.origin.options.first_byte_ms) return error.Unsupported;
-    try wait(miss);
+    if (!is_timed_by_python and miss.loop().now_ms - self.waiting_since_ms >= self.origin.options.first_byte_ms) return failure.respond(miss, scratch, .busy);
+    try wait(miss, scratch);
+}
+
+/// Serve stale or send a 503. Collapsed requests do not fail with this one, since each has its own priority.
+fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Handover!void {
+    report.recordFailure(miss, response.reason, 0);
+    // A peer has a queue of its own, in which its client may rank higher.
+    if (!miss.admission.is_from_peer and try failure.tryServeStale(miss, scratch)) return;
+    var headers = http.Headers{ .lines = response.headers };
+    var synthetic = failure.Synthetic{ .status = 503, .reason = response.reason, .text = shed_text, .proxy_error = failure.Cause.busy.proxy_error };
+    var custom_pages = miss.snapshot.decision.actions(.error_page, .{ .status = synthetic.status, .content_type = "text/plain" });
+    if (response.page.len > 0 and custom_pages.next() == null) {
+        synthetic.text = std.mem.trimEnd(u8, response.page, "\n");
+        synthetic.media_type = "text/html; charset=utf-8";
+        headers = try headers.extend(scratch, &.{.{ .name = "Content-Security-Policy", .value = response.page_policy }});
+    }
+    synthetic.lines = try headers.serialize(scratch);
+    try failure.send(miss, scratch, synthetic);
 }
 
 /// Make Python read the origin's slot counts. At most one such event per origin is pending.

@@ -10,6 +10,7 @@ const forwarding = @import("../http/proxying/forwarding.zig");
 const reply_of = @import("../http/caching/reply.zig");
 const object_of = @import("../arena/object_layout.zig");
 const head_writer = @import("../proxy/head_writer.zig");
+const admission = @import("admission.zig");
 const background = @import("background.zig");
 const cache_entry = @import("cache_entry.zig");
 const report = @import("report.zig");
@@ -41,7 +42,7 @@ pub const Outcome = enum(u8) {
 
 /// Create the command that starts a response. `parameter` ends its Cache-Status.
 pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16, headers: Headers, parameter: []const u8) Handover!*Command {
-    const cache_status = try scratch.concat(&.{ head_writer.cache_name, try describeSource(miss, scratch, outcome), parameter });
+    const cache_status = try scratch.concat(&.{ head_writer.cache_name, try describeSource(miss, scratch, outcome), if (outcome == .STALE) parameter else try admission.describeDelay(miss, scratch, parameter) });
     var all = try (try headers.without(scratch, .{content_length})).extend(scratch, &.{.{ .name = "Cache-Status", .value = cache_status }});
     if (miss.snapshot.site.flags & SiteFlag.x_cache != 0) all = try all.replace(scratch, .{ .name = "X-Cache", .value = @tagName(outcome) });
     const lines = try all.serialize(scratch);

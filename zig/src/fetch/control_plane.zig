@@ -33,7 +33,7 @@ pub const Query = struct {
 pub fn query(miss: *Miss, topic: []const u8, payload: []const u8, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
     _ = takeQuery(miss);
     const id = miss.context.nextId();
-    try awaitReply(miss, id, if (isResponsive(miss) and send(miss, topic, id, payload)) timeout_ms else 0, on_reply);
+    try awaitReply(miss, id, if (isResponsive(miss) and send(miss, topic, id, &.{payload})) timeout_ms else 0, on_reply);
 }
 
 /// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call this again.
@@ -45,13 +45,13 @@ pub fn awaitReply(miss: *Miss, query_id: u64, timeout_ms: u64, on_reply: OnReply
 
 /// Send a notification. It is dropped if Python is far behind.
 pub fn notify(miss: *const Miss, topic: []const u8, payload: []const u8) void {
-    if (isResponsive(miss)) _ = send(miss, topic, 0, payload);
+    if (isResponsive(miss)) _ = send(miss, topic, 0, &.{payload});
 }
 
 /// Send a notification even if Python is far behind. The caller must bound their number, for example
 /// to one per query that Python has received.
 pub fn notifyAlways(miss: *const Miss, topic: []const u8, payload: []const u8) void {
-    _ = send(miss, topic, 0, payload);
+    _ = send(miss, topic, 0, &.{payload});
 }
 
 /// Whether Python keeps up with the messages.
@@ -68,14 +68,15 @@ pub fn takeQuery(miss: *Miss) ?Query {
     return pending;
 }
 
-/// Send a message, or return false if out of memory. The `query_id` of a notification is 0.
-pub fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const u8) bool {
-    const length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len + payload.len;
+/// Send a message with a payload in parts, or return false if out of memory. The `query_id` of a notification is 0.
+pub fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const []const u8) bool {
+    var length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len;
+    for (payload) |part| length += part.len;
     const message, const buffer = miss.event.?.copyRequest(types.EventKind.report, length) orelse return false;
     var text = Text{ .out = buffer };
     for ([_]u64{ miss.id, query_id }) |id| text.putWide(id) catch unreachable;
     text.putText(topic) catch unreachable;
-    text.put(payload) catch unreachable;
+    for (payload) |part| text.put(part) catch unreachable;
     _ = miss.loop().shared.unread_events.fetchAdd(1, .monotonic);
     events.sendToPython(miss.loop(), message);
     return true;

@@ -18,6 +18,7 @@ const admission_of = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const control_plane = @import("control_plane.zig");
 const report = @import("report.zig");
+const image_of = @import("image.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -161,6 +162,7 @@ pub const Miss = struct {
     attempts: ?origin_set.Attempts = null,
     member: *const origin_set.Member = undefined,
     admission: admission_of.Admission = .{},
+    image: image_of.Image = .{},
     client_ticket: ?*client_limit.Ticket = null,
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
@@ -204,6 +206,7 @@ pub const Miss = struct {
         self.releaseLock(.retry_lookup);
         self.endFetch();
         client_limit.leave(self);
+        image_of.release(self);
         self.body.deinit();
         self.upload.deinit();
         self.verification.cancel();
@@ -351,7 +354,7 @@ pub const Miss = struct {
     /// Attach the fetch in progress to the request event, as neuro/upstream/engine_request_bridge.py
     /// reads it. The cache lock stays taken until Python has registered the fetch.
     fn attachFetch(self: *Miss, fetch: *Fetch) Handover!void {
-        const head = fetch.request.items[0 .. fetch.request.items.len -| self.upload.memory.items.len];
+        const head = fetch.request.items[0..fetch.request.items.len -| self.upload.memory.items.len];
         var payload = Text{ .out = try allocator.alloc(u8, 64 + self.collapse_key.len + head.len) };
         try payload.putWide(@intFromPtr(fetch.origin));
         try payload.putWide(self.purge_sequence);

@@ -11,6 +11,7 @@ const vary = @import("../http/caching/vary.zig");
 const request_rules = @import("../rules/origin/request.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
+const image = @import("image.zig");
 const lookup = @import("lookup.zig");
 const failure = @import("failure.zig");
 const background = @import("background.zig");
@@ -56,6 +57,7 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Handover!void {
         .is_relayed = is_relayed,
         .trusts_forwarded_host = snapshot.table.trusts_forwarded_host,
     });
+    try image.prepareRequest(miss, scratch);
 }
 
 /// Start the fetch that lookup.zig has planned.
@@ -74,7 +76,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
         .is_retryable = !snapshot.request.hasBody() and http.indexOf(&idempotent_methods, method) != null,
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
-    try sendTo(miss, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable), listener);
+    try sendTo(miss, scratch, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable), listener);
 }
 
 /// Whether the origin gave no response, or one whose status counts as a failure.
@@ -89,17 +91,17 @@ pub fn retry(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
     const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
         return if (fetch.hasHead()) miss.setTimer(0) else failure.respond(miss, scratch, .of(fetch));
     miss.endFetch();
-    try sendTo(miss, member, listener);
+    try sendTo(miss, scratch, member, listener);
 }
 
 pub fn routeOf(miss: *const Miss) Route {
     return miss.snapshot.settings.routes[request_rules.routeIndex(miss.snapshot.decision)];
 }
 
-fn sendTo(miss: *Miss, member: *const origin_set.Member, listener: Listener) Handover!void {
+fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member, listener: Listener) Handover!void {
     miss.member = member;
     miss.origin_request.listener = listener;
-    try admission.acquire(miss, member.origin, startFetch);
+    try admission.acquire(miss, scratch, member.origin, startFetch);
 }
 
 fn startFetch(miss: *Miss) Handover!void {
@@ -147,7 +149,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.may_collapse) "GET" else miss.request.method;
     if (miss.uses_cache and !std.mem.eql(u8, method, "GET")) return error.Unsupported;
-    var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, planned, .{
+    var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, try image.requestHeaders(miss, scratch, planned), .{
         .key = miss.primaryKey(),
         .client_address = if (miss.is_background) request_rules.anonymous_address else try clientAddress(miss, scratch),
         .is_cached = miss.uses_cache,

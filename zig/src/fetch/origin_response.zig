@@ -19,6 +19,7 @@ const cache_entry = @import("cache_entry.zig");
 const cache_fill = @import("cache_fill.zig");
 const client_response = @import("client_response.zig");
 const long_lived = @import("long_lived.zig");
+const image = @import("image.zig");
 const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
@@ -51,6 +52,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
     if (needsPython(miss, received)) return error.Unsupported;
     const stored: ?Headers = if (miss.stale) |stale| try cache_entry.readHeaders(scratch, stale) else null;
     var response = try applySiteRules(miss, scratch, received, stored);
+    try image.adaptResponse(miss, scratch, &response, stored);
     if (!miss.uses_cache) {
         try checkInvalidation(miss, scratch, response.evaluated);
         return passthrough.begin(miss, scratch, &response, miss.reason);
@@ -67,7 +69,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
         outcome = try evaluate(miss, scratch, &response);
     }
     switch (outcome) {
-        .store => |*decided| if (!startBuffering(miss)) try store(miss, scratch, &response, &decided.entry, decided.reason),
+        .store => |*decided| if (try image.convert(miss, scratch, &response, &decided.entry) and !startBuffering(miss)) try store(miss, scratch, &response, &decided.entry, decided.reason),
         .pass => |reason| {
             if (background.isAnonymous(miss)) return pass(miss, scratch, &response, reason.code(), false);
             const is_definite = evaluation.describesResource(head.status, miss.forward == .request) and !miss.request.message.headers.has("authorization");

@@ -8,6 +8,7 @@ const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const admission = @import("admission.zig");
+const client_limit = @import("client_limit.zig");
 const client_response = @import("client_response.zig");
 const control_plane = @import("control_plane.zig");
 const long_lived = @import("long_lived.zig");
@@ -40,7 +41,10 @@ fn runPhase(miss: *Miss) Handover!void {
             if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, &scratch);
             miss.dequeue();
             try origin_request.prepare(miss, &scratch);
-            switch (try lookup.plan(miss, &scratch)) {
+            const plan = try lookup.plan(miss, &scratch);
+            if (plan != .handled and !try client_limit.tryEnter(miss)) return failure.reject(miss, &scratch, 429, "rate-limited");
+            if (plan == .wait) admission.donatePriority(miss);
+            switch (plan) {
                 .handled => {},
                 .wait => miss.enqueue(&miss.context.waiting),
                 .fetch => try origin_request.send(miss, &scratch, onFetchProgress),

@@ -94,6 +94,8 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) 
         command.response.outcome,
         @intFromBool(command.object != null),
         @intFromBool(miss.is_background),
+        @intFromBool(miss.admission.is_granted),
+        @intFromBool(miss.admission.was_queued),
     }, &.{ miss.reason, reason, head.lines });
 }
 

@@ -169,7 +169,6 @@ fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request,
 fn findFetchSettings(loop: *const LoopContext, host: *const site_table.Host, request: *const Request) ?*FetchSettings {
     if (request.is_object_api or hit.needsPython(loop, host.site, request)) return null;
     if (!request.head.is_encoded) return null;
-    if (host.site.key.images.appliesTo(request)) return null;
     // Paths that start with `/.` include those that the node serves itself.
     if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return null;
     return host.fetch_settings.load(.acquire);

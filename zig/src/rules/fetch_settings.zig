@@ -18,6 +18,7 @@ pub const FetchSettings = struct {
     edited_names: []const Pattern,
     vary_names_max: u32,
     variants_max: u32,
+    image_timeout_ms: u64,
     request_buffering: enum { auto, always, off },
     /// Limits on the node's WebSocket connections.
     tunnels_max: u32,

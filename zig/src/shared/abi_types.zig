@@ -78,6 +78,7 @@ pub const ControlOperation = enum(u32) {
     invalidate_fills,
     charge_fill,
     start_background,
+    release_image_bytes,
     count_background,
     set_purge_sequence,
     set_purging,

@@ -24,6 +24,8 @@ pub const Shared = struct {
     events: Queue,
     rate_limits: *RateLimitBuckets,
     client_counts: ClientCounts = .{},
+    /// Bytes of the images that are held for conversion; see fetch/image.zig.
+    image_bytes: std.atomic.Value(u64) = .init(0),
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     cache_locks: CacheLocks = .{},

@@ -82,7 +82,7 @@ pub fn addVary(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
 }
 
 /// Return the ETag line for other bytes with the same meaning (RFC 9110 section 8.8.1).
-fn weakEntityTag(scratch: *Scratch, response: Headers) Scratch.Error!?http.Header {
+pub fn weakEntityTag(scratch: *Scratch, response: Headers) Scratch.Error!?http.Header {
     const tag = response.single("etag") orelse return null;
     return .{ .name = "ETag", .value = if (std.mem.startsWith(u8, tag, "W/")) tag else try scratch.concat(&.{ "W/", tag }) };
 }
