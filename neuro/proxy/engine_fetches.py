@@ -91,6 +91,8 @@ class EngineFetches:
         self._exchanges = exchanges
         self._engine = exchanges.engine
         self.queries = Queries(exchanges.engine)
+        self.queries.register("invalidation-failed", _log_failed_invalidation)
+        self.queries.register("digest-mismatch", _log_digest_mismatch)
         self.queries.register("background-rejected", self._record_rejection)
         self.background = BackgroundFetches(exchanges.engine)
         self._collapser = collapser
@@ -282,6 +284,15 @@ class EngineFetches:
             _log.error("request failed", extra=fields | {"error": error})
 
 
+def _log_failed_invalidation(query: Query) -> None:
+    _log.error("cannot write an invalidation to disk", extra={"reason": query.payload.decode()})
+
+
+def _log_digest_mismatch(query: Query) -> None:
+    algorithm = query.payload.decode().replace("_", "-")
+    _log.warning("response not cached because of a digest mismatch", extra={"algorithm": algorithm})
+
+
 def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[object, ...]:
     """Return the members of `FetchSettings` in zig/src/rules/fetch_settings.zig."""
     policy = site.policy
@@ -299,6 +310,7 @@ def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[obj
         settings.listen.request_buffering,
         settings.listen.tunnels_max,
         settings.listen.tunnel_idle_timeout_ms,
+        policy.revalidates_on_other_etag,
         site.forwarder.cdn_id,
         bool(settings.trusted_proxies),
         policy.find_rate is not None,

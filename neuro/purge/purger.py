@@ -22,7 +22,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cache.key import primary_of
 from neuro.cache.purge_rule import (
     SELECTORS_MAX,
     PackedRules,
@@ -41,8 +40,7 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
-    from neuro.proxy.cache_storage import CacheStorage
-    from neuro.proxy.collapsed_requests import CollapsedRequests
+    from neuro.purge.history import PurgeHistory
     from neuro.purge.log import LocalPurgeLog
     from neuro.storage import ObjectStore
 
@@ -108,16 +106,14 @@ class Purger:
         self,
         store: ObjectStore,
         log: LocalPurgeLog,
-        storage: CacheStorage,
-        collapser: CollapsedRequests,
+        history: PurgeHistory,
         clock: Clock,
         normalize: Callable[[Selector], Selector],
     ) -> None:
         self._normalize = normalize
         self._store = store
         self._log = log
-        self._storage = storage
-        self._collapser = collapser
+        self._history = history
         self._clock = clock
         self._queue: list[PurgeJob] = []
         self._unswept: list[LoggedPurge] = []  # In effect, but not yet swept.
@@ -216,9 +212,7 @@ class Purger:
         # A soft purge expires objects at its timestamp, which clock skew may put in the future.
         purge = replace(purge, at_s=min(purge.at_s, self._clock.wall_s()))
         # From here, earlier requests cannot store anything, and old bodies cannot be restored.
-        self._storage.purges.begin_pending()
-        self._storage.record_purge(purge)
-        self._collapser.restart(lambda key: purge.matches(primary_of(key), ()))
+        self._history.begin(purge)
         entry = LoggedPurge(purge, self._store.slab.generation() or 1)
         job = PurgeJob(entry, asyncio.get_running_loop().create_future(), shared)
         self._queue.append(job)
@@ -270,7 +264,7 @@ class Purger:
 
         `digest` is the hash of that configuration's rules (`neuro.rules.cache_rules_hash`).
         """
-        self._storage.refused_rules = digest
+        self._history.block_rules(digest)
 
     async def dry_run(self, selectors: Sequence[Selector], *, is_soft: bool) -> PurgeReport:
         """Report which objects a purge would match, without changing or logging anything.
@@ -307,7 +301,7 @@ class Purger:
                 async with self._log_lock:
                     logged = await finish_in_thread(partial(self._log.append, entries, shared))
             except Exception as error:
-                self._storage.purges.end_pending(len(jobs))
+                self._history.end(len(jobs))
                 for job in jobs:
                     job.in_effect.set_exception(error)
                 if not isinstance(error, OSError):
@@ -317,7 +311,7 @@ class Purger:
             self.is_disk_failing = False
             self._unswept += logged
             self._enforce()
-            self._storage.purges.end_pending(len(jobs))
+            self._history.end(len(jobs))
             for job, entry in zip(jobs, logged, strict=True):
                 job.in_effect.set_result(entry)
                 _write_audit_log(entry.purge, job.shared)

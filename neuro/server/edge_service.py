@@ -55,6 +55,7 @@ from neuro.proxy.slices.storage import SliceStore
 from neuro.proxy.synthetic_responses import text_headers
 from neuro.proxy.url_origin_stats import OriginCosts
 from neuro.proxy.websocket_tunnels import Tunnels
+from neuro.purge.history import PurgeHistory
 from neuro.purge.http_purge_handler import PurgeMethod
 from neuro.purge.purger import Purger
 from neuro.rules.site_policy_builder import make_policy
@@ -135,10 +136,8 @@ class EdgeService:
         self._storage = CacheStorage(
             store, ActiveFills(self._engine), DecisionLog(clock), self.costs
         )
-        self._storage.purges.on_mark = partial(
-            self._engine.control, Control.SET_PURGE_SEQUENCE, b""
-        )
-        self._storage.purges.on_pending = partial(self._engine.control, Control.SET_PURGING, b"")
+        self.purge_history = PurgeHistory(self._engine)
+        self._storage.purges_of_late = self.purge_history.recent
         table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
         self._collapser = CollapsedRequests(table, self._engine, self._storage.purges, clock)
         self._exchanges = Exchanges(self._engine, settings.listen)
@@ -148,9 +147,7 @@ class EdgeService:
         self.purger: Purger | None = None
         self._purge_method: PurgeMethod | None = None
         if purge_log is not None:
-            self.purger = Purger(
-                store, purge_log, self._storage, self._collapser, clock, self._normalize
-            )
+            self.purger = Purger(store, purge_log, self.purge_history, clock, self._normalize)
             self._purge_method = PurgeMethod(self.purger, settings.purge_tokens, clock)
         self._object_api = ObjectApi(store, settings.object_api, clock)
         self._handler = Router(
@@ -187,7 +184,7 @@ class EdgeService:
         self.access = AccessFeed(self._engine.poll_access)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
         self.stale_budget = self._make_stale_registry()
-        self._storage.on_purge = self.stale_budget.record_purge
+        self.purge_history.on_purge = self.stale_budget.record_purge
         self.prediction = self._make_prediction()
 
     @property

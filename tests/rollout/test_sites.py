@@ -70,7 +70,7 @@ async def test_fetch_under_rolled_back_rules_is_not_stored(
             )(new)
         )
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
-        edge.service._storage.refused_rules = b"t"
+        edge.service.purge_history.block_rules(b"t")
         assert [(await edge.get(b"/after")).body for _ in "12"] == [b"/after"] * 2
     assert origin.requested == {"/before": 1, "/after": 2}
 

@@ -227,7 +227,7 @@ async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
             await edge.request(b"POST", b"/comment", body=b"hello")
         else:
             selector = Selector(SelectorKind.URL, b"http://site.test/edited")
-            edge.service._storage.record_purge(Purge(0, 0, False, "", (selector,)))
+            edge.service.stale_budget.record_purge(Purge(0, 0, False, "", (selector,)))
         assert await is_served_stale(edge, b"/image")
         assert [await is_served_stale(edge, b"/steady") for _ in range(4)] == [False] * 3 + [True]
 

@@ -250,6 +250,7 @@ pub const Engine = struct {
         while (self.shared.events.pop()) |node| @as(*events.Blob, @fieldParentPtr("node", node)).destroy();
         self.pools.deinit();
         self.shared.events.deinit();
+        self.shared.cache_groups.deinit();
         sys.free(self.shared.rate_limits);
         self.shared.client_counts.deinit();
         self.sites.deinit();

@@ -11,6 +11,8 @@ const origin_set = @import("../upstream/origin_set.zig");
 const Address = @import("../upstream/dial.zig").Address;
 const Command = @import("../shared/python_command.zig").Command;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
+const PurgeSelectors = @import("../slab/purge_history.zig").Selectors;
+const Reader = @import("../shared/binary_reader.zig").Reader;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const Load = @import("../upstream/connection_slots.zig").Load;
 const Origin = origin_of.Origin;
@@ -119,6 +121,19 @@ pub export fn nc_fetch_command(engine: *Engine, fetch: u64, fetch_command: u32, 
     return types.ok;
 }
 
+/// Record a purge that the slab does not enforce yet. Returns the sequence number before it.
+fn beginPurge(engine: *Engine, encoded: []const u8) !u64 {
+    var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
+    defer arena.deinit();
+    var reader = Reader{ .bytes = encoded };
+    const selectors = try reader.value(PurgeSelectors, arena.allocator());
+    const history = &engine.shared.purge_history;
+    const previous = history.sequence.load(.seq_cst);
+    _ = history.pending_after.fetchMin(previous, .seq_cst);
+    engine.shared.recordPurge(engine.slab, selectors);
+    return previous;
+}
+
 pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, key_start: [*]const u8, length: u64) i64 {
     const shared = &engine.shared;
     const cache_locks = &shared.cache_locks;
@@ -132,7 +147,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch return -1,
         .set_sharing_nodes => engine.sites.current.load(.monotonic).setSharingNodes(text) catch return -1,
         .find_fill => {
-            const object = shared.active_fills.find(engine.slab, engine.slab.hashKey(text), text) orelse return -1;
+            const object = shared.active_fills.find(engine.slab, &shared.purge_history, engine.slab.hashKey(text), text) orelse return -1;
             defer engine.slab.unpin(object);
             return @bitCast(engine.slab.handleOf(object));
         },
@@ -142,8 +157,9 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .start_background => engine.post(engine.threads[@intCast(number % engine.threads.len)], &(Command.create(.background, number, text) orelse return -1).node),
         .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
         .count_background => return shared.background_count.load(.seq_cst),
-        .set_purge_sequence => cache_locks.purge_sequence.store(number, .seq_cst),
-        .set_purging => cache_locks.is_purging.store(number != 0, .seq_cst),
+        .begin_purge => return @intCast(beginPurge(engine, text) catch |err| if (err == error.Invalid) return -1 else @panic("out of memory recording a purge")),
+        .set_pending_purges => shared.purge_history.pending_after.store(number, .seq_cst),
+        .block_rules => shared.purge_history.blocked_rules.store(engine.slab.hashKey(text).lo, .seq_cst),
         .set_directory => shared.directory_counters.store(@ptrFromInt(number), .release),
         .hold => cache_locks.hold(key),
         .release_hold => cache_locks.releaseHold(key),

@@ -5,8 +5,10 @@
 //! delays cache hits for long.
 
 const std = @import("std");
+const digest_of = @import("../http/caching/digest.zig");
 const Encoder = @import("../compression/encoder.zig").Encoder;
 const Miss = @import("miss.zig").Miss;
+const Scratch = @import("../http/scratch.zig").Scratch;
 const Transformed = @import("../rules/origin/response.zig").Transformed;
 
 const allocator = std.heap.c_allocator;
@@ -31,6 +33,8 @@ pub const BodyFilter = struct {
     /// Whether it is this miss's turn for one compression step.
     may_compress: bool = false,
     flush_at_ms: ?u64 = null,
+    /// Checks the origin's bytes, before any compression.
+    verifier: ?*digest_of.Verifier = null,
     state: State = .open,
 
     pub fn deinit(self: *BodyFilter) void {
@@ -62,6 +66,16 @@ pub const BodyFilter = struct {
         self.length = if (self.complete) |body| body.len else declared;
     }
 
+    /// Set `verifier` if the origin states a digest. Call between `open` and `read`.
+    pub fn verifyDigest(self: *BodyFilter, miss: *Miss, scratch: *Scratch) Scratch.Error!void {
+        const reading = &miss.fetch.?.reading;
+        var digest = try digest_of.find(scratch, reading.head.status, try .parse(scratch, reading.head.lines)) orelse return;
+        digest.value = try miss.keep(digest.value);
+        self.verifier = try miss.arena.allocator().create(digest_of.Verifier);
+        self.verifier.?.* = .init(digest);
+        if (self.complete != null) self.verifier.?.update(reading.body.items);
+    }
+
     /// Append the bytes that are ready to `output`, and update `state`.
     pub fn read(self: *BodyFilter, miss: *Miss) void {
         if (self.state != .open) return;
@@ -82,6 +96,7 @@ pub const BodyFilter = struct {
     }
 
     fn move(self: *BodyFilter, input: *std.ArrayList(u8)) error{OutOfMemory}!bool {
+        if (self.verifier) |verifier| verifier.update(input.items);
         if (self.output.items.len == 0) std.mem.swap(std.ArrayList(u8), &self.output, input) else try self.output.appendSlice(allocator, input.items);
         input.clearAndFree(allocator);
         return true;
@@ -99,6 +114,7 @@ pub const BodyFilter = struct {
             const count = @min(input.items.len, step_bytes_max);
             const is_last = count == input.items.len;
             const flushes = is_last and is_flush_due;
+            if (self.verifier) |verifier| verifier.update(input.items[0..count]);
             try self.encoder.?.write(input.items[0..count], if (is_last and fetch.phase == .done) .finish else if (flushes) .flush else .more, &self.output);
             if (is_last) input.clearAndFree(allocator) else input.replaceRangeAssumeCapacity(0, count, &.{});
             self.flush_at_ms = if (flushes) null else self.flush_at_ms orelse now_ms + flush_after_ms;

@@ -13,7 +13,10 @@ const object_of = @import("../arena/object_layout.zig");
 const wildcard = @import("../rules/wildcard.zig");
 const date_rebase = @import("../proxy/date_rebase.zig");
 const variant = @import("../proxy/variant.zig");
-const lookup = @import("lookup.zig");
+const vary = @import("../http/caching/vary.zig");
+const purge_history = @import("../slab/purge_history.zig");
+const invalidation = @import("invalidation.zig");
+const origin_response = @import("origin_response.zig");
 const Entry = @import("../http/caching/evaluation.zig").Entry;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -21,10 +24,13 @@ const Metadata = metadata.Metadata;
 const Miss = @import("miss.zig").Miss;
 const Response = @import("../http/caching/types.zig").Response;
 const Scratch = @import("../http/scratch.zig").Scratch;
+const Slab = @import("../slab/slab.zig").Slab;
 const Spec = @import("../slab/fill.zig").Spec;
 
 /// The two largest times are reserved.
 const time_s_max = types.time_never - 2;
+/// This many of a URL's oldest variants, and of its newest, are read to represent all of them.
+const variant_sample_half = 16;
 
 /// What to write for one response. All of it outlives the current step.
 pub const Objects = struct {
@@ -32,7 +38,13 @@ pub const Objects = struct {
     /// The Vary marker, if it is new or has changed.
     marker: ?Spec = null,
     marker_body: []const u8 = "",
+    /// The generation at the primary key that the marker is based on.
+    marker_replaces: u32 = 0,
     obsolete_keys: []const []const u8 = &.{},
+    /// The reason code if the response cannot be stored, whatever space there is.
+    rejection: ?[]const u8 = null,
+    /// Continues the miss if the fill cannot start; see `cache_fill.begin`.
+    restart: *const fn (*Miss, *Scratch) Handover!void = origin_response.storeOrPass,
 };
 
 /// Return the headers of a stored response as a hit would send them, with rebased dates.
@@ -44,34 +56,45 @@ pub fn readHeaders(scratch: *Scratch, object: *const object_of.Object) Scratch.E
 
 /// Describe the objects for a new response. The caller sets the body length.
 pub fn create(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry) Handover!Objects {
-    const settings = miss.snapshot.settings;
-    var meta = withEntry(.{ .rules_digest = settings.rules_digest }, response, entry);
-    if (entry.vary_names.len == 0) return .{ .response = try specOf(miss, scratch, miss.primaryKey(), response.status, entry, &meta) };
+    var meta = withEntry(.{ .rules_digest = miss.snapshot.settings.rules_digest, .vary_names = entry.vary_names }, response, entry);
+    var objects = try place(miss, scratch, &meta, entry.headers);
+    try describe(miss, scratch, &objects, response.status, entry, &meta);
+    return objects;
+}
 
-    const marker = try lookup.findMarker(miss, scratch);
-    // Python checks whether the other variants still need the marker's additional names.
-    if (marker != null and !http.containsAll(entry.vary_names, marker.?.names)) return error.Unsupported;
+/// Choose the key and the Vary marker for a response that varies by `meta.vary_names`, and record them in
+/// `meta`. The caller completes `response`, which has only its key.
+pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) Handover!Objects {
+    const key = miss.primaryKey();
+    var objects = Objects{ .response = .{ .key = key, .body_length = 0 } };
+    if (meta.vary_names.len == 0) return objects;
+
+    const settings = miss.snapshot.settings;
+    const slab = miss.loop().slab;
+    objects.marker_replaces = purge_history.generationAt(slab, key);
+    var marker = try findMarker(slab, scratch, key);
+    if (marker != null and try isTooWide(miss, scratch, marker.?, meta.vary_names, headers)) marker = null;
     const implicit_count = if (miss.request.message.has_implicit_vary) settings.policy.implicit_vary_names.len else 0;
     miss.context.nonce += 1;
-    const outcome = try placement_of.place(scratch, &.{
-        .primary_key = miss.primaryKey(),
+    switch (try placement_of.place(scratch, &.{
+        .primary_key = key,
         .request = miss.request.message.headers,
-        .response = entry.headers,
-        .names = entry.vary_names,
+        .response = headers,
+        .names = meta.vary_names,
         .marker = marker,
         .new_nonce = miss.context.nonce,
         .names_max = @intCast(settings.vary_names_max + implicit_count),
         .variants_max = settings.variants_max,
         .key_bytes_max = types.key_bytes_max,
-    });
-    if (outcome == .rejected) return error.Unsupported;
-    const placement = &outcome.placed;
-    meta.nonce, meta.vary_names, meta.vary_values = .{ placement.marker.nonce, placement.marker.names, placement.values };
-    var objects = Objects{
-        .response = try specOf(miss, scratch, placement.key, response.status, entry, &meta),
-        .obsolete_keys = try miss.keepAll(placement.obsolete_keys),
-    };
-    if (placement.is_marker_changed) try addMarker(miss, scratch, &objects, placement.marker);
+    })) {
+        .rejected => |reason| objects.rejection = reason.code(),
+        .placed => |placement| {
+            meta.nonce, meta.vary_names, meta.vary_values = .{ placement.marker.nonce, placement.marker.names, placement.values };
+            objects.response.key = try miss.keep(placement.key);
+            objects.obsolete_keys = try miss.keepAll(placement.obsolete_keys);
+            if (placement.is_marker_changed) try addMarker(miss, scratch, &objects, placement.marker);
+        },
+    }
     return objects;
 }
 
@@ -83,7 +106,7 @@ fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placemen
     objects.marker_body = try miss.keep(try variant.markerBody(scratch, marker.nonce, marker.names, is_selected_as_sent));
     objects.marker = .{
         .key = miss.primaryKey(),
-        .meta = try encode(miss, scratch, &.{ .is_marker = true, .response_time_s = now_s, .nonce = marker.nonce, .vary_names = marker.names, .variants = marker.variants }),
+        .meta = try encode(miss, scratch, objects, &.{ .is_marker = true, .response_time_s = now_s, .nonce = marker.nonce, .vary_names = marker.names, .variants = marker.variants }),
         .body_length = objects.marker_body.len,
         .born = @intCast(now_s),
         .expires = types.time_never,
@@ -92,17 +115,25 @@ fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placemen
 }
 
 /// Describe `miss.stale` after a 304. Also returns whether more than its timestamps has changed.
-pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry, old: *const Metadata, old_headers: Headers) Handover!struct { Spec, bool } {
+pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry, old: *const Metadata, old_headers: Headers) Handover!struct { Objects, bool } {
     const stale = miss.stale.?;
-    const new = withEntry(old.*, response, entry);
-    var spec = try specOf(miss, scratch, stale.key(), stale.status(), entry, &new);
+    var new = withEntry(old.*, response, entry);
+    var objects = Objects{ .response = .{ .key = stale.key(), .body_length = 0 } };
+    const is_moved = !http.containsAll(old.vary_names, entry.vary_names);
+    if (is_moved) {
+        new.vary_names = entry.vary_names;
+        objects = try place(miss, scratch, &new, entry.headers);
+    }
+    try describe(miss, scratch, &objects, stale.status(), entry, &new);
+    const spec = &objects.response;
     spec.body_length = stale.bodyLength();
+    if (old.slice_bytes > 0 or stale.status() == 206) spec.flags |= object_of.flag_needs_python;
     const is_same = spec.flags == stale.flags() & ~(object_of.flag_soft_purged | object_of.flag_prefetched) and
         new.must_validate == old.must_validate and new.may_serve_stale == old.may_serve_stale and
         std.mem.eql(u8, new.surrogate_control, old.surrogate_control) and
         std.mem.eql(u8, try scratch.join(" ", new.tags), try scratch.join(" ", old.tags)) and
         date_rebase.mayKeepHead(try old_headers.serialize(scratch), spec.headers, spec.body_length, spec.born);
-    return .{ spec, !is_same };
+    return .{ objects, is_moved or !is_same };
 }
 
 fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
@@ -115,14 +146,14 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
     meta.must_validate = entry.freshness.source == .no_cache;
     meta.surrogate_control = entry.surrogate_control;
     meta.tags = entry.tags;
+    meta.groups = entry.groups;
     return meta;
 }
 
-fn specOf(miss: *Miss, scratch: *Scratch, key: []const u8, status: u16, entry: *const Entry, meta: *const Metadata) Handover!Spec {
+/// Complete `objects.response`, except for its body length.
+pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, entry: *const Entry, meta: *const Metadata) Handover!void {
     const freshness = &entry.freshness;
-    // Python has the index of cache groups and the request rates, and can store an age from before 1970.
-    const needs_rate = freshness.source == .heuristic and miss.stale != null and miss.snapshot.settings.has_adaptive_ttl;
-    if (entry.groups.len > 0 or needs_rate or freshness.born_s <= 0) return error.Unsupported;
+    try invalidation.joinGroups(miss, scratch, entry.groups);
     const headers = try miss.keep(try entry.headers.serialize(scratch));
     const etag = if (entity_tag.of(entry.headers) != null) response_parser.Lines.find(headers, "etag").?.value else headers[0..0];
     var flags: u32 = 0;
@@ -130,17 +161,17 @@ fn specOf(miss: *Miss, scratch: *Scratch, key: []const u8, status: u16, entry: *
     if (entry.audience.allows_any_cookie) flags |= object_of.flag_any_cookie;
     if (entry.tags.len > 0) flags |= object_of.flag_tagged;
     if (status == 204) flags |= object_of.flag_bodiless;
-    return .{
-        .key = try miss.keep(key),
+    objects.response = .{
+        .key = objects.response.key,
         .status = status,
         .headers = headers,
         .headers_304 = try miss.keep(try (try validation.notModifiedHeaders(scratch, entry.headers)).serialize(scratch)),
-        .meta = try encode(miss, scratch, meta),
+        .meta = try encode(miss, scratch, objects, meta),
         .body_length = 0,
         .etag_offset = @intCast(etag.ptr - headers.ptr),
         .etag_length = @intCast(etag.len),
         .last_modified = clampTime(entry.headers.singleDate("last-modified", @intCast(meta.response_time_s)) orelse 0),
-        .born = clampTime(freshness.born_s),
+        .born = @max(1, clampTime(freshness.born_s)),
         .expires = clampTime(freshness.expiresS()),
         .stale_while_revalidate = freshness.stale_while_revalidate_s,
         .stale_if_error = freshness.stale_if_error_s,
@@ -148,10 +179,77 @@ fn specOf(miss: *Miss, scratch: *Scratch, key: []const u8, status: u16, entry: *
     };
 }
 
-fn encode(miss: *Miss, scratch: *Scratch, meta: *const Metadata) Handover![]const u8 {
-    return miss.keep(try metadata.encode(scratch, meta) orelse return error.Unsupported);
+fn encode(miss: *Miss, scratch: *Scratch, objects: *Objects, meta: *const Metadata) Scratch.Error![]const u8 {
+    if (try metadata.encode(scratch, meta)) |encoded| return miss.keep(encoded);
+    objects.rejection = "too-large";
+    return "";
 }
 
 fn clampTime(time_s: i64) u32 {
     return @intCast(std.math.clamp(time_s, 0, time_s_max));
+}
+
+// ---------------------------------------------------------------- stored variants
+
+/// Whether the response at a primary key, or one of its variants, has this entity tag.
+pub fn hasEntityTag(slab: *Slab, scratch: *Scratch, key: []const u8, etag: []const u8) Scratch.Error!bool {
+    var temporary = scratch.*;
+    const marker = try findMarker(slab, &temporary, key) orelse return std.mem.eql(u8, (findHead(slab, key) orelse return false).etag(), etag);
+    for (try sampleVariants(slab, &temporary, key, marker)) |object| if (std.mem.eql(u8, object.etag(), etag)) return true;
+    return false;
+}
+
+/// Whether a marker selects by a header on which neither a new response nor a fresh variant depends.
+///
+/// Some origins list a header in Vary only if the request has it, so one response with a shorter list does
+/// not retire the header. A variant does not count if the origin has also sent the same representation
+/// with the shorter list: a 304 keeps the old list, and can keep it fresh forever.
+fn isTooWide(miss: *const Miss, scratch: *Scratch, marker: placement_of.Marker, names: vary.Names, response: Headers) Scratch.Error!bool {
+    if (http.containsAll(names, marker.names)) return false;
+    const variants = try sampleVariants(miss.loop().slab, scratch, miss.primaryKey(), marker);
+    var narrow = std.ArrayList(u64).initBuffer(try scratch.alloc(u64, variants.len + 1));
+    var wide = std.ArrayList(u64).initBuffer(try scratch.alloc(u64, variants.len));
+    if (identify(response)) |identity| narrow.appendAssumeCapacity(identity);
+    for (variants) |object| {
+        var temporary = scratch.*;
+        const headers = try Headers.parse(&temporary, object.headers());
+        const is_narrow = for (try vary.selectingNames(&temporary, headers, miss.request.message.has_implicit_vary, &miss.snapshot.settings.policy)) |name| {
+            if (http.indexOf(marker.names, name) != null and http.indexOf(names, name) == null) break false;
+        } else true;
+        if (is_narrow) {
+            narrow.appendAssumeCapacity(identify(headers) orelse continue);
+        } else if (object.expires() > miss.loop().wall_s) wide.appendAssumeCapacity(identify(headers) orelse return false);
+    }
+    for (wide.items) |identity| if (std.mem.indexOfScalar(u64, narrow.items, identity) == null) return false;
+    return true;
+}
+
+/// Return a hash that identifies a representation, or null if it has no validator.
+fn identify(headers: Headers) ?u64 {
+    const validator = entity_tag.of(headers) orelse headers.first("last-modified") orelse return null;
+    // Object stores send the same validator with and without CORS headers.
+    return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, validator), headers.first("access-control-allow-origin") orelse "");
+}
+
+fn sampleVariants(slab: *Slab, scratch: *Scratch, key: []const u8, marker: placement_of.Marker) Scratch.Error![]const *object_of.Object {
+    var sample = std.ArrayList(*object_of.Object).initBuffer(try scratch.alloc(*object_of.Object, 2 * variant_sample_half));
+    for (marker.variants, 0..) |suffix, index| {
+        if (index >= variant_sample_half and index + variant_sample_half < marker.variants.len) continue;
+        var temporary = scratch.*;
+        sample.appendAssumeCapacity(findHead(slab, try marker.keyOf(&temporary, key, suffix)) orelse continue);
+    }
+    return sample.items;
+}
+
+fn findMarker(slab: *Slab, scratch: *Scratch, key: []const u8) Scratch.Error!?placement_of.Marker {
+    const object = findHead(slab, key) orelse return null;
+    if (object.flags() & object_of.flag_variants == 0) return null;
+    const meta = try metadata.decode(scratch, object.meta()) orelse return null;
+    return .{ .nonce = meta.nonce, .names = meta.vary_names, .variants = meta.variants };
+}
+
+/// Return an object for reading its head in this iteration. It may be soft-purged or unverified.
+fn findHead(slab: *Slab, key: []const u8) ?*object_of.Object {
+    const object = slab.pages.object((slab.findMatch(slab.hashKey(key), key) orelse return null).ref);
+    return if (slab.purge.match(object) == .hard or object.isDamaged()) null else object;
 }

@@ -4,9 +4,8 @@
 //! the fill runs at the origin's speed, and all clients, including the first, read the growing object
 //! at their own speed. Writes that would wait for the disk run in the thread pool.
 //!
-//! A response must not be stored if it was purged while it was being fetched. Before a fill is
-//! listed in shared/active_fills.zig, any purge hands the miss over to Python, which can tell whether
-//! it matches. Afterwards, Python removes the fills that a purge matches from that list.
+//! A response that was purged during its fetch (slab/purge_history.zig) or fails its digest check is
+//! completed for its current readers, but not stored.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
@@ -16,6 +15,7 @@ const fill = @import("../slab/fill.zig");
 const purge = @import("../slab/purge.zig");
 const fetch_of = @import("../upstream/fetch.zig");
 const client_response = @import("client_response.zig");
+const control_plane = @import("control_plane.zig");
 const phases = @import("phases.zig");
 const report = @import("report.zig");
 const Blocking = @import("../slab/maintenance/reclaim.zig").Blocking;
@@ -25,6 +25,7 @@ const Job = @import("../shared/thread_pool.zig").Job;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
 const Objects = @import("cache_entry.zig").Objects;
+const Precondition = @import("../slab/purge_history.zig").Precondition;
 const Slot = @import("../shared/active_fills.zig").Slot;
 
 /// Larger copies run in the thread pool, and larger bodies are not stored while the disk is behind.
@@ -37,11 +38,16 @@ const unread_s_max = 30;
 /// The limit if it also gets less than `slow_bytes_per_s`, as an endless stream does.
 const unread_slow_s_max = 2;
 const slow_bytes_per_s = 65536;
+/// How often a response is placed again because other fills have changed its Vary marker.
+const attempts_max = 16;
 
 const WriteError = fill.BeginError || fill.BufferError || error{Corrupt};
 
 /// Start storing `objects`, with the body of `source` or else that of the fetch. Takes ownership of
 /// `head`, which is sent once the object can be read.
+///
+/// A fill that cannot start consumes nothing and calls `objects.restart`, now or in a later step. Then
+/// `miss.store_refusal` has the reason, or is null if the response must be placed under a newer Vary marker.
 pub fn begin(miss: *Miss, objects: *const Objects, source: ?*Object, head: *Command, reason: []const u8) Handover!void {
     const self = miss.arena.allocator().create(CacheFill) catch |err| {
         head.destroy();
@@ -50,12 +56,10 @@ pub fn begin(miss: *Miss, objects: *const Objects, source: ?*Object, head: *Comm
     self.* = .{ .miss = miss, .objects = objects.*, .source = source, .head = head, .reason = reason, .unwritten = miss.body.complete orelse "" };
     miss.fill = self;
     miss.stage = .filling;
+    if (objects.rejection) |rejection| return self.restart(rejection);
     if (self.isStreamed()) {
-        const loop = miss.loop();
-        // Peers read only Python's fills.
-        if ((loop.sites.sharingNodes() orelse return error.Unsupported).len > 0) return error.Unsupported;
-        if (loop.shared.active_fills.count.load(.monotonic) >= miss.snapshot.settings.fills_max) return error.Unsupported;
-        if (!self.charge(miss.body.length orelse 0)) return error.Unsupported;
+        if (miss.loop().shared.active_fills.count.load(.monotonic) >= miss.snapshot.settings.fills_max) return self.restart("too-many-fills");
+        if (isDiskBehind(miss) or !self.charge(miss.body.length orelse 0)) return self.restart("slab-full");
     }
     try self.advance();
 }
@@ -66,9 +70,17 @@ pub fn isDiskBehind(miss: *const Miss) bool {
     return (miss.body.length orelse 0) > small_bytes_max and miss.loop().now_ms > oldest.queued_ms + disk_behind_ms;
 }
 
-/// Return the condition that no purge has arrived since the miss looked up the cache.
-pub fn noPurgeSince(miss: *const Miss) catalog.Precondition {
-    return .{ .word = &miss.loop().shared.cache_locks.purge_sequence, .expected = miss.purge_sequence };
+/// Return the condition for storing what the miss has fetched.
+pub fn noPurgeSince(miss: *const Miss) Precondition {
+    return .{ .history = &miss.loop().shared.purge_history, .since = miss.purge_sequence, .rules_digest = miss.snapshot.settings.rules_digest };
+}
+
+/// Return the condition for refreshing or copying `miss.stale`. A copy would be too new for a purge that was
+/// pending during the lookup.
+pub fn noPurgeOfStale(miss: *const Miss) Precondition {
+    var condition = noPurgeSince(miss);
+    condition.since = miss.enforced_purge_sequence;
+    return condition;
 }
 
 pub const CacheFill = struct {
@@ -92,6 +104,8 @@ pub const CacheFill = struct {
     job_result: ?WriteError!void = null,
     slot: ?*Slot = null,
     handle: u64 = 0,
+    /// Whether the first client gets only a part of the body.
+    is_for_range: bool = false,
     charged_bytes: u64 = 0,
     watch: struct { next_ms: u64 = 0, filled: u64 = 0, unread_s: u32 = 0, slow_s: u32 = 0 } = .{},
 
@@ -114,11 +128,38 @@ pub const CacheFill = struct {
         const miss = self.miss;
         if (miss.queue == &miss.context.writing) return;
         if (self.head != null) {
-            (self.write() orelse return) catch return error.Unsupported;
-            if (!self.isStreamed()) return self.publishComplete();
-            try self.openForReaders();
+            (self.write() orelse return) catch |err| return self.restart(if (err == error.TooLarge) "too-large" else "slab-full");
+            if (self.isStreamed() and !self.list()) return self.restart("too-many-fills");
+            const may_store = self.condition().holds(miss.loop().slab, self.object.?) and (self.isStreamed() or self.isIntact());
+            if (may_store and !self.publishMarker()) return self.restart(if (miss.store_attempts < attempts_max) null else "too-many-fills");
+            if (!self.isStreamed()) return self.publishComplete(may_store);
+            self.openForReaders(may_store);
         }
         self.stream();
+    }
+
+    fn restart(self: *CacheFill, refusal: ?[]const u8) Handover!void {
+        const miss = self.miss;
+        miss.endFill();
+        miss.stage = .buffering;
+        miss.store_refusal = refusal;
+        miss.store_attempts +|= 1;
+        if (!miss.hasClient() and !miss.is_background and refusal != null) return miss.finish();
+        var scratch = miss.context.scratch();
+        return self.objects.restart(miss, &scratch);
+    }
+
+    fn condition(self: *const CacheFill) Precondition {
+        return if (self.source == null) noPurgeSince(self.miss) else noPurgeOfStale(self.miss);
+    }
+
+    /// Whether the complete body has the length and the digest that the origin stated.
+    fn isIntact(self: *const CacheFill) bool {
+        if (self.miss.body.verifier) |verifier| if (!verifier.matches()) {
+            control_plane.notify(self.miss, "digest-mismatch", @tagName(verifier.hash));
+            return false;
+        };
+        return self.source != null or !self.miss.fetch.?.reading.has_extra_bytes;
     }
 
     fn isStreamed(self: *const CacheFill) bool {
@@ -181,39 +222,54 @@ pub const CacheFill = struct {
 
     // ------------------------------------------------------------ starting the response
 
-    fn publishComplete(self: *CacheFill) Handover!void {
+    /// Make the variant reachable. Returns false if its Vary marker is out of date.
+    fn publishMarker(self: *CacheFill) bool {
+        const slab = self.miss.loop().slab;
+        if (self.marker) |marker| {
+            var is_current = self.condition();
+            is_current.replaces = self.objects.marker_replaces;
+            if (!fill.publishIf(slab, marker, null, is_current)) return false;
+            slab.unpin(marker);
+            self.marker = null;
+        }
+        for (self.objects.obsolete_keys) |key| {
+            if (!catalog.isDurablyAbsent(slab, slab.hashKey(key), key)) catalog.delete(slab, key) catch {};
+        }
+        return true;
+    }
+
+    fn publishComplete(self: *CacheFill, may_store: bool) Handover!void {
         const slab = self.miss.loop().slab;
         const object = self.object.?;
-        if (!fill.publishIf(slab, object, null, noPurgeSince(self.miss))) return error.Unsupported;
+        const is_stored = may_store and fill.publishIf(slab, object, null, self.condition());
+        if (!is_stored) fill.completeUnindexed(slab, object) catch return self.restart("incomplete");
         self.object = null;
         self.respond(object);
+        if (!is_stored) report.recordBrokenBody(self.miss, self.miss.primaryKey());
         slab.unpin(object);
         self.miss.finish();
     }
 
-    fn openForReaders(self: *CacheFill) Handover!void {
+    /// Add the fill to the table of active fills. Returns false if that is full.
+    fn list(self: *CacheFill) bool {
+        const loop = self.miss.loop();
+        self.handle = loop.slab.handleOf(self.object.?);
+        self.slot = loop.shared.active_fills.add(loop.slab, self.object.?) orelse return false;
+        self.slot.?.purge_sequence.store(self.miss.purge_sequence, .seq_cst);
+        if (!self.miss.is_background) _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
+        return true;
+    }
+
+    fn openForReaders(self: *CacheFill, may_store: bool) void {
         const loop = self.miss.loop();
         const object = self.object.?;
-        self.handle = loop.slab.handleOf(object);
-        // Python advances the purge sequence and then reads the list, so one side sees the other.
-        self.slot = loop.shared.active_fills.add(loop.slab, object) orelse return error.Unsupported;
-        if (!self.miss.is_background) _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
-        if (!noPurgeSince(self.miss).holds()) return error.Unsupported;
-        if (object.expires() > loop.wall_s) self.slot.?.readable.store(self.handle, .release);
+        if (may_store and object.expires() > loop.wall_s) self.slot.?.readable.store(self.handle, .release);
         self.watch.next_ms = loop.now_ms + watch_interval_ms;
+        self.is_for_range = self.head.?.response.status == 206;
         self.respond(object);
     }
 
-    /// Make the variant reachable, and start the response.
     fn respond(self: *CacheFill, object: *Object) void {
-        const slab = self.miss.loop().slab;
-        for (self.objects.obsolete_keys) |key| {
-            if (!catalog.isDurablyAbsent(slab, slab.hashKey(key), key)) catalog.delete(slab, key) catch {};
-        }
-        if (self.marker) |marker| if (fill.publishIf(slab, marker, null, noPurgeSince(self.miss))) {
-            slab.unpin(marker);
-            self.marker = null;
-        };
         const head = self.head.?;
         self.head = null;
         client_response.sendStored(self.miss, head, object, self.reason);
@@ -246,8 +302,7 @@ pub const CacheFill = struct {
     fn publishStreamed(self: *CacheFill) void {
         const slab = self.miss.loop().slab;
         const object = self.object.?;
-        const is_listed = catalog.Precondition{ .word = &self.slot.?.handle, .expected = self.handle };
-        if (!self.miss.fetch.?.reading.has_extra_bytes and fill.publishIf(slab, object, self.compacted, is_listed)) {
+        if (self.isIntact() and fill.publishIf(slab, object, self.compacted, self.condition())) {
             slab.unpin(self.compacted orelse object);
             self.compacted = null;
         } else {
@@ -271,7 +326,7 @@ pub const CacheFill = struct {
         const miss = self.miss;
         const loop = miss.loop();
         loop.shared.cache_locks.rememberUncacheable(miss.lock_key, loop.now_ms);
-        if (!miss.hasClient() or miss.exchange.?.source.kind != .object) return self.abort();
+        if (!miss.hasClient() or self.is_for_range or miss.exchange.?.source.kind != .object) return self.abort();
         report.recordBrokenBody(miss, purge.primaryOf(self.object.?.key()));
         miss.exchange.?.source.continues_as_stream = true;
         const output = &miss.body.output;

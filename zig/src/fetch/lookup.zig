@@ -46,7 +46,7 @@ pub const Plan = enum {
 
 /// Decide what to do with a request, and record in `miss` what a fetch needs.
 pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
-    miss.purge_sequence = miss.loop().shared.cache_locks.purge_sequence.load(.seq_cst);
+    miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
     if (bypassesCache(miss)) return .fetch;
     for (0..attempts_max) |_| {
         if (try tryPlan(miss, scratch)) |result| return result;
@@ -246,11 +246,6 @@ fn isInLanguage(scratch: *Scratch, found: *const Found, request: Request) Scratc
     return vary.matchesByLanguage(scratch, found.meta.vary_names, found.meta.vary_values, request.headers, headers.single("content-language") orelse return false);
 }
 
-/// Return the Vary marker of the request's URL, if there is one.
-pub fn findMarker(miss: *const Miss, scratch: *Scratch) Scratch.Error!?Marker {
-    return (try findKey(miss, scratch, miss.primaryKey(), .with_fills)).asMarker();
-}
-
 /// Return the fill or else the object with exactly this key. One with unreadable metadata is removed.
 pub fn findKey(miss: *const Miss, scratch: *Scratch, key: []const u8, scope: Scope) Scratch.Error!Found {
     const object = findObject(miss, key, scope) orelse return .{ .scope = scope };
@@ -264,7 +259,7 @@ pub fn findObject(miss: *const Miss, key: []const u8, scope: Scope) ?*Object {
     const loop = miss.loop();
     const slab = loop.slab;
     const hash = slab.hashKey(key);
-    const fill = if (scope == .with_fills) loop.shared.active_fills.find(slab, hash, key) else null;
+    const fill = if (scope == .with_fills) loop.shared.active_fills.find(slab, &loop.shared.purge_history, hash, key) else null;
     if (fill == null) {
         const object = slab.pages.object((slab.findMatch(hash, key) orelse return null).ref);
         if (slab.purge.match(object) == .none and quarantine.classify(slab, object, loop.stats.requests) != .rejected) return object;

@@ -29,6 +29,7 @@ const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const Forward = @import("../http/caching/request_plan.zig").Forward;
 const Lease = @import("long_lived.zig").Lease;
+const Invalidation = @import("invalidation.zig").State;
 const List = std.DoublyLinkedList;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const LockRelease = @import("../shared/cache_lock.zig").Release;
@@ -142,6 +143,8 @@ pub const Miss = struct {
     uses_cache: bool = false,
     /// Sequence number of the newest purge before the cache lookup.
     purge_sequence: u64 = 0,
+    /// The same for the purges that the slab enforced by then. Later ones may match `stale`.
+    enforced_purge_sequence: u64 = 0,
     verification: Verification = .none,
     lock_key: LockKey = undefined,
     collapse_key: []const u8 = "",
@@ -167,6 +170,10 @@ pub const Miss = struct {
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
     fill: ?*CacheFill = null,
+    /// The reason code if a cacheable response could not be stored, and the number of failed attempts.
+    store_refusal: ?[]const u8 = null,
+    store_attempts: u8 = 0,
+    invalidation: Invalidation = .{},
 
     pub fn create(context: *Context, event: *events.Blob) ?*Miss {
         const self = allocator.create(Miss) catch return null;
@@ -203,6 +210,7 @@ pub const Miss = struct {
         _ = control_plane.takeQuery(self);
         background.finish(self);
         self.endFill();
+        self.invalidation.detach();
         self.releaseLock(.retry_lookup);
         self.endFetch();
         client_limit.leave(self);

@@ -7,7 +7,7 @@ const http = @import("../http/headers.zig");
 const caching = @import("../http/caching/types.zig");
 const content_type = @import("../http/caching/content_type.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
-const invalidation = @import("../http/caching/invalidation.zig");
+const invalidation_rules = @import("../http/caching/invalidation.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
 const catalog = @import("../slab/object_registration.zig");
@@ -20,25 +20,31 @@ const cache_fill = @import("cache_fill.zig");
 const client_response = @import("client_response.zig");
 const long_lived = @import("long_lived.zig");
 const image = @import("image.zig");
+const invalidation = @import("invalidation.zig");
 const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
+const Command = @import("../shared/python_command.zig").Command;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
-const LockKey = @import("../shared/cache_lock.zig").Key;
+const Lines = @import("../http/response_parser.zig").Lines;
 const Miss = @import("miss.zig").Miss;
+const Object = @import("../arena/object_layout.zig").Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
+const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Transformed = response_rules.Transformed;
 
 /// A cacheable body that arrives within this time and size is stored in one step. That is cheaper than
 /// a streaming fill, and gives the first client a Content-Length.
 const buffer_timeout_ms = 20;
 const buffered_bytes_max = fetch_of.window_bytes;
-const head_bytes_max = 16384;
+const content_headers = http.staticNames(&.{ "content-encoding", "content-language", "content-length", "content-type" });
+const set_cookie = http.staticNames(&.{"set-cookie"});
 
 /// Whether enough of the response has arrived for `storeOrPass`.
 pub fn isReady(miss: *const Miss) bool {
     const fetch = miss.fetch.?;
+    if (miss.invalidation.pending != null) return false;
     if (miss.stage == .fetching) return fetch.hasHead();
     return fetch.phase == .done or fetch.phase == .failed or fetch.isHeld() or !fetch.hasAlarm();
 }
@@ -46,21 +52,18 @@ pub fn isReady(miss: *const Miss) bool {
 pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
-    if (fetch.phase == .failed or fetch.reading.has_extra_bytes or head.lines.len > head_bytes_max) return error.Unsupported;
     const received = try Headers.parse(scratch, head.lines);
     if (head.status == 101) return long_lived.openTunnel(miss, scratch, try endToEndHeaders(miss, scratch, received));
     if (needsPython(miss, received)) return error.Unsupported;
     const stored: ?Headers = if (miss.stale) |stale| try cache_entry.readHeaders(scratch, stale) else null;
     var response = try applySiteRules(miss, scratch, received, stored);
     try image.adaptResponse(miss, scratch, &response, stored);
-    if (!miss.uses_cache) {
-        try checkInvalidation(miss, scratch, response.evaluated);
-        return passthrough.begin(miss, scratch, &response, miss.reason);
-    }
+    if (!miss.uses_cache or miss.forward == .method) return invalidateAndPass(miss, scratch, &response);
     if (!background.acceptsStatus(miss, head.status)) return pass(miss, scratch, &response, background.rejected_reason, false);
-    if (head.status == 304 and miss.is_conditional) return update(miss, scratch, &response, stored.?);
+    if (head.status == 304 and miss.is_conditional) return applyNotModified(miss, scratch, &response, stored.?);
     if (try isForOneClient(miss, scratch, response.evaluated, &.{})) return pass(miss, scratch, &response, "unkeyed-header", true);
     if (head.status == 304) return pass(miss, scratch, &response, "client-precondition", false);
+    if (std.mem.eql(u8, miss.origin_request.method, "HEAD")) return applyHead(miss, scratch, &response, stored);
 
     var outcome = try evaluate(miss, scratch, &response);
     // Set-Cookie stays stripped only if other clients can be served from the response.
@@ -70,25 +73,16 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
     }
     switch (outcome) {
         .store => |*decided| if (try image.convert(miss, scratch, &response, &decided.entry) and !startBuffering(miss)) try store(miss, scratch, &response, &decided.entry, decided.reason),
-        .pass => |reason| {
-            if (background.isAnonymous(miss)) return pass(miss, scratch, &response, reason.code(), false);
-            const is_definite = evaluation.describesResource(head.status, miss.forward == .request) and !miss.request.message.headers.has("authorization");
-            // Python deletes the superseded response, and tells the staleness budget.
-            if (miss.stale != null and is_definite and !miss.request.message.isPersonal()) return error.Unsupported;
-            try pass(miss, scratch, &response, reason.code(), is_definite);
-        },
+        .pass => |reason| try passUncacheable(miss, scratch, &response, reason.code()),
     }
 }
 
-/// Whether the response needs slices, a digest check, the limit on live streams or stale-if-error.
+/// Whether the response needs slices, the limit on live streams or stale-if-error.
 fn needsPython(miss: *const Miss, received: Headers) bool {
     const head = &miss.fetch.?.reading.head;
     if (head.status == 200 and received.has("content-range")) return true;
     if (!miss.uses_cache) return false;
     if (head.status == 206 or head.status == 416 or (head.content_length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return true;
-    if (received.has("content-digest") or received.has("repr-digest")) return true;
-    if (miss.stale == null) return false;
-    if (head.status == 304) return received.has("set-cookie") or received.has("set-cookie2");
     return false;
 }
 
@@ -155,7 +149,7 @@ fn isForOneClient(miss: *const Miss, scratch: *Scratch, response: Headers, store
 /// Wait briefly for the rest of a small body. Returns false if there is no reason to.
 fn startBuffering(miss: *Miss) bool {
     const fetch = miss.fetch.?;
-    if (miss.stage == .buffering or fetch.phase == .done or (fetch.reading.head.content_length orelse 0) > buffered_bytes_max) return false;
+    if (miss.stage == .buffering or fetch.phase == .done or fetch.phase == .failed or (fetch.reading.head.content_length orelse 0) > buffered_bytes_max) return false;
     if (miss.loop().shared.buffer_budget.isUnderPressure()) return false;
     miss.stage = .buffering;
     fetch.window = buffered_bytes_max + 1;
@@ -167,70 +161,148 @@ fn startBuffering(miss: *Miss) bool {
 /// Forward a response that is not stored. With `is_hit_for_miss`, requests for its key stop collapsing.
 fn pass(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8, is_hit_for_miss: bool) Handover!void {
     if (miss.is_background) return background.reject(miss);
-    // The client's preconditions were not forwarded, so Python evaluates them.
-    const now_s: i64 = @intCast(miss.loop().wall_s);
-    if (miss.may_collapse and validation.isNotModified(miss.request.message.headers, .of(response.headers, now_s), now_s)) return error.Unsupported;
     if (is_hit_for_miss) miss.loop().shared.cache_locks.rememberUncacheable(miss.lock_key, miss.loop().now_ms);
     try passthrough.begin(miss, scratch, response, reason);
 }
 
+/// Forward a response that must not be stored, and delete the stored one if it supersedes that.
+fn passUncacheable(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8) Handover!void {
+    const request = miss.request.message;
+    const is_particular = background.isAnonymous(miss) or request.headers.has("authorization") or
+        Lines.find(miss.origin_request.headers, "range") != null or std.mem.eql(u8, reason, caching.Reason.request_no_store.code());
+    const is_definite = !is_particular and evaluation.describesResource(miss.fetch.?.reading.head.status, miss.forward == .request);
+    if (is_definite and !request.isPersonal()) deleteStale(miss);
+    try pass(miss, scratch, response, reason, is_definite);
+}
+
+fn deleteStale(miss: *const Miss) void {
+    if (miss.stale) |stale| catalog.delete(miss.loop().slab, stale.key()) catch {};
+}
+
 fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *const evaluation.Entry, reason: caching.Reason) Handover!void {
-    const described = describe(miss, response);
-    var objects = try cache_entry.create(miss, scratch, described, entry);
+    if (miss.store_refusal) |refusal| return pass(miss, scratch, response, refusal, std.mem.eql(u8, refusal, "too-large"));
+    if (miss.fetch.?.phase == .failed) {
+        // The response was cacheable, so the waiting requests collapse again.
+        miss.releaseLock(.retry_lookup);
+        return if (miss.is_background) miss.finish() else pass(miss, scratch, response, "incomplete", false);
+    }
+    var objects = try cache_entry.create(miss, scratch, describe(miss, response), entry);
+    if (objects.rejection) |rejection| return passUncacheable(miss, scratch, response, rejection);
     try miss.body.open(miss, response.body);
+    if (response.body != .replaced) try miss.body.verifyDigest(miss, scratch);
     objects.response.body_length = miss.body.length orelse types.length_unknown;
-    const complete_bytes = if (miss.body.complete) |body| body.len else 0;
-    if (complete_bytes > miss.snapshot.settings.policy.object_bytes_max) return error.Unsupported;
-    if (cache_fill.isDiskBehind(miss)) return pass(miss, scratch, response, "slab-full", false);
+    if ((miss.body.length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return passUncacheable(miss, scratch, response, "too-large");
     const head = try client_response.headOfStored(miss, scratch, .MISS, try response.forClient(scratch), &objects.response);
     try cache_fill.begin(miss, &objects, null, head, reason.code());
 }
 
-/// Update the stale response from a 304 and serve it (RFC 9111 sections 3.2 and 4.3.4).
-fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers) Handover!void {
-    const stale = miss.stale.?;
-    const described = describe(miss, response);
-    const now_s = described.response_time_s;
-    const meta = try lookup.readMetadata(scratch, stale);
+// ---------------------------------------------------------------- updates of a stored response
+
+/// Serve the stale response after a 304 to its validators (RFC 9111 section 4.3.4).
+fn applyNotModified(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers) Handover!void {
+    const now_s: i64 = @intCast(miss.loop().wall_s);
+    const meta = try lookup.readMetadata(scratch, miss.stale.?);
     const match = validation.mayUpdate(.of(stored, now_s), .of(response.evaluated, now_s));
-    if (!match.is_allowed or try isForOneClient(miss, scratch, response.evaluated, meta.vary_names)) return error.Unsupported;
+    const is_for_one = try isForOneClient(miss, scratch, response.evaluated, meta.vary_names);
+    if (!is_for_one and (match.is_allowed or miss.snapshot.settings.revalidates_on_other_etag)) return update(miss, scratch, response, stored, match.reason.code());
+    // The origin has confirmed the validators for this request, but its headers describe another response.
+    if (miss.is_background) return background.reject(miss);
+    const head = try headOfRevalidated(miss, scratch, &try response.withCookies(scratch), stored, miss.stale.?.born());
+    sendRevalidated(miss, head, if (is_for_one) "unkeyed-header" else match.reason.code());
+}
+
+/// Update or delete the stored response after a HEAD (RFC 9111 section 4.3.5). If there is none and the
+/// response is cacheable, a background GET stores it for the next client.
+fn applyHead(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: ?Headers) Handover!void {
+    const is_ok = miss.fetch.?.reading.head.status == 200;
+    const stale = miss.stale orelse {
+        const outcome = try evaluate(miss, scratch, response);
+        if (outcome == .store and is_ok) _ = background.start(miss, .fill);
+        return pass(miss, scratch, response, if (outcome == .store) "head-miss" else outcome.pass.code(), false);
+    };
+    if (!is_ok or stale.status() != 200) return pass(miss, scratch, response, "method", false);
+    if (validation.matchesHead(stored.?, completeLength(stale), response.evaluated)) return update(miss, scratch, response, stored.?, "head");
+    if (!miss.request.message.isPersonal()) deleteStale(miss);
+    try pass(miss, scratch, response, "head-mismatch", false);
+}
+
+/// Update the headers and the lifetime of the stale response, and serve it (RFC 9111 section 3.2).
+fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers, reason: []const u8) Handover!void {
+    const stale = miss.stale.?;
+    const slab = miss.loop().slab;
+    const described = describe(miss, response);
+    const meta = try lookup.readMetadata(scratch, stale);
     const previous = evaluation.Stored{ .status = stale.status(), .headers = stored, .surrogate_control = meta.surrogate_control, .tags = meta.tags };
     const updated = try evaluation.evaluateUpdate(scratch, miss.request.message, previous, described, &miss.snapshot.settings.policy);
-    if (!updated.storability.is_allowed or !http.containsAll(meta.vary_names, updated.entry.vary_names)) return error.Unsupported;
+    const is_storable = updated.storability.is_allowed;
+    if (response.unstripped != null and !(is_storable and isReusable(miss, &updated.entry))) return update(miss, scratch, &try response.withCookies(scratch), stored, reason);
+    if (!is_storable and miss.is_background) return background.reject(miss);
+    // An update describes the stored response itself, whichever client it is sent to. With a new name in
+    // Vary, the response moves to another key.
+    const is_superseded = if (is_storable) !http.containsAll(meta.vary_names, updated.entry.vary_names) else updated.storability.reason != .request_no_store and !background.isAnonymous(miss);
+    if (is_superseded and miss.store_attempts == 0) deleteStale(miss);
 
-    const spec, const is_head_changed = try cache_entry.update(miss, scratch, described, &updated.entry, &meta, stored);
-    const head = try client_response.headOfStored(miss, scratch, .REVALIDATED, updated.entry.headers, &spec);
-    if (is_head_changed) return cache_fill.begin(miss, &.{ .response = spec }, stale, head, match.reason.code());
-    errdefer head.destroy();
-    const slab = miss.loop().slab;
-    if (!catalog.refreshUnless(slab, stale, cache_fill.noPurgeSince(miss), spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error)) return error.Unsupported;
-    client_response.sendStored(miss, head, stale, match.reason.code());
+    const objects, const is_head_changed = try cache_entry.update(miss, scratch, described, &updated.entry, &meta, stored);
+    const spec = &objects.response;
+    const head = try headOfRevalidated(miss, scratch, response, updated.entry.headers, spec.born);
+    if (!is_storable) return sendRevalidated(miss, head, updated.storability.reason.code());
+    const condition = cache_fill.noPurgeOfStale(miss);
+    if (!is_head_changed) {
+        _ = catalog.refreshUnless(slab, stale, condition, spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error);
+    } else if (miss.store_refusal == null and condition.holds(slab, stale)) return cache_fill.begin(miss, &objects, stale, head, reason);
+    sendRevalidated(miss, head, miss.store_refusal orelse reason);
+}
+
+/// Create the head for the body of the stale response. Only this client gets the cookies that the update sets.
+fn headOfRevalidated(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers, born_s: u32) Handover!*Command {
+    const stale = miss.stale.?;
+    const cookies = (try response.headers.only(scratch, .{set_cookie})).lines;
+    const headers = if (cookies.len == 0) stored else try (try stored.without(scratch, .{set_cookie})).extend(scratch, cookies);
+    return client_response.conditionalHead(miss, scratch, .REVALIDATED, .{ .status = stale.status(), .headers = headers, .born_s = born_s, .length = completeLength(stale) }, "; stored");
+}
+
+fn sendRevalidated(miss: *Miss, head: *Command, reason: []const u8) void {
+    miss.loop().slab.markRevalidated(miss.stale.?);
+    client_response.sendStored(miss, head, miss.stale.?, reason);
     miss.finish();
 }
 
-// ---------------------------------------------------------------- unsafe methods
-
-/// Fail if the response invalidates something in the cache (RFC 9111 section 4.4), which must reach the
-/// disk before the client gets the response. The response to a POST may also be cacheable.
-fn checkInvalidation(miss: *const Miss, scratch: *Scratch, response: Headers) Handover!void {
-    const found = try invalidation.find(scratch, miss.request.method, miss.primaryKey(), miss.request.message.headers, miss.fetch.?.reading.head.status, response);
-    if (found.uris.len == 0) return;
-    // The staleness budget takes any edit as a sign that other pages have changed too.
-    if (found.groups.len > 0 or response.has("content-location") or miss.snapshot.settings.has_staleness_budget) return error.Unsupported;
-    for (found.uris) |uri| if (!try isUnknown(miss, scratch, uri)) return error.Unsupported;
+fn completeLength(object: *Object) u64 {
+    return if (SliceLayout.of(object)) |layout| layout.total_bytes else object.bodyLength();
 }
 
-/// Whether nothing is stored or being fetched for a URI, under either scheme, with or without implicit
-/// Vary. Fetches are checked first, because each stores its response before it ends.
-fn isUnknown(miss: *const Miss, scratch: *Scratch, uri: []const u8) Handover!bool {
-    const loop = miss.loop();
-    const locks = &loop.shared.cache_locks;
-    const rest = uri[std.mem.indexOf(u8, uri, "://") orelse return false ..];
-    for ([_][]const u8{ "http", "https" }) |scheme| for ([_][]const u8{ "", implicit_vary.key_suffix }) |suffix| {
-        const key = try scratch.concat(&.{ scheme, rest, suffix });
-        const hash = loop.slab.hashKey(key);
-        const lock_key = LockKey{ .collapse = hash.lo, .url = hash.lo };
-        if (locks.isFetching(lock_key) or locks.isHeld(lock_key) or !catalog.isDurablyAbsent(loop.slab, hash, key)) return false;
-    };
-    return true;
+// ---------------------------------------------------------------- requests that bypass the cache
+
+/// Forward the response once what it invalidates is gone. The response to a POST may also be stored.
+fn invalidateAndPass(miss: *Miss, scratch: *Scratch, response: *const Transformed) Handover!void {
+    const outcome = try evaluatePost(miss, scratch, response);
+    if (!miss.invalidation.has_started) {
+        const loop = miss.loop();
+        const history = &loop.shared.purge_history;
+        try invalidation.start(miss, scratch, response.evaluated);
+        if (outcome == .store and !history.matchesKey(loop.slab, miss.primaryKey(), miss.purge_sequence)) {
+            const hash = loop.slab.hashKey(miss.primaryKey()).lo;
+            miss.lock_key = .{ .url = hash, .collapse = hash };
+            loop.shared.cache_locks.beginFetch(miss.lock_key);
+            miss.uses_cache = true;
+        }
+    }
+    if (miss.invalidation.pending != null) return;
+    if (miss.uses_cache and outcome == .store) return store(miss, scratch, response, &outcome.store.entry, outcome.store.reason);
+    try passthrough.begin(miss, scratch, response, miss.reason);
+}
+
+/// Decide whether the response to a POST is stored as if it were the response to a GET.
+fn evaluatePost(miss: *Miss, scratch: *Scratch, response: *const Transformed) Handover!evaluation.Outcome {
+    const passed = evaluation.Outcome{ .pass = .method };
+    const status = miss.fetch.?.reading.head.status;
+    if (miss.forward != .method or !try invalidation_rules.representsTarget(scratch, miss.request.method, miss.primaryKey(), status, response.evaluated)) return passed;
+    // A GET with these headers would have another key, or would not send them to the origin.
+    const request = &miss.snapshot.request;
+    if (request.hasNamed("x-requested-with") or implicit_vary.hasImplicitVary(request, implicit_vary.SiteFlag.any_type)) return passed;
+    if (try isForOneClient(miss, scratch, response.evaluated, &.{})) return passed;
+    const outcome = try evaluate(miss, scratch, response);
+    if (outcome == .pass or !outcome.store.entry.freshness.is_explicit) return passed;
+    for (outcome.store.entry.vary_names) |name| if (content_headers.has(name)) return passed;
+    return outcome;
 }

@@ -3,6 +3,7 @@
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const content_type = @import("../http/caching/content_type.zig");
+const validation = @import("../http/caching/validation.zig");
 const fetch_of = @import("../upstream/fetch.zig");
 const client_response = @import("client_response.zig");
 const failure = @import("failure.zig");
@@ -26,13 +27,20 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
     const fetch = miss.fetch.?;
     const origin_head = &fetch.reading.head;
     const response = if (transformed.unstripped != null) try transformed.withCookies(scratch) else transformed.*;
-    const has_content = origin_head.status != 204 and origin_head.status != 304;
+    // A collapsed fetch omits the client's preconditions, so its entity tags are compared here.
+    const request = miss.request.message.headers;
+    const is_not_modified = miss.may_collapse and origin_head.status == 200 and request.has("if-none-match") and
+        validation.isNotModified(request, .of(response.headers, 0), 0);
+    const status = if (is_not_modified) 304 else origin_head.status;
+    var headers = try response.forClient(scratch);
+    if (is_not_modified) headers = try validation.notModifiedHeaders(scratch, headers);
+    const has_content = status != 204 and status != 304;
     const has_body = has_content and miss.snapshot.request.method != .head;
     const is_live = has_body and fetch.phase == .exchanging and miss.hasClient() and content_type.isLiveStream(response.headers);
     if (is_live and !long_lived.admitStream(miss)) return failure.respond(miss, scratch, .busy);
     if (has_body) try miss.body.open(miss, response.body);
     const detail = if (miss.forward == .method) "" else try scratch.concat(&.{ "; detail=", reason });
-    const command = try client_response.head(miss, scratch, if (miss.uses_cache) .MISS else .BYPASS, origin_head.status, try response.forClient(scratch), detail);
+    const command = try client_response.head(miss, scratch, if (miss.uses_cache) .MISS else .BYPASS, status, headers, detail);
     const length: ?u64 = switch (response.body) {
         .unchanged => origin_head.content_length,
         .replaced => |page| page.len,

@@ -23,6 +23,8 @@ pub const FetchSettings = struct {
     /// Limits on the node's WebSocket connections.
     tunnels_max: u32,
     tunnel_idle_ms: u64,
+    /// Whether a 304 updates the stored response even if its validator differs.
+    revalidates_on_other_etag: bool,
     /// This node's name in Via and CDN-Loop.
     cdn_id: []const u8,
     is_behind_proxies: bool,

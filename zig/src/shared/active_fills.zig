@@ -2,13 +2,13 @@
 //!
 //! FILLING objects are not in the slab index, so their writers list them here. The table holds only
 //! handles. A reader pins the object and then compares its key; a stale handle fails the generation
-//! check. An engine thread publishes its fill only if it is still listed, so removing a fill from the
-//! table invalidates it.
+//! check.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const purge = @import("../slab/purge.zig");
 const slab_of = @import("../slab/slab.zig");
+const PurgeHistory = @import("../slab/purge_history.zig").PurgeHistory;
 const Slab = slab_of.Slab;
 const Object = slab_of.Object;
 const Hash = slab_of.Hash;
@@ -26,6 +26,8 @@ pub const Slot = struct {
     handle: Atomic(u64) = .init(0),
     /// Equal to `handle` once other requests may read the fill.
     readable: Atomic(u64) = .init(0),
+    /// A fill gets no new readers once a purge after this one matches it.
+    purge_sequence: Atomic(u64) = .init(0),
 };
 
 pub const ActiveFills = struct {
@@ -82,7 +84,7 @@ pub const ActiveFills = struct {
     }
 
     /// Pin and return the readable fill for a key, or null if there is none.
-    pub fn find(self: *ActiveFills, slab: *Slab, hash: Hash, key: []const u8) ?*Object {
+    pub fn find(self: *ActiveFills, slab: *Slab, purges: *const PurgeHistory, hash: Hash, key: []const u8) ?*Object {
         if (self.count.load(.acquire) == 0) return null;
         for (0..probe_count) |step| {
             const slot = self.slotOf(hash.lo, step);
@@ -91,7 +93,10 @@ pub const ActiveFills = struct {
             const object = slab.pinHandle(handle) orelse continue;
             const state = object.state();
             const is_readable = state == .filling or state == .live;
-            if (is_readable and object.hash == hash.lo and std.mem.eql(u8, object.key(), key)) return object;
+            if (is_readable and object.hash == hash.lo and std.mem.eql(u8, object.key(), key)) {
+                // The sequence number belongs to this fill only if the slot still lists it.
+                if (!purges.matches(slab, object, slot.purge_sequence.load(.seq_cst)) and slot.handle.load(.seq_cst) == handle) return object;
+            }
             slab.unpin(object);
         }
         return null;

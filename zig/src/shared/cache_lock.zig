@@ -46,9 +46,6 @@ pub const Key = struct {
 };
 
 pub const CacheLocks = struct {
-    purge_sequence: Atomic(u64) = .init(0),
-    /// Whether objects matched by a purge up to `purge_sequence` may still be found.
-    is_purging: Atomic(bool) = .init(false),
     /// Number of releases that requests in the engine were waiting for.
     wake_count: Atomic(u64) = .init(0),
     slots: [slot_count]Atomic(Slot) = @splat(.init(.{})),
@@ -112,8 +109,7 @@ pub const CacheLocks = struct {
     /// null if no thread holds it.
     pub fn subscribe(self: *CacheLocks, key: Key) ?u64 {
         const slot = self.addWaiter(key, "python") orelse return null;
-        const newest = self.purge_sequence.load(.monotonic);
-        return newest - (@as(u23, @truncate(newest)) -% slot.purge_sequence);
+        return slot.purge_sequence;
     }
 
     /// Register a waiter in the engine. Returns false if no thread holds the lock.
@@ -162,7 +158,7 @@ const testing = std.testing;
 test "a lock is exclusive, and notifies Python only if it is waiting" {
     const cache_locks = try testing.allocator.create(CacheLocks);
     defer testing.allocator.destroy(cache_locks);
-    cache_locks.* = .{ .purge_sequence = .init((1 << 23) + 1) };
+    cache_locks.* = .{};
     const key = Key{ .collapse = 7 << 40, .url = 3 };
     try testing.expectEqual(null, cache_locks.subscribe(key));
     try testing.expect(cache_locks.tryLock(key, 5) and !cache_locks.tryLock(key, 5) and cache_locks.isFetching(key));

@@ -6,6 +6,7 @@ const std = @import("std");
 const types = @import("abi_types.zig");
 const Atomic = std.atomic.Value;
 const BufferBudget = @import("buffer_budget.zig").BufferBudget;
+const CacheGroups = @import("cache_groups.zig").CacheGroups;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
 const LockKey = @import("cache_lock.zig").Key;
 const LockResult = @import("cache_lock.zig").LockResult;
@@ -15,6 +16,9 @@ const FairSlots = @import("fair_slots.zig").FairSlots;
 const Leases = @import("revalidation_rate_limit.zig").Leases;
 const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
 const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
+const PurgeHistory = @import("../slab/purge_history.zig").PurgeHistory;
+const PurgeSelectors = @import("../slab/purge_history.zig").Selectors;
+const Slab = @import("../slab/slab.zig").Slab;
 const Queue = @import("queue.zig").Queue;
 const SpillSpace = @import("spill_space.zig").SpillSpace;
 const ThreadPool = @import("thread_pool.zig").ThreadPool;
@@ -29,6 +33,8 @@ pub const Shared = struct {
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     cache_locks: CacheLocks = .{},
+    cache_groups: CacheGroups = .{},
+    purge_history: PurgeHistory = .{},
     buffer_budget: BufferBudget,
     thread_pool: ThreadPool = .{},
     spill_space: SpillSpace = .{},
@@ -51,6 +57,13 @@ pub const Shared = struct {
 
     pub fn threadPools(self: *Shared) [3]*ThreadPool {
         return .{ &self.thread_pool, &self.spill_space.readers, &self.spill_space.writers };
+    }
+
+    /// Keep matching fetches in flight from storing their responses, and wake the requests that wait for them.
+    pub fn recordPurge(self: *Shared, slab: *const Slab, selectors: PurgeSelectors) void {
+        self.purge_history.record(slab, selectors);
+        _ = self.cache_locks.wake_count.fetchAdd(1, .seq_cst);
+        self.wake(self, null);
     }
 
     pub fn notifyFill(self: *Shared, handle: u64) void {

@@ -16,6 +16,7 @@ const catalog = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
 const checksum = @import("checksum.zig");
 const deferred = @import("deferred_removals.zig");
+const Precondition = @import("purge_history.zig").Precondition;
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Extent = object_module.Extent;
@@ -350,18 +351,18 @@ pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
 
 /// Like `publish`, but returns false and leaves the fill open if it is incomplete or the condition no
 /// longer holds.
-pub fn publishIf(slab: *Slab, fill: *Object, copy: ?*Object, condition: catalog.Precondition) bool {
+pub fn publishIf(slab: *Slab, fill: *Object, copy: ?*Object, condition: Precondition) bool {
     return tryPublish(slab, fill, copy, condition) catch false;
 }
 
-fn tryPublish(slab: *Slab, fill: *Object, copy: ?*Object, condition: ?catalog.Precondition) EndError!bool {
+fn tryPublish(slab: *Slab, fill: *Object, copy: ?*Object, condition: ?Precondition) EndError!bool {
     if (copy) |one| if (one.state() != .filling or one.filled() != fill.filled()) return error.WrongState;
     try finish(slab, fill);
     const stored = copy orelse fill;
     checksum.update(slab, stored);
     slab.lock();
     defer slab.unlock();
-    if (condition != null and !condition.?.holds()) {
+    if (condition != null and !condition.?.holds(slab, stored)) {
         // With a valid checksum, the recovery scan would restore the object after `completeUnindexed`.
         checksum.invalidate(stored);
         return false;

@@ -14,6 +14,7 @@ const checksum = @import("checksum.zig");
 const space = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");
 const Index = @import("index.zig").Index;
+const Precondition = @import("purge_history.zig").Precondition;
 const Slab = @import("slab.zig").Slab;
 const Object = object_module.Object;
 const Hash = object_module.Hash;
@@ -221,25 +222,13 @@ pub fn refresh(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32
     setTimes(slab, pinned, born, expires, swr_s, sie_s);
 }
 
-/// Condition for a write: `word` must still equal `expected`. It is checked under the slab lock, so
-/// a thread that changes the word and then takes the lock finds the write either complete or
-/// canceled.
-pub const Precondition = struct {
-    word: *const std.atomic.Value(u64),
-    expected: u64,
-
-    pub fn holds(self: Precondition) bool {
-        return self.word.load(.seq_cst) == self.expected;
-    }
-};
-
 /// Like `refresh`, but does nothing and returns false if the condition no longer holds or the disk
 /// accepts no writes.
 pub fn refreshUnless(slab: *Slab, pinned: *Object, condition: Precondition, born: u32, expires: u32, swr_s: u32, sie_s: u32) bool {
     if (!slab.arena.probe.isWritable()) return false;
     slab.lock();
     defer slab.unlock();
-    if (!condition.holds()) return false;
+    if (!condition.holds(slab, pinned)) return false;
     setTimes(slab, pinned, born, expires, swr_s, sie_s);
     return true;
 }

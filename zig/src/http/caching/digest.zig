@@ -25,3 +25,29 @@ pub fn find(scratch: *Scratch, status: u16, headers: Headers) Scratch.Error!?Dig
     }
     return null;
 }
+
+/// Checks content against its stated digest as it arrives.
+pub const Verifier = struct {
+    expected: []const u8,
+    hash: union(Algorithm) { sha_512: std.crypto.hash.sha2.Sha512, sha_256: std.crypto.hash.sha2.Sha256 },
+
+    pub fn init(digest: Digest) Verifier {
+        return .{ .expected = digest.value, .hash = switch (digest.algorithm) {
+            .sha_512 => .{ .sha_512 = .init(.{}) },
+            .sha_256 => .{ .sha_256 = .init(.{}) },
+        } };
+    }
+
+    pub fn update(self: *Verifier, bytes: []const u8) void {
+        switch (self.hash) {
+            inline else => |*hash| hash.update(bytes),
+        }
+    }
+
+    /// Whether the content so far has the stated digest.
+    pub fn matches(self: *const Verifier) bool {
+        switch (self.hash) {
+            inline else => |hash| return std.mem.eql(u8, &hash.peek(), self.expected),
+        }
+    }
+};

@@ -88,3 +88,11 @@ pub fn resolveSameOrigin(scratch: *Scratch, base: []const u8, reference: []const
     const query = if (is_same_path and other.query.len == 0) own.query else other.query;
     return try scratch.concat(&.{ scheme, "://", authority, normal, if (query.len > 0) "?" else "", query });
 }
+
+/// Whether the response to a POST represents its target, so that it may serve later GET requests if it
+/// has explicit freshness (RFC 9110 section 9.3.3).
+pub fn representsTarget(scratch: *Scratch, method: []const u8, target_uri: []const u8, status: u16, response: Headers) Scratch.Error!bool {
+    if (!std.mem.eql(u8, method, "POST") or !statuses.isSuccessful(status) or status == 206) return false;
+    const location = try resolveSameOrigin(scratch, target_uri, response.single("content-location") orelse return false);
+    return std.mem.eql(u8, location orelse return false, target_uri);
+}

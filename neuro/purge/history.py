@@ -1,0 +1,53 @@
+"""Publishes purges to the fetches in flight (zig/src/slab/purge_history.zig)."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from neuro.cache.purge_rule import SelectorKind
+from neuro.engine.abi_constants import Control, encode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.cache.purge_rule import Purge
+    from neuro.native import Engine
+
+RECENT_MAX: Final = 32
+"""Purges that are kept for `ctl explain`. Each can have up to 1 MB."""
+_NONE_PENDING: Final = 2**64 - 1
+
+
+class PurgeHistory:
+    """The recent purges of a node, and those that the slab does not enforce yet."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._control = engine.control
+        self._pending: deque[int] = deque()  # The engine's sequence number before each purge.
+        self.recent: deque[Purge] = deque(maxlen=RECENT_MAX)
+        self.on_purge: Callable[[Purge], None] = lambda _: None
+
+    def begin(self, purge: Purge) -> None:
+        """Keep fetches in flight from storing or sharing what a purge matches.
+
+        Until `end`, new fetches can still find the matching objects, but cannot refresh them.
+        """
+        selectors = purge.selectors
+        keys = [key for selector in selectors for key in selector.urls()]
+        prefixes = [prefix for selector in selectors for prefix in selector.prefixes()]
+        tags = [selector.text for selector in selectors if selector.kind is SelectorKind.TAG]
+        previous = self._control(Control.BEGIN_PURGE, encode((keys, prefixes, tags, [])))
+        self._pending.append(max(0, previous))  # Negative if the engine has stopped.
+        self.recent.append(purge)
+        self.on_purge(purge)
+
+    def end(self, count: int) -> None:
+        """Record that the `count` oldest pending purges have been enforced or abandoned."""
+        for _ in range(count):
+            self._pending.popleft()
+        self._control(Control.SET_PENDING_PURGES, number=next(iter(self._pending), _NONE_PENDING))
+
+    def block_rules(self, digest: bytes) -> None:
+        """Keep fetches under the rules with this digest from storing their responses."""
+        self._control(Control.BLOCK_RULES, digest)
