@@ -63,8 +63,8 @@ class CollapsedRequests:
 
     def waiting(self, key: bytes) -> int | None:
         """How many wait for a fetch of this key; None: nobody fetches it."""
-        self.meet(key)
-        return self._table.waiting(key)
+        count = self._say(Control.COUNT_WAITERS, key)
+        return self._table.waiting(key) if count < 0 else count
 
     def remember_uncacheable(self, key: bytes) -> None:
         """From now on they do not."""
@@ -82,13 +82,6 @@ class CollapsedRequests:
         """Once for each `hold`."""
         self._say(Control.RELEASE_HOLD, key)
 
-    def meet(self, key: bytes) -> None:
-        """Enters the flight that a thread of the engine leads, if there is one: before a look at
-        the slab, so that what it stores is either found or waited for."""
-        mark = -1 if key in self._held else self._say(Control.SUBSCRIBE, key)
-        if mark >= 0 and not self._purges.is_purged(mark, primary_of(key), ()):
-            self._enter(key, _ENGINE, is_cold=True)
-
     def record_completion(self, key: bytes, *, is_shared: bool) -> None:
         """Such a flight is over."""
         (self.share if is_shared else self.release)(key, _ENGINE)
@@ -99,7 +92,6 @@ class CollapsedRequests:
             self._table.pass_lead(key, request)
         elif key not in self._held and not self._purges.is_purged(mark, primary_of(key), ()):
             self._enter(key, request, is_cold=True)
-        self._say(Control.TAKE_OVER, key)
         return self._table.leads(key, request)
 
     def join(self, key: bytes, request: int, *, is_cold: bool = False) -> Role:
@@ -109,7 +101,6 @@ class CollapsedRequests:
         if self.is_uncacheable(key):
             return Role.ALONE
         self.hold(key)  # first: no thread begins between the two steps
-        self.meet(key)
         role = self._enter(key, request, is_cold=is_cold)
         self.let_go(key)
         return role

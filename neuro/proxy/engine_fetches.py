@@ -304,6 +304,7 @@ def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[obj
         ),
         policy.rules_digest,
         site.rules.edited_patterns,
+        settings.limits.collapse_wait_ms,
         policy.vary_names_max,
         policy.variants_max,
         site.rules.config.images.timeout_ms,

@@ -186,7 +186,6 @@ class SiteHandler:
         Returns:
             None when the request is answered; else it has waited for another one, and looks again.
         """
-        self._flights.meet(request.flight_key)
         found, plan = self._decide(exchange, request, is_last=is_last)
         if found is not None and found.is_in_doubt:
             await self._storage.check(found)

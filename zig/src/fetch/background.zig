@@ -19,6 +19,7 @@ const request_rules = @import("../rules/origin/request.zig");
 const events = @import("../proxy/request_events.zig");
 const cache_fill = @import("cache_fill.zig");
 const control_plane = @import("control_plane.zig");
+const collapsing = @import("collapsing.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Context = @import("miss.zig").Context;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
@@ -215,11 +216,10 @@ pub fn recordStored(miss: *Miss, object: *Object) void {
     const state = &miss.background;
     if (!state.isPrefetch()) return;
     const loop = miss.loop();
-    const locks = &loop.shared.cache_locks;
     if (loop.slab.arena.probe.isWritable() and SliceLayout.of(object) == null) object.setPrefetched();
     state.key = miss.arena.allocator().dupe(u8, object.key()) catch return;
     state.result.outcome = .stored;
-    state.result.was_awaited = locks.isAwaited(miss.lock_key, locks.lastRelease(miss.lock_key));
+    state.result.was_awaited = collapsing.hasWaiters(miss);
 }
 
 /// Release the slot and send the result. Call while the miss has its fetch. Idempotent.

@@ -21,6 +21,7 @@ const background = @import("background.zig");
 const client_response = @import("client_response.zig");
 const verification = @import("verification.zig");
 const failure = @import("failure.zig");
+const collapsing = @import("collapsing.zig");
 const Handover = @import("miss.zig").Handover;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
@@ -29,8 +30,6 @@ const Object = object_of.Object;
 const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-/// A request waits a second time if the first response was another variant, was invalidated or failed.
-const waits_max = 2;
 const attempts_max = 3;
 /// Variants that a request reads in search of its language. The most common ones were stored first.
 const language_candidates_max = 32;
@@ -53,10 +52,11 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
         miss.releaseLock(.retry_lookup);
         miss.stopUsingCache();
     }
-    return error.Unsupported;
+    miss.setTimer(0);
+    return .handled;
 }
 
-/// Returns null if another thread has changed the object or released its lock in the meantime.
+/// Returns null if another thread has changed the object in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     const found, const decision = try findAndDecide(miss, scratch);
     const stale = if (decision.action == .fetch) null else found.object;
@@ -89,21 +89,12 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
 fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Handover!?Plan {
     const loop = miss.loop();
     const locks = &loop.shared.cache_locks;
-    const key = miss.primaryKey();
-    const url_hash = miss.event.?.event.hash[0];
-    miss.collapse_key = try miss.arena.allocator().dupe(u8, try request_rules.collapseKey(scratch, miss.request));
-    miss.lock_key = .{ .url = url_hash, .collapse = if (miss.collapse_key.len == key.len) url_hash else loop.slab.hashKey(miss.collapse_key).lo };
-    miss.may_collapse = miss.may_collapse and locks.uncacheableForMs(miss.lock_key, loop.now_ms) == 0;
-    if (miss.may_collapse) {
+    try collapsing.setKey(miss, scratch);
+    const shared_failure = if (miss.collapsing.result == .failed) miss.collapsing.result.failed else null;
+    if (miss.may_collapse and shared_failure == null) {
         try checkOwnership(miss, stale != null);
-        miss.has_lock = locks.tryLock(miss.lock_key, miss.purge_sequence);
-        if (locks.isHeld(miss.lock_key)) return error.Unsupported;
-        if (!miss.has_lock and mayWait(miss)) {
-            miss.seen_release = locks.lastRelease(miss.lock_key);
-            if (!locks.wait(miss.lock_key)) return null;
-            miss.wait_count += 1;
-            return .wait;
-        }
+        const is_cold = found.object == null and found.marker == null and !miss.is_background;
+        if (try collapsing.lockOrWait(miss, is_cold)) return .wait;
     }
     if (miss.is_background and !(miss.has_lock and background.tryAcquireSlot(miss))) return .skip;
     locks.beginFetch(miss.lock_key);
@@ -111,12 +102,8 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     if (try hasChanged(miss, scratch, found)) return null;
     if (stale) |object| loop.slab.pin(object);
     miss.stale = stale;
-    return .fetch;
-}
-
-fn mayWait(miss: *const Miss) bool {
-    if (miss.is_background or miss.wait_count == waits_max) return false;
-    return miss.wait_count == 0 or miss.loop().shared.cache_locks.lastRelease(miss.lock_key).result == .retry_lookup;
+    try failure.respond(miss, scratch, shared_failure orelse return .fetch);
+    return .handled;
 }
 
 fn bypassesCache(miss: *Miss) bool {

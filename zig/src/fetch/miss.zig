@@ -19,6 +19,7 @@ const client_limit = @import("client_limit.zig");
 const control_plane = @import("control_plane.zig");
 const report = @import("report.zig");
 const image_of = @import("image.zig");
+const collapsing = @import("collapsing.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -32,8 +33,6 @@ const Lease = @import("long_lived.zig").Lease;
 const Invalidation = @import("invalidation.zig").State;
 const List = std.DoublyLinkedList;
 const LockKey = @import("../shared/cache_lock.zig").Key;
-const LockRelease = @import("../shared/cache_lock.zig").Release;
-const LockResult = @import("../shared/cache_lock.zig").LockResult;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Object = @import("../arena/object_layout.zig").Object;
 const Part = @import("../http/caching/reply.zig").Part;
@@ -147,12 +146,10 @@ pub const Miss = struct {
     enforced_purge_sequence: u64 = 0,
     verification: Verification = .none,
     lock_key: LockKey = undefined,
-    collapse_key: []const u8 = "",
     may_collapse: bool = false,
     has_lock: bool = false,
     wait_count: u8 = 0,
-    /// The lock's latest release when the current wait began.
-    seen_release: LockRelease = .{},
+    collapsing: collapsing.State = .{},
     /// The pinned response that is being revalidated or replaced.
     stale: ?*Object = null,
     /// Whether the origin request has the validators of `stale`.
@@ -195,6 +192,7 @@ pub const Miss = struct {
     pub fn destroyIfDone(self: *Miss) void {
         if (self.stage != .finished or self.exchange != null) return;
         if (self.is_background and !self.is_handed_over) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
+        if (self.collapsing.is_orphaned) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         self.context.all.remove(&self.in_all);
         if (self.event) |event| event.destroy();
         if (self.lease) |lease| lease.release();
@@ -211,7 +209,8 @@ pub const Miss = struct {
         background.finish(self);
         self.endFill();
         self.invalidation.detach();
-        self.releaseLock(.retry_lookup);
+        self.releaseLock(.cancelled);
+        collapsing.stopWaiting(self);
         self.endFetch();
         client_limit.leave(self);
         image_of.release(self);
@@ -246,12 +245,7 @@ pub const Miss = struct {
         admission_of.release(self);
     }
 
-    /// Release the cache lock if this miss holds it, and wake the requests that wait for it.
-    pub fn releaseLock(self: *Miss, result: LockResult) void {
-        if (!self.has_lock) return;
-        self.has_lock = false;
-        if (self.loop().shared.unlock(self.lock_key, result)) self.notifyPython(.{ .fetch_event = .lock_released, .number = @backingInt(result), .payload = self.collapse_key });
-    }
+    pub const releaseLock = collapsing.release;
 
     /// Run the current phase again after this time. Replaces the previous timer.
     pub fn setTimer(self: *Miss, after_ms: u64) void {
@@ -363,17 +357,16 @@ pub const Miss = struct {
     /// reads it. The cache lock stays taken until Python has registered the fetch.
     fn attachFetch(self: *Miss, fetch: *Fetch) Handover!void {
         const head = fetch.request.items[0..fetch.request.items.len -| self.upload.memory.items.len];
-        var payload = Text{ .out = try allocator.alloc(u8, 64 + self.collapse_key.len + head.len) };
+        var payload = Text{ .out = try allocator.alloc(u8, 64 + head.len) };
         try payload.putWide(@intFromPtr(fetch.origin));
         try payload.putWide(self.purge_sequence);
         try payload.putWide((self.loop().now_us -| fetch.started_us) / 1000);
-        try payload.putText(if (self.has_lock) self.collapse_key else "");
+        try payload.putText("");
         try payload.putText(head);
         try payload.putWide(self.attempts.?.tried);
         try payload.putWide(self.attempts.?.retry_count);
         self.event.?.event.fetch = try fetch.ensureId();
         self.event.?.attachPayload(payload.written());
-        self.has_lock = false;
         self.fetch = null;
     }
 };

@@ -54,7 +54,7 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
     const complete = if (has_body) miss.body.complete else "";
     if (complete) |body| {
         defer miss.finish();
-        const is_inline = !has_body or (length != null and body.len <= inline_bytes_max and Socket.of(miss.exchange.?.link) != null);
+        const is_inline = !has_body or (miss.hasClient() and length != null and body.len <= inline_bytes_max and Socket.of(miss.exchange.?.link) != null);
         if (is_inline) command.inline_body = body else command.response.flags = types.ResponseFlag.more;
         miss.execute(command);
         return if (!is_inline) write(miss, body, true);

@@ -19,14 +19,12 @@ const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
 const failure = @import("failure.zig");
 const upload = @import("upload.zig");
+const collapsing = @import("collapsing.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = miss_of.Handover;
 const Miss = miss_of.Miss;
 
-/// How long a request waits in the engine for its body or for another request's fetch. Python has the
-/// rules for longer waits.
-const wait_ms_max = 500;
 /// Compression steps per event loop iteration, which bounds the delay to cache hits.
 const compression_steps_max = 2;
 const timers_per_iteration_max = 64;
@@ -39,14 +37,12 @@ fn runPhase(miss: *Miss) Handover!void {
         .preparing => {
             if (!try upload.buffer(miss)) return;
             if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, &scratch);
-            miss.dequeue();
+            if (collapsing.keepsWaiting(miss)) return;
             try origin_request.prepare(miss, &scratch);
             const plan = try lookup.plan(miss, &scratch);
             if (plan != .handled and !try client_limit.tryEnter(miss)) return failure.reject(miss, &scratch, 429, "rate-limited");
-            if (plan == .wait) admission.donatePriority(miss);
             switch (plan) {
-                .handled => {},
-                .wait => miss.enqueue(&miss.context.waiting),
+                .handled, .wait => {},
                 .fetch => try origin_request.send(miss, &scratch, onFetchProgress),
                 .skip => miss.finish(),
             }
@@ -72,6 +68,7 @@ pub fn advance(miss: *Miss) void {
         return;
     }
     runPhase(miss) catch |err| if (err == error.OutOfMemory) failure.abort(miss, err) else miss.handOver();
+    collapsing.checkOrphan(miss);
     miss.destroyIfDone();
 }
 
@@ -88,6 +85,7 @@ pub fn onReply(context: *Context, query_id: u64, reply: ?[]const u8) void {
     if (query.has_deferred_work and miss.fetch != null) miss.setTimer(0);
     var scratch = context.scratch();
     query.on_reply(miss, &scratch, reply) catch |err| if (err == error.OutOfMemory) failure.abort(miss, err) else miss.handOver();
+    collapsing.checkOrphan(miss);
     miss.destroyIfDone();
 }
 
@@ -125,7 +123,7 @@ fn consume(miss: *Miss, blob: *events.Blob) bool {
         types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss),
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
-            if (miss.stage != .filling) if (miss.has_lock) miss.handOver() else miss.finish();
+            if (miss.stage != .filling) if (miss.has_lock) collapsing.orphan(miss) else miss.finish();
             const is_handed_over = miss.is_handed_over;
             miss.exchange = null;
             miss.destroyIfDone();
@@ -141,7 +139,7 @@ fn consume(miss: *Miss, blob: *events.Blob) bool {
 
 /// Resume waiting requests and do a bounded amount of compression. Call once per iteration.
 pub fn runQueues(context: *Context) void {
-    if (context.waiting.first != null) resumeWaiting(context);
+    collapsing.wakeWaiters(context);
     runTimers(context);
     for (0..compression_steps_max) |_| {
         const miss = Miss.firstIn(&context.compressing) orelse break;
@@ -160,32 +158,10 @@ fn runTimers(context: *Context) void {
     }
 }
 
-fn resumeWaiting(context: *Context) void {
-    const loop = &context.worker.loop;
-    const locks = &loop.shared.cache_locks;
-    const wake_count = locks.wake_count.load(.seq_cst);
-    if (wake_count != context.seen_wake_count) {
-        context.seen_wake_count = wake_count;
-        var next = context.waiting.first;
-        while (next) |node| {
-            next = node.next;
-            const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
-            if (!locks.isAwaited(miss.lock_key, miss.seen_release)) advance(miss);
-        }
-    }
-    while (Miss.firstIn(&context.waiting)) |miss| {
-        if (loop.now_ms < miss.queued_ms + wait_ms_max) break;
-        miss.handOver();
-        miss.destroyIfDone();
-    }
-}
-
 /// Return how long the thread may sleep before `runQueues` has work, or null for no limit.
 pub fn sleepMs(context: *const Context) ?u64 {
     if (context.compressing.first != null) return 0;
-    const timer_ms = if (context.nextTimer()) |miss| miss.deadline_ms.? else std.math.maxInt(u64);
-    const wait_ms = if (Miss.firstIn(&context.waiting)) |miss| miss.queued_ms + wait_ms_max else std.math.maxInt(u64);
-    return @min(timer_ms, wait_ms) -| context.worker.loop.now_ms;
+    return (context.nextTimer() orelse return null).deadline_ms.? -| context.worker.loop.now_ms;
 }
 
 /// Abort the misses without a client. All clients are closed, and the thread pool is idle.

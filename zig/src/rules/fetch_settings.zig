@@ -16,6 +16,8 @@ pub const FetchSettings = struct {
     rules_digest: []const u8,
     /// Lowercase request headers that the site's rules edit.
     edited_names: []const Pattern,
+    /// How long a request waits for the fetch of another one.
+    collapse_wait_ms: u32,
     vary_names_max: u32,
     variants_max: u32,
     image_timeout_ms: u64,

@@ -1,36 +1,135 @@
-//! Cache locks shared by the engine threads and Python, so that only one of them fetches a key.
+//! Cache locks, which let one request fetch a key while others wait (fetch/collapsing.zig), and the
+//! hit-for-miss table. All threads share them.
 //!
-//! Also holds the hit-for-miss table and the newest purge's sequence number. Requests wait for a
-//! lock in the engine (fetch/lookup.zig) or in Python (neuro/cache/request_collapsing.py).
-//!
-//! The tables are fixed-size, lock-free and indexed by hash. A collision only sends a request to
-//! the slow path. A thread takes its slot and then checks for Python's hold; Python sets its hold
-//! and then checks the slot. At least one of them sees the other.
+//! A lock lives until its last holder or waiter has left, so each waiter gets the result of the fetch
+//! that it waited for. The limits on requests in flight bound the number of locks.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
+const Cause = @import("../upstream/failure_cause.zig").Cause;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 
+const allocator = std.heap.c_allocator;
+
+const bucket_count = 2048;
 const slot_count = 16384;
 /// Hit-for-miss lifetime: how long requests for a key are not collapsed after an uncacheable
 /// response.
 const uncacheable_ms = 120_000;
 const tick_ms = 100;
 
-/// Where requests are waiting for the release of a lock.
-pub const Waiters = packed struct(u2) { python: bool = false, engine: bool = false };
+/// The response for a key that was never stored may turn out to be private, and then the wait was in
+/// vain. After this time, some waiters also become holders, and twice as many after each interval.
+const cold_wait_ms = 3000;
+const promotion_interval_ms = 1000;
+const first_promotion_count = 4;
 
-/// What the waiting requests do when a lock is released.
-pub const LockResult = enum(u1) { retry_lookup, fetch_separately };
+/// How a fetch has ended, for the requests that wait for it.
+pub const Result = union(enum) {
+    retry_lookup,
+    fetch_separately,
+    /// These two take effect only when the last holder releases the lock.
+    cancelled,
+    failed: Cause,
+};
 
-/// The latest release of a slot. `count` wraps, and only tells one release from the next.
-pub const Release = packed struct(u8) { result: LockResult = .retry_lookup, count: u7 = 0 };
+const Bucket = struct {
+    mutex: Mutex = .{},
+    locks: std.SinglyLinkedList = .{},
 
-const Slot = packed struct(u64) {
-    waiters: Waiters = .{},
-    /// Low bits of the newest purge's sequence number when the fetch began.
-    purge_sequence: u23 = 0,
-    /// Bits of the key's hash; 0 if the slot is free.
-    tag: u39 = 0,
+    fn find(self: *const Bucket, hash: u64) ?*Lock {
+        var next = self.locks.first;
+        while (next) |node| : (next = node.next) {
+            const lock: *Lock = @alignCast(@fieldParentPtr("in_bucket", node));
+            if (lock.hash == hash) return lock;
+        }
+        return null;
+    }
+};
+
+pub const Lock = struct {
+    bucket: *Bucket,
+    hash: u64,
+    /// Sequence number of the newest purge when the fetch began.
+    purge_sequence: u64,
+
+    // The bucket's mutex guards all changes to the remaining fields.
+    in_bucket: std.SinglyLinkedList.Node = .{},
+    is_released: Atomic(bool) = .init(false),
+    /// Valid and constant once the lock is released.
+    result: Result = .retry_lookup,
+    holder_count: u32 = 1,
+    waiter_count: u32 = 0,
+    promotion_ms: Atomic(u64),
+    promotion_count: u32 = first_promotion_count,
+    pending_promotions: u32 = 0,
+
+    pub fn isReleased(self: *const Lock) bool {
+        return self.is_released.load(.seq_cst);
+    }
+
+    pub fn hasWaiters(self: *const Lock) bool {
+        self.bucket.mutex.lock();
+        defer self.bucket.mutex.unlock();
+        return self.waiter_count > 0 and !self.isReleased();
+    }
+
+    pub fn nextPromotionMs(self: *const Lock) u64 {
+        return self.promotion_ms.load(.monotonic);
+    }
+
+    /// Make the calling waiter an additional holder, if one is due.
+    pub fn tryPromote(self: *Lock, now_ms: u64) bool {
+        self.bucket.mutex.lock();
+        defer self.bucket.mutex.unlock();
+        if (now_ms >= self.nextPromotionMs()) {
+            self.promotion_ms.store(now_ms + promotion_interval_ms, .monotonic);
+            self.pending_promotions = @min(self.promotion_count, self.waiter_count);
+            self.promotion_count *|= 2;
+        }
+        if (self.pending_promotions == 0 or self.isReleased()) return false;
+        self.pending_promotions -= 1;
+        self.waiter_count -= 1;
+        self.holder_count += 1;
+        return true;
+    }
+
+    /// Stop holding the lock, which may free it. Returns whether the caller must wake the waiters.
+    pub fn release(self: *Lock, result: Result) bool {
+        self.bucket.mutex.lock();
+        defer self.unlockAndCollect();
+        self.holder_count -= 1;
+        if (self.holder_count > 0 and (result == .cancelled or result == .failed)) return false;
+        self.end(result);
+        return self.waiter_count > 0;
+    }
+
+    /// Release the lock in place of its holders. The caller must wake the waiters.
+    pub fn forceRelease(self: *Lock) void {
+        self.bucket.mutex.lock();
+        defer self.bucket.mutex.unlock();
+        self.end(.retry_lookup);
+    }
+
+    /// Stop waiting for the lock, which may free it.
+    pub fn leave(self: *Lock) void {
+        self.bucket.mutex.lock();
+        defer self.unlockAndCollect();
+        self.waiter_count -= 1;
+    }
+
+    fn end(self: *Lock, result: Result) void {
+        if (self.isReleased()) return;
+        self.bucket.locks.remove(&self.in_bucket);
+        self.result = result;
+        self.is_released.store(true, .seq_cst);
+    }
+
+    fn unlockAndCollect(self: *Lock) void {
+        const is_unused = self.holder_count == 0 and self.waiter_count == 0;
+        self.bucket.mutex.unlock();
+        if (is_unused) allocator.destroy(self);
+    }
 };
 
 const HitForMiss = packed struct(u64) { until_tick: u32 = 0, tag: u32 = 0 };
@@ -39,100 +138,52 @@ const HitForMiss = packed struct(u64) { until_tick: u32 = 0, tag: u32 = 0 };
 pub const Key = struct {
     collapse: u64,
     url: u64,
-
-    fn tag(self: Key) u39 {
-        return @as(u39, @truncate(self.collapse >> 25)) | 1;
-    }
 };
 
 pub const CacheLocks = struct {
-    /// Number of releases that requests in the engine were waiting for.
+    /// Incremented whenever waiters must check their locks.
     wake_count: Atomic(u64) = .init(0),
-    slots: [slot_count]Atomic(Slot) = @splat(.init(.{})),
-    releases: [slot_count]Atomic(Release) = @splat(.init(.{})),
-    /// Per URL: the number of locks and fetches of engine threads, and of fetches and fills in Python.
-    urls: [slot_count]struct { fetching: Atomic(u16) = .init(0), held: Atomic(u16) = .init(0) } = @splat(.{}),
+    buckets: [bucket_count]Bucket = @splat(.{}),
+    /// Fetches in progress, by the hash of their URL.
+    fetch_counts: [slot_count]Atomic(u32) = @splat(.init(0)),
     uncacheable: [slot_count]Atomic(HitForMiss) = @splat(.init(.{})),
 
-    /// Try to take the lock for a key, until `unlock`. Returns false if it is taken or Python holds
-    /// the URL.
-    pub fn tryLock(self: *CacheLocks, key: Key, purge_sequence: u64) bool {
-        if (self.isHeld(key)) return false;
-        const own = Slot{ .tag = key.tag(), .purge_sequence = @truncate(purge_sequence) };
-        if (self.slots[key.collapse % slot_count].cmpxchgStrong(.{}, own, .seq_cst, .monotonic) != null) return false;
-        self.beginFetch(key);
-        return true;
+    /// Take the lock for a key or become its waiter. Returns the lock, and whether the caller holds it.
+    /// `cold_since_ms` is the current time if nothing is stored for the key.
+    pub fn join(self: *CacheLocks, key: Key, purge_sequence: u64, cold_since_ms: ?u64) error{OutOfMemory}!struct { *Lock, bool } {
+        const bucket = &self.buckets[key.collapse % bucket_count];
+        bucket.mutex.lock();
+        defer bucket.mutex.unlock();
+        if (bucket.find(key.collapse)) |lock| {
+            lock.waiter_count += 1;
+            return .{ lock, false };
+        }
+        const lock = try allocator.create(Lock);
+        const promotion_ms = if (cold_since_ms) |now_ms| now_ms + cold_wait_ms else std.math.maxInt(u64);
+        lock.* = .{ .bucket = bucket, .hash = key.collapse, .purge_sequence = purge_sequence, .promotion_ms = .init(promotion_ms) };
+        bucket.locks.prepend(&lock.in_bucket);
+        return .{ lock, true };
     }
 
-    /// Whether Python holds the key's URL. Check this again after `tryLock`, and unlock if it is
-    /// true.
-    pub fn isHeld(self: *const CacheLocks, key: Key) bool {
-        return self.urls[key.url % slot_count].held.load(.seq_cst) != 0;
-    }
-
-    /// Release a lock, and return which waiters the caller must wake.
-    pub fn unlock(self: *CacheLocks, key: Key, result: LockResult) Waiters {
-        self.endFetch(key);
-        self.releases[key.collapse % slot_count].store(.{ .result = result, .count = self.lastRelease(key).count +% 1 }, .release);
-        const waiters = self.slots[key.collapse % slot_count].swap(.{}, .seq_cst).waiters;
-        if (waiters.engine) _ = self.wake_count.fetchAdd(1, .seq_cst);
-        return waiters;
-    }
-
-    pub fn lastRelease(self: *const CacheLocks, key: Key) Release {
-        return self.releases[key.collapse % slot_count].load(.acquire);
+    /// Return the number of requests that wait for a key, or null if it is not locked.
+    pub fn countWaiters(self: *CacheLocks, key: Key) ?u32 {
+        const bucket = &self.buckets[key.collapse % bucket_count];
+        bucket.mutex.lock();
+        defer bucket.mutex.unlock();
+        return (bucket.find(key.collapse) orelse return null).waiter_count;
     }
 
     /// Count a fetch that may store the key's URL, until `endFetch`, so that invalidations notice it.
     pub fn beginFetch(self: *CacheLocks, key: Key) void {
-        _ = self.urls[key.url % slot_count].fetching.fetchAdd(1, .seq_cst);
+        _ = self.fetch_counts[key.url % slot_count].fetchAdd(1, .seq_cst);
     }
 
     pub fn endFetch(self: *CacheLocks, key: Key) void {
-        _ = self.urls[key.url % slot_count].fetching.fetchSub(1, .seq_cst);
+        _ = self.fetch_counts[key.url % slot_count].fetchSub(1, .seq_cst);
     }
 
     pub fn isFetching(self: *const CacheLocks, key: Key) bool {
-        return self.urls[key.url % slot_count].fetching.load(.seq_cst) != 0;
-    }
-
-    /// Block fast-path fetches of the key's URL until `releaseHold`. Called by Python.
-    pub fn hold(self: *CacheLocks, key: Key) void {
-        _ = self.urls[key.url % slot_count].held.fetchAdd(1, .seq_cst);
-    }
-
-    pub fn releaseHold(self: *CacheLocks, key: Key) void {
-        _ = self.urls[key.url % slot_count].held.fetchSub(1, .seq_cst);
-    }
-
-    /// Subscribe Python to the release of a lock. Returns the holder's purge sequence number, or
-    /// null if no thread holds it.
-    pub fn subscribe(self: *CacheLocks, key: Key) ?u64 {
-        const slot = self.addWaiter(key, "python") orelse return null;
-        return slot.purge_sequence;
-    }
-
-    /// Register a waiter in the engine. Returns false if no thread holds the lock.
-    pub fn wait(self: *CacheLocks, key: Key) bool {
-        return self.addWaiter(key, "engine") != null;
-    }
-
-    /// Whether the lock is still held by the fetch that took it after `seen`, and its release will wake the
-    /// engine's waiters.
-    pub fn isAwaited(self: *const CacheLocks, key: Key, seen: Release) bool {
-        const slot = self.slots[key.collapse % slot_count].load(.seq_cst);
-        return slot.tag == key.tag() and slot.waiters.engine and self.lastRelease(key) == seen;
-    }
-
-    fn addWaiter(self: *CacheLocks, key: Key, comptime side: []const u8) ?Slot {
-        const slot = &self.slots[key.collapse % slot_count];
-        var seen = slot.load(.seq_cst);
-        while (seen.tag == key.tag()) {
-            var awaited = seen;
-            @field(awaited.waiters, side) = true;
-            seen = slot.cmpxchgWeak(seen, awaited, .seq_cst, .seq_cst) orelse return seen;
-        }
-        return null;
+        return self.fetch_counts[key.url % slot_count].load(.seq_cst) != 0;
     }
 
     pub fn rememberUncacheable(self: *CacheLocks, key: Key, now_ms: u64) void {
@@ -155,32 +206,36 @@ pub const CacheLocks = struct {
 
 const testing = std.testing;
 
-test "a lock is exclusive, and notifies Python only if it is waiting" {
+test "a cache lock keeps its result for its waiters after the key is locked again" {
     const cache_locks = try testing.allocator.create(CacheLocks);
     defer testing.allocator.destroy(cache_locks);
     cache_locks.* = .{};
     const key = Key{ .collapse = 7 << 40, .url = 3 };
-    try testing.expectEqual(null, cache_locks.subscribe(key));
-    try testing.expect(cache_locks.tryLock(key, 5) and !cache_locks.tryLock(key, 5) and cache_locks.isFetching(key));
-    try testing.expectEqual(null, cache_locks.subscribe(.{ .collapse = 9 << 40, .url = 3 }));
-    try testing.expect(!cache_locks.unlock(key, .retry_lookup).python and !cache_locks.isFetching(key));
-    try testing.expect(cache_locks.tryLock(key, (1 << 23) - 2));
-    cache_locks.hold(key);
-    try testing.expectEqual((1 << 23) - 2, cache_locks.subscribe(key));
-    try testing.expect(cache_locks.unlock(key, .retry_lookup).python and !cache_locks.tryLock(key, 5));
-    cache_locks.releaseHold(key);
-    try testing.expect(cache_locks.tryLock(key, 5));
+    const first, const is_holder = try cache_locks.join(key, 0, null);
+    try testing.expect(is_holder and !(try cache_locks.join(key, 0, null))[1]);
+    try testing.expectEqual(1, cache_locks.countWaiters(key));
+    try testing.expectEqual(null, cache_locks.countWaiters(.{ .collapse = 9 << 40, .url = 3 }));
+    try testing.expect(!first.tryPromote(1 << 40) and first.release(.{ .failed = .busy }));
+    const second, const is_next_holder = try cache_locks.join(key, 0, null);
+    try testing.expect(is_next_holder and !second.release(.retry_lookup));
+    try testing.expect(first.isReleased() and first.result == .failed);
+    first.leave();
 }
 
-test "a waiter notices a release of the lock even if others wait for it again" {
+test "a cold cache lock promotes more and more waiters, and fails only with its last holder" {
     const cache_locks = try testing.allocator.create(CacheLocks);
     defer testing.allocator.destroy(cache_locks);
     cache_locks.* = .{};
-    const key = Key{ .collapse = 7 << 40, .url = 3 };
-    const seen = cache_locks.lastRelease(key);
-    try testing.expect(cache_locks.tryLock(key, 0) and cache_locks.wait(key) and cache_locks.isAwaited(key, seen));
-    try testing.expect(cache_locks.unlock(key, .retry_lookup).engine);
-    try testing.expect(cache_locks.tryLock(key, 0) and cache_locks.wait(key) and !cache_locks.isAwaited(key, seen));
+    const key = Key{ .collapse = 7, .url = 7 };
+    const lock, _ = try cache_locks.join(key, 0, 0);
+    for (0..13) |_| _ = try cache_locks.join(key, 0, 0);
+    for ([_]u64{ 2999, 3000, 3999, 4000 }, [_]usize{ 0, 4, 0, 8 }) |now_ms, count| {
+        for (0..count) |_| try testing.expect(lock.tryPromote(now_ms));
+        try testing.expect(!lock.tryPromote(now_ms));
+    }
+    for (0..12) |_| try testing.expect(!lock.release(.{ .failed = .busy }));
+    try testing.expect(lock.release(.{ .failed = .busy }));
+    lock.leave();
 }
 
 test "hit-for-miss expires and affects only its own key" {

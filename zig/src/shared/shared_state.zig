@@ -8,8 +8,6 @@ const Atomic = std.atomic.Value;
 const BufferBudget = @import("buffer_budget.zig").BufferBudget;
 const CacheGroups = @import("cache_groups.zig").CacheGroups;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
-const LockKey = @import("cache_lock.zig").Key;
-const LockResult = @import("cache_lock.zig").LockResult;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const ClientCounts = @import("client_counts.zig").ClientCounts;
 const FairSlots = @import("fair_slots.zig").FairSlots;
@@ -70,10 +68,9 @@ pub const Shared = struct {
         self.wake(self, handle);
     }
 
-    /// Release a cache lock and wake its waiters in the engine. Returns whether Python waits for it.
-    pub fn unlock(self: *Shared, key: LockKey, result: LockResult) bool {
-        const waiters = self.cache_locks.unlock(key, result);
-        if (waiters.engine) self.wake(self, null);
-        return waiters.python;
+    /// Make the requests that wait for a cache lock check it.
+    pub fn wakeLockWaiters(self: *Shared) void {
+        _ = self.cache_locks.wake_count.fetchAdd(1, .seq_cst);
+        self.wake(self, null);
     }
 };

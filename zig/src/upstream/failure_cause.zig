@@ -1,0 +1,67 @@
+//! How the failure of an origin request is described to clients.
+
+const std = @import("std");
+const Fetch = @import("fetch.zig").Fetch;
+
+/// Why there is no usable response. All strings are static.
+pub const Cause = struct {
+    /// RFC 9110 sections 15.6.3 to 15.6.5.
+    status: u16 = 502,
+    /// The error code, as in neuro/errors.py.
+    code: []const u8,
+    /// The error type of Proxy-Status (RFC 9209 section 2.3).
+    proxy_error: []const u8 = "http_protocol_error",
+    text: []const u8 = "The origin server did not return a valid response",
+
+    /// The response is well-formed, but not what was requested.
+    pub const invalid = Cause{ .code = "upstream_error" };
+    pub const busy = Cause{
+        .status = 503,
+        .code = "upstream_busy",
+        .proxy_error = "connection_limit_reached",
+        .text = "All connections to the origin server are in use; try again later",
+    };
+    /// All circuit breakers are open.
+    pub const unavailable = Cause{
+        .status = 503,
+        .code = "upstream_open",
+        .proxy_error = "destination_unavailable",
+        .text = "The origin server is unavailable after repeated failures; try again later",
+    };
+    pub const head_too_large = Cause{
+        .code = "upstream_protocol",
+        .proxy_error = "http_response_header_section_size",
+        .text = "The response headers of the origin server are too large to process",
+    };
+
+    /// Return the cause of a failed fetch.
+    pub fn of(fetch: *const Fetch) Cause {
+        return switch (fetch.failure) {
+            .connect_failed => connectError(switch (@as(std.os.linux.E, @enumFromInt(fetch.errno))) {
+                .CONNREFUSED => "connection_refused",
+                .HOSTUNREACH, .NETUNREACH => "destination_ip_unroutable",
+                // Only an origin with a host name limits the lifetime of its connections.
+                .SUCCESS => if (fetch.origin.options.life_ms != 0) "dns_error" else "destination_unavailable",
+                else => "destination_unavailable",
+            }),
+            .tls_failed => connectError("tls_protocol_error"),
+            .tls_untrusted => connectError("tls_certificate_error"),
+            .connect_timeout, .unacknowledged => timeout("connection_timeout", "connecting"),
+            .send_timeout => timeout("connection_write_timeout", "sending the request"),
+            .head_timeout => timeout("http_response_timeout", "waiting for response headers"),
+            .body_timeout => timeout("connection_read_timeout", "reading the response body"),
+            .total_timeout => timeout("http_response_timeout", "total time limit"),
+            .closed => .{ .code = "upstream_closed", .proxy_error = "connection_terminated" },
+            .protocol => .{ .code = "upstream_protocol" },
+            .bucket => .{ .code = "upstream_bucket" },
+        };
+    }
+
+    fn connectError(proxy_error: []const u8) Cause {
+        return .{ .code = "upstream_unreachable", .proxy_error = proxy_error, .text = "The origin server is unreachable" };
+    }
+
+    fn timeout(proxy_error: []const u8, comptime phase: []const u8) Cause {
+        return .{ .status = 504, .code = "upstream_timeout", .proxy_error = proxy_error, .text = "The request to the origin server timed out (" ++ phase ++ ")" };
+    }
+};
