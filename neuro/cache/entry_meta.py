@@ -58,15 +58,19 @@ class EntryMeta:
     # Hash of the site's rules at storage time. Peers use the object only if their rules match.
     rules_digest: bytes = b""
 
+    @property
+    def native(self) -> tuple[object, ...]:
+        """The members of the engine's `Metadata`."""
+        request_time_s, response_time_s, source, *rest = _get_members(self)
+        return (request_time_s, response_time_s, source.encode("latin-1"), *rest)
+
     def to_bytes(self) -> bytes:
         """Encode the metadata as msgpack.
 
         Raises:
             EntryMalformed: The result would exceed 64 KiB.
         """
-        request_time_s, response_time_s, source, *rest = _get_members(self)
-        members = (request_time_s, response_time_s, source.encode("latin-1"), *rest)
-        if (encoded := call_caching_rule("encode_metadata", members)) is None:
+        if (encoded := call_caching_rule("encode_metadata", self.native)) is None:
             raise EntryMalformed("object metadata too large: the limit is 64 KiB")
         return cast("bytes", encoded)
 

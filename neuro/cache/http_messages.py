@@ -65,8 +65,12 @@ class CacheRequest:
     @property
     def native(self) -> tuple[object, ...]:
         """The members of `CacheRequest` in zig/src/rules/origin/request.zig."""
-        message = (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0)
-        return (self.method, message, sorted(self.unkeyed))
+        return (self.method, self.message, sorted(self.unkeyed))
+
+    @property
+    def message(self) -> tuple[object, ...]:
+        """The members of `Request` in zig/src/http/caching/types.zig."""
+        return (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0)
 
     @classmethod
     def from_native(cls, members: Any, *, has_body: bool = False) -> CacheRequest:
@@ -214,6 +218,13 @@ class StoredResponse:
     def whole_length(self) -> int | None:
         """The length of the representation, of which a part or slices may be all that is stored."""
         return self.meta.complete_length or self.body_length
+
+    @property
+    def freshness(self) -> tuple[object, ...]:
+        """The members of `Stored` in zig/src/http/caching/reuse.zig."""
+        meta = self.meta
+        times = (self.born_s, self.expires_s, self.stale_while_revalidate_s, self.stale_if_error_s)
+        return (*times, meta.must_validate, meta.may_serve_stale, meta.freshness_source.encode())
 
     def age_s(self, now_s: int) -> int:
         """The current age, 0 or more. Source: RFC 9111 section 4.2.3."""

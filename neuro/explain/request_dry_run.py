@@ -1,19 +1,21 @@
 """Dry run of a request: the cache state of a URL and how the node would serve it now.
 
-The decision comes from the same calls that serve real requests (`neuro.proxy.site_handler`).
-`reasons` supplies the rule texts and `freshness_breakdown` the age calculation. A dry run fetches
-nothing and does not count against any limit.
+The decision comes from the engine's own functions (`neuro.cache.request_plan`). `reason_codes` has
+the rule texts and `freshness_breakdown` the age calculation. A dry run fetches nothing and does not
+count against any limit.
 """
 
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cache import CacheRequest, Fetch, PassThrough, Reject, Revalidate, Serve
-from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON, SOFT_PURGED
+from neuro.cache import CacheRequest
+from neuro.cache.http_messages import AUTHORIZED_OK, SOFT_PURGED
 from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, url_of
-from neuro.cache.request_outcome_types import WORDS
+from neuro.cache.reply import build_reply
+from neuro.cache.request_plan import Action, Plan, list_validators, plan_request
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import (
     suggest_for_stored,
@@ -25,6 +27,7 @@ from neuro.explain.matched_rules import add_locations, describe_image_rule, desc
 from neuro.explain.reason_codes import get_rule
 from neuro.http.caching.vary import selecting_values
 from neuro.http.headers import Headers
+from neuro.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.native import call_caching_rule, remove_dot_segments
 from neuro.proxy.explain_query_parser import ExplainQuery
 from neuro.rules.compiler import Tag
@@ -32,7 +35,7 @@ from neuro.rules.compiler import Tag
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cache import Plan, StoredResponse
+    from neuro.cache import StoredResponse
     from neuro.clock import Clock
     from neuro.config import LoadedConfig
     from neuro.config.sites.bucket import BucketConfig
@@ -51,10 +54,7 @@ _PUBLIC_HEADERS: Final = frozenset(
     (b"accept", b"accept-encoding", b"accept-language", b"origin", b"user-agent")
 )
 """Headers whose values are shown for stored variants. Others could hold a client's credentials."""
-_FLAGS: Final = (
-    (AUTHORIZED_OK, "can be served to requests with an Authorization header"),
-    (NEEDS_PYTHON, "served by Python, not by the edge engine"),
-)
+_FLAGS: Final = ((AUTHORIZED_OK, "can be served to requests with an Authorization header"),)
 
 
 class Explainer:
@@ -122,13 +122,14 @@ class Explainer:
         has_password = any(row.action[0] == "password" for row in access.find("access"))
         headers = query.headers.without(b"authorization") if has_password else query.headers
         request = site.request_origin(info, headers)
-        found, plan = site.look_up(request)
-        plan = site.stale_server.plan_stale(request, plan) or plan
+        found, plan = self._look_up(site, request, now_s)
         try:
-            is_miss = access.bypasses_cache or not isinstance(plan, Serve)
+            is_miss = access.bypasses_cache or not plan.action.serves
             if is_miss and any(row.is_for_misses for row in access.find()):
                 access = table.evaluate(info, query.headers, now_s=now_s, is_miss=True)
-            decision = self._decide(info, access, request, plan)
+            decision = _decide_by_rules(info, access) or self._describe_plan(
+                site, request, found, plan, now_s
+            )
             urls = site.origins.choose(info).urls
             needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
             return (
@@ -156,31 +157,59 @@ class Explainer:
             if found is not None:
                 found.release()
 
-    def _decide(
-        self, info: RequestInfo, rules: RuleDecision, request: CacheRequest, plan: Plan
+    def _look_up(
+        self, site: SiteHandler, request: CacheRequest, now_s: int
+    ) -> tuple[LookupResult | None, Plan]:
+        """Return the stored response, which the caller releases, and the plan for the request."""
+        found = None
+        is_prefetch = is_browser_prefetch(request.fields, site.rules.vary_names)
+        if is_prefetch and has_implicit_vary(request.key):
+            found, plan = self._look_up(site, replace(request, key=url_of(request.key)), now_s)
+            if plan.action is Action.SERVE_FRESH:
+                return found, plan
+        if found is not None:
+            found.release()
+        found = self._storage.find(request, selects_language=True)
+        plan = plan_request(request, None if found is None else found.stored, now_s, site.policy)
+        if self._collapser.uncacheable_for_ms(request.flight_key):
+            return found, plan._replace(may_collapse=False)
+        if (
+            found
+            and plan.reason == "stale"
+            and site.stale_server.would_serve(request, found.stored)
+        ):
+            plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
+        return found, plan
+
+    def _describe_plan(
+        self,
+        site: SiteHandler,
+        request: CacheRequest,
+        found: LookupResult | None,
+        plan: Plan,
+        now_s: int,
     ) -> dict[str, Any]:
-        """Return the cache decision, applying checks in the router's and site handler's order."""
-        if info.method in (b"CONNECT", b"TRACE"):
-            return _describe_decision("ERROR", "method")
-        if response := rules.response:
-            cache_status = "ERROR" if response.status >= 400 else "BYPASS"
-            return _describe_decision(cache_status, response.reason) | {"status": response.status}
-        if rules.bypasses_cache:
-            return _describe_decision("BYPASS", "rule")
-        if isinstance(plan, Serve):
-            decision = _describe_decision(WORDS[plan.outcome].decode("ascii"), plan.reason)
-            refresh = "a request triggers a background revalidation" if plan.refresh else None
-            return decision | {"status": plan.reply.status, "then": refresh}
-        if isinstance(plan, Reject):
-            return _describe_decision("ERROR", plan.reason) | {"status": plan.status}
-        if isinstance(plan, PassThrough):
+        if plan.action is Action.BYPASS:
             return _describe_decision("BYPASS", plan.reason)
+        if plan.action is Action.REJECT:
+            return _describe_decision("ERROR", plan.reason) | {"status": 504}
+        if found is not None and plan.action.serves:
+            cache_status = "HIT" if plan.action is Action.SERVE_FRESH else "STALE"
+            revalidates = plan.action is Action.SERVE_AND_REVALIDATE
+            return _describe_decision(cache_status, plan.reason) | {
+                "status": build_reply(request, found.stored, now_s).status,
+                "then": "a request triggers a background revalidation" if revalidates else None,
+            }
+        validators = Headers()
+        if found is not None and plan.action is Action.REVALIDATE:
+            validators = list_validators(found.stored, now_s, site.policy)
         is_joined = plan.may_collapse and self._collapser.waiting(request.flight_key) is not None
-        cache_status = "REVALIDATE" if isinstance(plan, Revalidate) else "MISS"
-        decision = _describe_decision("COLLAPSED" if is_joined else cache_status, plan.reason)
+        cache_status = "COLLAPSED" if is_joined else "REVALIDATE" if validators else "MISS"
         owner = None if self._storage.may_miss_purges else self.find_owner(request.key)
-        then = _describe_fetch(plan, owner if plan.may_collapse else None)
-        return decision | {"forward": plan.forward.decode("ascii"), "then": then}
+        return _describe_decision(cache_status, plan.reason) | {
+            "forward": plan.forward,
+            "then": _describe_fetch(plan, validators, owner if plan.may_collapse else None),
+        }
 
     def _list_variants(
         self, request: CacheRequest, found: LookupResult | None, now_s: int
@@ -269,6 +298,16 @@ def _text(data: bytes) -> str:
     return data.decode("latin-1")
 
 
+def _decide_by_rules(info: RequestInfo, rules: RuleDecision) -> dict[str, Any] | None:
+    """Describe the decision if the method or a site rule makes it, or else return None."""
+    if info.method in (b"CONNECT", b"TRACE"):
+        return _describe_decision("ERROR", "method")
+    if response := rules.response:
+        cache_status = "ERROR" if response.status >= 400 else "BYPASS"
+        return _describe_decision(cache_status, response.reason) | {"status": response.status}
+    return _describe_decision("BYPASS", "rule") if rules.bypasses_cache else None
+
+
 def _describe_decision(cache_status: str, reason: str) -> dict[str, Any]:
     rule = get_rule(reason)
     return {
@@ -292,9 +331,8 @@ def _describe_event(event: Decision) -> dict[str, Any]:
     }
 
 
-def _describe_fetch(plan: Fetch | Revalidate, owner: str | None) -> str:
-    names = ("if-none-match", "if-modified-since", "range", "if-range")
-    sent = [name for name in names if name.encode("ascii") in plan.fields]
+def _describe_fetch(plan: Plan, validators: Headers, owner: str | None) -> str:
+    sent = [_text(name) for name in validators.names()]
     conditions = f" with {', '.join(sent)}" if sent else ""
     others = "are collapsed" if plan.may_collapse else "are not collapsed"
     target = "the origin" if owner is None else "a peer or the origin"
@@ -388,7 +426,6 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
         return None
     stored: StoredResponse = found.stored
     meta = stored.meta
-    flags = stored.flags & ~NEEDS_PYTHON if meta.slice_bytes else stored.flags
     return {
         "key": _text(stored.key),
         "is_variant": not stored.key.startswith((*SITE_PREFIXES, OBJECT_PREFIX)),
@@ -405,7 +442,7 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
         },
         "tags": [_text(tag) for tag in meta.tags],
         "groups": [_text(group) for group in meta.groups],
-        "flags": [text for bit, text in _FLAGS if flags & bit],
+        "flags": [text for bit, text in _FLAGS if stored.flags & bit],
         "headers": [[_text(name), _text(value)] for name, value in stored.fields],
         "cache_control": {
             name: _text(value)

@@ -4,26 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache.http_messages import CacheRequest, OriginResponse
-from neuro.cache.response_cacheability import evaluate
-from neuro.cache.site_cache_settings import SharedCachePolicy
 from neuro.http.dates import format_date
-from neuro.http.headers import Headers
-
-NOW_S = 1_700_000_000
+from tests.cache.decisions import NOW_S, evaluate, get
 
 
 def guess(
     *lines: tuple[bytes, bytes], unchanged_s: int, rate: float, cookie: bool = False
 ) -> tuple[int, str]:
-    requested = Headers([(b"Cookie", b"a=1")] if cookie else [])
-    headers = Headers([(b"Last-Modified", format_date(NOW_S - unchanged_s)), *lines])
-    policy = SharedCachePolicy(find_rate={b"http://site/": rate}.__getitem__)
-    request = CacheRequest(b"GET", b"http://site/", requested, has_own_cookie=cookie)
-    found = evaluate(request, OriginResponse(200, headers), (NOW_S, NOW_S), policy)
+    modified = (b"Last-Modified", format_date(NOW_S - unchanged_s))
+    found = evaluate(
+        modified, *lines, request=get(("Cookie", "a=1")) if cookie else None, rate=rate
+    )
     if isinstance(found, str):
         return 0, found
-    return found.freshness.lifetime_s, found.meta.freshness_source
+    return found.expires_s - found.born_s, found.meta.freshness_source
 
 
 @pytest.mark.parametrize(

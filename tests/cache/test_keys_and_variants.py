@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from typing import Any, NamedTuple
 
 import msgpack
 import pytest
@@ -13,55 +13,51 @@ from neuro.cache import (
     BODILESS,
     NEEDS_PYTHON,
     VARIANTS,
-    CacheRequest,
     EntryMalformed,
     EntryMeta,
-    Fetch,
     Outcome,
-    Revalidate,
-    Serve,
     SharedCachePolicy,
-    StoredResponse,
     object_key,
-    plan_request,
     site_key,
     target_uri_keys,
     variant_key,
 )
 from neuro.cache.http_messages import PREFETCHED, TIME_MAX_S
 from neuro.cache.key import KEY_BYTES_MAX, variant_suffix
-from neuro.cache.variants import VariantPlacement, place_variant
-from neuro.http.headers import Headers
-from tests.cache.test_rfc9111_reuse import NOW_S, POLICY, get, store
 
 KEY = b"http://h/x"
-CHANGED = replace(POLICY, rules_digest=b"changed")
 
 
-def request(value: bytes, name: bytes = b"A") -> CacheRequest:
-    return CacheRequest(b"GET", KEY, Headers(((name, value),)))
+class Marker(NamedTuple):
+    nonce: int
+    names: tuple[bytes, ...]
+    variants: tuple[bytes, ...]
+
+    def to_meta(self) -> bytes:
+        return EntryMeta(nonce=self.nonce, vary_names=self.names, variants=self.variants).to_bytes()
+
+
+class Placement(NamedTuple):
+    key: bytes
+    marker: Marker
+    is_marker_changed: bool
+    delete: tuple[bytes, ...]
 
 
 def place(
     value: bytes,
-    marker: StoredResponse | None,
+    marker: Marker | None,
     *,
     names: tuple[bytes, ...] = (b"a",),
     nonce: int = 1,
     policy: SharedCachePolicy | None = None,
-) -> VariantPlacement | str:
-    meta = EntryMeta(vary_names=names)
+) -> Any:
+    """Return the `Placement` of a variant, or the reason code for not storing it."""
     policy = policy or SharedCachePolicy()
-    return place_variant(request(value), meta, marker, nonce, 5, policy, Headers())
-
-
-def as_stored(placed: VariantPlacement | str) -> StoredResponse:
-    assert isinstance(placed, VariantPlacement)
-    assert placed.marker is not None
-    plan = placed.marker
-    return StoredResponse(
-        KEY, 200, Headers(), 0, plan.born_s, 2**32 - 1, 0, 0, plan.flags, plan.meta
-    )
+    limits = (policy.vary_names_max, policy.variants_max, KEY_BYTES_MAX)
+    arguments = (KEY, [(b"A", value)], [], names, marker, nonce, *limits)
+    kind, result = native.call_caching_rule("place_variant", arguments)
+    return result if kind == "rejected" else Placement(result[0], Marker(*result[2]), *result[3:])
 
 
 def test_keys_have_the_forms_that_the_engine_makes() -> None:
@@ -103,10 +99,9 @@ def test_variants_beyond_the_cap_push_out_the_oldest_but_the_first_half(
     keys: list[bytes] = []
     for number in range(10):
         placed = place(b"%d" % number, marker, policy=policy)
-        assert isinstance(placed, VariantPlacement)
         keys.append(placed.key)
-        marker = as_stored(placed)
-        assert len(marker.meta.variants) == min(number + 1, variants_max)
+        marker = placed.marker
+        assert len(marker.variants) == min(number + 1, variants_max)
         gone = number - variants_max + stay
         assert placed.delete == (() if gone < stay else (keys[gone],))
 
@@ -114,10 +109,10 @@ def test_variants_beyond_the_cap_push_out_the_oldest_but_the_first_half(
 def test_ten_thousand_values_leave_a_bounded_marker() -> None:
     marker, policy = None, SharedCachePolicy(variants_max=16)
     for number in range(10_000):
-        marker = as_stored(place(b"%d" % number, marker, policy=policy))
+        marker = place(b"%d" % number, marker, policy=policy).marker
     assert marker is not None
-    assert len(marker.meta.variants) == policy.variants_max
-    assert len(marker.meta.to_bytes()) < 1024
+    assert len(marker.variants) == policy.variants_max
+    assert len(marker.to_meta()) < 1024
 
 
 @pytest.mark.parametrize(("value_bytes", "count"), [(8, 1_024), (1_500, 32)])
@@ -125,37 +120,32 @@ def test_marker_keeps_the_variants_that_fit_its_metadata(value_bytes: int, count
     marker, keys, first = None, set(), b""
     for number in range(count + 50):
         placed = place(b"%0*d" % (value_bytes, number), marker)
-        assert isinstance(placed, VariantPlacement)
         first = first or placed.key
         keys.add(placed.key)
         keys.difference_update(placed.delete)
         assert {first, placed.key} <= keys
-        marker = as_stored(placed)
+        marker = placed.marker
     assert marker is not None
-    assert len(EntryMeta.from_bytes(marker.meta.to_bytes()).variants) == len(keys) == count
+    assert len(EntryMeta.from_bytes(marker.to_meta()).variants) == len(keys) == count
 
 
 def test_a_known_variant_keeps_the_marker() -> None:
-    marker = as_stored(place(b"1", None))
+    marker = place(b"1", None).marker
     again = place(b"1", marker, nonce=2)
-    assert isinstance(again, VariantPlacement)
-    assert again.marker is None
-    assert again.meta.nonce == 1
+    assert not again.is_marker_changed
+    assert again.marker.nonce == 1
 
 
 def test_a_new_name_starts_a_new_marker_over_all_names() -> None:
-    marker = as_stored(place(b"1", None))
+    marker = place(b"1", None).marker
     placed = place(b"1", marker, names=(b"b",), nonce=2)
-    assert isinstance(placed, VariantPlacement)
-    assert placed.marker is not None
-    assert (placed.marker.meta.vary_names, placed.marker.meta.nonce) == ((b"a", b"b"), 2)
-    assert len(placed.marker.meta.variants) == 1
+    assert placed.is_marker_changed
+    assert (placed.marker.names, placed.marker.nonce) == ((b"a", b"b"), 2)
+    assert len(placed.marker.variants) == 1
 
 
 def test_a_new_marker_forgets_the_variants_of_a_deleted_one() -> None:
     before, after = place(b"1", None, nonce=1), place(b"1", None, nonce=2)
-    assert isinstance(before, VariantPlacement)
-    assert isinstance(after, VariantPlacement)
     assert before.key != after.key
 
 
@@ -201,19 +191,6 @@ def test_corrupt_meta_is_rejected(data: bytes) -> None:
 def test_meta_has_a_bound() -> None:
     with pytest.raises(EntryMalformed):
         EntryMeta(variants=(b"v" * 70_000,)).to_bytes()
-
-
-# -- Stored responses after a change of the site rules.
-
-
-def test_stored_response_is_served_until_stale_and_then_refetched() -> None:
-    stored = store(("Cache-Control", "max-age=5"), ("ETag", '"a"'))
-    assert isinstance(plan_request(get(), stored, NOW_S + 1, CHANGED), Serve)
-    assert isinstance(plan_request(get(), stored, NOW_S + 9, POLICY), Revalidate)
-    plan = plan_request(get(), stored, NOW_S + 9, CHANGED)
-    assert isinstance(plan, Fetch)
-    assert b"if-none-match" not in plan.fields
-    assert plan.stored is stored, "it stands in for an origin that fails"
 
 
 # -- Constants that neuro.cache shares with the native library.

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache import CacheRequest, OriginResponse, SharedCachePolicy
-from neuro.cache.response_cacheability import evaluate
 from neuro.http.headers import Headers
 from neuro.http.proxying.hop_by_hop import remove_hop_by_hop
+from tests.cache.decisions import store
 from tests.http.caching_rules import Storability, evaluate_storability
 
 
@@ -31,11 +30,7 @@ def check(
 
 
 def stored_names(*lines: tuple[bytes, bytes]) -> tuple[bytes, ...]:
-    request = CacheRequest(b"GET", b"http://h/", Headers())
-    response = OriginResponse(200, Headers([(b"Cache-Control", b"max-age=60"), *lines]))
-    result = evaluate(request, response, (1_000, 1_000), SharedCachePolicy())
-    assert not isinstance(result, str)
-    return result.fields.without(b"cache-control", b"date").names()
+    return store(CACHEABLE, *lines).fields.without(b"cache-control", b"date").names()
 
 
 CACHEABLE = ("Cache-Control", "max-age=60")

@@ -10,15 +10,7 @@ import ssl
 
 import pytest
 
-from neuro.cache import (
-    CacheRequest,
-    OriginResponse,
-    Serve,
-    SharedCachePolicy,
-    plan_request,
-    plan_response,
-)
-from neuro.cache.request_outcome_types import Fetch, Revalidate, StorePlan
+from neuro.cache.request_plan import Action
 from neuro.errors import (
     UpstreamBusy,
     UpstreamClosed,
@@ -32,15 +24,11 @@ from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import Hop, is_loop
 from neuro.http.proxying.proxy_status import proxy_status
 from neuro.proxy.synthetic_responses import error_type_of
+from tests.cache.decisions import decide, get, make, store
 from tests.http.caching_rules import origin_request_fields
 from tests.http.structured_values import Item, Token, parse_list
 
-NOW_S = 1_700_000_000
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")
-
-
-def make(*lines: tuple[str, str]) -> Headers:
-    return Headers((name.encode(), value.encode()) for name, value in lines)
 
 
 def test_8586_2_a_cdn_adds_its_identifier_to_each_request() -> None:
@@ -80,19 +68,10 @@ def test_8586_3_no_client_can_take_the_header_away_with_connection() -> None:
 
 
 def test_8246_2_immutable_does_not_prolong_freshness_and_stays_in_the_response() -> None:
-    request = CacheRequest(b"GET", b"http://h/x", Headers())
-    fetch = plan_request(request, None, NOW_S, SharedCachePolicy())
-    assert isinstance(fetch, Fetch)
-    response = OriginResponse(
-        200, make(("Cache-Control", "max-age=9, immutable"), ("ETag", '"a"')), 1
-    )
-    plan = plan_response(request, response, fetch, NOW_S, NOW_S, SharedCachePolicy())
-    assert isinstance(plan, StorePlan)
-    stored = plan.as_stored()
-    fresh = plan_request(request, stored, NOW_S + 8, SharedCachePolicy())
-    assert isinstance(fresh, Serve)
-    assert fresh.reply.fields.get(b"cache-control") == b"max-age=9, immutable"
-    assert isinstance(plan_request(request, stored, NOW_S + 9, SharedCachePolicy()), Revalidate)
+    stored = store(("Cache-Control", "max-age=9, immutable"), ("ETag", '"a"'))
+    assert stored.fields.get(b"cache-control") == b"max-age=9, immutable"
+    assert decide(get(), stored, 8) is Action.SERVE_FRESH
+    assert decide(get(), stored, 9) is Action.REVALIDATE
 
 
 @pytest.mark.parametrize(

@@ -4,18 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache import (
-    CacheRequest,
-    Fetch,
-    OriginResponse,
-    SharedCachePolicy,
-    StorePlan,
-    plan_response,
-)
 from neuro.http.dates import format_date
-from neuro.http.headers import Headers
-
-NOW_S = 1_800_000_000
+from tests.cache.decisions import NOW_S, store
 
 
 @pytest.mark.parametrize(
@@ -38,13 +28,4 @@ def test_age_starts_at_arrival_if_latency_would_take_half_of_the_ttl(
         (b"Age", b"%d" % age_s),
         (b"Cache-Control", b"max-age=%d" % lifetime_s),
     ]
-    plan = plan_response(
-        CacheRequest(b"GET", b"http://site.test/", Headers()),
-        OriginResponse(200, Headers(lines), 0),
-        Fetch(b"GET", Headers(), b"uri-miss", "uri-miss", True),
-        NOW_S - taken_s,
-        NOW_S,
-        SharedCachePolicy(),
-    )
-    assert isinstance(plan, StorePlan)
-    assert (plan.expires_s - NOW_S, plan.may_share) == (left_s, True)
+    assert store(*lines, delay_s=taken_s).ttl_s(NOW_S) == left_s

@@ -2,50 +2,19 @@
 
 from __future__ import annotations
 
-import ast
-from pathlib import Path
+import re
 
-import pytest
-from hypothesis import assume, given
+from hypothesis import given
 from hypothesis import strategies as st
 
-import neuro
-from neuro.cache import CacheRequest, Fetch, OriginResponse, SharedCachePolicy, StorePlan
-from neuro.cache.response_store_decision import plan_response
+from neuro.explain.cache_status_docs import OTHER_DETAILS
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.reason_codes import REASONS, get_rule
 from neuro.http.caching.freshness import CLOCKS_APART_S
 from neuro.http.dates import format_date
-from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
-
-NOW_S = 1_800_000_000
-KEY = b"http://site.test/"
-POLICY = SharedCachePolicy()
-ROOT = Path(neuro.__file__).parent
-BOOKS = (
-    *(
-        "cache/request_decision.py",
-        "cache/response_store_decision.py",
-        "cache/response_store_decision.py",
-        "cache/cookie_sharing_rules.py",
-    ),
-    "cache/slices/partial_content.py",
-)
-TAKES_REASON = {
-    "Fetch": 3,
-    "PassThrough": 3,
-    "Reject": 1,
-    "serve": 4,
-    "StreamOnly": 0,
-    "Freshen": 2,
-    "_revalidate": 3,
-    "_renew": 2,
-    "Revalidate": 4,
-}
-"""Position of the reason argument in each call."""
-GIVES_REASON = {"take_part"}
-"""Functions that return a reason."""
+from tests.cache.decisions import NOW_S, POLICY, store
+from tests.lint.repository import ROOT
 
 
 @given(
@@ -66,13 +35,7 @@ def test_breakdown_agrees_with_the_rfc_modules(
     ]
     if age_s is not None:
         lines.append((b"Age", b"%d" % age_s))
-    request = CacheRequest(b"GET", KEY, Headers())
-    fetch = Fetch(b"GET", Headers(), b"uri-miss", "uri-miss", True)
-    response = OriginResponse(200, Headers(lines), 0)
-    plan = plan_response(request, response, fetch, NOW_S - delay_s, NOW_S, POLICY)
-    assume(isinstance(plan, StorePlan))
-    assert isinstance(plan, StorePlan)
-    stored, now_s = plan.as_stored(), NOW_S + passed_s
+    stored, now_s = store(*lines, delay_s=delay_s), NOW_S + passed_s
     age = {line.name: line.value_s for line in explain_age(stored, now_s)}
     initial = age["corrected_initial_age"] or 0
     assert age["current_age"] == stored.age_s(now_s) == initial + (age["resident_time"] or 0)
@@ -103,33 +66,12 @@ def test_breakdown_agrees_with_the_rfc_modules(
 # -- Every reason that an RFC module returns is in the catalog and cites its source.
 
 
-def texts(node: ast.AST) -> set[str]:
-    return {
-        part.value
-        for part in ast.walk(node)
-        if isinstance(part, ast.Constant) and isinstance(part.value, str)
-    }
-
-
-def reasons_in(source: str) -> set[str]:
-    found: set[str] = set()
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
-            at = TAKES_REASON.get(node.func.id)
-            if at is not None and len(node.args) > at:
-                found |= texts(node.args[at])
-        if isinstance(node, ast.FunctionDef) and node.name in GIVES_REASON:
-            for part in ast.walk(node):
-                if isinstance(part, ast.Return) and isinstance(part.value, ast.Constant):
-                    found |= texts(part)
-    return found - {""}
-
-
-@pytest.mark.parametrize("book", BOOKS)
-def test_every_returned_reason_is_in_the_catalog(book: str) -> None:
-    found = reasons_in((ROOT / book).read_text(encoding="utf-8"))
-    assert found, "the test looks past the reasons"
-    assert found <= set(REASONS), sorted(found - set(REASONS))
+def test_every_literal_reason_of_the_engine_is_in_the_catalog() -> None:
+    paths = [*(ROOT / "zig/src/fetch").rglob("*.zig"), *(ROOT / "zig/src/http").rglob("*.zig")]
+    source = "".join(path.read_text(encoding="utf-8") for path in paths)
+    found = set(re.findall(r'(?:reason = |refusal = |\bpass\([^"\n]*)"([a-z-]+)"', source))
+    assert {"only-if-cached", "unkeyed-header"} <= found, "the pattern no longer finds the reasons"
+    assert found - {*REASONS, *OTHER_DETAILS} == set()
 
 
 def test_every_reason_of_the_caching_rules_is_in_the_catalog() -> None:
