@@ -15,6 +15,7 @@ from neuro.cache import CacheRequest
 from neuro.cache.http_messages import AUTHORIZED_OK, SOFT_PURGED
 from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, url_of
 from neuro.cache.reply import build_reply
+from neuro.cache.request_decision import may_borrow
 from neuro.cache.request_plan import Action, Plan, list_validators, plan_request
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import (
@@ -176,7 +177,9 @@ class Explainer:
         if (
             found
             and plan.reason == "stale"
-            and site.stale_server.would_serve(request, found.stored)
+            and may_borrow(request)
+            and not found.stored.needs_revalidation
+            and site.stale_server.covers(found.stored, now_s)
         ):
             plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
         return found, plan

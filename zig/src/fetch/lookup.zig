@@ -48,7 +48,10 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
     miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
     if (bypassesCache(miss)) return .fetch;
     for (0..attempts_max) |_| {
-        if (try tryPlan(miss, scratch)) |result| return result;
+        if (try tryPlan(miss, scratch)) |result| {
+            if (result == .fetch) planHead(miss);
+            return result;
+        }
         miss.releaseLock(.retry_lookup);
         miss.stopUsingCache();
     }
@@ -70,7 +73,10 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     } else if (decision.action.serves()) {
         try serve(miss, scratch, &found, decision);
         return .handled;
-    } else if (decision.action == .reject) return error.Unsupported;
+    } else if (decision.action == .reject) {
+        try failure.reject(miss, scratch, 504, decision.reason);
+        return .handled;
+    }
 
     miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
     miss.reason = decision.reason;
@@ -79,7 +85,6 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
         // A range miss is fetched in slices.
         if (miss.request.message.headers.has("range")) return error.Unsupported;
         if (stale != null and miss.snapshot.settings.has_staleness_budget) return error.Unsupported;
-        if (miss.snapshot.request.method == .head and stale == null) return error.Unsupported;
     }
     if (stale) |object| if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
     return collapse(miss, scratch, &found, stale);
@@ -104,6 +109,17 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     miss.stale = stale;
     try failure.respond(miss, scratch, shared_failure orelse return .fetch);
     return .handled;
+}
+
+/// Forward a HEAD that has nothing to revalidate as it is, because a GET could use up a one-time link or
+/// fail a signature. If the response is cacheable, a background GET stores it for the next client.
+fn planHead(miss: *Miss) void {
+    if (!miss.may_collapse or miss.stale != null or !std.mem.eql(u8, miss.request.method, "HEAD")) return;
+    // Only the body yields the type and length of a converted image.
+    if (miss.image.is_requested and !miss.request.message.isPersonal()) return;
+    miss.releaseLock(.retry_lookup);
+    miss.may_collapse = false;
+    miss.wants_fill = true;
 }
 
 fn bypassesCache(miss: *Miss) bool {
@@ -151,7 +167,7 @@ fn decide(miss: *const Miss, scratch: *Scratch, request: Request, found: *const 
     if (miss.is_background) message.headers = try message.headers.without(scratch, .{http.staticNames(&.{ "cache-control", "pragma" })});
     return request_plan.decide(scratch, &.{
         .request = message,
-        .is_image = snapshot.site.key.images.appliesTo(&snapshot.request),
+        .is_image = miss.image.is_requested,
         .stored = if (found.object) |object| .{
             .head = object.headers(),
             .meta = found.meta,

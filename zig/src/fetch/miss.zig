@@ -144,6 +144,8 @@ pub const Miss = struct {
     purge_sequence: u64 = 0,
     /// The same for the purges that the slab enforced by then. Later ones may match `stale`.
     enforced_purge_sequence: u64 = 0,
+    /// Whether a cacheable response to this HEAD starts a background GET.
+    wants_fill: bool = false,
     verification: Verification = .none,
     lock_key: LockKey = undefined,
     may_collapse: bool = false,
