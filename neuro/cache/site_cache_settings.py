@@ -27,6 +27,8 @@ class SharedCachePolicy:
     # header.
     heuristic: HeuristicRule | None = DEFAULT_HEURISTIC
     # Returns a key's requests per second, or 0 if unknown, to adapt the heuristic TTL.
+    has_adaptive_ttl: bool = False
+    """Whether heuristic TTLs depend on the request rate of each object."""
     find_rate: Callable[[bytes], float] | None = None
     # Larger bodies are streamed, not stored.
     object_bytes_max: int = 100 * 2**20

@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from neuro.cache.key import url_of
+
 if TYPE_CHECKING:
     from neuro.native import RequestEvent
 
@@ -37,6 +39,20 @@ class RequestInfo:
     """ID of the peer node that sent or triggered this request; 0 if none."""
     decision: object = field(default=None, compare=False, repr=False)
     """Kept for `neuro.rules.site_rules.SiteRules.decide`."""
+
+
+def make_anonymous_request(key: bytes) -> RequestInfo:
+    """Build an anonymous GET for a site's primary cache key."""
+    scheme, _, rest = url_of(key).partition(b"://")
+    authority, _, path = rest.partition(b"/")
+    return RequestInfo(
+        method=b"GET",
+        target=b"/" + path,
+        authority=authority,
+        key=key,
+        client_address=ANONYMOUS_ADDRESS,
+        scheme=scheme,
+    )
 
 
 def is_background_request(info: AnyRequest) -> bool:

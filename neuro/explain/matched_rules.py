@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, cast
 from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS
+from neuro.engine.internal_request_info import make_anonymous_request
 from neuro.images.image_queries import RESULT_HEADER, parse_variant
-from neuro.proxy.background_request import make_prefetch_request
 from neuro.rules.compiler import Row
 from neuro.rules.condition_encoding import PathMode
 from neuro.rules.rule_table import ConditionList
@@ -29,7 +29,7 @@ def describe_rules(
         rules.setdefault((row.table, row.index), []).append(row)
     if site.stale and decision.response is None and not decision.bypasses_cache:
         # Staleness budgets are not in the rule table, and test the URL of the cache key.
-        found = ConditionList(site.stale, PathMode.BROAD).find(make_prefetch_request(info.key))
+        found = ConditionList(site.stale, PathMode.BROAD).find(make_anonymous_request(info.key))
         if found is not None and found[1]:
             rules["stale", found[0]] = [Row("stale", found[0], site.stale[found[0]])]
     responder, locator = decision.find_responder(), RuleLocator()

@@ -179,7 +179,7 @@ class Explainer:
             and plan.reason == "stale"
             and may_borrow(request)
             and not found.stored.needs_revalidation
-            and site.stale_server.covers(found.stored, now_s)
+            and site.stale_server.covers(found.stored.key, now_s)
         ):
             plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
         return found, plan

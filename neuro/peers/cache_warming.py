@@ -18,15 +18,14 @@ from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.access_log_feed import RECORD_BYTES
-from neuro.proxy.fetch_result import Filling
+from neuro.engine.background_fetches import FetchOutcome
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.peers.client import PeerClient
-    from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.prefetch_fetcher import PrefetchFetcher
+    from neuro.prefetch.fetcher import PrefetchFetcher
 
 KEYS_MAX: Final = 8_192
 KEY_BYTES_MAX: Final = 1_024
@@ -121,11 +120,10 @@ async def warm_up(
 
     async def copy() -> None:
         nonlocal copied
-        ends: asyncio.Queue[FetchResult | None] = asyncio.Queue()
         for key in keys:
-            if fetcher.copy_from_peer(key, lambda own, result: ends.put_nowait(result)):  # noqa: ARG005
-                result = await ends.get()
-                copied += isinstance(result, Filling)
+            if (started := fetcher.copy_from_peer(key)) is not None:
+                result = await started
+                copied += result.outcome == FetchOutcome.STORED
 
     try:
         await asyncio.gather(*(copy() for _ in range(COPIES_AT_ONCE)))

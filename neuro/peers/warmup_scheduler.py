@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.peers.service import PeerService
-    from neuro.proxy.prefetch_fetcher import PrefetchFetcher
+    from neuro.prefetch.fetcher import PrefetchFetcher
     from neuro.storage import ObjectStore
 
 POLL_S: Final = 0.05

@@ -2,7 +2,8 @@
 
 `Link` headers name a page's subresources and are also sent as 103 Early Hints. Speculation rules
 name the likely next pages. Both are opt-in per site, and apply only to publicly cacheable pages and
-to URLs that several clients have requested (`url_tracker`).
+to URLs that several clients have requested (`url_eligibility`). The engine adds the headers
+(zig/src/fetch/hints.zig).
 
 Source: RFC 8297; RFC 8288; HTML Standard section 7.6 (speculative loading).
 """
@@ -13,18 +14,15 @@ import json
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Protocol
-from urllib.parse import quote, unquote
+from urllib.parse import unquote
 
 from neuro.cache import Outcome
-from neuro.cache.key import primary_of
-from neuro.cache.sensitive_urls import find_secret
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
 from neuro.proxy.router import RULES_PATH
 
 if TYPE_CHECKING:
-    from neuro.cache import StorePlan
     from neuro.config.sites.schema import SiteConfig
     from neuro.prefetch.predictor_thread import PredictorThread
     from neuro.proxy.client_exchange import ClientExchange
@@ -38,8 +36,6 @@ NEXT_MAX: Final = 4
 SHARE_MIN: Final = 0.1
 HINTS_MAX: Final = 8
 CLIENTS_MAX: Final = 4_096
-_HTML: Final = b"text/html"
-_OK: Final = 200
 
 
 class HintSource(Protocol):
@@ -54,10 +50,8 @@ class HintSource(Protocol):
 
 @dataclass(slots=True)
 class HintCounts:
-    """Cumulative counts of browser hints sent and used, across all sites."""
+    """Cumulative counts of speculation rules sent and used, across all sites."""
 
-    early: int = 0
-    """103 Early Hints responses sent while a client waited for a page."""
     rules: int = 0
     """Page views that received speculation rules with at least one URL."""
     used: int = 0
@@ -81,59 +75,15 @@ class HintCounts:
 
     def describe(self) -> dict[str, int]:
         """Return the hint counters by name."""
-        return {"early": self.early, "rules": self.rules, "used": self.used}
+        return {"rules": self.rules, "used": self.used}
 
 
 class SiteHints:
-    """Generator of one site's preload links and speculation rules; needs prediction enabled."""
+    """Generator of one site's speculation rules; needs prediction enabled."""
 
     def __init__(self, prediction: HintSource | None, site: SiteConfig) -> None:
         self._prediction = prediction
-        self._has_links = site.early_hints
         self.has_rules = site.speculation_rules
-
-    def find_links(self, key: bytes) -> Headers | None:
-        """Return preload Link headers for a page's known styles and scripts, or None."""
-        worker = self._get_worker()
-        if worker is None or not self._has_links:
-            return None
-        header_lines = [
-            (b"Link", f"<{_to_reference(subresource)}>; rel=preload; as={kind}".encode("latin-1"))
-            for subresource in worker.pages.get_subresources(key.decode("latin-1"))
-            if (kind := _preload_type(subresource))
-        ]
-        return Headers(header_lines[:HINTS_MAX]) if header_lines else None
-
-    def find_early_hints(self, key: bytes) -> Headers | None:
-        """Return the preload Link headers for a page's 103 Early Hints response, or None if none.
-
-        A result other than None increments the counter of Early Hints sent.
-        """
-        links = self.find_links(key)
-        if links is not None and self._prediction is not None:
-            self._prediction.hints.early += 1
-        return links
-
-    def find_page_headers(self, plan: StorePlan) -> Headers | None:
-        """Return the Link and Speculation-Rules headers to add to a page before it is cached.
-
-        The result is None or empty if there is nothing to add.
-        """
-        if not (self._has_links or self.has_rules):
-            return None
-        key = primary_of(plan.key)
-        media_type = plan.fields.get(b"content-type") or b""
-        is_page = plan.status == _OK and media_type.lower().startswith(_HTML)
-        if not is_page or not plan.may_share or find_secret(key):
-            return None
-        header_lines = Headers()
-        if b"link" not in plan.fields:
-            header_lines = self.find_links(key) or header_lines
-        if self.has_rules and b"speculation-rules" not in plan.fields:
-            page = quote(_target_of(key.decode("latin-1")), safe="", encoding="latin-1")
-            rules_url = b'"%b%b"' % (RULES_PATH, page.encode("ascii"))
-            header_lines = header_lines.append(b"Speculation-Rules", rules_url)
-        return header_lines
 
     def serve_rules(self, exchange: ClientExchange, now_s: int) -> None:
         """Serve the speculation rules JSON that lists a page's likely next pages."""
@@ -162,7 +112,7 @@ class SiteHints:
         Browsers prefetch them only on hover. Eager prefetches would make the predictions
         self-fulfilling.
         """
-        worker = self._get_worker()
+        worker = None if self._prediction is None else self._prediction.worker
         if worker is None:
             return []
         found = [
@@ -172,8 +122,15 @@ class SiteHints:
         ]
         return found[:NEXT_MAX]
 
-    def _get_worker(self) -> PredictorThread | None:
-        return None if self._prediction is None else self._prediction.worker
+
+def format_preload_links(subresources: tuple[str, ...]) -> bytes:
+    """Return the `Link` header lines that preload the styles and scripts among a page's URLs."""
+    lines = [
+        f"Link: <{_to_reference(url)}>; rel=preload; as={kind}\r\n"
+        for url in subresources
+        if (kind := _preload_type(url)) and url.isprintable()
+    ]
+    return "".join(lines[:HINTS_MAX]).encode("latin-1")
 
 
 def _target_of(url: str) -> str:

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from neuro import native
 from neuro.cache.key import both_schemes, primary_of
-from neuro.prefetch.early_hints import HintCounts
+from neuro.engine.background_fetches import FetchOutcome, FetchResult
+from neuro.prefetch.early_hints import HintCounts, format_preload_links
 from neuro.prefetch.predictor_thread import PredictorThread
 from neuro.prefetch.predictors.gpt_predictor import NAME as MODEL_NAME
 from neuro.prefetch.predictors.online_predictor import Candidate
@@ -26,9 +27,7 @@ from neuro.prefetch.predictors.prefetch_policy import PREFETCH, Offer, PrefetchP
 from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequest
 from neuro.prefetch.predictors.refresh_ahead import RefreshAhead
 from neuro.prefetch.refresh_candidates import RefreshCandidates
-from neuro.proxy.background_request import BackgroundFetchRejected
 from neuro.proxy.explain_query_parser import ExplainInvalid
-from neuro.proxy.fetch_result import Failed, Filling, Freshened, Sliced
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -36,17 +35,16 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessFeed
+    from neuro.engine.learned_values import LearnedValues
     from neuro.engine.settings import PredictionSettings, PrefetchParameters
     from neuro.learning.agent import Agent
+    from neuro.prefetch.fetcher import PrefetchFetcher
     from neuro.prefetch.predictor_thread import Access
     from neuro.prefetch.predictors.prefetch_budget import Ledger, PrefetchRecord
     from neuro.prefetch.predictors.refresh_ahead import DueRefresh
     from neuro.prefetch.predictors.sequential_prefetch import SequencePredictor
     from neuro.prefetch.url_eligibility import UrlInfo
-    from neuro.proxy.background_request import BackgroundRequest
     from neuro.proxy.explain_query_parser import ExplainQuery
-    from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.prefetch_fetcher import OnEnd, PrefetchFetcher
     from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")
@@ -60,12 +58,11 @@ CONSIDERED_AT_ONCE: Final = 32
 """Candidates examined before yielding to the event loop. Each may need a cache lookup."""
 NEXT_DEADLINE_S: Final = 10.0
 """Maximum queue time of a predicted request, after which the client has moved on."""
-FILL_TIMEOUT_S: Final = 30.0
-"""Maximum wait for a prefetched body after its headers have arrived."""
 SUBRESOURCE_PRIOR: Final = 0.9
 SUBRESOURCE_PRIOR_WEIGHT: Final = 20
 """Weight, in observations, of the prior that browsers load a page's subresources."""
 _MS_PER_S: Final = 1_000
+_US_PER_S: Final = 1_000_000
 _OK: Final = 200
 
 
@@ -81,7 +78,9 @@ class PrefetchScheduler:
         clock: Clock,
         is_owner: Callable[[bytes], bool],
         agent: Agent,
+        learned: LearnedValues,
     ) -> None:
+        self._learned = learned
         self._settings = settings
         self._feed = feed
         self._slab = store.slab
@@ -95,6 +94,7 @@ class PrefetchScheduler:
             self._objects, self._budget, time_scale=settings.config.time_scale
         )
         self._refresh_ahead.is_covered = fetcher.can_serve_stale_after_expiry
+        self._refresh_ahead.on_hit_count = learned.set_hit_count
         self._tick_s = max(TICK_S_MIN, TICK_S / settings.config.time_scale)
         self._time_scale = settings.config.time_scale
         self.policy = PrefetchPolicy(
@@ -107,7 +107,6 @@ class PrefetchScheduler:
         self.hints = HintCounts()
         self._queue = PrefetchQueue(settings.config.time_scale)
         self._jobs: dict[bytes, Job] = {}
-        self._filling: dict[bytes, tuple[PrefetchJob, float]] = {}
         self.worker: PredictorThread | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self.apply_settings(settings.parameters)
@@ -120,12 +119,6 @@ class PrefetchScheduler:
         self._budget.multipliers["prefetch"] = limits.prefetch_threshold
         self._queue.set_limits(limits.requests_per_s_max, limits.bytes_per_min_max)
 
-    def get_request_rate(self, key: bytes) -> float:
-        """Return a key's requests per second during its just-ended freshness lifetime; 0 if
-        unknown.
-        """
-        return self._refresh_ahead.get_request_rate(key, self._now_s())
-
     def set_ledger(self, ledger: Ledger) -> None:
         """Set the ledger that is notified of each admitted prefetch and its result."""
         self._budget.ledger = ledger
@@ -135,6 +128,7 @@ class PrefetchScheduler:
         self._tasks.append(keep_running(self._run, "prefetch"))
         if self._settings.config.next_pages:
             self.worker = PredictorThread(self._settings, self._feed, self._slab)
+            self.worker.pages.on_subresources = self._publish_links
             self.worker.on_request = self._record_request
             self._tasks.append(keep_running(self._run_predictions, "predict"))
 
@@ -171,7 +165,7 @@ class PrefetchScheduler:
             state["requests"] = self.worker.count_requests()
             state["subresources"] = self._subresources.describe()
             state["sequences"] = self._successors.describe()
-            state["hints"] = self.hints.describe()
+            state["hints"] = {"early": self._learned.count_early_hints(), **self.hints.describe()}
         return state | {"queue": self._queue.describe(self._now_s())}
 
     async def describe_successors(self, query: ExplainQuery) -> dict[str, Any] | None:
@@ -240,7 +234,6 @@ class PrefetchScheduler:
                 await asyncio.sleep(0)
             self._refresh_ahead.track(handle, self._now_s())
         now_s = self._now_s()
-        self._track_filled(now_s)
         for due in self._refresh_ahead.pop_due(now_s):
             job = RefreshJob(due, self._refresh_ahead, self._objects)
             if due.tracked.record is not None:
@@ -286,6 +279,9 @@ class PrefetchScheduler:
             probability = sequences.expect(url, access.at_s, is_document=access.is_document)
             candidate = Candidate(url, probability, access.size_bytes, "sequences")
             self._consider(access.client, candidate, self._successors)
+
+    def _publish_links(self, url: str, subresources: tuple[str, ...]) -> None:
+        self._learned.set_preload_links(url.encode("latin-1"), format_preload_links(subresources))
 
     def _record_request(self, url: str, at_s: float, latency_s: float) -> None:
         self.policy.record_request(hash(url), at_s, latency_s)
@@ -340,25 +336,16 @@ class PrefetchScheduler:
             job = PrefetchJob(key, record, self._budget, outcomes)
             self._offer(job, key, p, self._now_s() + NEXT_DEADLINE_S, client)
 
-    def _track_filled(self, now_s: float) -> None:
-        """Start tracking the prefetched objects whose bodies have arrived."""
-        for key, (job, until_s) in list(self._filling.items()):
-            stored = self._slab.acquire(key, touch=False)
-            handle = 0
-            if stored is not None:
-                handle = stored.handle if stored.expires > now_s else 0
-                stored.release()
-            if not handle and now_s < until_s:
-                continue
-            del self._filling[key]
-            if not self._refresh_ahead.adopt(handle, job.record, job.outcomes, now_s):
-                job.outcomes.record_end(job.record)
-                self._budget.settle(job.record)
-            elif self.worker is not None and (
-                job.outcomes is self._next or job.outcomes is self._from_model
-            ):
-                # A client that requests the page will also need its subresources.
-                self.worker.pages.read(handle, was_served=False)
+    def _track_prefetched(self, job: PrefetchJob, handle: int, now_s: float) -> None:
+        """Track a prefetched object until it is known whether a client has used it."""
+        if not self._refresh_ahead.adopt(handle, job.record, job.outcomes, now_s):
+            job.outcomes.record_end(job.record)
+            self._budget.settle(job.record)
+        elif self.worker is not None and (
+            job.outcomes is self._next or job.outcomes is self._from_model
+        ):
+            # A client that requests the page will also need its subresources.
+            self.worker.pages.read(handle, was_served=False)
 
     # ------------------------------------------------------------- requests
 
@@ -378,34 +365,34 @@ class PrefetchScheduler:
             self._jobs.pop(rejected.key).cancel()
 
     def _begin(self, request: PrefetchRequest) -> None:
-        def end(background: BackgroundRequest, result: FetchResult | None) -> None:
-            self._end(request, background, result)
+        if (result := self._jobs[request.key].begin(self._fetcher)) is None:
+            self._end(request, FetchResult())
+        else:
+            result.add_done_callback(lambda done: self._end(request, done.result()))
 
-        if not self._jobs[request.key].begin(self._fetcher, end):
-            self._queue.cancel(request)
-            self._jobs.pop(request.key).cancel()
-
-    def _end(
-        self, request: PrefetchRequest, background: BackgroundRequest, result: FetchResult | None
-    ) -> None:
+    def _end(self, request: PrefetchRequest, result: FetchResult) -> None:
         job, now_s = self._jobs.pop(request.key), self._now_s()
-        status, retry_after_s = _OK if result is not None else 0, 0
-        if isinstance(result, Failed):
-            _log.info("prefetch failed", extra={"reason": str(result.error)})
-            rejected = result.error if isinstance(result.error, BackgroundFetchRejected) else None
-            status = 0 if rejected is None else rejected.status
-            retry_after_s = 0 if rejected is None else rejected.retry_after_s
+        if result.outcome == FetchOutcome.SKIPPED:
+            self._queue.cancel(request)
+            job.cancel()
+            return
+        has_failed = result.outcome == FetchOutcome.FAILED
+        if has_failed:
+            reason = f"unusable response with status {result.status}"
+            _log.info(
+                "prefetch failed", extra={"reason": reason if result.status else "no response"}
+            )
         self._queue.end(
             request,
             now_s,
-            status=status,
-            latency_s=background.taken_ms / _MS_PER_S,
-            retry_after_s=retry_after_s,
-            size_bytes=transferred_bytes(result) or 0,
+            status=result.status if has_failed else _OK,
+            latency_s=result.first_byte_us / _US_PER_S,
+            retry_after_s=result.retry_after_s if has_failed else 0,
+            size_bytes=result.body_bytes,
         )
-        job.end(background, result, now_s)
-        if isinstance(job, PrefetchJob) and job.stored_key:
-            self._filling[job.stored_key] = (job, now_s + FILL_TIMEOUT_S)
+        job.end(result, now_s)
+        if isinstance(job, PrefetchJob) and not has_failed:
+            self._track_prefetched(job, result.handle, now_s)
 
 
 # Jobs for the two kinds of background request.
@@ -414,18 +401,16 @@ class PrefetchScheduler:
 class Job(Protocol):
     """An admitted background request: a refresh-ahead or a prefetch."""
 
-    def begin(self, fetcher: PrefetchFetcher, on_end: OnEnd) -> bool:
-        """Start the origin request. Return False if there is nothing to fetch."""
+    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+        """Start the origin request. Returns None if that is not allowed."""
         ...
 
     def cancel(self) -> None:
         """Refund the budget of a request that was not sent."""
         ...
 
-    def end(
-        self, background: BackgroundRequest, result: FetchResult | None, now_s: float, /
-    ) -> None:
-        """Record the result of the origin request; None means that there was no response."""
+    def end(self, result: FetchResult, now_s: float, /) -> None:
+        """Record the result of a request that was sent."""
         ...
 
 
@@ -439,24 +424,23 @@ class RefreshJob:
         self._refresh_ahead = refresh_ahead
         self._objects = objects
 
-    def begin(self, fetcher: PrefetchFetcher, on_end: OnEnd) -> bool:
-        """Start revalidating the object. Return False if no request was started."""
-        return fetcher.revalidate(self._due.key, on_end)
+    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+        """Start revalidating the object."""
+        return fetcher.revalidate(self._due.key)
 
     def cancel(self) -> None:
         """Refund the refresh's budget and let the object expire normally."""
         self._refresh_ahead.record_cancelled(self._due)
 
-    def end(self, background: BackgroundRequest, result: FetchResult | None, now_s: float) -> None:
+    def end(self, result: FetchResult, now_s: float) -> None:
         """Record whether the refresh extended the object, replaced it or failed."""
-        size_bytes = transferred_bytes(result)
-        if size_bytes is None:
+        if result.outcome == FetchOutcome.FAILED:
             self._refresh_ahead.record_failed(self._due)
             return
-        is_changed = not isinstance(result, Freshened)
+        is_changed = result.outcome == FetchOutcome.STORED
         self._objects.record_revalidation(is_changed=is_changed)
         outcomes, record = self._refresh_ahead.outcomes, self._due.tracked.record
-        outcomes.record_response(record, size_bytes, was_waited_for=background.waited > 0)
+        outcomes.record_response(record, result.body_bytes, was_waited_for=bool(result.was_awaited))
         if not is_changed:
             self._refresh_ahead.record_refreshed(self._due, now_s)
 
@@ -468,46 +452,28 @@ class PrefetchJob:
         self, key: bytes, record: PrefetchRecord, budget: PrefetchBudget, outcomes: Outcomes
     ) -> None:
         self.record = record
-        self.stored_key = b""
-        """Cache key under which the response is being stored, or empty if it is not."""
         self._key = key
         self._budget = budget
         self.outcomes = outcomes
 
-    def begin(self, fetcher: PrefetchFetcher, on_end: OnEnd) -> bool:
-        """Start fetching the object as a client would. Return False if no request was started."""
-        return fetcher.fetch(self._key, on_end)
+    def begin(self, fetcher: PrefetchFetcher) -> asyncio.Future[FetchResult] | None:
+        """Start fetching the object as a client would."""
+        return fetcher.fetch(self._key)
 
     def cancel(self) -> None:
         """Refund the budget of a prefetch that was not sent."""
         self._budget.cancel(self.record)
 
-    def end(self, background: BackgroundRequest, result: FetchResult | None, _: float) -> None:
-        """Count the result of the prefetch's origin request; `result` is None if it failed.
+    def end(self, result: FetchResult, _: float) -> None:
+        """Count the result of the prefetch's origin request.
 
         If nothing is stored, no client can benefit, so the full cost is charged to the budget at
         once.
         """
-        size_bytes = transferred_bytes(result)
-        if size_bytes is None:
+        if result.outcome == FetchOutcome.FAILED:
             self.outcomes.failed += 1
             self._budget.settle(self.record)
             return
-        self.outcomes.record_response(self.record, size_bytes, was_waited_for=background.waited > 0)
-        if isinstance(result, Filling):
-            self.stored_key = result.run.stored.key
-        elif isinstance(result, Freshened):
-            self.stored_key = result.stored.key
-        else:
-            self._budget.settle(self.record)
-
-
-def transferred_bytes(result: FetchResult | None) -> int | None:
-    """Return the body bytes that a fetch transferred: 0 for a 304, None if it was unusable."""
-    if isinstance(result, Freshened):
-        return 0
-    if isinstance(result, Filling):
-        return result.run.stored.body_length or 0
-    if isinstance(result, Sliced):
-        return result.found.stored.meta.slice_bytes
-    return None
+        self.outcomes.record_response(
+            self.record, result.body_bytes, was_waited_for=bool(result.was_awaited)
+        )

@@ -26,6 +26,8 @@ from neuro.rules.compress import decode_start
 from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.native import Object, Slab
 
 PAGES_MAX: Final = 16_384
@@ -60,6 +62,8 @@ class UrlTracker:
 
     def __init__(self, slab: Slab, excluded: tuple[str, ...]) -> None:
         self.sequences = SequencePredictor()
+        self.on_subresources: Callable[[str, tuple[str, ...]], None] = lambda *_: None
+        """Called when a page's subresources become known, change, or are forgotten."""
         self._slab = slab
         self._excluded = excluded
         self._by_hash: OrderedDict[bytes, UrlInfo] = OrderedDict()
@@ -95,11 +99,10 @@ class UrlTracker:
         page.handles = (*page.handles, handle)[-HANDLES_MAX:]
         now = self.read(handle)
         if now is not None:
-            page.size_bytes, page.subresources = (
-                now.size_bytes,
-                now.subresources or page.subresources,
-            )
-            page.lifetime_s = now.lifetime_s
+            page.size_bytes, page.lifetime_s = now.size_bytes, now.lifetime_s
+            if now.subresources:
+                page.subresources = now.subresources
+                self.on_subresources(page.url, page.subresources)
 
     def may_fetch(self, url: str) -> bool:
         """Whether enough distinct clients have requested the URL for it to be prefetched."""
@@ -125,16 +128,22 @@ class UrlTracker:
         self.sequences.forget(prefix)
         for page_hash, page in list(self._by_hash.items()):
             if page.url.startswith(prefix):
-                del self._by_hash[page_hash]
-                self._by_url.pop(page.url, None)
+                self._remove(page_hash)
 
     def _enter(self, page_hash: bytes, page: UrlInfo) -> None:
         self._by_hash[page_hash] = page
         if page.url:
             self._by_url[page.url] = page
+        if page.subresources:
+            self.on_subresources(page.url, page.subresources)
         if len(self._by_hash) > PAGES_MAX:
-            _, oldest = self._by_hash.popitem(last=False)
-            self._by_url.pop(oldest.url, None)
+            self._remove(next(iter(self._by_hash)))
+
+    def _remove(self, page_hash: bytes) -> None:
+        page = self._by_hash.pop(page_hash)
+        self._by_url.pop(page.url, None)
+        if page.subresources:
+            self.on_subresources(page.url, ())
 
     def read(self, handle: int, *, was_served: bool = True) -> UrlInfo | None:
         """Parse a cached object, queue its subresources for prefetch and return its metadata.

@@ -134,9 +134,7 @@ class EngineFetches:
 
         This and `publish_nodes` must be repeated whenever the engine gets a new site table.
         """
-        config = site.rules.config
-        uses_hints = config.early_hints or config.speculation_rules
-        needs_python = uses_hints or site.is_canary
+        needs_python = site.is_canary
         if self._is_enabled and not needs_python and not is_tracing():
             encoded = encode((list(site.rules.hosts), _list_fetch_settings(site, settings)))
             status = self._engine.control(Control.SET_FETCH_SETTINGS, encoded)
@@ -314,7 +312,9 @@ def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[obj
         policy.revalidates_on_other_etag,
         site.forwarder.cdn_id,
         bool(settings.trusted_proxies),
-        policy.find_rate is not None,
+        policy.has_adaptive_ttl,
+        site.rules.config.early_hints,
+        site.rules.config.speculation_rules,
         site.stale_server.is_active,
         settings.limits.fills_max,
         settings.limits.background_max,

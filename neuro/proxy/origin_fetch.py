@@ -175,7 +175,6 @@ class OriginFetcher:
         result = await self._fetch(facts, request, plan, found, inform, leader)
         latency_s = (self._clock.monotonic_ms() - started_ms) / 1_000
         replaced = found if found is not None and found.stored is plan.stored else None
-        self.stale_server.record_result(facts, request, replaced, result, latency_s)
         if replaced is not None and _counts_as_revalidation(facts, result):
             replaced.mark_revalidated()
         return result
@@ -302,8 +301,6 @@ class OriginFetcher:
             if not isinstance(begun, StreamOnly):
                 if reply.plan.may_share:
                     self._flights.share(request.flight_key, leader)
-                else:  # it came stale, perhaps after a soft purge
-                    self.stale_server.withhold(begun.stored)
                 return Filling(begun, begun.stored.fields, reply.plan.status, peer=reply.node)
             reply = Relaying(reply.node, reply.plan.as_stored(), reply.body)
         is_uncacheable = isinstance(reply, PeerPlain) and reply.is_uncacheable
@@ -385,8 +382,6 @@ class OriginFetcher:
         )
         if not is_background_request(facts):
             self._storage.costs.record_miss(request.key, status, is_cacheable=is_kept)
-        if isinstance(after, StorePlan) and (lines := self._hints.find_page_headers(after)):
-            after, fields = replace(after, fields=after.fields.extend(lines)), fields.extend(lines)
         if isinstance(after, StorePlan) and isinstance(shaped.response, ImageResponse):
             return shaped.response.apply(after, fields)
         return after, shaped.response, fields

@@ -316,10 +316,6 @@ class SiteHandler:
             return Rejected(plan.status, plan.reason)
         if isinstance(plan, PassThrough):
             return await self._pass(exchange, request, plan, found)
-        if stale_hit := self.stale_server.serve_stale(
-            exchange.request, request, plan, found, self.revalidator
-        ):
-            return Stored(stale_hit, None)
         return await self._join_or_fetch(exchange, request, plan, found, is_last)
 
     async def _join_or_fetch(
@@ -402,10 +398,6 @@ class SiteHandler:
             exchange.inform(status, remove_own_hop(Headers(lines)))
 
         facts = exchange.request
-        navigates = exchange.headers.get(b"sec-fetch-mode") == b"navigate"
-        if navigates and (hints := self.hints.find_early_hints(request.key)):
-            # Its browser can load styles and scripts while the origin thinks (RFC 8297).
-            exchange.inform(EARLY_HINTS, hints)
         if role is not Role.LEADER:
             return await self.fetcher.fetch(facts, request, plan, found, inform)
         exchange.keep = functools.partial(self._keep, exchange)

@@ -9,16 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from dataclasses import replace
-from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
 from neuro.cache import CollapseTable
-from neuro.engine.abi_constants import Control
 from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
+from neuro.engine.learned_values import LearnedValues
 from neuro.explain.request_dry_run import Explainer
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.images.image_queries import ImageQueries
@@ -31,6 +30,7 @@ from neuro.overload.slot_queries import SlotQueries
 from neuro.peers.service import PeerService
 from neuro.peers.topology import Topology
 from neuro.prefetch.early_hints import SiteHints
+from neuro.prefetch.fetcher import PrefetchFetcher
 from neuro.prefetch.scheduler import PrefetchScheduler
 from neuro.proxy.active_fills import ActiveFills
 from neuro.proxy.background_revalidation import BackgroundRevalidator
@@ -43,7 +43,6 @@ from neuro.proxy.fair_concurrency_limit import FairSlots
 from neuro.proxy.fill_notifier import FillNotifier
 from neuro.proxy.forwarded_message_builder import Forwarder
 from neuro.proxy.origin_fetch import OriginFetcher
-from neuro.proxy.prefetch_fetcher import PrefetchFetcher
 from neuro.proxy.router import Router
 from neuro.proxy.site_handler import SiteHandler
 from neuro.proxy.site_origins import SiteOrigins
@@ -184,6 +183,7 @@ class EdgeService:
         self.access = AccessFeed(self._engine.poll_access)
         self._buffer_monitor = BufferMonitor(self._engine, settings.listen.buffer_bytes_max)
         self.stale_budget = self._make_stale_registry()
+        self.stale_budget.register(self._engine_fetches.queries)
         self.purge_history.on_purge = self.stale_budget.record_purge
         self.prediction = self._make_prediction()
 
@@ -239,7 +239,13 @@ class EdgeService:
 
     def make_background_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
         """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
-        return PrefetchFetcher(lambda: self._handler.sites, self._store.slab, self._clock, excluded)
+        return PrefetchFetcher(
+            lambda: self._handler.sites,
+            self._engine_fetches.background,
+            self._store.slab,
+            self._clock,
+            excluded,
+        )
 
     async def start(self) -> None:
         """Install the sites and start serving requests."""
@@ -458,6 +464,7 @@ class EdgeService:
             self._clock,
             lambda key: self.peers is None or self.peers.sources.is_owner(key),
             self.agent,
+            LearnedValues(self._engine),
         )
 
     def _normalize(self, selector: Selector) -> Selector:
@@ -532,7 +539,7 @@ class EdgeService:
         forwarder = Forwarder(cdn_id, rules, self._settings, admission)
         policy = make_policy(site, rules)
         if site.adaptive_ttl and self.prediction is not None:
-            policy = replace(policy, find_rate=self.prediction.get_request_rate)
+            policy = replace(policy, has_adaptive_ttl=True)
         hints = SiteHints(self.prediction, rules.config)
         stale_server = SiteStaleness(
             self.stale_budget,

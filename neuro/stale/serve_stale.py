@@ -1,98 +1,92 @@
 """Applies the staleness budget (`neuro.stale.budget`) to requests.
 
-This module decides which requests and responses are eligible, detects whether content has changed,
-and tracks stale responses until their revalidation ends. Nothing is written to the slab, so no
-grace period has to be revoked after a restart or purge, or on another node.
+The engine queries this module before it serves an expired object, and reports what each fetch has
+found (zig/src/fetch/staleness_budget.zig). Stale responses are tracked until their revalidation
+ends. Nothing is written to the slab, so no grace period has to be revoked after a restart or purge,
+or on another node.
 """
 
 from __future__ import annotations
 
-import zlib
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from enum import IntEnum
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from neuro import native
-from neuro.cache import EntryMalformed, Fetch, Outcome, Revalidate, StoredResponse
+from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
 from neuro.cache.purge_rule import SelectorKind
-from neuro.cache.request_decision import (
-    may_borrow,
-    may_use_stale_budget,
-    plan_stale_hit,
-    variant_keys_for,
-)
+from neuro.engine.abi_constants import PackedReader
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
-from neuro.engine.internal_request_info import is_background_request, peer_node_of
-from neuro.errors import InvalidHeaderError
-from neuro.proxy.background_request import BackgroundFetchRejected, make_prefetch_request
-from neuro.proxy.fetch_result import Failed, Filling, Freshened, Streaming
+from neuro.engine.internal_request_info import (
+    make_anonymous_request,
+)
+from neuro.http.headers import Headers
 from neuro.rules.condition_encoding import PathMode
 from neuro.rules.rule_table import ConditionList
 from neuro.stale.budget import PROJECTED_ONE_IN, StalenessBudget, StalenessState, Tally
 from neuro.stale.change_history import CODE, DATA, DURATION, MEDIA, PAGE, CachedCopy, url_pattern
 from neuro.stale.retention import EVICT, Fetched, RetentionPolicy
-from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from neuro.cache import CacheRequest, Plan, Serve, SharedCachePolicy
+    from neuro.cache import CacheRequest, SharedCachePolicy, StoredResponse
     from neuro.cache.purge_rule import Purge
     from neuro.clock import Clock
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.engine.queries import Queries, Query
     from neuro.learning.agent import Agent
-    from neuro.native import Object, RequestEvent, Slab
-    from neuro.proxy.background_revalidation import BackgroundRevalidator
-    from neuro.proxy.fetch_result import FetchResult
-    from neuro.proxy.lookup_result import LookupResult
+    from neuro.native import Object, Slab
     from neuro.proxy.site_table import SiteTable
 
 SAMPLED_MAX: Final = 32
 """Access records sampled per 100 ms block to attribute requests to sites."""
-COMPARED_BYTES_MAX: Final = 1 << 20
-"""Largest body that is compared by checksum. Larger ones are compared by validators."""
 ENTRIES_MAX: Final = 16_384
-"""Entries in the tables of pending stale responses and fast-path fetches; 4 MB each."""
+"""Entries in the table of pending stale responses (4 MB)."""
 SHOWN_MAX: Final = 20
 _KINDS: Final = (
     (PAGE, (b"text/html", b"application/xhtml")),
     (CODE, (b"text/css", b"text/javascript", b"application/javascript", b"font/")),
     (MEDIA, (b"image/", b"audio/", b"video/")),
 )
-_INCONCLUSIVE: Final = frozenset((206, 304, 408, 429))
-_SERVER_ERRORS: Final = 500
 _MS_PER_S: Final = 1_000
-ValueT = TypeVar("ValueT")
+_US_PER_S: Final = 1_000_000
 
 
-class Version(NamedTuple):
-    """Fingerprint for detecting changed content: status and checksums (None if unknown)."""
+class Finding(IntEnum):
+    """What a fetch has shown about the response that was cached before it."""
 
-    status: int
-    body: int | None
-    validators: int | None
+    UNKNOWN = 0
+    UNCHANGED = 1
+    CHANGED = 2
+
+
+class FetchReport(NamedTuple):
+    """The result of one fetch. The last five fields describe the previous response, if any."""
+
+    finding: int
+    weight: int
+    """The number of fetches that this one represents."""
+    has_waited: int
+    first_byte_us: int
+    handle: int
+    """Slab handle of the stored or revalidated object, or 0."""
+    is_from_peer: int
+    born_s: int
+    expires_s: int
+    size_bytes: int
+    key: bytes
+    content_type: bytes
 
     @classmethod
-    def read(cls, pinned: Object) -> Version:
-        """Compute the fingerprint of a complete cached object, without waiting for the disk."""
-        length, body = pinned.body_length or 0, None
-        if length <= COMPARED_BYTES_MAX and is_resident(pinned, 0, length):
-            body = at = 0
-            while at < length and (chunk := pinned.chunk(at)):
-                body, at = native.crc32c(chunk, body), at + len(chunk)
-        validator_text = b"%b %d %d" % (pinned.etag, pinned.last_modified, length)
-        has_validator = pinned.etag or pinned.last_modified
-        return cls(pinned.status, body, zlib.crc32(validator_text) if has_validator else None)
-
-    def differs(self, other: Version) -> bool:
-        """Whether two response fingerprints differ. If they cannot be compared, they do."""
-        if self.status != other.status:
-            return True
-        if self.body is not None and other.body is not None:
-            return self.body != other.body
-        return self.validators is None or self.validators != other.validators
+    def from_bytes(cls, data: bytes) -> FetchReport:
+        """Decode the payload of the engine's notification."""
+        reader = PackedReader(data)
+        numbers = reader.read_integers(len(cls._fields) - 2)
+        return cls._make((*numbers, reader.read_bytes(), reader.read_bytes()))
 
 
 @dataclass(slots=True)
@@ -103,7 +97,8 @@ class _PendingStale:
     tally: Tally
     """Counters of the budget that was charged for them."""
     count: int = 0
-    is_revalidating: bool = True
+    is_withheld: bool = False
+    """Whether clients must wait until a revalidation confirms the object."""
 
 
 class StaleRegistry:
@@ -123,8 +118,7 @@ class StaleRegistry:
         )
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
-        self.fast_path_fetches: OrderedDict[int, tuple[CachedCopy, Version]] = OrderedDict()
-        self._slab = slab
+        self.slab = slab
         self._feed = feed
         self._get_sites = get_sites
         self._budgets: dict[str, dict[tuple[str, ...], StalenessBudget]] = {}
@@ -134,6 +128,12 @@ class StaleRegistry:
     def now_s(self) -> float:
         """Current Unix time in seconds."""
         return self.clock.wall_ms() / _MS_PER_S
+
+    def register(self, queries: Queries) -> None:
+        """Handle the engine's queries and notifications about staleness."""
+        queries.register("serve-stale", self._decide)
+        queries.register("staleness", self._record_fetch)
+        queries.register("edit", self._record_edit)
 
     def open(
         self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
@@ -167,42 +167,20 @@ class StaleRegistry:
         site = self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
         return None if site is None else site.stale_server
 
-    def peek(self, request: CacheRequest) -> tuple[StoredResponse, Version] | None:
-        """Return a request's cached response and fingerprint, without counting an access."""
-        keys = [request.key]
-        while keys:
-            if (pinned := self._slab.acquire(keys.pop(0), touch=False)) is None:
-                continue
-            try:
-                stored = StoredResponse.from_object(pinned)
-                if not stored.meta.is_marker:
-                    return stored, Version.read(pinned)
-                keys = variant_keys_for(request, stored)
-            except (EntryMalformed, InvalidHeaderError):
-                return None
-            finally:
-                pinned.release()
-        return None
-
-    def decide_retention(self, stored: StoredResponse, budget: StalenessBudget) -> None:
+    def decide_retention(self, pinned: Object, budget: StalenessBudget) -> None:
         """Decide whether a response that was just fetched is retained after it expires.
 
         Without an active budget nothing would be served stale, so the decision only trains.
         """
-        if (pinned := self._slab.acquire(stored.key, touch=False)) is None:
-            return
-        try:
-            fetched = Fetched(
-                hash(stored.key),
-                _to_cached_copy(stored)._replace(size_bytes=pinned.body_length or 0),
-                max(stored.stale_while_revalidate_s, stored.stale_if_error_s),
-                bool(pinned.etag or pinned.last_modified),
-            )
-            is_retained = self._retention.decide(fetched, budget, self.now_s)
-            if pinned.state == "live":
-                pinned.set_retained(is_retained and budget.is_active)
-        finally:
-            pinned.release()
+        fetched = Fetched(
+            hash(pinned.key),
+            _read_cached_copy(pinned),
+            max(pinned.stale_while_revalidate_s, pinned.stale_if_error_s),
+            bool(pinned.etag or pinned.last_modified),
+        )
+        is_retained = self._retention.decide(fetched, budget, self.now_s)
+        if pinned.state == "live":
+            pinned.set_retained(is_retained and budget.is_active)
 
     def record_purge(self, purge: Purge) -> None:
         """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
@@ -239,18 +217,30 @@ class StaleRegistry:
             ],
         }
 
+    def _decide(self, query: Query) -> None:
+        site = self.find_site(query.request.key)
+        query.reply(b"1" if site is not None and site.try_charge(query.payload) else b"")
+
+    def _record_fetch(self, query: Query) -> None:
+        if (site := self.find_site(query.request.key)) is not None:
+            site.record_fetch(query.request.key, FetchReport.from_bytes(query.payload))
+
+    def _record_edit(self, query: Query) -> None:
+        if (site := self.find_site(query.request.key)) is not None:
+            site.record_edit(query.payload.splitlines())
+
     def _count(self, block: bytes) -> bytes:
         """Refill the budgets from a sample of access records.
 
         Uncached and evicted objects are skipped. Stale objects are soon replaced, so
-        `SiteStaleness.serve_stale` counts those requests itself.
+        `SiteStaleness.try_charge` counts those requests itself.
         """
         count, now_s = len(block) // RECORD_BYTES, self.now_s
         sampled = min(count, SAMPLED_MAX)
         for index in range(sampled):
             at = index * count // sampled * RECORD_BYTES
             *_, handle, _, _, outcome, _, _ = RECORD.unpack_from(block, at)
-            pinned = self._slab.pin(handle) if handle and outcome != Outcome.STALE else None
+            pinned = self.slab.pin(handle) if handle and outcome != Outcome.STALE else None
             if pinned is not None:
                 key = pinned.key
                 pinned.release()
@@ -300,71 +290,31 @@ class SiteStaleness:
         Returns None if there is no budget, or if the match depends on how the path is normalized.
         """
         if len(self._budgets) > 1:
-            found = self._rules.find(make_prefetch_request(primary_of(key)))
+            found = self._rules.find(make_anonymous_request(primary_of(key)))
             if found is not None:
                 return self._budgets[found[0]] if found[1] else None
         return self._budgets[-1]
 
-    def covers(self, stored: StoredResponse, at_s: float) -> bool:
-        """Whether the staleness budget allows serving `stored` stale at Unix time `at_s`."""
-        budget = self.find_budget(stored.key) if self.is_active else None
-        if budget is None or not budget.is_active or not may_use_stale_budget(stored, self._policy):
+    def covers(self, key: bytes, at_s: float) -> bool:
+        """Whether the object with this key has expired at `at_s`, but may be served stale."""
+        return self._find_covered(key, at_s) is not None
+
+    def would_serve(self, request: CacheRequest, stored: StoredResponse) -> bool:
+        """Whether a request would get this expired response now. Has no side effects."""
+        return self.covers(stored.key, self._registry.now_s) and bool(
+            native.call_caching_rule("may_use_staleness_budget", request.native[1])
+        )
+
+    def try_charge(self, key: bytes) -> bool:
+        """Charge the budget for one stale response. Returns False if the client has to wait."""
+        now_s = self._registry.now_s
+        if (covered := self._find_covered(key, now_s)) is None:
             return False
-        if (pending := self._find_pending(stored)) is not None and not pending.is_revalidating:
-            return False  # Its revalidation failed, so the next client must wait.
-        return budget.may_serve_stale(_to_cached_copy(stored), at_s)
-
-    def plan_stale(self, request: CacheRequest, plan: Plan) -> Serve | None:
-        """Return a plan to serve stale instead of waiting, or None. Has no side effects."""
-        if not self.is_active or not isinstance(plan, Fetch | Revalidate) or plan.stored is None:
-            return None
-        if not self.covers(plan.stored, self._registry.now_s):
-            return None
-        return plan_stale_hit(request, plan, self._registry.clock.wall_s(), self._policy)
-
-    def serve_stale(
-        self,
-        info: RequestEvent,
-        request: CacheRequest,
-        plan: Plan,
-        found: LookupResult | None,
-        revalidations: BackgroundRevalidator,
-    ) -> Serve | None:
-        """Charge the budget, start a background revalidation and return a plan to serve stale.
-
-        Returns None if the client has to wait for the origin.
-        """
-        serve = self.plan_stale(request, plan)
-        if serve is None or serve.refresh is None or found is None or peer_node_of(info):
-            return None  # Peers have their own budgets.
-        stored, budget = found.stored, self.find_budget(found.stored.key)
-        assert budget is not None
-        if (pending := self._find_pending(stored)) is None:
-            new = pending = _PendingStale(stored.born_s, budget.tally)
-
-            def end() -> None:
-                new.is_revalidating = False
-
-            if not revalidations.refresh(info, request, serve.refresh, found, end):
-                return None
-            _put_lru(self._registry.pending_stale, stored.key, pending)
-        pending.count += 1
-        budget.record_requests(1, self._registry.now_s)
+        budget, born_s = covered
+        self._track(key, born_s, budget).count += 1
+        budget.record_requests(1, now_s)
         budget.charge()
-        return serve
-
-    def withhold(self, stored: StoredResponse) -> None:
-        """Stop serving this cached response stale until a revalidation confirms it."""
-        budget = self.find_budget(stored.key) if self.is_active else None
-        pending = self._registry.pending_stale.get(hash(stored.key))
-        if budget is not None and (
-            pending is None or not (pending.is_revalidating and pending.count)
-        ):
-            _put_lru(
-                self._registry.pending_stale,
-                stored.key,
-                _PendingStale(stored.born_s, budget.tally, 0, False),
-            )
+        return True
 
     def record_edit(self, keys: Iterable[bytes]) -> None:
         """Record a purge or modification, after which objects are revalidated, not served stale.
@@ -377,152 +327,94 @@ class SiteStaleness:
             for budget in filter(None, self._budgets):
                 budget.record_edit(name, self._registry.now_s)
 
-    def record_result(
-        self,
-        info: RequestEvent,
-        request: CacheRequest,
-        found: LookupResult | None,
-        result: FetchResult,
-        latency_s: float,
-    ) -> None:
-        """Learn from a fetch whether the content had changed, and decide on retention.
-
-        Args:
-            found: The cached object from before the fetch, if there was one.
-            result: The result of the fetch from the origin or a peer.
-            latency_s: Time until the response headers arrived.
-        """
-        if (budget := self.find_budget(request.key)) is None:
+    def record_fetch(self, primary_key: bytes, report: FetchReport) -> None:
+        """Learn from a fetch whether the content had changed, and decide on retention."""
+        if (budget := self.find_budget(primary_key)) is None:
             return
-        old = None
-        if found is not None and may_use_stale_budget(found.stored, self._policy):
-            old = found.pinned
-        is_client = not is_background_request(info) and not peer_node_of(info)
-        waited = int(is_client and may_borrow(request))
-
-        def learn(*, is_changed: bool) -> None:
-            assert found is not None
-            key, cached = found.stored.key, _to_cached_copy(found.stored)
-            self._registry.fast_path_fetches.pop(hash(key), None)
-            self._learn(budget, key, cached, waited, latency_s, is_changed=is_changed)
-
-        if isinstance(result, Freshened):
-            if old is not None:
-                learn(is_changed=False)
-            self._decide_retention(result.stored, budget)
-        elif request.is_personal:
-            return  # The response may be personalized.
-        elif isinstance(result, Filling):
-            stored, before = result.run.stored, None
-            # A peer or an upstream cache may have nothing newer.
-            if found and old and stored.born_s >= found.stored.born_s + bool(result.peer):
-                before = Version.read(old)
-
-            def finish(new: Object) -> None:
-                if before is not None:
-                    learn(is_changed=before.differs(Version.read(new)))
-                self._decide_retention(stored, budget)
-
-            result.run.when_whole(finish)
-        elif found and old and _is_gone_or_private(result) and not request.unknown_headers:
-            learn(is_changed=True)
-            self.withhold(found.stored)
-
-    def record_fast_path_fetch(
-        self,
-        request: CacheRequest,
-        weight: int,
-        latency_s: float,
-        *,
-        was_stale: bool,
-        is_background: bool,
-    ) -> None:
-        """Update the estimates of how often content changes, from a fetch that the engine made
-        itself.
-
-        Such fetches are sampled, so a change is detected only if the previous version was sampled
-        too.
-
-        Args:
-            weight: Number of fetches that this sample stands for.
-            was_stale: Whether the fetch replaced or revalidated an expired object.
-            is_background: Whether no client waited for the fetch.
-        """
-        budget, seen = self.find_budget(request.key), self._registry.peek(request)
-        if budget is None or seen is None or not may_use_stale_budget(seen[0], self._policy):
+        if report.finding != Finding.UNKNOWN:
+            self._learn(budget, report)
+        elif (pending := self._find_pending(report.key, report.born_s)) is not None:
+            pending.is_withheld = True
+        if not report.handle or (pinned := self._registry.slab.pin(report.handle)) is None:
             return
-        (stored, version), known = seen, self._registry.fast_path_fetches
-        before = known.get(hash(stored.key))
-        _put_lru(known, stored.key, (_to_cached_copy(stored), version))
-        if before is not None and was_stale:
-            waited = weight * (may_borrow(request) and not is_background)
-            is_changed = version.differs(before[1])
-            self._learn(budget, stored.key, before[0], waited, latency_s, is_changed=is_changed)
-        if weight == 1:  # Otherwise the object's next fetch is likely to be missed.
-            self._registry.decide_retention(stored, budget)
+        try:
+            # A peer's stale response may have been soft-purged, which its copy does not show.
+            if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
+                self._track(pinned.key, pinned.born, budget).is_withheld = True
+            # If fetches are sampled, the next one of this object is likely to be missed.
+            if report.weight == 1 and self._is_eligible(pinned):
+                self._registry.decide_retention(pinned, budget)
+        finally:
+            pinned.release()
 
     # ------------------------------------------------------------- helpers
 
-    def _decide_retention(self, stored: StoredResponse, budget: StalenessBudget) -> None:
-        if may_use_stale_budget(stored, self._policy):
-            self._registry.decide_retention(stored, budget)
+    def _find_covered(self, key: bytes, at_s: float) -> tuple[StalenessBudget, int] | None:
+        """Return the budget that would pay for serving an object stale, and its birth time."""
+        budget = self.find_budget(key) if self.is_active else None
+        if budget is None or not budget.is_active:
+            return None
+        if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
+            return None
+        try:
+            if at_s < pinned.expires or pinned.needs_revalidation or not self._is_eligible(pinned):
+                return None
+            born_s, cached = pinned.born, _read_cached_copy(pinned)
+        finally:
+            pinned.release()
+        if (pending := self._find_pending(key, born_s)) is not None and pending.is_withheld:
+            return None
+        return (budget, born_s) if budget.may_serve_stale(cached, at_s) else None
 
-    def _find_pending(self, stored: StoredResponse) -> _PendingStale | None:
-        pending = self._registry.pending_stale.get(hash(stored.key))
-        return pending if pending is not None and pending.born_s == stored.born_s else None
+    def _is_eligible(self, pinned: Object) -> bool:
+        times, digest = (pinned.born, pinned.expires), self._policy.rules_digest
+        stored = (pinned.status, pinned.flags, *times, pinned.headers, pinned.meta)
+        return bool(native.call_caching_rule("is_eligible_for_staleness_budget", stored, digest))
 
-    def _learn(
-        self,
-        budget: StalenessBudget,
-        key: bytes,
-        cached: CachedCopy,
-        waited: int,
-        latency_s: float,
-        *,
-        is_changed: bool,
-    ) -> None:
-        # Whole seconds, like `born_s`. Otherwise a change would seem later than the new copy.
-        now_s, pending = self._registry.clock.wall_s(), self._registry.pending_stale.get(hash(key))
+    def _find_pending(self, key: bytes, born_s: int) -> _PendingStale | None:
+        pending = self._registry.pending_stale.get(hash(key))
+        return pending if pending is not None and pending.born_s == born_s else None
+
+    def _track(self, key: bytes, born_s: int, budget: StalenessBudget) -> _PendingStale:
+        table = self._registry.pending_stale
+        pending = self._find_pending(key, born_s) or _PendingStale(born_s, budget.tally)
+        table[hash(key)] = pending
+        table.move_to_end(hash(key))
+        if len(table) > ENTRIES_MAX:
+            table.popitem(last=False)
+        return pending
+
+    def _learn(self, budget: StalenessBudget, report: FetchReport) -> None:
+        key, born_s, is_changed = report.key, report.born_s, report.finding == Finding.CHANGED
         served_stale = 0
-        if pending is not None and pending.born_s == cached.born_s:
-            served_stale, pending.count = pending.count * (pending.tally is budget.tally), 0
-            if not is_changed:  # Otherwise the entry keeps blocking the outdated object.
-                del self._registry.pending_stale[hash(key)]
+        if (pending := self._find_pending(key, born_s)) is not None:
+            served_stale = pending.count * (pending.tally is budget.tally)
+            del self._registry.pending_stale[hash(key)]
+        if is_changed and budget.is_active and (pending is not None or not report.handle):
+            self._track(key, born_s, budget).is_withheld = True
         budget.learn(
-            cached,
-            now_s,
+            _make_cached_copy(
+                key, report.content_type, born_s, report.expires_s, report.size_bytes
+            ),
+            # Whole seconds, like `born_s`. Otherwise a change would seem later than the new copy.
+            self._registry.clock.wall_s(),
             is_changed=is_changed,
             served_stale=served_stale,
-            waited=waited,
-            latency_s=latency_s,
+            waited=report.weight * report.has_waited,
+            latency_s=report.first_byte_us / _US_PER_S,
         )
 
 
-def _to_cached_copy(stored: StoredResponse) -> CachedCopy:
-    media_type = (stored.fields.get(b"content-type") or b"").lower()
-    kind = next((kind for kind, starts in _KINDS if media_type.startswith(starts)), DATA)
-    key = primary_of(stored.key)
-    pattern = url_pattern(_target_of(key))
-    return CachedCopy(
-        hash(key), kind, stored.born_s, stored.expires_s, pattern, stored.body_length or 0
-    )
+def _read_cached_copy(pinned: Object) -> CachedCopy:
+    content_type = Headers.from_bytes(pinned.headers).get(b"content-type") or b""
+    size_bytes = pinned.body_length or 0
+    return _make_cached_copy(pinned.key, content_type, pinned.born, pinned.expires, size_bytes)
 
 
-def _target_of(primary_key: bytes) -> bytes:
-    return b"/" + url_of(primary_key).partition(b"://")[2].partition(b"/")[2]
-
-
-def _is_gone_or_private(result: FetchResult) -> bool:
-    """Whether the origin's response shows that the object is gone or no longer cacheable."""
-    if isinstance(result, Streaming):
-        status = result.response.head.status
-        return status < _SERVER_ERRORS and status not in _INCONCLUSIVE
-    error = result.error if isinstance(result, Failed) else None
-    return isinstance(error, BackgroundFetchRejected) and error.is_url_specific
-
-
-def _put_lru(table: OrderedDict[int, ValueT], key: bytes, value: ValueT) -> None:
-    table[hash(key)] = value
-    table.move_to_end(hash(key))
-    if len(table) > ENTRIES_MAX:
-        table.popitem(last=False)
+def _make_cached_copy(
+    key: bytes, content_type: bytes, born_s: int, expires_s: int, size_bytes: int
+) -> CachedCopy:
+    key, content_type = primary_of(key), content_type.lower()
+    kind = next((kind for kind, starts in _KINDS if content_type.startswith(starts)), DATA)
+    pattern = url_pattern(b"/" + url_of(key).partition(b"://")[2].partition(b"/")[2])
+    return CachedCopy(hash(key), kind, born_s, expires_s, pattern, size_bytes)

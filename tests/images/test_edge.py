@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 from dataclasses import replace
 from typing import Any
@@ -48,11 +47,10 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
             target=b"/a.jpg?width=100",
             headers=Headers([(b"Accept", b"image/webp")]),
         )
-        key, ended = edge.service.explainer.explain(query)["stored"]["key"], asyncio.Event()
-        assert edge.service.make_background_fetcher(()).revalidate(
-            key.encode(), lambda *_: ended.set()
-        )
-        await ended.wait()
+        key = edge.service.explainer.explain(query)["stored"]["key"]
+        refresh = edge.service.make_background_fetcher(()).revalidate(key.encode())
+        assert refresh is not None
+        await refresh
         assert edge.service.stats()["image_results"]["converted"] == 2
         assert (await edge.get(b"/a.jpg?width=100", WEBP)).body == first.body
 

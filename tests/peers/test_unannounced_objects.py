@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from neuro.engine.background_fetches import FetchOutcome
 from neuro.peers.object_announcement_policy import (
     ADMITTED_MAX,
     BATCHES_PER_S_MAX,
@@ -18,7 +19,6 @@ from neuro.peers.object_announcement_policy import (
     compute_batch_interval_s,
 )
 from neuro.peers.selection import FALLBACK_MISSES_MAX, FALLBACK_MS_MAX, PreviousOwnerFallback
-from neuro.proxy.fetch_result import Filling
 from tests.nodes.peer_cluster import PeerCluster, run_cluster
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
@@ -110,12 +110,10 @@ async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         owner, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
-        ends: asyncio.Queue[object] = asyncio.Queue()
         fetcher = other.edge.service.make_background_fetcher(())
-        assert fetcher.copy_from_peer(
-            b"http://site.test/a", lambda _, result: ends.put_nowait(result)
-        )
-        assert isinstance(await ends.get(), Filling)
+        copy = fetcher.copy_from_peer(b"http://site.test/a")
+        assert copy is not None
+        assert (await copy).outcome == FetchOutcome.STORED
         assert (other.sources.stats.entries, origin.counts[b"/a"]) == (1, 1)
 
 

@@ -7,7 +7,7 @@ import itertools
 import json
 import os
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -16,14 +16,14 @@ from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.prefetch import predictor_thread as forecast
-from neuro.prefetch.early_hints import HintCounts, SiteHints
+from neuro.prefetch.early_hints import format_preload_links
 from neuro.prefetch.predictor_thread import HORIZON_S_MIN, PredictorThread
 from neuro.prefetch.predictors import prefetch_budget
 from neuro.prefetch.predictors.online_predictor import Candidate
 from tests.prefetch.test_refresh_ahead import OWN
 
 if TYPE_CHECKING:
-    from neuro.prefetch.scheduler import PrefetchScheduler
+    pass
 
 AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 TTL_S = 1
@@ -222,7 +222,7 @@ async def test_private_response_is_neither_refreshed_nor_prefetched(
         for target in targets:
             await edge.get(target, AGENT)
         keys = [b"http://site.test" + target for target in targets]
-        revalidated = [fetcher.revalidate(key, lambda *_: None) for key in keys]
+        revalidated = [fetcher.revalidate(key) is not None for key in keys]
         fetched = [fetcher.find_origin(key) is not None for key in keys]
     assert revalidated == fetched == [True, False, False, False]
 
@@ -242,7 +242,7 @@ async def test_clients_still_collapse_after_a_rejected_prefetch(
 
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         service = edge.service
-        assert service.prediction._fetcher.fetch(b"http://site.test/page", lambda *_: None)
+        assert service.prediction._fetcher.fetch(b"http://site.test/page")
         await until(lambda: origin.counts[b"/page"] == 1)
         pending = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
         await until(lambda: service._collapser._table._waiter_count == len(pending))
@@ -352,14 +352,9 @@ async def test_poisoned_predictor_stays_within_the_budget(
 def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
     """Any client can request `//evil.test/a`, and many sites respond with their home page."""
     parts = ("http://site.test//evil.test/a.js", "http://site.test/\\evil.test/a.css")
-    forecast = SimpleNamespace(pages=SimpleNamespace(get_subresources=lambda _: parts))
-    prediction = cast("PrefetchScheduler", SimpleNamespace(worker=forecast, hints=HintCounts()))
-    site = SiteConfig(hosts=("*",), origins=(OriginEntry("http://unused"),), early_hints=True)
-    links = SiteHints(prediction, site).find_links(b"http://site.test/")
-    assert links is not None
-    assert links.get_all(b"link") == [
-        b"</.//evil.test/a.js>; rel=preload; as=script",
-        b"</./\\evil.test/a.css>; rel=preload; as=style",
+    assert format_preload_links(parts).splitlines() == [
+        b"Link: </.//evil.test/a.js>; rel=preload; as=script",
+        b"Link: </./\\evil.test/a.css>; rel=preload; as=style",
     ]
 
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.cache.key import variant_key
-from neuro.cache.sensitive_urls import URL_BYTES_MAX, find_secret, redact_query
+from neuro.cache.sensitive_urls import find_secret, redact_query
 from neuro.cluster.metadata.access_patterns import (
     BATCH_BYTES_MAX,
     CLIENT_ID_BYTES,
@@ -328,8 +328,8 @@ def test_key_of_the_object_api_is_no_url() -> None:
 
 def test_long_url_is_not_published() -> None:
     start = HOST + b"/?q="
-    assert find_secret(start + b"a " * ((URL_BYTES_MAX - len(start)) // 2)) == ""
-    assert find_secret(start + b"a " * URL_BYTES_MAX) == "long"
+    assert find_secret(start + b"a " * ((512 - len(start)) // 2)) == ""
+    assert find_secret(start + b"a " * 512) == "long"
 
 
 def test_operators_patterns_count_for_host_and_target() -> None:

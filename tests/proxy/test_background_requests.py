@@ -78,10 +78,7 @@ async def request_from(edge: Any, address: str, target: bytes, *lines: bytes) ->
 
 async def refresh(edge: Any, key: bytes) -> Any:
     """Run a refresh-ahead request and return its outcome."""
-    ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    fetcher = edge.service.prediction._fetcher
-    assert fetcher.revalidate(key, lambda _own, result: ended.set_result(result))
-    return await asyncio.wait_for(ended, 30)
+    return await asyncio.wait_for(edge.service.prediction._fetcher.revalidate(key), 30)
 
 
 async def settle(edge: Any, until: Any) -> None:
@@ -207,7 +204,7 @@ async def test_client_dependent_response_is_not_refreshed_without_a_client(
         await edge.get(b"/a", b"Cookie: Lang=de", b"User-Agent: iPhone")
         keys = [stored.key for stored in edge.service._store.scan()]
         (variant,) = set(keys) - {KEY}
-        assert not edge.service.prediction._fetcher.revalidate(variant, lambda *_: None)
+        assert not edge.service.prediction._fetcher.revalidate(variant)
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
@@ -142,11 +141,12 @@ async def test_prefetch_follows_route() -> None:
         origin.responses[b"/v2/api/a"] = PAGE
         async with run_edge(None) as edge:
             await edge.service.reload(make(HOSTS + route_to(origin)))
-            fetcher, ended = edge.service.make_background_fetcher(()), asyncio.Event()
+            fetcher = edge.service.make_background_fetcher(())
             assert fetcher.find_origin(b"http://site.test/unrouted") is None
             assert fetcher.find_origin(b"http://site.test/api/a") == origin.url
-            assert fetcher.fetch(b"http://site.test/api/a", lambda *_: ended.set())
-            await ended.wait()
+            prefetch = fetcher.fetch(b"http://site.test/api/a")
+            assert prefetch is not None
+            await prefetch
             assert (await edge.get(b"/api/a")).body == b"routed"
         assert [each.get(b"neurocache-purpose") for each in origin.requests] == [b"prefetch"]
 

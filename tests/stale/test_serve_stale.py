@@ -75,6 +75,8 @@ def count(edge: Edge, account: str = "active") -> dict[str, int]:
 
 async def settle(edge: Edge) -> None:
     await wait_for(lambda: not edge.service.stats()["background_tasks"])
+    assert edge.service._bridge is not None
+    edge.service._bridge.poll_events()  # The reports of the finished fetches may still be queued.
 
 
 async def is_served_stale(edge: Edge, path: bytes, *lines: bytes) -> bool:
@@ -201,10 +203,9 @@ async def test_object_known_to_be_gone_is_not_served_stale(origin: Origin) -> No
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, b"/a")
         page.status = b"410 Gone"
-        assert edge.service.make_background_fetcher(()).fetch(
-            b"http://site.test/a", lambda *_: None
-        )
-        await settle(edge)
+        prefetch = edge.service.make_background_fetcher(()).fetch(b"http://site.test/a")
+        assert prefetch is not None
+        await prefetch
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, b"/steady")
         assert (await edge.get(b"/a")).status == 410
@@ -233,15 +234,15 @@ async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("has_tag", "fast_path"), [(True, True), (False, True), (False, False)])
+@pytest.mark.parametrize("has_tag", [True, False])
 async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
-    origin: Origin, has_tag: bool, fast_path: bool
+    origin: Origin, has_tag: bool
 ) -> None:
     Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
     prediction = PredictionSettings(
         PrefetchParameters(refresh_threshold=math.inf), PredictionConfig(next_pages=False)
     )
-    async with run_edge(origin.url, prediction=prediction, fast_path=fast_path) as edge:
+    async with run_edge(origin.url, prediction=prediction) as edge:
         await fill_budget(edge, origin, 3_000, "projected")
         async with asyncio.timeout(DEADLINE_S):
             while count(edge, "projected")["served_stale"] < 50:
@@ -249,7 +250,6 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
                 for number in range(100):
                     assert STALE_DETAIL not in (await edge.get(b"/a?%d" % number)).cache_status
         assert count(edge, "projected")["outdated"] == count(edge)["served_stale"] == 0
-        assert (edge.count("fast_path_fetches") > 150) == fast_path, "who has asked"
         state = TuningController(PolicySettings(), 0).describe() | {
             "stale": edge.service.stale_budget.describe()
         }

@@ -142,6 +142,11 @@ class RefreshAhead:
         self.is_covered: Callable[[bytes], bool] = lambda _: False
         """Whether the staleness budget (`neuro.stale.budget`) would serve this key without a wait.
         """
+        self.on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None
+        """Called with a key, its hits, and the start and end of the lifetime that is about to end.
+
+        Also called with 0 hits when the key is no longer tracked.
+        """
         self._objects = objects
         self._budget = budget
         self._tracked: dict[bytes, TrackedObject] = {}
@@ -191,16 +196,6 @@ class RefreshAhead:
         self._tracked[state.key] = tracked
         self._watch(tracked, now_s)
         return True
-
-    def get_request_rate(self, key: bytes, now_s: float) -> float:
-        """Return a key's requests per second during the freshness lifetime that has just ended.
-
-        Returns 0 if the key is not tracked or its current lifetime has not ended.
-        """
-        tracked = self._tracked.get(key)
-        if tracked is None or not tracked.is_over or now_s <= tracked.begins_s:
-            return 0.0
-        return tracked.hits_before / (now_s - tracked.begins_s)
 
     @property
     def next_due_s(self) -> float:
@@ -300,6 +295,7 @@ class RefreshAhead:
                 record = self._budget.try_admit(probability, state.size_bytes, would_expire_s)
         tracked.record = record
         tracked.is_over = True
+        self.on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
         # One lifetime later, it is known whether the object was requested again.
         self._schedule(tracked, state.expires_s + lifetime_s - 2 * self._lead_s(state, now_s))
         return record is not None
@@ -378,6 +374,7 @@ class RefreshAhead:
         if not keeps_handle:
             self._objects.forget(tracked.handle)
         self._tracked.pop(tracked.state.key, None)
+        self.on_hit_count(tracked.state.key, 0, 0, 0)
 
     def _evict_one(self) -> None:
         """Evict the oldest object without recent hits, or the last one examined."""

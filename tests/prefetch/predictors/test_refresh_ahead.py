@@ -152,12 +152,16 @@ def test_objects_are_bounded_and_the_popular_stay() -> None:
 def test_request_rate_is_known_at_expiry() -> None:
     site = Site(Budgets(extra_requests=0))
     site.request(b"a")
-    assert site.lifetimes.get_request_rate(b"a", 30) == 0
+    published: list[object] = []
+    site.lifetimes.on_hit_count = lambda *count: published.append(count)
+    site.lifetimes.pop_due(30)
+    assert not published
     for _ in range(11):
         site.request(b"a")
     site.lifetimes.pop_due(TTL_S)
-    assert site.lifetimes.get_request_rate(b"a", TTL_S) == 12 / TTL_S
-    assert site.lifetimes.get_request_rate(b"unknown", TTL_S) == 0
+    assert published == [(b"a", 12, 0, TTL_S)]
+    site.lifetimes.pop_due(3 * TTL_S)
+    assert published[1:] == [(b"a", 0, 0, 0)]
 
 
 # -- The table of observed rates behind refresh-ahead.

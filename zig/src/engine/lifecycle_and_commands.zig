@@ -253,6 +253,7 @@ pub const Engine = struct {
         self.shared.cache_groups.deinit();
         sys.free(self.shared.rate_limits);
         self.shared.client_counts.deinit();
+        self.shared.learned.deinit();
         self.sites.deinit();
         self.credentials.deinit();
         std.heap.c_allocator.free(self.threads.ptr[0..count]);

@@ -156,6 +156,12 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .charge_fill => return @intFromBool(shared.active_fills.charge(engine.slab, std.mem.readVarInt(u64, text, .little), number)),
         .start_background => engine.post(engine.threads[@intCast(number % engine.threads.len)], &(Command.create(.background, number, text) orelse return -1).node),
         .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
+        .set_preload_links, .set_hit_count => |which| {
+            if (number > text.len) return -1;
+            const table = if (which == .set_hit_count) &engine.shared.learned.hit_counts else &engine.shared.learned.preload_links;
+            table.set(engine.slab.hashKey(text[0..@intCast(number)]), text[@intCast(number)..]);
+        },
+        .count_early_hints => return @intCast(engine.shared.learned.early_hints_sent.load(.monotonic)),
         .count_background => return shared.background_count.load(.seq_cst),
         .begin_purge => return @intCast(beginPurge(engine, text) catch |err| if (err == error.Invalid) return -1 else @panic("out of memory recording a purge")),
         .set_pending_purges => shared.purge_history.pending_after.store(number, .seq_cst),

@@ -114,11 +114,14 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
     const command = try reader.value(Command, scratch.fixed.allocator());
     var request = request_of.Request{ .scheme = command.scheme };
     const table = try scratch.alloc(request_of.Header, request_parser.header_count_ceiling);
-    if (request_parser.parse(command.head, .{}, table, &request.head) != .complete) return error.Invalid;
+    const parsed = request_parser.parse(command.head, .{}, table, &request.head);
+    if (parsed != .complete or parsed.complete != command.head.len) return error.Invalid;
     if (request_of.interpret(&request) != 0 or request.hasBody() or request.is_upgrade or !request.head.is_encoded) return error.Invalid;
     if (command.key.len > types.key_bytes_max) return error.Invalid;
 
     const key = purge.primaryOf(command.key);
+    // A URL from a page or a peer must not inject header lines.
+    if (std.mem.indexOfAny(u8, key, "\r\n") != null) return error.Invalid;
     const host = loop.sites.findHost(request.authority.slice());
     const settings = host.fetch_settings.load(.acquire) orelse return error.Invalid;
     const address = anonymousAddress();
@@ -204,7 +207,8 @@ pub fn reject(miss: *Miss) void {
     const status = miss.fetch.?.reading.head.status;
     if (miss.attempts) |*attempts| if (!miss.fetch.?.isRefused()) attempts.succeed(miss.loop().now_ms);
     // The page may be gone or private now, so the next client must wait for the origin.
-    if (miss.background.kind == .revalidation and isSpecificToUrl(status)) if (miss.stale) |stale| if (stale.expires() <= miss.loop().wall_s) {
+    const ends_stale_window = miss.background.kind == .revalidation and isSpecificToUrl(status) and miss.store_refusal == null;
+    if (ends_stale_window) if (miss.stale) |stale| if (stale.expires() <= miss.loop().wall_s) {
         _ = catalog.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeSince(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
     };
     control_plane.notify(miss, "background-rejected", std.mem.asBytes(&[_]u64{ status, @intFromPtr(miss.fetch.?.origin) }));

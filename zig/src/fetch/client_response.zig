@@ -14,6 +14,7 @@ const admission = @import("admission.zig");
 const background = @import("background.zig");
 const cache_entry = @import("cache_entry.zig");
 const report = @import("report.zig");
+const staleness_budget = @import("staleness_budget.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -92,6 +93,7 @@ pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: []con
     attachBody(miss, command, object);
     report.recordResponse(miss, command, reason);
     background.recordStored(miss, object);
+    staleness_budget.recordStored(miss, object);
     const is_fresh = object.expires() > loop.wall_s;
     if (is_fresh) loop.shared.cache_locks.forgetUncacheable(miss.lock_key, loop.now_ms);
     miss.releaseLock(if (is_fresh) .retry_lookup else .fetch_separately);

@@ -19,6 +19,7 @@ const request_rules = @import("../rules/origin/request.zig");
 const shareability = @import("../proxy/credentialed_request_check.zig");
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");
+const staleness_budget = @import("staleness_budget.zig");
 const verification = @import("verification.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
@@ -78,13 +79,13 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
         return .handled;
     }
 
+    if (stale != null and decision.forward == .stale and try serveByBudget(miss, scratch, &found)) return .handled;
     miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
     miss.reason = decision.reason;
     miss.may_collapse = decision.may_collapse or miss.is_background;
     if (!miss.is_background) {
         // A range miss is fetched in slices.
         if (miss.request.message.headers.has("range")) return error.Unsupported;
-        if (stale != null and miss.snapshot.settings.has_staleness_budget) return error.Unsupported;
     }
     if (stale) |object| if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
     return collapse(miss, scratch, &found, stale);
@@ -137,6 +138,16 @@ fn serve(miss: *Miss, scratch: *Scratch, found: *const Found, decision: request_
     const is_collapsed = miss.wait_count > 0 or found.isFilling();
     const outcome: client_response.Outcome = if (is_collapsed) .COLLAPSED else if (decision.action == .serve_fresh) .HIT else .STALE;
     try client_response.sendCached(miss, scratch, found.object.?, .{ .outcome = outcome, .reason = decision.reason });
+}
+
+/// Whether the site's staleness budget has served the expired response, or is being queried about it.
+fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Handover!bool {
+    const verdict = try staleness_budget.decide(miss, scratch, found.object.?);
+    if (verdict != .serve) return verdict == .query;
+    _ = background.start(miss, .revalidation);
+    if (found.marker) |marker| miss.loop().slab.touch(marker);
+    try client_response.sendCached(miss, scratch, found.object.?, .{ .outcome = .STALE, .reason = staleness_budget.reason });
+    return true;
 }
 
 /// Find the response for the request, and decide what to do with it.

@@ -20,6 +20,7 @@ const control_plane = @import("control_plane.zig");
 const report = @import("report.zig");
 const image_of = @import("image.zig");
 const collapsing = @import("collapsing.zig");
+const staleness_budget = @import("staleness_budget.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -72,6 +73,7 @@ pub const Context = struct {
     /// Misses whose fill is in the thread pool, oldest first.
     writing: List = .{},
     samplers: report.Samplers = .{},
+    staleness_sampler: staleness_budget.Sampler = .{},
     scratch_buffer: [scratch_bytes]u8 = undefined,
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.
@@ -134,6 +136,7 @@ pub const Miss = struct {
     lease: ?*Lease = null,
     is_handed_over: bool = false,
     background: background.State = .{},
+    staleness: staleness_budget.State = .{},
 
     forward: Forward = .@"uri-miss",
     /// The reason code for going to the origin.
@@ -208,6 +211,7 @@ pub const Miss = struct {
         self.dequeue();
         self.cancelTimer();
         _ = control_plane.takeQuery(self);
+        staleness_budget.finish(self);
         background.finish(self);
         self.endFill();
         self.invalidation.detach();

@@ -18,6 +18,7 @@ const background = @import("background.zig");
 const cache_entry = @import("cache_entry.zig");
 const cache_fill = @import("cache_fill.zig");
 const client_response = @import("client_response.zig");
+const hints = @import("hints.zig");
 const long_lived = @import("long_lived.zig");
 const image = @import("image.zig");
 const invalidation = @import("invalidation.zig");
@@ -186,13 +187,16 @@ fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *c
         miss.releaseLock(.retry_lookup);
         return if (miss.is_background) miss.finish() else pass(miss, scratch, response, "incomplete", false);
     }
-    var objects = try cache_entry.create(miss, scratch, describe(miss, response), entry);
+    const hint_lines = try hints.pageHeaders(miss, scratch, miss.fetch.?.reading.head.status, entry);
+    var hinted = entry.*;
+    hinted.headers = try entry.headers.extend(scratch, hint_lines);
+    var objects = try cache_entry.create(miss, scratch, describe(miss, response), &hinted);
     if (objects.rejection) |rejection| return passUncacheable(miss, scratch, response, rejection);
     try miss.body.open(miss, response.body);
     if (response.body != .replaced) try miss.body.verifyDigest(miss, scratch);
     objects.response.body_length = miss.body.length orelse types.length_unknown;
     if ((miss.body.length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return passUncacheable(miss, scratch, response, "too-large");
-    const head = try client_response.headOfStored(miss, scratch, .MISS, try response.forClient(scratch), &objects.response);
+    const head = try client_response.headOfStored(miss, scratch, .MISS, try (try response.forClient(scratch)).extend(scratch, hint_lines), &objects.response);
     try cache_fill.begin(miss, &objects, null, head, reason.code());
 }
 

@@ -7,10 +7,12 @@
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
+const adaptive_ttl = @import("adaptive_ttl.zig");
 const admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const client_response = @import("client_response.zig");
 const control_plane = @import("control_plane.zig");
+const hints = @import("hints.zig");
 const long_lived = @import("long_lived.zig");
 const lookup = @import("lookup.zig");
 const miss_of = @import("miss.zig");
@@ -18,12 +20,14 @@ const origin_request = @import("origin_request.zig");
 const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
 const failure = @import("failure.zig");
+const staleness_budget = @import("staleness_budget.zig");
 const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = miss_of.Handover;
 const Miss = miss_of.Miss;
+const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// Compression steps per event loop iteration, which bounds the delay to cache hits.
 const compression_steps_max = 2;
@@ -43,7 +47,7 @@ fn runPhase(miss: *Miss) Handover!void {
             if (plan != .handled and !try client_limit.tryEnter(miss)) return failure.reject(miss, &scratch, 429, "rate-limited");
             switch (plan) {
                 .handled, .wait => {},
-                .fetch => try origin_request.send(miss, &scratch, onFetchProgress),
+                .fetch => try startFetch(miss, &scratch),
                 .skip => miss.finish(),
             }
         },
@@ -58,6 +62,13 @@ fn runPhase(miss: *Miss) Handover!void {
         .passing => passthrough.advance(miss),
         .finished => {},
     }
+}
+
+fn startFetch(miss: *Miss, scratch: *Scratch) Handover!void {
+    miss.request.message.requests_per_s = try adaptive_ttl.findRequestRate(miss, scratch);
+    try staleness_budget.beginFetch(miss, scratch);
+    try hints.sendEarlyHints(miss, scratch);
+    try origin_request.send(miss, scratch, onFetchProgress);
 }
 
 /// Run the current phase. The miss may be freed.

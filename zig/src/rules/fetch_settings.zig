@@ -30,8 +30,10 @@ pub const FetchSettings = struct {
     /// This node's name in Via and CDN-Loop.
     cdn_id: []const u8,
     is_behind_proxies: bool,
-    /// Whether heuristic lifetimes depend on request rates, which only Python knows.
+    /// Whether heuristic lifetimes depend on request rates (fetch/adaptive_ttl.zig).
     has_adaptive_ttl: bool,
+    has_early_hints: bool,
+    has_speculation_rules: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
     /// Limit on the node's cache fills in progress.

@@ -8,6 +8,7 @@ const Atomic = std.atomic.Value;
 const BufferBudget = @import("buffer_budget.zig").BufferBudget;
 const CacheGroups = @import("cache_groups.zig").CacheGroups;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
+const LearnedValues = @import("learned_values.zig").LearnedValues;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
 const ClientCounts = @import("client_counts.zig").ClientCounts;
 const FairSlots = @import("fair_slots.zig").FairSlots;
@@ -31,6 +32,7 @@ pub const Shared = struct {
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     cache_locks: CacheLocks = .{},
+    learned: LearnedValues = .{},
     cache_groups: CacheGroups = .{},
     purge_history: PurgeHistory = .{},
     buffer_budget: BufferBudget,

@@ -1,0 +1,224 @@
+//! The engine's side of the staleness budget (neuro/stale), which serves expired responses at once.
+//!
+//! A request for an eligible expired response queries Python. If the budget pays for it, the response is
+//! served and revalidated in the background. Otherwise, or without a reply, the client waits for the
+//! origin as usual. When a fetch ends, Python is notified whether the content had changed.
+//!
+//! RFC 9111 section 4.2.4 allows stale responses by configuration.
+
+const std = @import("std");
+const cache_control = @import("../http/caching/cache_control.zig");
+const caching = @import("../http/caching/types.zig");
+const metadata = @import("../http/caching/metadata.zig");
+const response_parser = @import("../http/response_parser.zig");
+const object_of = @import("../arena/object_layout.zig");
+const request_rules = @import("../rules/origin/request.zig");
+const background = @import("background.zig");
+const control_plane = @import("control_plane.zig");
+const Headers = @import("../http/headers.zig").Headers;
+const Miss = @import("miss.zig").Miss;
+const Object = object_of.Object;
+const Scratch = @import("../http/scratch.zig").Scratch;
+const Text = @import("../proxy/head_writer.zig").Text;
+
+pub const reason = "stale-by-budget";
+
+/// Python normally replies within 1 ms.
+const reply_timeout_ms = 250;
+/// Sites without a budget only project its effect, from one fetch per interval on the whole node.
+const sample_interval_ms = 50;
+const sample_burst = 10;
+
+pub const State = struct {
+    /// The expired response that Python has been queried about.
+    queried: ?struct { handle: u64, born_s: u32 } = null,
+    is_granted: bool = false,
+    /// The number of fetches that this one represents, or 0 if it is not reported.
+    weight: u32 = 0,
+    /// Whether a client waits, although it could have been served stale.
+    has_waited: bool = false,
+    is_personal: bool = false,
+    has_unkeyed_headers: bool = false,
+    previous: ?Previous = null,
+    stored_key: ?[]const u8 = null,
+};
+
+/// The eligible response that a fetch revalidates, as it was before.
+const Previous = struct {
+    key: []const u8 = "",
+    content_type: []const u8 = "",
+    handle: u64 = 0,
+    born_s: u32 = 0,
+    expires_s: u32 = 0,
+    body_bytes: u64 = 0,
+    body_crc32c: u32 = 0,
+};
+
+/// What a fetch has shown about the previous response. Mirrored in neuro/stale/serve_stale.py.
+const Finding = enum { unknown, unchanged, changed };
+
+/// A thread's rate limit on the reports of sites without a budget.
+pub const Sampler = struct {
+    debt_ms: u64 = 0,
+    skipped: u32 = 0,
+
+    fn takeWeight(self: *Sampler, now_ms: u64, interval_ms: u64) u32 {
+        self.skipped +|= 1;
+        if (self.debt_ms > now_ms + sample_burst * interval_ms) return 0;
+        self.debt_ms = @max(self.debt_ms, now_ms) + interval_ms;
+        defer self.skipped = 0;
+        return self.skipped;
+    }
+};
+
+// ---------------------------------------------------------------- eligibility
+
+/// The members of a stored object that decide whether it is eligible.
+pub const Stored = struct { status: u16, flags: u32, born_s: u32, expires_s: u32, header_lines: []const u8, meta: []const u8 };
+
+/// Whether a budget applies to a response: it is complete, had a TTL, and its origin allows stale use.
+pub fn coversResponse(scratch: *Scratch, stored: Stored, rules_digest: []const u8) Scratch.Error!bool {
+    if (stored.status != 200 or stored.expires_s <= stored.born_s) return false;
+    if (stored.flags & (object_of.flag_soft_purged | object_of.flag_needs_python) != 0) return false;
+    const meta = try metadata.decode(scratch, stored.meta) orelse return false;
+    if (!meta.may_serve_stale or !std.mem.eql(u8, meta.rules_digest, rules_digest)) return false;
+    // These directives count even if a TTL rule has overridden them.
+    var headers = try Headers.parse(scratch, stored.header_lines);
+    if (meta.surrogate_control.len > 0) headers = try headers.extend(scratch, &.{.{ .name = "Surrogate-Control", .value = meta.surrogate_control }});
+    const directives = try cache_control.ofResponse(scratch, headers, cache_control.default_targets);
+    for ([_]cache_control.Name{ .must_revalidate, .proxy_revalidate, .no_cache, .no_store, .private }) |name| if (directives.has(name)) return false;
+    return true;
+}
+
+/// Whether a budget applies to a request: it has no session and is not a reload.
+pub fn coversRequest(scratch: *Scratch, request: caching.Request) Scratch.Error!bool {
+    return !request.isPersonal() and (try cache_control.ofRequest(scratch, request.headers)).is_empty;
+}
+
+fn coversObject(miss: *const Miss, scratch: *Scratch, object: *const Object) Scratch.Error!bool {
+    const stored = Stored{ .status = object.status(), .flags = object.flags(), .born_s = object.born(), .expires_s = object.expires(), .header_lines = object.headers(), .meta = object.meta() };
+    return coversResponse(scratch, stored, miss.snapshot.settings.rules_digest);
+}
+
+/// Peers have their own budgets.
+fn coversClient(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
+    return !miss.is_background and try coversRequest(scratch, miss.request.message);
+}
+
+// ---------------------------------------------------------------- serving stale
+
+/// Decide about an expired response for which the client would have to wait. After `.query`, the lookup
+/// runs again, so that a purge or revalidation in the meantime takes effect.
+pub fn decide(miss: *Miss, scratch: *Scratch, object: *Object) Scratch.Error!enum { revalidate, query, serve } {
+    const settings = miss.snapshot.settings;
+    const state = &miss.staleness;
+    const slab = miss.loop().slab;
+    if (!settings.has_staleness_budget or slab.needsRevalidation(object)) return .revalidate;
+    if (!try coversClient(miss, scratch) or !try coversObject(miss, scratch, object)) return .revalidate;
+    if (state.queried) |queried| {
+        return if (state.is_granted and queried.handle == slab.handleOf(object) and queried.born_s == object.born()) .serve else .revalidate;
+    }
+    if (!try canRevalidateInBackground(miss, scratch)) return .revalidate;
+    state.queried = .{ .handle = slab.handleOf(object), .born_s = object.born() };
+    try control_plane.query(miss, "serve-stale", object.key(), reply_timeout_ms, onReply);
+    return .query;
+}
+
+fn canRevalidateInBackground(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
+    const loop = miss.loop();
+    const collapse_hash = loop.slab.hashKey(try request_rules.collapseKey(scratch, miss.request)).lo;
+    if (loop.shared.cache_locks.uncacheableForMs(.{ .url = miss.event.?.event.hash[0], .collapse = collapse_hash }, loop.now_ms) > 0) return false;
+    return miss.snapshot.settings.background_slots.load(.monotonic) > 0;
+}
+
+fn onReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
+    miss.staleness.is_granted = reply != null and reply.?.len > 0;
+    miss.setTimer(0);
+}
+
+// ---------------------------------------------------------------- learning
+
+/// Decide whether a fetch that is about to start is reported, and remember the response that it replaces.
+pub fn beginFetch(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
+    if (!miss.uses_cache) return;
+    const loop = miss.loop();
+    const state = &miss.staleness;
+    const interval_ms = sample_interval_ms * loop.shared.options.thread_count;
+    state.weight = if (miss.snapshot.settings.has_staleness_budget) 1 else miss.context.staleness_sampler.takeWeight(loop.now_ms, interval_ms);
+    state.is_personal = miss.request.message.isPersonal();
+    state.previous = null;
+    const stale = miss.stale orelse return;
+    if (state.weight == 0 or !try coversObject(miss, scratch, stale)) return;
+    state.has_waited = try coversClient(miss, scratch);
+    state.has_unkeyed_headers = miss.request.unkeyed.len > 0;
+    const memory = miss.arena.allocator();
+    state.previous = .{
+        .key = try memory.dupe(u8, stale.key()),
+        .content_type = if (response_parser.Lines.find(stale.headers(), "content-type")) |line| try memory.dupe(u8, line.value) else "",
+        .handle = loop.slab.handleOf(stale),
+        .born_s = stale.born(),
+        .expires_s = stale.expires(),
+        .body_bytes = stale.bodyLength(),
+        .body_crc32c = stale.body_crc32c,
+    };
+}
+
+/// Record that the response is stored in `object`, or is being stored.
+pub fn recordStored(miss: *Miss, object: *const Object) void {
+    if (miss.staleness.weight > 0) miss.staleness.stored_key = miss.arena.allocator().dupe(u8, object.key()) catch null;
+}
+
+/// Report the result. Call while the miss has its fetch. Idempotent.
+pub fn finish(miss: *Miss) void {
+    if (miss.staleness.weight > 0 and miss.event != null) sendReport(miss) catch {};
+    miss.staleness.weight = 0;
+}
+
+fn sendReport(miss: *Miss) !void {
+    const state = &miss.staleness;
+    const slab = miss.loop().slab;
+    const has_head = miss.fetch != null and miss.fetch.?.hasHead();
+    const status = if (has_head) miss.fetch.?.reading.head.status else null;
+    // The response may be personalized.
+    if (state.is_personal and status != 304) return;
+    const current = if (state.stored_key) |key| slab.find(slab.hashKey(key), key) else null;
+    if (current == null and state.previous == null) return;
+
+    const previous = state.previous orelse Previous{};
+    const numbers = [_]u64{
+        @backingInt(compare(miss, status, current)),
+        state.weight,
+        @intFromBool(state.has_waited),
+        if (has_head) miss.fetch.?.first_byte_us else 0,
+        if (current) |object| slab.handleOf(object) else 0,
+        @intFromBool(isFromPeer(miss)),
+        previous.born_s,
+        previous.expires_s,
+        previous.body_bytes,
+    };
+    var payload = Text{ .out = try miss.arena.allocator().alloc(u8, @sizeOf(@TypeOf(numbers)) + 2 * @sizeOf(u32) + previous.key.len + previous.content_type.len) };
+    for (numbers) |number| try payload.putWide(number);
+    for ([_][]const u8{ previous.key, previous.content_type }) |text| try payload.putText(text);
+    control_plane.notify(miss, "staleness", payload.written());
+}
+
+fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding {
+    const state = &miss.staleness;
+    const previous = state.previous orelse return .unknown;
+    const status = response_status orelse return .unknown;
+    if (state.stored_key == null) {
+        if (miss.store_refusal != null or miss.fetch.?.phase == .failed) return .unknown;
+        const is_gone_or_private = background.isSpecificToUrl(status) and status != 206 and status != 304;
+        return if (is_gone_or_private and !state.has_unkeyed_headers and !isFromPeer(miss)) .changed else .unknown;
+    }
+    const object = current orelse return .unknown;
+    // A peer or an upstream cache may have nothing newer.
+    if (isFromPeer(miss) and object.born() <= previous.born_s) return .unknown;
+    if (status == 304) return .unchanged;
+    if (miss.loop().slab.handleOf(object) == previous.handle or object.born() < previous.born_s) return .unknown;
+    return if (object.status() == 200 and object.bodyLength() == previous.body_bytes and object.body_crc32c == previous.body_crc32c) .unchanged else .changed;
+}
+
+fn isFromPeer(_: *const Miss) bool {
+    return false;
+}

@@ -1,0 +1,55 @@
+//! What Python has learned about individual URLs, published so that a fetch need not wait for it.
+//!
+//! neuro/engine/learned_values.py sets and removes the entries. Fetches work without them.
+
+const std = @import("std");
+const Hash = @import("../arena/object_layout.zig").Hash;
+const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+
+const allocator = std.heap.c_allocator;
+
+/// A table that has reached this size ignores new entries.
+const table_bytes_max = 8 << 20;
+const entry_overhead_bytes = 64;
+
+pub const LearnedValues = struct {
+    /// The `Link` header lines of a page, by primary key (fetch/hints.zig).
+    preload_links: Table = .{},
+    /// The hits during an object's last freshness lifetime, by its key (fetch/adaptive_ttl.zig).
+    hit_counts: Table = .{},
+    early_hints_sent: std.atomic.Value(u64) = .init(0),
+
+    pub fn deinit(self: *LearnedValues) void {
+        for ([_]*Table{ &self.preload_links, &self.hit_counts }) |table| {
+            for (table.entries.values()) |value| allocator.free(value);
+            table.entries.deinit(allocator);
+        }
+    }
+};
+
+const Table = struct {
+    mutex: Mutex = .{},
+    entries: std.AutoArrayHashMapUnmanaged(Hash, []const u8) = .empty,
+    bytes: usize = 0,
+
+    /// Replace the value of a key. An empty value removes the entry.
+    pub fn set(self: *Table, key: Hash, value: []const u8) void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        if (self.entries.fetchSwapRemove(key)) |old| {
+            self.bytes -= old.value.len + entry_overhead_bytes;
+            allocator.free(old.value);
+        }
+        if (value.len == 0 or self.bytes + value.len > table_bytes_max) return;
+        const copy = allocator.dupe(u8, value) catch return;
+        self.entries.put(allocator, key, copy) catch return allocator.free(copy);
+        self.bytes += value.len + entry_overhead_bytes;
+    }
+
+    /// Return a copy of the value of a key, which is empty if there is none.
+    pub fn get(self: *Table, key: Hash, memory: std.mem.Allocator) error{OutOfMemory}![]const u8 {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        return memory.dupe(u8, self.entries.get(key) orelse "");
+    }
+};
