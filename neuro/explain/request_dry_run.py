@@ -15,7 +15,6 @@ from neuro.cache import CacheRequest
 from neuro.cache.http_messages import AUTHORIZED_OK, SOFT_PURGED
 from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, url_of
 from neuro.cache.reply import build_reply
-from neuro.cache.request_decision import may_borrow
 from neuro.cache.request_plan import Action, Plan, list_validators, plan_request
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.config_suggestions import (
@@ -158,6 +157,13 @@ class Explainer:
             if found is not None:
                 found.release()
 
+    def would_fetch(self, site: SiteHandler, request: CacheRequest) -> bool:
+        """Whether a request would wait for a response that other requests could share."""
+        found, plan = self._look_up(site, request, self._clock.wall_s())
+        if found is not None:
+            found.release()
+        return not plan.action.serves and plan.may_collapse
+
     def _look_up(
         self, site: SiteHandler, request: CacheRequest, now_s: int
     ) -> tuple[LookupResult | None, Plan]:
@@ -177,9 +183,7 @@ class Explainer:
         if (
             found
             and plan.reason == "stale"
-            and may_borrow(request)
-            and not found.stored.needs_revalidation
-            and site.stale_server.covers(found.stored.key, now_s)
+            and site.stale_server.would_serve(request, found.stored)
         ):
             plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
         return found, plan

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache import EntryMalformed, EntryMeta, Fetch, Revalidate
+from neuro.cache import EntryMalformed, EntryMeta
 from neuro.cache.key import primary_of, site_key, url_of
 from neuro.cache.sensitive_urls import find_secret
 from neuro.engine.internal_request_info import make_anonymous_request
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from asyncio import Future
     from collections.abc import Callable
 
+    from neuro.cache import CacheRequest
     from neuro.clock import Clock
     from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
     from neuro.engine.internal_request_info import RequestInfo
@@ -50,6 +51,7 @@ class PrefetchFetcher:
         self,
         get_sites: Callable[[], SiteTable],
         fetches: BackgroundFetches,
+        would_fetch: Callable[[SiteHandler, CacheRequest], bool],
         slab: Slab,
         clock: Clock,
         excluded: tuple[str, ...] = (),
@@ -57,6 +59,7 @@ class PrefetchFetcher:
         """Create the fetcher. `excluded` has the operator's glob patterns for private URLs."""
         self._get_sites = get_sites
         self._fetches = fetches
+        self._would_fetch = would_fetch
         self._excluded = excluded
         self._slab = slab
         self._clock = clock
@@ -89,12 +92,7 @@ class PrefetchFetcher:
         site = self._find_site(request)
         if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
             return False
-        found, plan = site.look_up(site.request_origin(request, _BROWSER_HEADERS))
-        if found is not None:
-            found.release()
-            if site.stale_server.covers(found.stored.key, self._clock.wall_s()):
-                return False
-        return isinstance(plan, Fetch | Revalidate) and plan.may_collapse
+        return self._would_fetch(site, site.request_origin(request, _BROWSER_HEADERS))
 
     def can_serve_stale_after_expiry(self, key: bytes) -> bool:
         """Whether an object could be served stale for one more TTL after it expires.

@@ -242,6 +242,7 @@ class EdgeService:
         return PrefetchFetcher(
             lambda: self._handler.sites,
             self._engine_fetches.background,
+            self.explainer.would_fetch,
             self._store.slab,
             self._clock,
             excluded,

@@ -302,7 +302,7 @@ class SiteStaleness:
     def would_serve(self, request: CacheRequest, stored: StoredResponse) -> bool:
         """Whether a request would get this expired response now. Has no side effects."""
         return self.covers(stored.key, self._registry.now_s) and bool(
-            native.call_caching_rule("may_use_staleness_budget", request.native[1])
+            native.call_caching_rule("may_use_staleness_budget", request.message)
         )
 
     def try_charge(self, key: bytes) -> bool:

@@ -12,8 +12,8 @@ const caching = @import("../http/caching/types.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const response_parser = @import("../http/response_parser.zig");
 const object_of = @import("../arena/object_layout.zig");
-const request_rules = @import("../rules/origin/request.zig");
 const background = @import("background.zig");
+const collapsing = @import("collapsing.zig");
 const control_plane = @import("control_plane.zig");
 const Headers = @import("../http/headers.zig").Headers;
 const Miss = @import("miss.zig").Miss;
@@ -124,11 +124,10 @@ pub fn decide(miss: *Miss, scratch: *Scratch, object: *Object) Scratch.Error!enu
     return .query;
 }
 
-fn canRevalidateInBackground(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
-    const loop = miss.loop();
-    const collapse_hash = loop.slab.hashKey(try request_rules.collapseKey(scratch, miss.request)).lo;
-    if (loop.shared.cache_locks.uncacheableForMs(.{ .url = miss.event.?.event.hash[0], .collapse = collapse_hash }, loop.now_ms) > 0) return false;
-    return miss.snapshot.settings.background_slots.load(.monotonic) > 0;
+fn canRevalidateInBackground(miss: *Miss, scratch: *Scratch) Scratch.Error!bool {
+    miss.may_collapse = true;
+    try collapsing.setKey(miss, scratch);
+    return miss.may_collapse and miss.snapshot.settings.background_slots.load(.monotonic) > 0;
 }
 
 fn onReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
