@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cache.purge_rule import Selector, SelectorKind
+from neuro.cache.purge_rule import Selector, SelectorKind, parse_selector
 from neuro.http.dates import format_date
 from neuro.purge.log import LocalPurgeLog
 
@@ -74,9 +74,8 @@ async def test_move_destination_is_invalidated(
     assert (await edge.get(b"/file")).body == expected
 
 
-@pytest.mark.parametrize("fast_path", [True, False], ids=["engine", "python"])
 async def test_object_revalidated_during_a_pending_purge_is_purged(
-    start_edge: Any, origin: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fast_path: bool
+    start_edge: Any, origin: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Operators purge content that has changed under the same ETag."""
     text = [b"old"]
@@ -94,7 +93,7 @@ async def test_object_revalidated_during_a_pending_purge_is_purged(
     log, has_written = LocalPurgeLog(tmp_path / "purges"), threading.Event()
     append = log.append
     monkeypatch.setattr(log, "append", lambda *words: has_written.wait(60) and append(*words))
-    async with start_edge(origin.url, purge_log=log, fast_path=fast_path) as edge:
+    async with start_edge(origin.url, purge_log=log) as edge:
         for _ in range(2):
             assert (await edge.get(b"/page")).body == b"old"
         text[0] = b"new"
@@ -106,3 +105,65 @@ async def test_object_revalidated_during_a_pending_purge_is_purged(
         await purging
         assert (await edge.get(b"/page")).body == b"new"
     log.close()
+
+
+LONG_PATH = "/a/" + "x" * 300
+
+
+@pytest.mark.parametrize("is_revalidation", [False, True], ids=["200", "304"])
+@pytest.mark.parametrize("is_soft", [False, True], ids=["hard", "soft"])
+async def test_only_a_matching_purge_during_a_fetch_prevents_storing(
+    start_edge: Any, origin: Any, tmp_path: Path, is_soft: bool, is_revalidation: bool
+) -> None:
+    cases = [
+        ("url", f"https://site.test{LONG_PATH}", True),
+        ("url", "http://site.test/a/", False),
+        ("prefix", "http://site.test/a/", True),
+        ("prefix", f"http://site.test{LONG_PATH}", True),
+        ("prefix", "http://site.test/b/", False),
+        ("host", "site.test", True),
+        ("host", "site.tes", False),
+        ("tag", "two", True),
+        ("tag", "three", False),
+        ("all", "", True),
+    ]
+    path, selectors = LONG_PATH.encode(), list[Selector]()
+
+    @origin.on(path)
+    async def respond(request: Any) -> None:
+        lines = (b'ETag: "1"', b"Surrogate-Key: one two", b"Vary: Accept-Language")
+        if not selectors:
+            await request.respond(b"body", b"Cache-Control: no-cache", *lines)
+            return
+        await edge.service.purger.purge([selectors.pop()], is_soft=is_soft, actor="")
+        body, status = (b"", b"304") if request.get(b"if-none-match") else (b"body", b"200")
+        await request.respond(body, FRESH, *lines, status=status)
+
+    log = LocalPurgeLog(tmp_path / "purges")
+    async with start_edge(origin.url, purge_log=log) as edge:
+        for kind, text, matches in cases:
+            await edge.service.purger.purge([parse_selector("all", "")], is_soft=False, actor="")
+            if is_revalidation:
+                await edge.get(path)
+            selectors.append(parse_selector(kind, text))
+            reply = await edge.get(path)
+            assert (reply.body, b"=304" in reply.cache_status) == (b"body", is_revalidation)
+            assert (b"; hit" in (await edge.get(path)).cache_status) != matches, (kind, text)
+    log.close()
+
+
+@pytest.mark.parametrize(("group", "fetch_count"), [(b'"cart"', 2), (b'"other"', 1)])
+async def test_group_invalidation_applies_to_a_fetch_without_a_response_yet(
+    edge: Any, origin: Any, group: bytes, fetch_count: int
+) -> None:
+    origin.gives(b"/change", b"", b"Cache-Group-Invalidation: " + group)
+
+    @origin.on(b"/page")
+    async def respond(request: Any) -> None:
+        if origin.counts[b"/page"] == 1:
+            await edge.request(b"POST", b"/change", body=b"x")
+        await request.respond(b"body", FRESH, b'Cache-Groups: "cart"')
+
+    for _ in range(3):
+        assert (await edge.get(b"/page")).body == b"body"
+    assert origin.counts[b"/page"] == fetch_count

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache.cache_group_index import CacheGroupIndex
-from neuro.http.caching.invalidation import find_invalidation, origin_of
+from neuro.http.caching.invalidation import find_invalidation
 from neuro.http.headers import Headers
 from tests.http.caching_rules import GROUPS_MAX, parse_groups
+from tests.nodes.edge import Edge, Origin
 
 
 def fields(*values: str, name: str = "Cache-Groups") -> Headers:
@@ -48,12 +48,15 @@ def test_2_what_is_beyond_the_limits_is_left_out() -> None:
     assert parse_groups(fields('"' + "x" * 500 + '", "ok"')) == (b"ok",)
 
 
-def test_2_1_groups_belong_to_one_origin() -> None:
-    index = CacheGroupIndex()
-    one, two = origin_of(b"http://one.example/a?b"), origin_of(b"http://one.example:81/a")
-    index.add(b"k1", [(one, b"g")])
-    index.add(b"k2", [(two, b"g")])
-    assert index.pop_keys([(one, b"g")]) == [b"k1"]
+async def test_2_1_groups_belong_to_one_origin(edge: Edge, origin: Origin) -> None:
+    origin.gives(b"/a", b"1", b"Cache-Control: max-age=600", b'Cache-Groups: "g"')
+    origin.gives(b"/change", b"", b'Cache-Group-Invalidation: "g"')
+    await edge.get(b"/a")
+    await edge.request(b"POST", b"http://site.test:81/change", body=b"x")
+    assert origin.counts[b"/change"] == 1
+    assert b"; hit" in (await edge.get(b"/a")).cache_status
+    await edge.request(b"POST", b"/change", body=b"x")
+    assert b"; hit" not in (await edge.get(b"/a")).cache_status
 
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD", b"OPTIONS", b"TRACE"])
@@ -68,11 +71,3 @@ def test_3_an_unsafe_method_that_succeeded_invalidates(
 ) -> None:
     response = fields('"g"', name="Cache-Group-Invalidation")
     assert find_invalidation(b"POST", b"http://h/", Headers(), status, response).groups == expected
-
-
-def test_the_index_is_bounded_in_groups_and_in_keys() -> None:
-    index = CacheGroupIndex(groups_max=2, keys_per_group_max=2)
-    for number in range(5):
-        index.add(b"%d" % number, [(b"o", b"many"), (b"o", b"own-%d" % number)])
-    assert len(index) == 2
-    assert index.pop_keys([(b"o", b"many"), (b"o", b"own-4")]) == [b"3", b"4"]

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from neuro.cache.key import primary_of, variant_key, variant_suffix
-from neuro.cache.purge_rule import PurgeInvalid, Selector, parse_selector
-from neuro.cache.recent_purges import RecentPurges
+from neuro.cache.purge_rule import PurgeInvalid, parse_selector
 from neuro.cli.ctl.purge import _print_result
 from neuro.http.caching.surrogate_headers import parse_tags
 from neuro.http.headers import Headers
@@ -78,20 +77,6 @@ def test_tags_come_from_both_headers_and_are_bounded() -> None:
     assert parse_tags(headers) == (b"a", b"b", b"c", b"d", b"e")
     many = Headers([(b"Cache-Tag", b",".join(b"t%d" % number for number in range(5_000)))])
     assert len(parse_tags(many)) == 1_000
-
-
-def test_the_window_forgets_only_to_the_safe_side() -> None:
-    window = RecentPurges(selectors_max=3)
-    start = window.mark
-    window.add((parse_selector("tag", "a"),))
-    assert window.is_purged(start, b"http://h/", (b"a",))
-    assert not window.is_purged(start, b"http://h/", (b"b",))
-    assert not window.is_purged(window.mark, b"http://h/", (b"a",))
-    for _ in range(3):
-        window.add((parse_selector("tag", "c"),))
-    assert window.is_purged(start, b"http://h/", (b"b",))
-    window.add(tuple(Selector(parse_selector("tag", "d").kind, b"%d" % n) for n in range(9)))
-    assert window.is_purged(window.mark - 1, b"http://h/", ())
 
 
 @pytest.mark.parametrize(

@@ -28,6 +28,8 @@ const Acceptor = @import("accept.zig").Acceptor;
 const BufferCensus = @import("buffer_budget_enforcement.zig").BufferCensus;
 const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
+const mappings = @import("../anonymous_mappings.zig");
+const miss_scratch_bytes = @import("../fetch/miss.zig").scratch_bytes;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
 const MissContext = @import("../fetch/miss.zig").Context;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
@@ -277,8 +279,11 @@ pub const Thread = struct {
         engine.pools.each[number] = &self.fetches.pool;
         var random: u64 = undefined;
         if (!sys.fillRandom(std.mem.asBytes(&random))) return error.System;
+        var failpoint = mappings.Failpoint{};
+        const scratch = try mappings.mapSparse(&failpoint, miss_scratch_bytes);
+        errdefer mappings.unmap(scratch);
         // A random start keeps the nonces of different threads and process runs far apart.
-        self.misses = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random >> 2 };
+        self.misses = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random >> 2, .scratch_buffer = scratch };
         if (!sys.watch(self.worker.epoll, self.commands.event_fd, sys.EPOLLIN, tag_commands)) return error.System;
     }
 
@@ -286,6 +291,7 @@ pub const Thread = struct {
     pub fn deinit(self: *Thread) void {
         self.closeAll();
         if (self.quic.load(.acquire)) |endpoint| endpoint.destroy();
+        mappings.unmap(self.misses.scratch_buffer);
         self.worker.loop.completions.queue.deinit();
         self.worker.deinit();
         self.commands.deinit();

@@ -25,7 +25,7 @@ const SiteFlag = @import("../rules/site_table.zig").Flag;
 const Spec = @import("../slab/fill.zig").Spec;
 
 /// Well below the size of a thread's output buffer.
-const head_bytes_max = 32768;
+const head_bytes_max = types.response_headers_bytes_max;
 /// A multipart boundary is random, so that content cannot be crafted to contain it.
 const boundary_bytes = 16;
 const content_length = http.staticNames(&.{"content-length"});

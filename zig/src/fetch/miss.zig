@@ -8,6 +8,7 @@
 //! after its client has left.
 
 const std = @import("std");
+const memory = @import("../anonymous_mappings.zig");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const commands = @import("../downstream/response_commands.zig");
@@ -48,8 +49,9 @@ const allocator = std.heap.c_allocator;
 /// Errors that hand a miss over to Python. They do not mean that the request has failed.
 pub const Handover = error{ Unsupported, OutOfMemory };
 
-/// Working memory for one step. A typical request needs about 10 KiB.
-const scratch_bytes = 256 << 10;
+/// Working memory for one step. A typical request needs about 10 KiB, and untouched pages cost
+/// nothing. A response with thousands of tags needs about 1 MiB.
+pub const scratch_bytes = 4 << 20;
 
 /// Timers, ordered by deadline in milliseconds (high half) and miss ID (low half).
 const Timers = std.Treap(u128, std.math.order);
@@ -74,7 +76,7 @@ pub const Context = struct {
     writing: List = .{},
     samplers: report.Samplers = .{},
     staleness_sampler: staleness_budget.Sampler = .{},
-    scratch_buffer: [scratch_bytes]u8 = undefined,
+    scratch_buffer: memory.Region,
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.
     pub fn nextId(self: *Context) u64 {
@@ -89,7 +91,7 @@ pub const Context = struct {
 
     /// Return empty working memory. Earlier results in it become invalid.
     pub fn scratch(self: *Context) Scratch {
-        return .init(&self.scratch_buffer);
+        return .init(self.scratch_buffer);
     }
 };
 
@@ -302,7 +304,7 @@ pub const Miss = struct {
 
     /// Return `bytes` in memory that outlives the current step.
     pub fn keep(self: *Miss, bytes: []const u8) error{OutOfMemory}![]const u8 {
-        const is_in_scratch = @intFromPtr(bytes.ptr) -% @intFromPtr(&self.context.scratch_buffer) < scratch_bytes;
+        const is_in_scratch = @intFromPtr(bytes.ptr) -% @intFromPtr(self.context.scratch_buffer.ptr) < scratch_bytes;
         return if (is_in_scratch) try self.arena.allocator().dupe(u8, bytes) else bytes;
     }
 

@@ -148,7 +148,6 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
     const snapshot = miss.snapshot;
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.may_collapse) "GET" else miss.request.method;
-    if (miss.uses_cache and !std.mem.eql(u8, method, "GET")) return error.Unsupported;
     var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, try image.requestHeaders(miss, scratch, planned), .{
         .key = miss.primaryKey(),
         .client_address = if (miss.is_background) request_rules.anonymous_address else try clientAddress(miss, scratch),

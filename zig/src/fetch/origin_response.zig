@@ -221,7 +221,7 @@ fn applyHead(miss: *Miss, scratch: *Scratch, response: *const Transformed, store
     const is_ok = miss.fetch.?.reading.head.status == 200;
     const stale = miss.stale orelse {
         const outcome = try evaluate(miss, scratch, response);
-        if (outcome == .store and is_ok) _ = background.start(miss, .fill);
+        if (outcome == .store and is_ok and miss.wants_fill) _ = background.start(miss, .fill);
         return pass(miss, scratch, response, if (outcome == .store) "head-miss" else outcome.pass.code(), false);
     };
     if (!is_ok or stale.status() != 200) return pass(miss, scratch, response, "method", false);
