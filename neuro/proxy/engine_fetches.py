@@ -316,6 +316,8 @@ def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[obj
         site.rules.config.early_hints,
         site.rules.config.speculation_rules,
         site.stale_server.is_active,
+        policy.slice_bytes,
+        policy.combines_without_validator,
         settings.limits.fills_max,
         settings.limits.background_max,
     )

@@ -91,7 +91,7 @@ async def test_a_range_pulls_its_slices_and_no_more(origin: Any, edge: Any) -> N
     again = await edge.get(b"/clip", b"Range: bytes=1000000-1065535")
     assert (again.body, again.get(b"etag")) == (reply.body, video.etag)
     assert b"hit" in again.cache_status
-    assert len(video.ranges) == 2
+    assert video.ranges == [b"bytes=%d-%d" % (15 * SLICE, 17 * SLICE - 1)]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,6 @@ import pytest_asyncio
 
 from neuro.config.sites.origins import BreakerConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
-from neuro.proxy.slices import response_splitter, sender
 from tests.nodes.edge import CALM, Origin
 from tests.proxy.slices.test_slices import MIB, SLICE, Video
 
@@ -129,9 +128,8 @@ async def test_several_clients_of_two_servers_at_once_get_complete_files(
 
 
 async def test_response_waits_for_a_slow_client(
-    origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
+    origin: Any, edge: Any
 ) -> None:
-    monkeypatch.setattr(response_splitter, "LINGER_S", 0.0)
     videos = Video(origin, 200 * SLICE), OtherVideo(origin, 200 * SLICE)
     responders = round_robin(origin, *videos)
     slow = await edge.connect(limit=4_096)
@@ -200,9 +198,8 @@ async def test_a_file_that_has_changed_within_its_lifetime_arrives_whole(
 
 
 async def test_download_of_a_vanished_version_is_aborted(
-    origin: Any, edge: Any, monkeypatch: pytest.MonkeyPatch
+    origin: Any, edge: Any
 ) -> None:
-    monkeypatch.setattr(sender, "HEAD_WAIT_S", 0.0)
     video = Video(origin, 40 * SLICE)
     old = video.body
     await edge.get(b"/clip", b"Range: bytes=0-9")

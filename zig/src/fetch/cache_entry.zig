@@ -57,6 +57,7 @@ pub fn readHeaders(scratch: *Scratch, object: *const object_of.Object) Scratch.E
 /// Describe the objects for a new response. The caller sets the body length.
 pub fn create(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry) Handover!Objects {
     var meta = withEntry(.{ .rules_digest = miss.snapshot.settings.rules_digest, .vary_names = entry.vary_names }, response, entry);
+    if (miss.slices.layout) |layout| meta.complete_length, meta.slice_bytes, meta.slice_nonce = .{ layout.total_bytes, layout.slice_bytes, layout.nonce };
     var objects = try place(miss, scratch, &meta, entry.headers);
     try describe(miss, scratch, &objects, response.status, entry, &meta);
     return objects;
@@ -127,7 +128,6 @@ pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const 
     try describe(miss, scratch, &objects, stale.status(), entry, &new);
     const spec = &objects.response;
     spec.body_length = stale.bodyLength();
-    if (old.slice_bytes > 0 or stale.status() == 206) spec.flags |= object_of.flag_needs_python;
     const is_same = spec.flags == stale.flags() & ~(object_of.flag_soft_purged | object_of.flag_prefetched) and
         new.must_validate == old.must_validate and new.may_serve_stale == old.may_serve_stale and
         std.mem.eql(u8, new.surrogate_control, old.surrogate_control) and
@@ -160,6 +160,7 @@ pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, 
     if (entry.audience.allows_authorized) flags |= object_of.flag_authorized_ok;
     if (entry.audience.allows_any_cookie) flags |= object_of.flag_any_cookie;
     if (entry.tags.len > 0) flags |= object_of.flag_tagged;
+    if (meta.slice_bytes > 0) flags |= object_of.flag_needs_python;
     if (status == 204) flags |= object_of.flag_bodiless;
     objects.response = .{
         .key = objects.response.key,

@@ -70,6 +70,15 @@ pub fn isDiskBehind(miss: *const Miss) bool {
     return (miss.body.length orelse 0) > small_bytes_max and miss.loop().now_ms > oldest.queued_ms + disk_behind_ms;
 }
 
+/// Whether the complete body of the fetch has the length and the digest that the origin stated.
+pub fn isBodyIntact(miss: *const Miss) bool {
+    if (miss.body.verifier) |verifier| if (!verifier.matches()) {
+        control_plane.notify(miss, "digest-mismatch", @tagName(verifier.hash));
+        return false;
+    };
+    return !miss.fetch.?.reading.has_extra_bytes;
+}
+
 /// Return the condition for storing what the miss has fetched.
 pub fn noPurgeSince(miss: *const Miss) Precondition {
     return .{ .history = &miss.loop().shared.purge_history, .since = miss.purge_sequence, .rules_digest = miss.snapshot.settings.rules_digest };
@@ -130,7 +139,7 @@ pub const CacheFill = struct {
         if (self.head != null) {
             (self.write() orelse return) catch |err| return self.restart(if (err == error.TooLarge) "too-large" else "slab-full");
             if (self.isStreamed() and !self.list()) return self.restart("too-many-fills");
-            const may_store = self.condition().holds(miss.loop().slab, self.object.?) and (self.isStreamed() or self.isIntact());
+            const may_store = self.condition().holds(miss.loop().slab, self.object.?) and (self.isStreamed() or self.source != null or isBodyIntact(miss));
             if (may_store and !self.publishMarker()) return self.restart(if (miss.store_attempts < attempts_max) null else "too-many-fills");
             if (!self.isStreamed()) return self.publishComplete(may_store);
             self.openForReaders(may_store);
@@ -151,15 +160,6 @@ pub const CacheFill = struct {
 
     fn condition(self: *const CacheFill) Precondition {
         return if (self.source == null) noPurgeSince(self.miss) else noPurgeOfStale(self.miss);
-    }
-
-    /// Whether the complete body has the length and the digest that the origin stated.
-    fn isIntact(self: *const CacheFill) bool {
-        if (self.miss.body.verifier) |verifier| if (!verifier.matches()) {
-            control_plane.notify(self.miss, "digest-mismatch", @tagName(verifier.hash));
-            return false;
-        };
-        return self.source != null or !self.miss.fetch.?.reading.has_extra_bytes;
     }
 
     fn isStreamed(self: *const CacheFill) bool {
@@ -247,7 +247,7 @@ pub const CacheFill = struct {
         self.respond(object);
         if (!is_stored) report.recordBrokenBody(self.miss, self.miss.primaryKey());
         slab.unpin(object);
-        self.miss.finish();
+        self.miss.finishUnlessSliced();
     }
 
     /// Add the fill to the table of active fills. Returns false if that is full.
@@ -302,7 +302,7 @@ pub const CacheFill = struct {
     fn publishStreamed(self: *CacheFill) void {
         const slab = self.miss.loop().slab;
         const object = self.object.?;
-        if (self.isIntact() and fill.publishIf(slab, object, self.compacted, self.condition())) {
+        if (isBodyIntact(self.miss) and fill.publishIf(slab, object, self.compacted, self.condition())) {
             slab.unpin(self.compacted orelse object);
             self.compacted = null;
         } else {

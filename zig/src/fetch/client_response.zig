@@ -15,6 +15,7 @@ const background = @import("background.zig");
 const cache_entry = @import("cache_entry.zig");
 const report = @import("report.zig");
 const staleness_budget = @import("staleness_budget.zig");
+const slices = @import("slices/slices.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -22,6 +23,7 @@ const Miss = @import("miss.zig").Miss;
 const Object = object_of.Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
+const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Spec = @import("../slab/fill.zig").Spec;
 
 /// Well below the size of a thread's output buffer.
@@ -63,7 +65,7 @@ fn describeSource(miss: *const Miss, scratch: *Scratch, outcome: Outcome) Scratc
 /// Create the command for a response that is about to be stored. `headers` may have lines that are only
 /// for this client.
 pub fn headOfStored(miss: *Miss, scratch: *Scratch, outcome: Outcome, headers: Headers, spec: *const Spec) Handover!*Command {
-    return conditionalHead(miss, scratch, outcome, .{ .status = spec.status, .headers = headers, .born_s = spec.born, .length = knownLength(spec.body_length) }, "; stored");
+    return conditionalHead(miss, scratch, outcome, .{ .status = spec.status, .headers = headers, .born_s = spec.born, .length = if (miss.slices.layout) |layout| layout.total_bytes else knownLength(spec.body_length) }, "; stored");
 }
 
 /// Like `head`, with Age, and after applying the client's preconditions and ranges. The command's offset
@@ -110,13 +112,18 @@ pub const CachedOptions = struct {
 pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: CachedOptions) Handover!void {
     if (!miss.hasClient()) return miss.finish();
     const loop = miss.loop();
-    const command = try headOfCached(miss, scratch, object, knownLength(object.bodyLength()), options);
+    const length = knownLength(slices.completeLength(object));
+    var command = try headOfCached(miss, scratch, object, length, options);
+    if (options.outcome == .HIT and slices.lacksFirstSlice(miss, object, command)) {
+        command.destroy();
+        miss.forward = .partial;
+        command = try headOfCached(miss, scratch, object, length, .{ .outcome = .MISS });
+    } else types.bump(&loop.stats.hits_native, 1);
     attachBody(miss, command, object);
     if (object.state() == .live) loop.slab.touch(object);
-    types.bump(&loop.stats.hits_native, 1);
     report.recordLocalResponse(miss, command, options.reason);
-    miss.finish();
     sendWithBody(miss, command);
+    miss.finishUnlessSliced();
 }
 
 /// Create the command that serves a stored object. `length` is that of the complete representation.
@@ -130,7 +137,7 @@ pub fn headOfCached(miss: *Miss, scratch: *Scratch, object: *Object, length: ?u6
             if (std.mem.eql(u8, detail, "fresh")) "" else try scratch.concat(&.{ "; detail=", detail }),
         }),
         .COLLAPSED => "; collapsed",
-        else => "; stored",
+        else => if (miss.forward == .partial) "; stored; detail=slice" else "; stored",
     };
     const stored = reply_of.Stored{ .status = object.status(), .headers = try cache_entry.readHeaders(scratch, object), .born_s = object.born(), .length = length };
     return conditionalHead(miss, scratch, if (is_prefetched) .PREFETCHED else options.outcome, stored, parameter);
@@ -144,7 +151,8 @@ fn attachBody(miss: *const Miss, command: *Command, object: *Object) void {
 }
 
 /// Execute a command from `conditionalHead` that has its object.
-fn sendWithBody(miss: *const Miss, command: *Command) void {
+fn sendWithBody(miss: *Miss, command: *Command) void {
+    if (SliceLayout.of(command.object.?) != null) return slices.respond(miss, command);
     if (miss.multipart.len == 0) return miss.execute(command);
     const object = command.object.?;
     defer miss.loop().slab.unpin(object);

@@ -23,6 +23,7 @@ const staleness_budget = @import("staleness_budget.zig");
 const verification = @import("verification.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
+const slices = @import("slices/slices.zig");
 const Handover = @import("miss.zig").Handover;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
@@ -65,7 +66,6 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     const found, const decision = try findAndDecide(miss, scratch);
     const stale = if (decision.action == .fetch) null else found.object;
     if (stale) |object| {
-        if (object.flags() & object_of.flag_needs_python != 0 and found.meta.complete_length != 0) return error.Unsupported;
         if (try verification.mustWait(miss, object)) return .handled;
     }
     if (miss.is_background) {
@@ -84,8 +84,6 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     miss.reason = decision.reason;
     miss.may_collapse = decision.may_collapse or miss.is_background;
     if (!miss.is_background) {
-        // A range miss is fetched in slices.
-        if (miss.request.message.headers.has("range")) return error.Unsupported;
     }
     if (stale) |object| if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
     return collapse(miss, scratch, &found, stale);
@@ -96,6 +94,7 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     const loop = miss.loop();
     const locks = &loop.shared.cache_locks;
     try collapsing.setKey(miss, scratch);
+    try slices.plan(miss, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed) miss.collapsing.result.failed else null;
     if (miss.may_collapse and shared_failure == null) {
         try checkOwnership(miss, stale != null);
@@ -263,6 +262,7 @@ fn isInLanguage(scratch: *Scratch, found: *const Found, request: Request) Scratc
 /// Return the fill or else the object with exactly this key. One with unreadable metadata is removed.
 pub fn findKey(miss: *const Miss, scratch: *Scratch, key: []const u8, scope: Scope) Scratch.Error!Found {
     const object = findObject(miss, key, scope) orelse return .{ .scope = scope };
+    if (!slices.isUsable(miss, object)) return .{ .scope = scope };
     if (object.meta().len == 0) return .{ .scope = scope, .object = object };
     if (try metadata.decode(scratch, object.meta())) |meta| return .{ .scope = scope, .object = object, .meta = meta };
     catalog.delete(miss.loop().slab, key) catch {};

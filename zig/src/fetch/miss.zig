@@ -22,6 +22,7 @@ const report = @import("report.zig");
 const image_of = @import("image.zig");
 const collapsing = @import("collapsing.zig");
 const staleness_budget = @import("staleness_budget.zig");
+const slices_of = @import("slices/slices.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -74,6 +75,9 @@ pub const Context = struct {
     compressing: List = .{},
     /// Misses whose fill is in the thread pool, oldest first.
     writing: List = .{},
+    /// Misses that hold or await a slice lock, and `SliceLocks.wake_count` when they were last checked.
+    slice_waiting: List = .{},
+    seen_slice_wake_count: u64 = 0,
     samplers: report.Samplers = .{},
     staleness_sampler: staleness_budget.Sampler = .{},
     scratch_buffer: memory.Region,
@@ -106,6 +110,8 @@ pub const Stage = enum {
     filling,
     /// Streaming a response that is not stored.
     passing,
+    /// Sending a sliced file. Each request for missing slices returns to `fetching`.
+    slicing,
     finished,
 };
 
@@ -174,6 +180,7 @@ pub const Miss = struct {
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
     fill: ?*CacheFill = null,
+    slices: slices_of.State = .{},
     /// The reason code if a cacheable response could not be stored, and the number of failed attempts.
     store_refusal: ?[]const u8 = null,
     store_attempts: u8 = 0,
@@ -216,6 +223,7 @@ pub const Miss = struct {
         staleness_budget.finish(self);
         background.finish(self);
         self.endFill();
+        self.slices.reset();
         self.invalidation.detach();
         self.releaseLock(.cancelled);
         collapsing.stopWaiting(self);
@@ -227,6 +235,16 @@ pub const Miss = struct {
         self.verification.cancel();
         if (self.attempts) |*attempts| attempts.cancel();
         self.stopUsingCache();
+    }
+
+    /// Finish after a complete object has been sent, unless it was a manifest whose slices follow.
+    pub fn finishUnlessSliced(self: *Miss) void {
+        if (self.stage == .slicing) self.endFill() else self.finish();
+    }
+
+    /// Whether other requests may be reading what this miss writes, so that it outlives its client.
+    pub fn isStoring(self: *const Miss) bool {
+        return self.stage == .filling or self.stage == .slicing;
     }
 
     /// Record that this miss will neither read nor write the cache any more.

@@ -17,9 +17,11 @@ const failure = @import("failure.zig");
 const background = @import("background.zig");
 const long_lived = @import("long_lived.zig");
 const upload = @import("upload.zig");
+const slices = @import("slices/slices.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
+const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
 const Route = @import("../rules/fetch_settings.zig").Route;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -71,6 +73,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
     const method = miss.origin_request.method;
     miss.attempts = .{
         .set = set,
+        .avoided = slices.avoidedOrigins(miss, set),
         .full = admission.findFullMembers(miss, set),
         .key = miss.primaryKey(),
         .is_retryable = !snapshot.request.hasBody() and http.indexOf(&idempotent_methods, method) != null,
@@ -135,29 +138,33 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Handover!Headers {
         const meta = try lookup.readMetadata(scratch, stale);
         if (request_plan.maySendValidators(&meta, miss.snapshot.settings.rules_digest)) validators = try validation.preconditions(scratch, try .parse(scratch, stale.headers()), @intCast(miss.loop().wall_s));
         miss.is_conditional = validators.lines.len > 0;
-        // Request the stored coding, or the origin would validate another representation.
-        for (meta.vary_values, meta.vary_names[0..meta.vary_values.len]) |value, name| {
-            if (std.mem.eql(u8, name, vary.accept_encoding)) headers = try headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value orelse break });
-        }
+        headers = try withStoredCoding(scratch, headers, &meta);
     }
     if (miss.may_collapse or miss.is_conditional) headers = try headers.without(scratch, .{client_conditionals});
-    return headers.extend(scratch, validators.lines);
+    return slices.addRange(miss, scratch, try headers.extend(scratch, validators.lines));
+}
+
+/// Request the content coding of a stored response, or the origin would select another representation.
+pub fn withStoredCoding(scratch: *Scratch, headers: Headers, meta: *const Metadata) Scratch.Error!Headers {
+    const index = http.indexOf(meta.vary_names[0..meta.vary_values.len], vary.accept_encoding) orelse return headers;
+    return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = meta.vary_values[index] orelse return headers });
 }
 
 fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
     const snapshot = miss.snapshot;
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.may_collapse) "GET" else miss.request.method;
+    const is_cached = miss.uses_cache or miss.slices.transfer != null;
     var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, try image.requestHeaders(miss, scratch, planned), .{
         .key = miss.primaryKey(),
         .client_address = if (miss.is_background) request_rules.anonymous_address else try clientAddress(miss, scratch),
-        .is_cached = miss.uses_cache,
+        .is_cached = is_cached,
         .is_behind_proxies = snapshot.settings.is_behind_proxies,
     });
     headers = try headers.without(scratch, .{http.staticNames(&.{"host"})});
     headers = try upload.addFraming(miss, scratch, method, headers);
     if (snapshot.request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
-    const target = try request_rules.target(scratch, snapshot.site, snapshot.decision, snapshot.request.target, miss.primaryKey(), snapshot.request.authority.slice(), miss.uses_cache);
+    const target = try request_rules.target(scratch, snapshot.site, snapshot.decision, snapshot.request.target, miss.primaryKey(), snapshot.request.authority.slice(), is_cached);
     miss.origin_request = .{
         .method = method,
         // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
@@ -168,7 +175,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
 }
 
 /// Move `miss.request` out of the working memory, because the response is evaluated in a later step.
-fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
+pub fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
     const request = &miss.request;
     const lines = try miss.arena.allocator().dupe(http.Header, request.message.headers.lines);
     for (lines) |*line| line.* = .{ .name = try miss.keep(line.name), .value = try miss.keep(line.value) };

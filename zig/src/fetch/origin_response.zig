@@ -25,6 +25,7 @@ const invalidation = @import("invalidation.zig");
 const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
+const slices = @import("slices/slices.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -32,7 +33,6 @@ const Lines = @import("../http/response_parser.zig").Lines;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
-const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Transformed = response_rules.Transformed;
 
 /// A cacheable body that arrives within this time and size is stored in one step. That is cheaper than
@@ -55,9 +55,10 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
     const head = &fetch.reading.head;
     const received = try Headers.parse(scratch, head.lines);
     if (head.status == 101) return long_lived.openTunnel(miss, scratch, try endToEndHeaders(miss, scratch, received));
-    if (needsPython(miss, received)) return error.Unsupported;
+    slices.correctStatus(miss, received);
     const stored: ?Headers = if (miss.stale) |stale| try cache_entry.readHeaders(scratch, stale) else null;
     var response = try applySiteRules(miss, scratch, received, stored);
+    if (miss.slices.transfer) |transfer| return transfer.onResponse(scratch, response.evaluated);
     try image.adaptResponse(miss, scratch, &response, stored);
     if (!miss.uses_cache or miss.forward == .method) return invalidateAndPass(miss, scratch, &response);
     if (!background.acceptsStatus(miss, head.status)) return pass(miss, scratch, &response, background.rejected_reason, false);
@@ -66,6 +67,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
     if (head.status == 304) return pass(miss, scratch, &response, "client-precondition", false);
     if (std.mem.eql(u8, miss.origin_request.method, "HEAD")) return applyHead(miss, scratch, &response, stored);
 
+    try slices.interpret(miss, scratch, &response);
     var outcome = try evaluate(miss, scratch, &response);
     // Set-Cookie stays stripped only if other clients can be served from the response.
     if (response.unstripped != null and outcome == .store and !isReusable(miss, &outcome.store.entry)) {
@@ -76,15 +78,6 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
         .store => |*decided| if (try image.convert(miss, scratch, &response, &decided.entry) and !startBuffering(miss)) try store(miss, scratch, &response, &decided.entry, decided.reason),
         .pass => |reason| try passUncacheable(miss, scratch, &response, reason.code()),
     }
-}
-
-/// Whether the response needs slices, the limit on live streams or stale-if-error.
-fn needsPython(miss: *const Miss, received: Headers) bool {
-    const head = &miss.fetch.?.reading.head;
-    if (head.status == 200 and received.has("content-range")) return true;
-    if (!miss.uses_cache) return false;
-    if (head.status == 206 or head.status == 416 or (head.content_length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return true;
-    return false;
 }
 
 /// Return the headers without those of the origin's hop, and with Via, Date and the site's own URLs.
@@ -125,7 +118,7 @@ fn describe(miss: *const Miss, response: *const Transformed) caching.Response {
     // Use whole elapsed seconds. Two readings of a seconds clock would add one across each tick.
     const elapsed_s = (loop.now_us -| fetch.started_us) / std.time.us_per_s;
     return .{
-        .status = fetch.reading.head.status,
+        .status = if (miss.slices.content != null) 200 else fetch.reading.head.status,
         .headers = response.evaluated,
         .request_time_s = @intCast(loop.wall_s -| elapsed_s),
         .response_time_s = @intCast(loop.wall_s),
@@ -151,7 +144,7 @@ fn isForOneClient(miss: *const Miss, scratch: *Scratch, response: Headers, store
 fn startBuffering(miss: *Miss) bool {
     const fetch = miss.fetch.?;
     if (miss.stage == .buffering or fetch.phase == .done or fetch.phase == .failed or (fetch.reading.head.content_length orelse 0) > buffered_bytes_max) return false;
-    if (miss.loop().shared.buffer_budget.isUnderPressure()) return false;
+    if (miss.slices.layout != null or miss.loop().shared.buffer_budget.isUnderPressure()) return false;
     miss.stage = .buffering;
     fetch.window = buffered_bytes_max + 1;
     fetch.setAlarm(buffer_timeout_ms);
@@ -162,6 +155,7 @@ fn startBuffering(miss: *Miss) bool {
 /// Forward a response that is not stored. With `is_hit_for_miss`, requests for its key stop collapsing.
 fn pass(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8, is_hit_for_miss: bool) Handover!void {
     if (miss.is_background) return background.reject(miss);
+    if (try slices.tryRefetch(miss, scratch, response.headers)) return;
     if (is_hit_for_miss) miss.loop().shared.cache_locks.rememberUncacheable(miss.lock_key, miss.loop().now_ms);
     try passthrough.begin(miss, scratch, response, reason);
 }
@@ -192,11 +186,11 @@ fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *c
     hinted.headers = try entry.headers.extend(scratch, hint_lines);
     var objects = try cache_entry.create(miss, scratch, describe(miss, response), &hinted);
     if (objects.rejection) |rejection| return passUncacheable(miss, scratch, response, rejection);
-    try miss.body.open(miss, response.body);
-    if (response.body != .replaced) try miss.body.verifyDigest(miss, scratch);
+    try miss.body.open(miss, if (miss.slices.layout != null) .{ .replaced = "" } else response.body);
+    if (response.body != .replaced and miss.slices.layout == null) try miss.body.verifyDigest(miss, scratch);
     objects.response.body_length = miss.body.length orelse types.length_unknown;
     if ((miss.body.length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return passUncacheable(miss, scratch, response, "too-large");
-    const head = try client_response.headOfStored(miss, scratch, .MISS, try (try response.forClient(scratch)).extend(scratch, hint_lines), &objects.response);
+    const head = try client_response.headOfStored(miss, scratch, .MISS, try slices.ofCompleteFile(miss, scratch, try (try response.forClient(scratch)).extend(scratch, hint_lines)), &objects.response);
     try cache_fill.begin(miss, &objects, null, head, reason.code());
 }
 
@@ -225,7 +219,7 @@ fn applyHead(miss: *Miss, scratch: *Scratch, response: *const Transformed, store
         return pass(miss, scratch, response, if (outcome == .store) "head-miss" else outcome.pass.code(), false);
     };
     if (!is_ok or stale.status() != 200) return pass(miss, scratch, response, "method", false);
-    if (validation.matchesHead(stored.?, completeLength(stale), response.evaluated)) return update(miss, scratch, response, stored.?, "head");
+    if (validation.matchesHead(stored.?, slices.completeLength(stale), response.evaluated)) return update(miss, scratch, response, stored.?, "head");
     if (!miss.request.message.isPersonal()) deleteStale(miss);
     try pass(miss, scratch, response, "head-mismatch", false);
 }
@@ -262,17 +256,13 @@ fn headOfRevalidated(miss: *Miss, scratch: *Scratch, response: *const Transforme
     const stale = miss.stale.?;
     const cookies = (try response.headers.only(scratch, .{set_cookie})).lines;
     const headers = if (cookies.len == 0) stored else try (try stored.without(scratch, .{set_cookie})).extend(scratch, cookies);
-    return client_response.conditionalHead(miss, scratch, .REVALIDATED, .{ .status = stale.status(), .headers = headers, .born_s = born_s, .length = completeLength(stale) }, "; stored");
+    return client_response.conditionalHead(miss, scratch, .REVALIDATED, .{ .status = stale.status(), .headers = headers, .born_s = born_s, .length = slices.completeLength(stale) }, "; stored");
 }
 
 fn sendRevalidated(miss: *Miss, head: *Command, reason: []const u8) void {
     miss.loop().slab.markRevalidated(miss.stale.?);
     client_response.sendStored(miss, head, miss.stale.?, reason);
-    miss.finish();
-}
-
-fn completeLength(object: *Object) u64 {
-    return if (SliceLayout.of(object)) |layout| layout.total_bytes else object.bodyLength();
+    miss.finishUnlessSliced();
 }
 
 // ---------------------------------------------------------------- requests that bypass the cache

@@ -23,6 +23,7 @@ const failure = @import("failure.zig");
 const staleness_budget = @import("staleness_budget.zig");
 const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
+const slices = @import("slices/slices.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = miss_of.Handover;
@@ -43,6 +44,7 @@ fn runPhase(miss: *Miss) Handover!void {
             if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, &scratch);
             if (collapsing.keepsWaiting(miss)) return;
             try origin_request.prepare(miss, &scratch);
+            if (slices.tryResumeHit(miss)) return;
             const plan = try lookup.plan(miss, &scratch);
             if (plan != .handled and !try client_limit.tryEnter(miss)) return failure.reject(miss, &scratch, 429, "rate-limited");
             switch (plan) {
@@ -53,6 +55,7 @@ fn runPhase(miss: *Miss) Handover!void {
         },
         .fetching, .buffering => {
             admission.recordHead(miss);
+            if (miss.slices.transfer) |transfer| _ = try transfer.send();
             try client_response.sendInterim(miss, &scratch);
             if (origin_request.hasFailed(miss)) return origin_request.retry(miss, &scratch, onFetchProgress);
             if (miss.fetch.?.hasHead() and try failure.tryReplaceError(miss, &scratch)) return;
@@ -60,6 +63,7 @@ fn runPhase(miss: *Miss) Handover!void {
         },
         .filling => try miss.fill.?.advance(),
         .passing => passthrough.advance(miss),
+        .slicing => try miss.slices.transfer.?.advance(),
         .finished => {},
     }
 }
@@ -85,7 +89,7 @@ pub fn advance(miss: *Miss) void {
 
 /// Whether the client has just left. Then its CLOSED event decides what happens.
 fn isClosing(miss: *const Miss) bool {
-    return miss.exchange != null and !miss.hasClient() and miss.stage != .filling;
+    return miss.exchange != null and !miss.hasClient() and !miss.isStoring();
 }
 
 /// Continue the miss that waits for this query, if it still does. It may be freed.
@@ -131,13 +135,13 @@ pub fn processEvents(context: *Context) void {
 fn consume(miss: *Miss, blob: *events.Blob) bool {
     switch (blob.event.kind) {
         types.EventKind.body => upload.receive(miss, blob),
-        types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss),
+        types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss) else if (miss.slices.transfer) |transfer| transfer.onWritable(),
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
-            if (miss.stage != .filling) if (miss.has_lock) collapsing.orphan(miss) else miss.finish();
+            if (!miss.isStoring()) if (miss.has_lock) collapsing.orphan(miss) else miss.finish();
             const is_handed_over = miss.is_handed_over;
             miss.exchange = null;
-            miss.destroyIfDone();
+            if (miss.stage == .slicing) advance(miss) else miss.destroyIfDone();
             if (is_handed_over) return false;
             blob.slot.release();
         },
@@ -151,6 +155,7 @@ fn consume(miss: *Miss, blob: *events.Blob) bool {
 /// Resume waiting requests and do a bounded amount of compression. Call once per iteration.
 pub fn runQueues(context: *Context) void {
     collapsing.wakeWaiters(context);
+    slices.resumeWaiting(context);
     runTimers(context);
     for (0..compression_steps_max) |_| {
         const miss = Miss.firstIn(&context.compressing) orelse break;

@@ -54,7 +54,8 @@ pub fn recordFailure(miss: *Miss, reason: []const u8, status: u16) void {
     if (weight > 0) send(miss, "fetch-failed", &.{ weight, @intFromPtr(miss.attempts.?.set), miss.attempts.?.index, status }, &.{reason});
 }
 
-fn endAttempt(miss: *Miss) void {
+/// Record that the origin has responded. Idempotent.
+pub fn endAttempt(miss: *Miss) void {
     const attempts = &(miss.attempts orelse return);
     if (!attempts.is_open) return;
     if (miss.fetch.?.isRefused()) attempts.cancel() else attempts.succeed(miss.loop().now_ms);

@@ -120,7 +120,7 @@ pub const Source = struct {
     }
 
     /// Replace the slice that has been sent with the next one. If that is missing, become a stream
-    /// for the remainder, which `Walk.handOver` requests from Python.
+    /// for the remainder, which a miss writes after `Walk.startMiss`.
     fn nextSlice(self: *Source, slab: *Slab) void {
         self.releaseDirectBuffer(slab);
         if (self.is_pinned) slab.unpin(self.object.?);

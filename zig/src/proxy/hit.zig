@@ -60,10 +60,9 @@ pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: 
         .python => {},
         .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return .served,
         .stale => {
-            const is_own = can_fetch and object.flags() & object_of.flag_needs_python == 0;
-            if (!is_own and mayRevalidate(loop, exchange, request, site, object)) return .stale;
+            if (!can_fetch and mayRevalidate(loop, exchange, request, site, object)) return .stale;
             if (serveHit(loop, exchange, request, object, hash, site, serial, true)) {
-                return if (is_own and loop.shared.leases.tryTake(object.hash, loop.now_ms)) .served_stale else .served;
+                return if (can_fetch and loop.shared.leases.tryTake(object.hash, loop.now_ms)) .served_stale else .served;
             }
         },
     };

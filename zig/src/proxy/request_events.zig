@@ -261,7 +261,7 @@ pub const BodyBuilder = struct {
 pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
     const source = &exchange.source;
     if (source.kind != .stream) return true;
-    if (source.walk) |walk| if (!walk.handOver(loop, exchange)) return false;
+    if (source.walk) |walk| if (!walk.startMiss(loop, exchange)) return false;
     if (!source.takeWritable()) return true;
     const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
     send(loop, exchange, blob);

@@ -3,12 +3,11 @@
 //! A range inside one slice is sent like a range of any other object. For a longer range, a `Walk`
 //! gives the body source one slice at a time, so a response pins only the manifest and one slice,
 //! however long it is. Later slices can therefore be evicted or purged before they are due. The
-//! response then continues on the slow path: Python fetches the missing bytes of the same version
-//! and writes the remainder of the body.
+//! response then continues as a miss, which fetches the missing bytes of the same version
+//! (fetch/slices/transfer.zig).
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
 const request_quota = @import("../shared/in_flight_request_limit.zig");
 const bodies = @import("../slab/body_disk_reads.zig");
 const purge = @import("../slab/purge.zig");
@@ -30,7 +29,7 @@ const checked_slices_max = 256;
 pub const Part = struct { object: *Object, first: u64, end: u64, walk: ?*Walk = null };
 
 /// Return the first part of the nonempty range [first, end) of a sliced object. Returns null if the
-/// request must go to Python, because a slice is missing or not verified yet. The caller must pass
+/// request must become a miss, because a slice is missing or not verified yet. The caller must pass
 /// a returned walk to the exchange's body source.
 pub fn open(
     loop: *LoopContext,
@@ -46,13 +45,13 @@ pub fn open(
     if (!cursor.areLaterSlicesStored(loop.slab)) return null;
     var part = cursor.take(loop.slab) orelse return null;
     if (cursor.isDone()) return part;
-    const walk: *Walk = @ptrCast(@alignCast(sys.malloc(@sizeOf(Walk)) orelse return null));
+    const settings = loop.sites.findHost(request.authority.slice()).fetch_settings.load(.acquire) orelse return null;
     const key = purge.primaryOf(manifest.key());
-    exchange.is_fast_path = false;
-    const event = events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key), true) orelse {
-        sys.free(walk);
-        return null;
-    };
+    const event = events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key), true) orelse return null;
+    defer if (part.walk == null) event.destroy();
+    event.attachSnapshot(loop, request, site, settings) catch return null;
+    const walk: *Walk = @ptrCast(@alignCast(sys.malloc(@sizeOf(Walk)) orelse return null));
+    exchange.is_fast_path = true;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     loop.slab.pin(manifest);
@@ -119,8 +118,8 @@ const Cursor = struct {
 /// State of a response that spans several slices. The body source owns it. It pins the manifest.
 pub const Walk = struct {
     cursor: Cursor,
-    /// The REQUEST event for `handOver`, created in advance because the request's bytes are not kept.
-    /// Null once Python has it.
+    /// The REQUEST event for `startMiss`, created in advance because the request's bytes are not kept.
+    /// Null once the miss has it.
     event: ?*events.Blob,
     quota_keys: request_quota.QuotaKeys,
 
@@ -130,16 +129,10 @@ pub const Walk = struct {
         sys.free(self);
     }
 
-    /// Ask Python for the remainder of the body, unless that has been done. Returns false if the
-    /// response must be aborted, because there is no memory or no free request slot.
-    pub fn handOver(self: *Walk, loop: *LoopContext, exchange: *Exchange) bool {
+    /// Start a miss for the rest of the body, unless that has been done. Returns false if the
+    /// response must be aborted, because there is no free request slot.
+    pub fn startMiss(self: *Walk, loop: *LoopContext, exchange: *Exchange) bool {
         const blob = self.event orelse return true;
-        const remainder: *types.Remainder = @ptrCast(@alignCast(sys.malloc(@sizeOf(types.Remainder)) orelse return false));
-        const cursor = &self.cursor;
-        remainder.* = .{ .manifest = loop.slab.handleOf(cursor.manifest), .offset = cursor.at, .length = cursor.end - cursor.at };
-        blob.attachPayload(std.mem.asBytes(remainder));
-        blob.event.flags |= types.EventFlag.remainder;
-        blob.event.status = @intCast(exchange.account.access.status);
         blob.event.serial = exchange.account.access.serial;
         exchange.slot = loop.shared.responding.take(self.quota_keys) orelse loop.shared.waiting.take(self.quota_keys) orelse return false;
         self.event = null;

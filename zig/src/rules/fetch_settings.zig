@@ -36,6 +36,10 @@ pub const FetchSettings = struct {
     has_speculation_rules: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
+    /// 0 disables slicing.
+    slice_bytes: u64,
+    /// Whether ranges without a strong validator may become slices of one file.
+    combines_without_validator: bool,
     /// Limit on the node's cache fills in progress.
     fills_max: u32,
     /// How many more background revalidations the site may start.

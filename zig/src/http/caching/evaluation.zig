@@ -57,7 +57,7 @@ pub const Outcome = union(enum) {
     store: struct { reason: types.Reason, entry: Entry },
 };
 
-/// Decide whether to store the response to a GET, and how. The caller must store a 206 as a byte range.
+/// Decide whether to store the response to a GET, and how.
 pub fn evaluate(scratch: *Scratch, request: Request, response: Response, policy: *const Policy) Scratch.Error!Outcome {
     const directives = try cache_control.ofResponse(scratch, response.headers, policy.targets);
     const decision = try decideStorability(scratch, request, response, &directives, policy);
@@ -128,7 +128,6 @@ fn decideStorability(scratch: *Scratch, request: Request, response: Response, di
         .has_request_no_store = policy.respects_request_directives and (try cache_control.ofRequest(scratch, request.headers)).has(.no_store),
         .stores_set_cookie = policy.stores_set_cookie,
         .stores_bad_request = policy.stores_bad_request,
-        .stores_partial_content = true,
     }, response.status, response.headers, directives);
     return if (decision.is_allowed and response.headers.has(cache_control.rule_header)) .allow(.ttl_rule) else decision;
 }

@@ -26,6 +26,11 @@ pub const Validators = struct {
         };
     }
 
+    /// Last-Modified is a strong validator if it is at least one second before Date (RFC 9110 section 8.8.2.2).
+    pub fn isDateStrong(self: Validators) bool {
+        return (self.date_s orelse return false) > (self.modified_s orelse return false);
+    }
+
     /// Whether a conditional request can be built from them.
     pub fn allowRevalidation(self: Validators) bool {
         return self.etag != null or self.modified_s != null;
@@ -49,10 +54,7 @@ pub fn applicableRange(request: anytype, stored: Validators, now_s: i64) ?[]cons
     if (!request.has("if-range")) return range;
     const condition = request.single("if-range") orelse return null;
     if (stored.etag != null and entity_tag.areStronglyEqual(condition, stored.etag.?)) return range;
-    const modified_s = stored.modified_s orelse return null;
-    // Last-Modified is a strong validator if it is at least one second before Date (section 8.8.2.2).
-    const is_strong = (stored.date_s orelse return null) > modified_s;
-    return if (is_strong and date.parseSigned(condition, now_s) == modified_s) range else null;
+    return if (stored.isDateStrong() and date.parseSigned(condition, now_s) == stored.modified_s) range else null;
 }
 
 const representation_metadata = http.staticNames(&.{

@@ -1,0 +1,72 @@
+//! One version of a sliced file: its manifest and the slices that are cached.
+
+const std = @import("std");
+const object_of = @import("../../arena/object_layout.zig");
+const catalog = @import("../../slab/object_registration.zig");
+const slice_layout = @import("../../slab/slice_layout.zig");
+const origin_set = @import("../../upstream/origin_set.zig");
+const Layout = slice_layout.Layout;
+const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
+const Object = object_of.Object;
+const Span = @import("../../http/caching/range.zig").Span;
+
+/// Return a manifest nonce that also records which member of the origin set has this version.
+pub fn makeNonce(counter: u64, member_index: u6) u64 {
+    return (counter *% origin_set.members_max | member_index) & std.math.maxInt(u63);
+}
+
+/// Return the origins to avoid for a version: all except its source and those of a preferred tier.
+pub fn otherOrigins(set: *const origin_set.OriginSet, nonce: u64) origin_set.Mask {
+    const source = nonce % origin_set.members_max;
+    if (source >= set.members.len) return 0;
+    var others: origin_set.Mask = 0;
+    for (set.members, 0..) |*member, index| {
+        if (index != source and member.tier >= set.members[source].tier) others |= @as(origin_set.Mask, 1) << @intCast(index);
+    }
+    return others;
+}
+
+pub const File = struct {
+    loop: *LoopContext,
+    /// Pinned. It may have been purged or replaced since.
+    manifest: *Object,
+    layout: Layout,
+
+    pub fn numberAt(self: File, position: u64) u64 {
+        return position / self.layout.slice_bytes;
+    }
+
+    pub fn spanOf(self: File, number: u64) Span {
+        return .{ .offset = number * self.layout.slice_bytes, .length = slice_layout.lengthOf(number, self.layout.slice_bytes, self.layout.total_bytes) };
+    }
+
+    pub fn writeKey(self: File, number: u64, out: *[object_of.key_bytes_max]u8) ?[]const u8 {
+        return slice_layout.writeKey(self.manifest.key(), self.layout.nonce, number, out);
+    }
+
+    /// Return a slice that is stored or being filled. It is valid in this iteration.
+    pub fn find(self: File, number: u64) ?*Object {
+        const slab = self.loop.slab;
+        var buffer: [object_of.key_bytes_max]u8 = undefined;
+        const key = self.writeKey(number, &buffer) orelse return null;
+        // A fill is indexed before it is unlisted, so this order cannot miss it.
+        const fill = self.loop.shared.active_fills.find(slab, &self.loop.shared.purge_history, slab.hashKey(key), key);
+        if (fill) |pinned| slab.unpin(pinned);
+        const slice = self.layout.find(slab, self.manifest, number) orelse return fill;
+        return if (slice.isDamaged()) fill else slice;
+    }
+
+    /// Whether new requests still find this version.
+    pub fn isCurrent(self: File) bool {
+        const key = self.manifest.key();
+        const present = self.loop.slab.find(self.loop.slab.hashKey(key), key) orelse return false;
+        return (Layout.of(present) orelse return false).nonce == self.layout.nonce;
+    }
+
+    /// Delete the manifest, which makes the slices unreachable. Returns false if it was gone already.
+    pub fn remove(self: File) bool {
+        if (!self.isCurrent()) return false;
+        catalog.delete(self.loop.slab, self.manifest.key()) catch return false;
+        return true;
+    }
+};

@@ -1,0 +1,96 @@
+//! Writes one slice to the slab, where other requests can read it while it arrives.
+//!
+//! A purge cannot race with it: a slice is reachable only through the nonce of its manifest.
+
+const std = @import("std");
+const types = @import("../../shared/abi_types.zig");
+const metadata = @import("../../http/caching/metadata.zig");
+const object_of = @import("../../arena/object_layout.zig");
+const fill = @import("../../slab/fill.zig");
+const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
+const File = @import("file.zig").File;
+const Object = object_of.Object;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Slot = @import("../../shared/active_fills.zig").Slot;
+
+const allocator = std.heap.c_allocator;
+
+pub const WriteError = fill.BeginError || fill.BufferError;
+
+pub const SliceFill = struct {
+    file: File,
+    number: u64,
+    meta: []const u8,
+    /// Has the writer's pin. Null until the first `write`.
+    object: ?*Object = null,
+    slot: ?*Slot = null,
+
+    /// Returns null if the node's limits on fills are reached.
+    pub fn init(scratch: *Scratch, file: File, number: u64, tags: []const []const u8, fills_max: u32) error{OutOfMemory}!?SliceFill {
+        const shared = file.loop.shared;
+        const span = file.spanOf(number);
+        if (shared.active_fills.count.load(.monotonic) >= fills_max) return null;
+        const encoded = try metadata.encode(scratch, &.{ .tags = tags, .part_offset = span.offset, .complete_length = file.layout.total_bytes });
+        const meta = try allocator.dupe(u8, encoded orelse return null);
+        if (!shared.active_fills.charge(file.loop.slab, 0, span.length)) {
+            allocator.free(meta);
+            return null;
+        }
+        _ = shared.background_count.fetchAdd(1, .seq_cst);
+        return .{ .file = file, .number = number, .meta = meta };
+    }
+
+    pub fn filled(self: *const SliceFill) u64 {
+        return (self.object orelse return 0).filled();
+    }
+
+    /// Append `bytes`, and advance them past what was written. May run in the thread pool.
+    pub fn write(self: *SliceFill, bytes: *[]const u8, blocking: Blocking) WriteError!void {
+        const slab = self.file.loop.slab;
+        if (self.object == null) {
+            var key: [object_of.key_bytes_max]u8 = undefined;
+            self.object = try fill.begin(slab, &.{
+                .key = self.file.writeKey(self.number, &key) orelse return error.TooLarge,
+                .status = 206,
+                .meta = self.meta,
+                .body_length = self.file.spanOf(self.number).length,
+                .born = self.file.manifest.born(),
+                // Only the manifest expires.
+                .expires = types.time_never,
+                .flags = object_of.flag_needs_python | (self.file.manifest.flags() & object_of.flag_tagged),
+            }, blocking);
+        }
+        try fill.write(slab, self.object.?, bytes, blocking);
+    }
+
+    /// Let other requests read what has been written.
+    pub fn notifyReaders(self: *SliceFill) void {
+        const loop = self.file.loop;
+        const handle = loop.slab.handleOf(self.object.?);
+        if (self.slot != null) return loop.shared.notifyFill(handle);
+        self.slot = loop.shared.active_fills.add(loop.slab, self.object.?);
+        const slot = self.slot orelse return;
+        slot.purge_sequence.store(loop.shared.purge_history.sequence.load(.seq_cst), .seq_cst);
+        slot.readable.store(handle, .release);
+    }
+
+    /// Publish or abort the slice, and release everything.
+    pub fn end(self: *SliceFill, result: enum { publish, abort }) void {
+        const loop = self.file.loop;
+        if (self.object) |object| {
+            const handle = loop.slab.handleOf(object);
+            if (result == .publish and self.publish(object)) loop.slab.unpin(object) else fill.abort(loop.slab, object) catch {};
+            if (self.slot) |slot| loop.shared.active_fills.remove(slot, handle);
+            loop.shared.notifyFill(handle);
+        }
+        _ = loop.shared.active_fills.charge(loop.slab, self.file.spanOf(self.number).length, 0);
+        _ = loop.shared.background_count.fetchSub(1, .seq_cst);
+        allocator.free(self.meta);
+    }
+
+    fn publish(self: *SliceFill, object: *Object) bool {
+        const slab = self.file.loop.slab;
+        if (self.file.isCurrent()) _ = fill.publish(slab, object, null) catch return false else fill.completeUnindexed(slab, object) catch return false;
+        return true;
+    }
+};

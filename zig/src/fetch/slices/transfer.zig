@@ -1,0 +1,586 @@
+//! Sends a response from the slices of a file, and fetches those that are missing.
+//!
+//! A transfer alternates between two steps. `send` queues cached bytes for the client, by reference.
+//! `receive` finds the next gap within the read-ahead window and fills it. One origin request covers
+//! everything from the first gap to the end of the range, and its body is read only as slices are
+//! needed. A download therefore costs one request, and a client that leaves wastes little.
+//!
+//! A transfer holds the lock of the slice with which its origin response continues. Other
+//! requests for that slice wait for the lock, which makes the holder read on even if its own client
+//! is slow or has left.
+
+const std = @import("std");
+const types = @import("../../shared/abi_types.zig");
+const bodies = @import("../../slab/body_disk_reads.zig");
+const quarantine = @import("../../slab/maintenance/corruption_check.zig");
+const request_rules = @import("../../rules/origin/request.zig");
+const cache_fill = @import("../cache_fill.zig");
+const client_limit = @import("../client_limit.zig");
+const failure = @import("../failure.zig");
+const lookup = @import("../lookup.zig");
+const origin_request = @import("../origin_request.zig");
+const phases = @import("../phases.zig");
+const report = @import("../report.zig");
+const range_fetch = @import("range_fetch.zig");
+const slice_fill = @import("slice_fill.zig");
+const slices = @import("slices.zig");
+const Command = @import("../../shared/python_command.zig").Command;
+const File = @import("file.zig").File;
+const Handover = @import("../miss.zig").Handover;
+const Headers = @import("../../http/headers.zig").Headers;
+const Job = @import("../../shared/thread_pool.zig").Job;
+const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Part = @import("../../http/caching/reply.zig").Part;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
+const Span = @import("../../http/caching/range.zig").Span;
+
+/// The read-ahead is one slice plus what the client has received, up to this limit. A client that
+/// leaves has then cost the origin at most about twice what it got.
+const read_ahead_bytes_max = 16 << 20;
+/// Discarding more than this from an open response takes longer than a new request.
+const skip_bytes_max = 4 << 20;
+/// Slices that are looked up before the headers of a 200 are sent.
+const checked_slices_max = 256;
+/// Bytes queued in one event loop iteration, which bounds the delay to other clients.
+const burst_bytes_max = 4 << 20;
+/// Consecutive origin responses that may break without yielding a slice.
+const broken_responses_max = 2;
+
+/// How long a 206 whose first slice is cached waits for the origin to confirm the version.
+const head_wait_ms = 500;
+/// How long a client waits for another request to begin a slice, as nginx's `proxy_cache_lock_timeout`.
+const lock_timeout_ms = 5000;
+/// Retries pause at random, or two clients that need different servers could keep getting each other's.
+const retry_pause_ms_max = 20;
+/// How long an origin response stays paused for the client. Most servers time out after that.
+const pause_ms_max = 60_000;
+/// The limit if the client no longer needs the response, or other requests need its connection.
+const linger_ms = 1500;
+/// How long one slice may take to arrive after the client has left.
+const unread_fill_ms_max = 30_000;
+const poll_interval_ms = 500;
+
+/// A missing slice, and the bytes that the client needs from it to the end of its range.
+const Gap = struct { number: u64, at: u64, end: u64 };
+
+pub const Transfer = struct {
+    miss: *Miss,
+    file: File,
+    /// Whether `start` has run and set the next two fields.
+    has_started: bool = false,
+    version: range_fetch.Version = undefined,
+    tags: []const []const u8 = &.{},
+
+    /// The response head, until the origin has confirmed that it still has the version.
+    head: ?*Command,
+    /// The gap whose response confirms that.
+    first_gap: ?Gap = null,
+    /// What has not been queued for the client yet.
+    parts: []Part = &.{},
+    started_ms: u64,
+    burst: struct { iteration_us: u64 = 0, bytes: u64 = 0 } = .{},
+
+    read_ahead_bytes: u64 = 0,
+    /// The read-ahead has found all slices of the current part before this one.
+    checked_number: u64 = 0,
+    /// How much more this response may store, so that one download cannot flush the cache.
+    budget_bytes: u64,
+    /// Set after a failure. The next request is then sent only when the client needs its bytes.
+    is_read_ahead_paused: bool = false,
+    broken_count: u8 = 0,
+
+    /// The request in progress, or the one to repeat at `retry_at_ms`.
+    request: ?range_fetch.RangeRequest = null,
+    retry_at_ms: u64 = 0,
+    stream: ?range_fetch.Stream = null,
+    /// When the stream last began or ended a slice, or was needed by the client.
+    used_ms: u64,
+    fill: ?slice_fill.SliceFill = null,
+    /// Another request's lock, and since when the client has been stalled by it.
+    awaited: ?SliceLock = null,
+    stalled_since_ms: ?u64 = null,
+
+    /// Writes `unwritten` to the fill, or else verifies `verified`.
+    job: Job = undefined,
+    unwritten: []const u8 = "",
+    write_result: ?slice_fill.WriteError!void = null,
+    /// The slice that was last verified in the thread pool. Pinned.
+    verified: ?*Object = null,
+
+    fn start(self: *Transfer, scratch: *Scratch) Handover!void {
+        const miss = self.miss;
+        const manifest = self.file.manifest;
+        const meta = try lookup.readMetadata(scratch, manifest);
+        self.has_started = true;
+        self.tags = try miss.keepAll(meta.tags);
+        self.version = .of(try .parse(scratch, manifest.headers()), self.file.layout.total_bytes, miss.loop().wall_s);
+        self.version.validator = try miss.keep(self.version.validator);
+        // Slices serve all clients, so nothing that is specific to this one may affect them.
+        miss.request.message.headers = try origin_request.withStoredCoding(scratch, miss.request.message.headers, &meta);
+        miss.request = try request_rules.anonymize(scratch, miss.request, meta.vary_names);
+        try origin_request.keepRequest(miss);
+        // The open fetch has a body if the manifest was made from it.
+        if (std.meta.eql(miss.slices.layout, self.file.layout)) {
+            const span = miss.slices.content.?.span;
+            try self.openStream(scratch, span);
+            const number = self.file.numberAt(span.offset);
+            if (self.canStore(number) and self.file.find(number) == null) try self.beginFill(scratch, number) else self.setLock(null);
+        } else self.closeStream();
+        if (self.head != null) self.first_gap = self.findFirstGap();
+    }
+
+    /// No job may be running.
+    pub fn deinit(self: *Transfer) void {
+        const slab = self.file.loop.slab;
+        if (self.fill) |*fill| fill.end(.abort);
+        if (self.head) |head| head.destroy();
+        if (self.verified) |slice| slab.unpin(slice);
+        slab.unpin(self.file.manifest);
+    }
+
+    /// Do as much as possible without waiting.
+    pub fn advance(self: *Transfer) Handover!void {
+        const miss = self.miss;
+        if (self.isSuspended()) return;
+        miss.dequeue();
+        var scratch = miss.context.scratch();
+        if (!self.has_started) try self.start(&scratch);
+        while (true) {
+            const has_sent = try self.send();
+            if (self.isSuspended()) return;
+            scratch = miss.context.scratch();
+            const has_received = try self.receive(&scratch);
+            if (self.isSuspended()) return;
+            if (!has_sent and !has_received) return self.sleep();
+        }
+    }
+
+    /// Continue after the client has drained most of its queue. The miss may be freed.
+    pub fn onWritable(self: *Transfer) void {
+        if (self.miss.stage == .slicing) return phases.advance(self.miss);
+        _ = self.send() catch self.abort();
+    }
+
+    /// Whether a sleeping transfer has work because of a slice lock.
+    pub fn isWoken(self: *const Transfer) bool {
+        if (self.awaited) |lock| if (!lock.isAwaited()) return true;
+        return self.fill == null and self.isFollowed();
+    }
+
+    /// Whether the miss is in the thread pool or in another stage, or has ended this transfer.
+    fn isSuspended(self: *const Transfer) bool {
+        const miss = self.miss;
+        return miss.stage != .slicing or miss.slices.transfer != self or miss.queue == &miss.context.writing;
+    }
+
+    fn sleep(self: *Transfer) void {
+        const miss = self.miss;
+        const now_ms = miss.loop().now_ms;
+        if (self.stream != null and now_ms - self.used_ms >= self.idleLimitMs()) self.closeStream();
+        if (self.stream == null and !self.isReading()) return miss.finish();
+        if (self.awaited != null or miss.slices.lock != null) miss.enqueue(&miss.context.slice_waiting);
+        if (self.isBurstUsed()) return miss.setTimer(1);
+        if (self.retry_at_ms > now_ms) return miss.setTimer(self.retry_at_ms - now_ms);
+        if (miss.deadline_ms == null and (self.stream != null or self.awaited != null)) miss.setTimer(poll_interval_ms);
+    }
+
+    fn idleLimitMs(self: *const Transfer) u64 {
+        if (self.fill) |*fill| {
+            const has_reader = self.isReading() or self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
+            return if (has_reader) std.math.maxInt(u64) else unread_fill_ms_max;
+        }
+        const is_passed = !self.isReading() or (self.parts.len == 1 and self.stream.?.at + skip_bytes_max < self.parts[0].span.offset);
+        return if (is_passed or self.miss.fetch.?.origin.is_scarce.load(.monotonic)) linger_ms else pause_ms_max;
+    }
+
+    // ------------------------------------------------------------ the client's side
+
+    fn isReading(self: *const Transfer) bool {
+        return self.parts.len > 0 and self.miss.hasClient();
+    }
+
+    /// Whether the client can take more. If its queue is full, a WRITABLE event follows.
+    fn hasRoom(self: *const Transfer) bool {
+        if (self.head != null or !self.isReading() or self.isBurstUsed()) return false;
+        const source = &self.miss.exchange.?.source;
+        return @min(source.unsent, source.since_writable) <= types.write_low_bytes;
+    }
+
+    fn isBurstUsed(self: *const Transfer) bool {
+        return self.burst.iteration_us == self.file.loop.now_us and self.burst.bytes >= burst_bytes_max;
+    }
+
+    /// Queue what is cached, as far as the client takes it. Returns whether anything was queued.
+    pub fn send(self: *Transfer) error{OutOfMemory}!bool {
+        var has_sent = self.sendHead();
+        while (self.hasRoom()) : (has_sent = true) {
+            const part = &self.parts[0];
+            if (part.framing.len > 0) {
+                const command = try self.miss.command(.write, part.framing);
+                part.framing = "";
+                self.queue(command, 0);
+            } else if (!try self.sendSlice(part.span)) break;
+        }
+        return has_sent;
+    }
+
+    fn sendHead(self: *Transfer) bool {
+        const head = self.head orelse return false;
+        if (self.first_gap) |gap| if (!self.isComing(gap) and self.file.find(gap.number) == null) {
+            const is_late = self.is_read_ahead_paused or self.file.loop.now_ms >= self.started_ms + head_wait_ms;
+            if (!is_late or self.isStalledAt(gap.at)) return false;
+        };
+        self.head = null;
+        self.miss.execute(head);
+        return true;
+    }
+
+    /// Queue the start of `span` from its slice. Returns false if those bytes are not cached.
+    fn sendSlice(self: *Transfer, span: Span) error{OutOfMemory}!bool {
+        const slab = self.file.loop.slab;
+        const number = self.file.numberAt(span.offset);
+        const is_own = self.fill != null and self.fill.?.number == number;
+        const slice = (if (is_own) self.fill.?.object else self.file.find(number)) orelse return false;
+        if (slice.state() == .live) {
+            if (slice != self.verified and !quarantine.isServable(slab, slice, self.file.loop.stats.requests +% number)) {
+                if (!slice.isDamaged() and self.miss.stage == .slicing) self.verify(slice);
+                return false;
+            }
+            slab.touch(slice);
+        }
+        const offset = span.offset - self.file.spanOf(number).offset;
+        // Only written bytes of the own fill are queued, so the response survives if that fill fails.
+        const count = @min(span.length, (if (is_own) slice.filled() else slice.bodyLength()) -| offset);
+        if (count == 0) return false;
+        const command = try self.miss.command(.write, "");
+        slab.pin(slice);
+        command.object, command.handle, command.offset, command.length = .{ slice, slab.handleOf(slice), offset, count };
+        self.queue(command, count);
+        return true;
+    }
+
+    /// Execute a write that has the next `count` bytes of the current part.
+    fn queue(self: *Transfer, command: *Command, count: u64) void {
+        const span = &self.parts[0].span;
+        span.offset += count;
+        span.length -= count;
+        if (span.length == 0) self.parts, self.checked_number = .{ self.parts[1..], 0 };
+        self.read_ahead_bytes = @min(self.read_ahead_bytes + count, read_ahead_bytes_max);
+        if (self.burst.iteration_us != self.file.loop.now_us) self.burst = .{ .iteration_us = self.file.loop.now_us };
+        self.burst.bytes += count;
+        self.stalled_since_ms = null;
+        command.is_last = self.parts.len == 0;
+        self.miss.execute(command);
+    }
+
+    /// Abort the response, so that the client does not mistake a partial body for a complete one.
+    pub fn abort(self: *Transfer) void {
+        const miss = self.miss;
+        const is_incomplete = self.isReading() or self.head != null;
+        miss.finish();
+        if (is_incomplete) miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+    }
+
+    // ------------------------------------------------------------ finding gaps
+
+    fn gapAt(self: *const Transfer, number: u64, span: Span) ?Gap {
+        if (self.file.find(number) != null) return null;
+        return .{ .number = number, .at = @max(span.offset, self.file.spanOf(number).offset), .end = span.end() };
+    }
+
+    /// Return the first gap of the response. Clients often abandon a range, so only its start counts.
+    fn findFirstGap(self: *const Transfer) ?Gap {
+        var left: u64 = if (self.head.?.response.status == 200) checked_slices_max else self.parts.len + self.file.numberAt(read_ahead_bytes_max);
+        for (self.parts) |part| {
+            var number = self.file.numberAt(part.span.offset);
+            while (left > 0 and part.span.length > 0 and self.file.spanOf(number).offset < part.span.end()) : (number += 1) {
+                left -= 1;
+                const gap = self.gapAt(number, part.span) orelse continue;
+                if (!self.isComing(gap)) return gap;
+            }
+        }
+        return null;
+    }
+
+    fn findNextGap(self: *Transfer) ?Gap {
+        if (!self.isReading()) return null;
+        if (self.head != null) return self.first_gap;
+        const span = self.parts[0].span;
+        if (span.length == 0) return null;
+        const current = self.file.numberAt(span.offset);
+        if (self.hasRoom()) if (self.gapAt(current, span)) |gap| {
+            // If the slice has been evicted since it was found, the cache has no room for the read-ahead.
+            if (current < self.checked_number) self.read_ahead_bytes = 0;
+            self.checked_number = current;
+            return gap;
+        };
+        if (self.is_read_ahead_paused) return null;
+        const last = @min(self.file.numberAt(span.end() - 1), self.file.numberAt(span.offset + self.read_ahead_bytes) + 1);
+        self.checked_number = @max(self.checked_number, current);
+        while (self.checked_number <= last) : (self.checked_number += 1) {
+            if (self.gapAt(self.checked_number, span)) |gap| return gap;
+        }
+        return null;
+    }
+
+    /// Whether the open response has the start of the gap.
+    fn isComing(self: *const Transfer, gap: Gap) bool {
+        const stream = self.stream orelse return false;
+        return stream.at <= gap.at and gap.at < stream.end;
+    }
+
+    /// Whether the response cannot proceed without the slice at this position.
+    fn isStalledAt(self: *const Transfer, position: u64) bool {
+        if (!self.isReading()) return false;
+        const is_next = self.file.numberAt(position) == self.file.numberAt(self.parts[0].span.offset);
+        return if (self.head) |head| is_next or head.response.status == 200 else is_next and self.hasRoom();
+    }
+
+    // ------------------------------------------------------------ the origin's side
+
+    /// Take one step toward filling the next gap. Returns false if that has to wait.
+    fn receive(self: *Transfer, scratch: *Scratch) Handover!bool {
+        self.awaited = null;
+        if (self.fill != null) return self.continueFill();
+        if (self.stream) |*stream| if (stream.isExhausted(self.miss)) return self.endStream();
+        if (self.stream != null and self.isFollowed()) {
+            // Otherwise each of the other clients would need its own origin request.
+            self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
+            const number = self.miss.slices.lock.?.number;
+            const is_next = self.stream.?.at == self.file.spanOf(number).offset;
+            if (is_next and self.canStore(number)) try self.beginFill(scratch, number) else self.setLock(null);
+            return true;
+        }
+        const gap = self.findNextGap() orelse {
+            if (self.stream == null) self.setLock(null);
+            return false;
+        };
+        const slice = self.file.spanOf(gap.number);
+        if (!self.isComing(gap) or slice.offset -| self.stream.?.at > skip_bytes_max) return self.requestGap(scratch, gap);
+
+        const stream = &self.stream.?;
+        const is_stored = self.canStore(gap.number);
+        if (!is_stored and !self.isStalledAt(gap.at)) return false;
+        const first = if (is_stored) slice.offset else gap.at;
+        if (is_stored and stream.at == first) {
+            try self.beginFill(scratch, gap.number);
+            return true;
+        }
+        // Discard the bytes before the gap, or pass those of the gap to the client.
+        self.setLock(null);
+        self.used_ms = self.file.loop.now_ms;
+        const bytes = stream.peek(self.miss, if (stream.at < first) first else @min(gap.end, slice.end()));
+        if (bytes.len == 0) return stream.isExhausted(self.miss);
+        if (stream.at == first) self.queue(try self.miss.command(.write, bytes), bytes.len);
+        stream.consume(bytes.len);
+        if (stream.at == slice.end()) self.broken_count = 0;
+        return true;
+    }
+
+    fn mayStore(self: *const Transfer) bool {
+        return self.budget_bytes > 0 and self.file.isCurrent() and !cache_fill.isDiskBehind(self.miss);
+    }
+
+    /// Whether the open response has all of a slice, and it may be stored.
+    fn canStore(self: *const Transfer, number: u64) bool {
+        const slice = self.file.spanOf(number);
+        return self.stream.?.at <= slice.offset and slice.end() <= self.stream.?.end and self.mayStore();
+    }
+
+    fn isFollowed(self: *const Transfer) bool {
+        return (self.miss.slices.lock orelse return false).isAwaited();
+    }
+
+    /// Replace the lock that this transfer holds. Another request may have the new one.
+    fn setLock(self: *Transfer, number: ?u64) void {
+        self.miss.slices.setLock(if (number) |one| .of(self.file.loop.shared, self.file.layout.nonce, one) else null);
+    }
+
+    /// Request everything from a gap to the end of its range, unless another request has its slice next.
+    fn requestGap(self: *Transfer, scratch: *Scratch, gap: Gap) Handover!bool {
+        const miss = self.miss;
+        const loop = self.file.loop;
+        if (loop.now_ms < self.retry_at_ms) return false;
+        if (self.stream != null) self.closeStream();
+        const is_stalled = self.isStalledAt(gap.at);
+        self.setLock(gap.number);
+        if (miss.slices.lock == null) {
+            const lock = SliceLock.of(self.file.loop.shared, self.file.layout.nonce, gap.number);
+            if (is_stalled and self.stalled_since_ms == null) self.stalled_since_ms = loop.now_ms;
+            if (loop.now_ms < (self.stalled_since_ms orelse loop.now_ms) + lock_timeout_ms and lock.wait()) {
+                self.awaited = lock;
+                return false;
+            }
+        }
+        // The previous holder may just have begun the slice.
+        const is_found = self.file.find(gap.number) != null;
+        const is_stored = self.mayStore();
+        if (is_found or !is_stored) self.setLock(null);
+        if (is_found or (!is_stored and !is_stalled and self.head == null)) return is_found;
+
+        const first = if (is_stored) self.file.spanOf(gap.number).offset else gap.at;
+        const end = if (is_stored) self.file.spanOf(self.file.numberAt(gap.end - 1)).end() else gap.end;
+        const span = Span{ .offset = first, .length = end - first };
+        if (self.request) |*previous| previous.span = span else self.request = .{ .span = span };
+        if (self.head != null) miss.setTimer(self.started_ms + head_wait_ms -| loop.now_ms);
+        miss.stage = .fetching;
+        if (try client_limit.tryEnter(miss)) try origin_request.send(miss, scratch, phases.onFetchProgress) else try failure.reject(miss, scratch, 429, "rate-limited");
+        return true;
+    }
+
+    /// Continue with the response to `request`, whose headers have passed the site's rules.
+    pub fn onResponse(self: *Transfer, scratch: *Scratch, headers: Headers) Handover!void {
+        const miss = self.miss;
+        const request = &self.request.?;
+        const head = &miss.fetch.?.reading.head;
+        const result = request.check(self.file, self.version, head.status, headers, head.content_length);
+        report.endAttempt(miss);
+        miss.stage = .slicing;
+        if (result == .accepted) {
+            // One address has two versions, so no further range request can be relied on.
+            if (request.conflicting >> miss.attempts.?.index & 1 != 0) slices.retire(miss, self.file, .unsupported);
+            try self.openStream(scratch, result.accepted);
+        } else if (request.mayRetry(&miss.attempts.?, result, self.head == null)) {
+            miss.endFetch();
+            if (self.head == null) self.retry_at_ms = miss.loop().now_ms + std.hash.int(miss.loop().now_us ^ miss.id) % retry_pause_ms_max;
+        } else if (result == .failed) {
+            return failure.respond(miss, scratch, .invalid);
+        } else {
+            slices.retire(miss, self.file, result);
+            return if (self.head != null) slices.restart(miss) else self.abort();
+        }
+        try self.advance();
+    }
+
+    /// Handle a request that failed or was rejected. Returns false if the client must get the error.
+    pub fn onFailure(self: *Transfer) bool {
+        const is_stalled = if (self.request) |request| self.isStalledAt(request.span.offset) else true;
+        if (is_stalled and self.head != null) return false;
+        if (is_stalled or self.is_read_ahead_paused) {
+            self.abort();
+            return true;
+        }
+        self.request = null;
+        self.is_read_ahead_paused = true;
+        self.closeStream();
+        self.miss.stage = .slicing;
+        self.miss.setTimer(0);
+        return true;
+    }
+
+    fn openStream(self: *Transfer, scratch: *Scratch, span: Span) Handover!void {
+        self.stream = try .open(self.miss, scratch, span);
+        self.request = null;
+        self.is_read_ahead_paused = false;
+        self.used_ms = self.file.loop.now_ms;
+    }
+
+    /// Close a response that has ended or broken. Always returns true.
+    fn endStream(self: *Transfer) bool {
+        if (self.miss.body.state == .failed) {
+            report.recordBrokenBody(self.miss, "");
+            self.broken_count += 1;
+        }
+        self.closeStream();
+        if (self.broken_count >= broken_responses_max) self.abort();
+        return true;
+    }
+
+    fn closeStream(self: *Transfer) void {
+        if (self.fill) |*fill| fill.end(.abort);
+        self.fill = null;
+        self.stream = null;
+        self.setLock(null);
+        self.miss.body.deinit();
+        self.miss.endFetch();
+    }
+
+    // ------------------------------------------------------------ storing slices
+
+    fn beginFill(self: *Transfer, scratch: *Scratch, number: u64) error{OutOfMemory}!void {
+        self.fill = try .init(scratch, self.file, number, self.tags, self.miss.snapshot.settings.fills_max);
+        self.budget_bytes -|= self.file.layout.slice_bytes;
+        self.used_ms = self.file.loop.now_ms;
+        if (self.fill == null) self.stopStoring();
+    }
+
+    fn stopStoring(self: *Transfer) void {
+        if (self.fill) |*fill| fill.end(.abort);
+        self.fill = null;
+        self.budget_bytes = 0;
+        self.setLock(null);
+    }
+
+    fn continueFill(self: *Transfer) bool {
+        const fill = &self.fill.?;
+        const stream = &self.stream.?;
+        const slice = self.file.spanOf(fill.number);
+        const result = self.write_result orelse written: {
+            self.unwritten = stream.peek(self.miss, slice.end());
+            if (self.unwritten.len == 0 and fill.object != null) return stream.isExhausted(self.miss) and self.endStream();
+            break :written fill.write(&self.unwritten, .none);
+        };
+        self.write_result = null;
+        stream.consume(slice.offset + fill.filled() - stream.at);
+        result catch |err| {
+            if (err == error.WouldWait) self.submit(runWrite) else self.stopStoring();
+            return true;
+        };
+        if (fill.slot == null) self.admitReaders() else fill.notifyReaders();
+        if (stream.at < slice.end()) return true;
+        self.used_ms = self.file.loop.now_ms;
+        self.broken_count = 0;
+        if (stream.at == stream.end and !cache_fill.isBodyIntact(self.miss)) _ = self.file.remove();
+        fill.end(.publish);
+        self.fill = null;
+        return true;
+    }
+
+    /// Lock the next slice before readers can find this one, and only then wake those that wait.
+    fn admitReaders(self: *Transfer) void {
+        const fill = &self.fill.?;
+        const previous = self.miss.slices.lock;
+        if (previous != null and previous.?.number == fill.number + 1) return fill.notifyReaders();
+        self.miss.slices.lock = null;
+        if (self.file.spanOf(fill.number).end() < self.stream.?.end) self.setLock(fill.number + 1);
+        fill.notifyReaders();
+        if (previous) |lock| lock.release();
+    }
+
+    // ------------------------------------------------------------ the thread pool
+
+    /// Check a slice from before a restart against its checksum. A corrupt one becomes a gap.
+    fn verify(self: *Transfer, slice: *Object) void {
+        const slab = self.file.loop.slab;
+        if (self.verified) |previous| slab.unpin(previous);
+        slab.pin(slice);
+        self.verified = slice;
+        self.submit(runVerify);
+    }
+
+    fn submit(self: *Transfer, run: *const fn (*Job) void) void {
+        self.job = .{ .run = run, .done = endJob };
+        self.miss.enqueue(&self.miss.context.writing);
+        self.file.loop.submit(&self.job);
+    }
+
+    fn of(job: *Job) *Transfer {
+        return @alignCast(@fieldParentPtr("job", job));
+    }
+
+    fn runWrite(job: *Job) void {
+        of(job).write_result = of(job).fill.?.write(&of(job).unwritten, .waits);
+    }
+
+    fn runVerify(job: *Job) void {
+        const slab, const slice = .{ of(job).file.loop.slab, of(job).verified.? };
+        if (bodies.load(slab, slice, 0, slice.filled())) _ = quarantine.verify(slab, slice) else quarantine.removeCorruptBody(slab, slice);
+    }
+
+    fn endJob(job: *Job) void {
+        of(job).miss.dequeue();
+        phases.advance(of(job).miss);
+    }
+};
