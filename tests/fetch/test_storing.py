@@ -20,7 +20,7 @@ async def test_concurrent_variants_are_all_stored(origin: Origin) -> None:
         await request.respond(request.get(b"x-theme") or b"", *lines)
 
     themes = [b"%d" % number for number in range(VARIANT_COUNT)]
-    async with run_edge(origin.url, listen=replace(listen_settings(), thread_count=4)) as edge:
+    async with run_edge(origin.url, listen=replace(listen_settings(), threads=4)) as edge:
         for path in (b"/%d" % number for number in range(ROUNDS)):
             origin.on(path)(respond)
             # Requests with credentials are never collapsed.

@@ -133,7 +133,7 @@ pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const 
         std.mem.eql(u8, new.surrogate_control, old.surrogate_control) and
         std.mem.eql(u8, try scratch.join(" ", new.tags), try scratch.join(" ", old.tags)) and
         date_rebase.mayKeepHead(try old_headers.serialize(scratch), spec.headers, spec.body_length, spec.born);
-    return .{ objects, is_moved or !is_same };
+    return .{ objects, is_moved or !is_same or objects.rejection != null };
 }
 
 fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
@@ -153,6 +153,8 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
 /// Complete `objects.response`, except for its body length.
 pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, entry: *const Entry, meta: *const Metadata) Handover!void {
     const freshness = &entry.freshness;
+    // The slab has no times before 1970, and a hit must not understate the age.
+    if (freshness.born_s <= 0) objects.rejection = "too-old";
     try invalidation.joinGroups(miss, scratch, entry.groups);
     const headers = try miss.keep(try entry.headers.serialize(scratch));
     const etag = if (entity_tag.of(entry.headers) != null) response_parser.Lines.find(headers, "etag").?.value else headers[0..0];
@@ -172,7 +174,7 @@ pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, 
         .etag_offset = @intCast(etag.ptr - headers.ptr),
         .etag_length = @intCast(etag.len),
         .last_modified = clampTime(entry.headers.singleDate("last-modified", @intCast(meta.response_time_s)) orelse 0),
-        .born = @max(1, clampTime(freshness.born_s)),
+        .born = clampTime(freshness.born_s),
         .expires = clampTime(freshness.expiresS()),
         .stale_while_revalidate = freshness.stale_while_revalidate_s,
         .stale_if_error = freshness.stale_if_error_s,
