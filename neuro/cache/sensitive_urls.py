@@ -2,7 +2,7 @@
 
 Such URLs are not shared with other nodes, learned from or prefetched. The heuristics prefer false
 positives: excluding a URL costs one prediction, but a leak cannot be undone. They are in
-zig/src/http/sensitive_urls.zig.
+zig/src/rules/sensitive_urls.zig.
 """
 
 from __future__ import annotations

@@ -143,7 +143,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
     const key = LockKey{ .collapse = engine.slab.hashKey(text).lo, .url = engine.slab.hashKey(purge.primaryOf(text)).lo };
     const now_ms = sys.monotonicMicroseconds() / 1000;
     switch (std.enums.fromInt(types.ControlOperation, operation) orelse return -1) {
-        .reply => engine.post(engine.threadOf(number) orelse return -1, &(Command.create(.reply, number, text) orelse return -1).node),
+        .reply => (engine.threadOf(number) orelse return -1).commands.push(&(Command.create(.reply, number, text) orelse return -1).node),
         .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch return -1,
         .set_sharing_nodes => engine.sites.current.load(.monotonic).setSharingNodes(text) catch return -1,
         .find_fill => {
@@ -154,7 +154,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .next_fill => return @bitCast(shared.active_fills.next(number) orelse return -1),
         .invalidate_fills => shared.active_fills.invalidate(engine.slab, text),
         .charge_fill => return @intFromBool(shared.active_fills.charge(engine.slab, std.mem.readVarInt(u64, text, .little), number)),
-        .start_background => engine.post(engine.threads[@intCast(number % engine.threads.len)], &(Command.create(.background, number, text) orelse return -1).node),
+        .start_background => engine.threads[@intCast(number % engine.threads.len)].commands.push(&(Command.create(.background, number, text) orelse return -1).node),
         .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
         .set_preload_links, .set_hit_count => |which| {
             if (number > text.len) return -1;

@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const http = @import("../http/headers.zig");
-const sensitive_urls = @import("../http/sensitive_urls.zig");
+const sensitive_urls = @import("../rules/sensitive_urls.zig");
 const Entry = @import("../http/caching/evaluation.zig").Entry;
 const Headers = http.Headers;
 const Miss = @import("miss.zig").Miss;

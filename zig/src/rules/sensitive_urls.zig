@@ -1,8 +1,9 @@
 //! Heuristic detection of secrets and personal identifiers in URLs; see neuro/cache/sensitive_urls.py.
 
 const std = @import("std");
-const http = @import("headers.zig");
-const Scratch = @import("scratch.zig").Scratch;
+const http = @import("../http/headers.zig");
+const path = @import("path.zig");
+const Scratch = @import("../http/scratch.zig").Scratch;
 const ascii = std.ascii;
 
 /// Longer URLs usually carry per-user state.
@@ -46,7 +47,7 @@ pub fn findInParameter(scratch: *Scratch, parameter: []const u8) Scratch.Error!?
 }
 
 fn decode(scratch: *Scratch, text: []const u8) Scratch.Error![]const u8 {
-    return std.Uri.percentDecodeInPlace(try scratch.concat(&.{text}));
+    return path.unescape(text, try scratch.alloc(u8, text.len));
 }
 
 fn isSecretName(name: []const u8) bool {
