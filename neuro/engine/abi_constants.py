@@ -61,6 +61,7 @@ Control = IntEnum(
         "HOLD",
         "RELEASE_HOLD",
         "COUNT_WAITERS",
+        "SET_ROUTING",
         "IS_FETCHING",
         "REMEMBER_UNCACHEABLE",
         "FORGET_UNCACHEABLE",

@@ -159,6 +159,8 @@ _FORWARD: Final = (
         "the WebSocket connection limit is reached, and no other client has more connections "
         "than this one",
     ),
+    Rule("headers-too-large", "RFC 6585 section 5", "the request headers are too large to process"),
+    Rule("site-unavailable", "site", "a reload changed the site during its first request"),
     Rule(
         "refresh-ahead",
         "prediction",

@@ -20,7 +20,8 @@ from neuro.engine.queries import Queries, Query
 from neuro.errors import UpstreamOpen
 from neuro.http.headers import Headers
 from neuro.proxy.client_exchange import ClientExchange
-from neuro.telemetry.spans import is_tracing
+from neuro.proxy.request_spans import record_span
+from neuro.telemetry.spans import get_recorder
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -103,6 +104,8 @@ class EngineFetches:
         self._nodes: tuple[int, ...] | None = ()
         self._timer: asyncio.TimerHandle | None = None
         self._held_locks: dict[int, bytes] = {}  # Request collapsing keys, by request ID.
+        router.register(self.queries)
+        self.queries.register("span", functools.partial(record_span, exchanges))
         self.queries.register("fetch-failed", self._record_failure)
         self.queries.register("step-failed", self._log_failed_step)
         self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
@@ -129,17 +132,21 @@ class EngineFetches:
 
     # ---------------------------------------------------------- publishing
 
-    def publish_site(self, site: SiteHandler, settings: EdgeSettings) -> None:
-        """Let the engine fetch for a site, unless it uses a feature that only Python has.
+    def publish_routing(self) -> None:
+        """Tell the engine which requests the router handles; see `Routing` in abi_types.zig."""
+        methods = self._router.purge_methods
+        bits = self._is_enabled | (b"PURGE" in methods) << 1 | (b"BAN" in methods) << 2
+        self._engine.control(Control.SET_ROUTING, number=bits)
 
-        This and `publish_nodes` must be repeated whenever the engine gets a new site table.
-        """
-        needs_python = site.is_canary
-        if self._is_enabled and not needs_python and not is_tracing():
+    def publish_site(self, site: SiteHandler, settings: EdgeSettings) -> None:
+        """Let the engine fetch for a site. Must be repeated for each new site table."""
+        if self._is_enabled:
             encoded = encode((list(site.rules.hosts), _list_fetch_settings(site, settings)))
             status = self._engine.control(Control.SET_FETCH_SETTINGS, encoded)
             if status < 0:
-                _log.error("cannot enable the fast path", extra={"site": site.rules.title})
+                _log.error(
+                    "cannot publish the fetch settings of a site", extra={"site": site.rules.title}
+                )
 
     def publish_nodes(self) -> None:
         """Tell the engine which nodes own keys."""
@@ -303,6 +310,7 @@ def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[obj
         policy.rules_digest,
         site.rules.edited_patterns,
         settings.limits.collapse_wait_ms,
+        [recorder.every] if (recorder := get_recorder()) else [],
         policy.vary_names_max,
         policy.variants_max,
         site.rules.config.images.timeout_ms,

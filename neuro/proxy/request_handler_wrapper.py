@@ -10,17 +10,15 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from neuro.cache import WORDS, Outcome
-from neuro.cache.sensitive_urls import redact_query
+from neuro.cache import Outcome
 from neuro.proxy.client_exchange import ClientExchange, ClientGone
+from neuro.proxy.request_spans import end_request_span
 from neuro.telemetry.spans import CURRENT, begin_request
 
 if TYPE_CHECKING:
     from neuro.http.headers import Headers
-    from neuro.telemetry.spans import Attributes, Span
 
 _log = logging.getLogger("neuro.edge")
-_SERVER_ERROR = 500
 
 Handler = Callable[[ClientExchange], Awaitable[None]]
 
@@ -54,27 +52,8 @@ async def run_handler(handler: Handler, exchange: ClientExchange, error_headers:
     finally:
         if span is not None:
             CURRENT.set(None)
-            _end_span(span, exchange)
+            end_request_span(span, exchange.request, *exchange.sent, exchange.reason)
     return True
-
-
-def _end_span(span: Span, exchange: ClientExchange) -> None:
-    """End the request's span with OpenTelemetry's attributes for HTTP servers."""
-    request, (status, outcome) = exchange.request, exchange.sent
-    path, _, query = request.target.partition(b"?")
-    attributes: Attributes = {
-        "http.request.method": span.name,
-        "url.scheme": request.scheme.decode("latin-1"),
-        "server.address": request.authority.decode("latin-1"),
-        "url.path": path.decode("latin-1"),
-        "client.address": request.client_address,
-        "http.response.status_code": status,
-        "neurocache.outcome": WORDS[outcome].decode("ascii"),
-        "neurocache.reason": exchange.reason,
-    }
-    if query:
-        attributes["url.query"] = redact_query(query).decode("latin-1")
-    span.end(attributes, failure=exchange.reason if status >= _SERVER_ERROR else "")
 
 
 def _fail_request(exchange: ClientExchange, error_headers: Headers) -> None:

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.clock import Clock
+    from neuro.engine.queries import Queries, Query
+    from neuro.native import RequestEvent
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
@@ -90,6 +92,27 @@ class Router:
         self.get_unready_reasons: Callable[[], Sequence[str]] | None = None
         self.on_response: Callable[[ClientExchange], None] | None = None
 
+    @property
+    def purge_methods(self) -> tuple[bytes, ...]:
+        """The request methods that are purges, and do not reach an origin."""
+        return () if self._purge_method is None else self._purge_method.methods
+
+    def register(self, queries: Queries) -> None:
+        """Handle the messages of zig/src/fetch/routing.zig."""
+        queries.register("open-site", self._open_site)
+        queries.register("acme-challenge", self._reply_with_challenge)
+        queries.register("untrusted-proxy", lambda query: self._warn_of_proxy(query.request))
+
+    def _open_site(self, query: Query) -> None:
+        try:
+            self.sites.find(query.request.authority)
+        finally:
+            query.reply()
+
+    def _reply_with_challenge(self, query: Query) -> None:
+        token = query.request.target.removeprefix(ACME_PATH)
+        query.reply(self.find_challenge_response(token) or b"")
+
     async def __call__(self, exchange: ClientExchange) -> None:
         """Route one request and send its response."""
         if exchange.remainder is not None:
@@ -108,7 +131,7 @@ class Router:
     async def _route(self, exchange: ClientExchange) -> None:
         request = exchange.request
         if request.peer_is_loopback and not (request.is_relayed or self._has_warned):
-            self._warn_of_proxy(exchange)
+            self._warn_of_proxy(request)
         if not request.target.isascii():
             self._redirect_to_encoded(exchange)
             return
@@ -207,14 +230,14 @@ class Router:
         send_text(exchange, 200, text, now_s=now_s, outcome=Outcome.BYPASS)
         return True
 
-    def _warn_of_proxy(self, exchange: ClientExchange) -> None:
+    def _warn_of_proxy(self, request: RequestEvent) -> None:
         """Warn once about forwarded headers from an untrusted local proxy, a cause of redirect
         loops.
         """
-        if exchange.headers.get(b"x-forwarded-proto") is None:
+        if self._has_warned or b"x-forwarded-proto" not in Headers(request.headers):
             return
         self._has_warned = True
-        peer = exchange.request.peer_address
+        peer = request.peer_address
         _log.warning(
             "forwarded headers from an untrusted proxy ignored",
             extra={

@@ -501,6 +501,7 @@ class EdgeService:
             self._purge_method.set_tag_headers(
                 site.rules.purge.request_header_name for site in settings.sites if site.rules
             )
+        self._engine_fetches.publish_routing()
         self._handler.objects_require_https = settings.requires_client_certificates
 
     def _publish_fetch_settings(self) -> None:

@@ -1,7 +1,7 @@
-"""Distributed tracing of slow-path requests, with W3C Trace Context propagation.
+"""Distributed tracing of requests, with W3C Trace Context propagation.
 
 A request is traced if its `traceparent` header says so, or else by random sampling. Finished spans
-go to a `Recorder`. Requests that the engine serves by itself have no spans
+go to a `Recorder`. The engine times misses (zig/src/fetch/tracing.zig); cache hits have no spans
 (docs/development/internals/telemetry.md).
 """
 
@@ -9,20 +9,17 @@ from __future__ import annotations
 
 import contextlib
 import random
-import re
 import secrets
 import time
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, Protocol
 
+from neuro.native import call_caching_rule
+
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator
 
 PARENT: Final = b"traceparent"
-_VALUE: Final = re.compile(
-    rb"(?!ff)([0-9a-f]{2})-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})(-.*)?"
-)
-_IS_SAMPLED: Final = 1
 TEXT_LENGTH_MAX: Final = 1_024
 """Maximum length of an attribute value. Thousands of spans can be queued, and URLs can be long."""
 
@@ -65,13 +62,13 @@ class Span:
         """Start a child span of this span."""
         return Span(self._recorder, name, self.trace, self.id)
 
-    def end(self, attributes: Mapping[str, str | int | bool], failure: str = "") -> None:
+    def end(self, attributes: Attributes, failure: str = "", *, at_ns: int = 0) -> None:
         """Finish the span with these attributes, and pass it on for export. Later calls do nothing.
 
         `failure` describes the error if the operation failed, and is empty otherwise.
         """
         if not self.ended_ns:
-            self.ended_ns = time.time_ns()
+            self.ended_ns = at_ns or time.time_ns()
             self.attributes |= {
                 name: value[:TEXT_LENGTH_MAX] if isinstance(value, str) else value
                 for name, value in attributes.items()
@@ -103,9 +100,9 @@ def tracing(recorder: Recorder) -> Iterator[None]:
         _recorders.remove(recorder)
 
 
-def is_tracing() -> bool:
-    """Whether tracing is enabled in this process."""
-    return bool(_recorders)
+def get_recorder() -> Recorder | None:
+    """Return the recorder of this process, or None if tracing is disabled."""
+    return _recorders[0] if _recorders else None
 
 
 def begin_request(name: str, headers: Iterable[Header]) -> Span | None:
@@ -116,12 +113,10 @@ def begin_request(name: str, headers: Iterable[Header]) -> Span | None:
     if not _recorders:
         return None
     recorder = _recorders[0]
-    found = [value for field, value in headers if field.lower() == PARENT]
-    match = _VALUE.fullmatch(found[0]) if len(found) == 1 else None
-    if match is None or (match[1] == b"00" and match[5]):
+    parent = call_caching_rule("find_trace_parent", list(headers))
+    if parent is None:
         if not recorder.every or random.randrange(recorder.every):
             return None
         return Span(recorder, name, secrets.token_hex(16), "")
-    if not int(match[4], 16) & _IS_SAMPLED:
-        return None
-    return Span(recorder, name, match[2].decode("ascii"), match[3].decode("ascii"))
+    trace, span, is_sampled = parent
+    return Span(recorder, name, trace.decode(), span.decode()) if is_sampled else None

@@ -169,6 +169,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .set_directory => shared.directory_counters.store(@ptrFromInt(number), .release),
         .hold => cache_locks.beginFetch(key),
         .release_hold => cache_locks.endFetch(key),
+        .set_routing => shared.routing.store(@bitCast(@as(u8, @truncate(number))), .monotonic),
         .count_waiters => return cache_locks.countWaiters(key) orelse return -1,
         .is_fetching => return @intFromBool(cache_locks.isFetching(key)),
         .remember_uncacheable => cache_locks.rememberUncacheable(key, now_ms),

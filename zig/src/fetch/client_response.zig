@@ -26,7 +26,7 @@ const SiteFlag = @import("../rules/site_table.zig").Flag;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Spec = @import("../slab/fill.zig").Spec;
 
-/// Well below the size of a thread's output buffer.
+/// Half the size of a thread's output buffer.
 const head_bytes_max = types.response_headers_bytes_max;
 /// A multipart boundary is random, so that content cannot be crafted to contain it.
 const boundary_bytes = 16;
@@ -49,7 +49,7 @@ pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16,
     var all = try (try headers.without(scratch, .{content_length})).extend(scratch, &.{.{ .name = "Cache-Status", .value = cache_status }});
     if (miss.snapshot.site.flags & SiteFlag.x_cache != 0) all = try all.replace(scratch, .{ .name = "X-Cache", .value = @tagName(outcome) });
     const lines = try all.serialize(scratch);
-    if (lines.len > head_bytes_max) return error.Unsupported;
+    if (lines.len > head_bytes_max) return error.OutOfMemory;
     const command = try miss.command(.respond, lines);
     command.response = std.mem.zeroInit(types.Response, .{ .length = types.length_unknown, .status = status, .outcome = @backingInt(outcome) });
     return command;
@@ -182,7 +182,7 @@ pub fn sendInterim(miss: *Miss, scratch: *Scratch) Handover!void {
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const interim = &reading.interims.items[0];
         if (interim.status == 100) continue;
-        if (interim.lines.len > head_bytes_max) return error.Unsupported;
+        if (interim.lines.len > head_bytes_max) continue;
         const headers = try forwarding.withoutOriginHop(scratch, try .parse(scratch, interim.lines));
         const command = try miss.command(.inform, try (try headers.without(scratch, .{content_length})).serialize(scratch));
         command.status = interim.status;

@@ -23,6 +23,8 @@ const image_of = @import("image.zig");
 const collapsing = @import("collapsing.zig");
 const staleness_budget = @import("staleness_budget.zig");
 const slices_of = @import("slices/slices.zig");
+const routing = @import("routing.zig");
+const tracing = @import("tracing.zig");
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -78,6 +80,7 @@ pub const Context = struct {
     /// Misses that hold or await a slice lock, and `SliceLocks.wake_count` when they were last checked.
     slice_waiting: List = .{},
     seen_slice_wake_count: u64 = 0,
+    has_warned_of_proxy: bool = false,
     samplers: report.Samplers = .{},
     staleness_sampler: staleness_budget.Sampler = .{},
     scratch_buffer: memory.Region,
@@ -143,6 +146,8 @@ pub const Miss = struct {
     /// The slot of a WebSocket connection or a live stream.
     lease: ?*Lease = null,
     is_handed_over: bool = false,
+    routing: routing.State = .{},
+    trace: ?*tracing.Trace = null,
     background: background.State = .{},
     staleness: staleness_budget.State = .{},
 
@@ -207,6 +212,7 @@ pub const Miss = struct {
         if (self.stage != .finished or self.exchange != null) return;
         if (self.is_background and !self.is_handed_over) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         if (self.collapsing.is_orphaned) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
+        tracing.end(self);
         self.context.all.remove(&self.in_all);
         if (self.event) |event| event.destroy();
         if (self.lease) |lease| lease.release();
@@ -256,12 +262,14 @@ pub const Miss = struct {
     }
 
     pub fn endFill(self: *Miss) void {
+        tracing.endStore(self, true);
         if (self.fill) |fill| fill.deinit();
         self.fill = null;
     }
 
     /// Destroy the fetch and release its slot at the origin.
     pub fn endFetch(self: *Miss) void {
+        tracing.endAttempt(self);
         if (self.fetch) |fetch| fetch.destroy();
         self.fetch = null;
         self.releaseOriginSlot();

@@ -4,7 +4,6 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const http = @import("../http/headers.zig");
-const forwarding = @import("../http/proxying/forwarding.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
@@ -18,6 +17,7 @@ const background = @import("background.zig");
 const long_lived = @import("long_lived.zig");
 const upload = @import("upload.zig");
 const slices = @import("slices/slices.zig");
+const tracing = @import("tracing.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -28,8 +28,6 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 
 const Listener = *const fn (*Fetch) void;
 
-/// Browsers send about 20 headers. Python shares its time fairly among clients that send far more.
-const header_count_max = 64;
 /// RFC 9110 section 9.2.2.
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
 const client_conditionals = http.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
@@ -39,17 +37,8 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Handover!void {
     const snapshot = miss.snapshot;
     const request = &snapshot.request;
     const head = &request.head;
-    if (head.headers.len > header_count_max) return error.Unsupported;
-    const lines = try scratch.alloc(http.Header, head.headers.len);
-    for (head.headers, lines) |header, *line| line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
-    const headers = Headers{ .lines = lines };
-
-    // Python responds to loops and to Max-Forwards, and warns of a local proxy that is not trusted.
-    const flags = miss.event.?.event.flags;
-    const is_relayed = flags & types.EventFlag.relayed != 0;
-    if (forwarding.isLoop(headers, snapshot.settings.cdn_id) or headers.has("max-forwards")) return error.Unsupported;
-    if (flags & types.EventFlag.peer_loopback != 0 and !is_relayed and headers.has("x-forwarded-proto")) return error.Unsupported;
-
+    const headers = try clientHeaders(miss, scratch);
+    const is_relayed = miss.event.?.event.flags & types.EventFlag.relayed != 0;
     miss.request = try request_rules.prepare(scratch, snapshot.site, snapshot.decision, head.method, miss.primaryKey(), headers, .{
         .cdn_id = snapshot.settings.cdn_id,
         .client_address = try clientAddress(miss, scratch),
@@ -60,6 +49,13 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Handover!void {
         .trusts_forwarded_host = snapshot.table.trusts_forwarded_host,
     });
     try image.prepareRequest(miss, scratch);
+}
+
+pub fn clientHeaders(miss: *const Miss, scratch: *Scratch) Scratch.Error!Headers {
+    const head = &miss.snapshot.request.head;
+    const lines = try scratch.alloc(http.Header, head.headers.len);
+    for (head.headers, lines) |header, *line| line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
+    return .{ .lines = lines };
 }
 
 /// Start the fetch that lookup.zig has planned.
@@ -112,8 +108,10 @@ fn startFetch(miss: *Miss) Handover!void {
     const fetch = try miss.context.fetches.create(member.origin, miss.origin_request.listener);
     errdefer fetch.destroy();
     const request = &miss.origin_request;
-    const host = if (member.host.len > 0) member.host else miss.snapshot.request.authority.slice();
-    fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, "\r\n", miss.upload.inlineBody() orelse "" }));
+    // An HTTP/1.0 request may have no Host.
+    const authority = miss.snapshot.request.authority.slice();
+    const host = if (member.host.len > 0 or authority.len == 0) member.authority else authority;
+    fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, try tracing.beginAttempt(miss), "\r\n", miss.upload.inlineBody() orelse "" }));
     fetch.context = miss;
     if (miss.hasClient()) fetch.client_hash = miss.exchange.?.client.hash;
     fetch.start(.{
@@ -164,6 +162,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
     headers = try headers.without(scratch, .{http.staticNames(&.{"host"})});
     headers = try upload.addFraming(miss, scratch, method, headers);
     if (snapshot.request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
+    if (miss.trace != null) headers = try headers.without(scratch, .{http.staticNames(&.{"traceparent"})});
     const target = try request_rules.target(scratch, snapshot.site, snapshot.decision, snapshot.request.target, miss.primaryKey(), snapshot.request.authority.slice(), is_cached);
     miss.origin_request = .{
         .method = method,

@@ -24,6 +24,7 @@ const staleness_budget = @import("staleness_budget.zig");
 const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
+const routing = @import("routing.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = miss_of.Handover;
@@ -40,6 +41,7 @@ fn runPhase(miss: *Miss) Handover!void {
     try upload.send(miss, &scratch);
     switch (miss.stage) {
         .preparing => {
+            if (!try routing.route(miss, &scratch)) return;
             if (!try upload.buffer(miss)) return;
             if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, &scratch);
             if (collapsing.keepsWaiting(miss)) return;

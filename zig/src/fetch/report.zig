@@ -7,6 +7,7 @@
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const control_plane = @import("control_plane.zig");
+const tracing = @import("tracing.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Miss = @import("miss.zig").Miss;
 const Text = @import("../proxy/head_writer.zig").Text;
@@ -40,6 +41,7 @@ pub const Samplers = struct { fetches: Sampler = .{}, failures: Sampler = .{}, l
 
 /// Record that `command` is about to be sent, with a cached or a synthetic response.
 pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
+    tracing.recordResponse(miss, &command.response, reason);
     const weight = miss.context.samplers.local_responses.sample(miss.loop().now_ms);
     if (weight > 0 or isLogged(miss)) send(miss, "response", &.{ weight, command.response.status, command.response.outcome }, &.{reason});
 }
@@ -82,6 +84,7 @@ pub fn send(miss: *const Miss, topic: []const u8, numbers: []const u64, texts: [
 /// response is or is not stored.
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
     endAttempt(miss);
+    tracing.recordResponse(miss, &command.response, if (command.object != null) miss.reason else reason);
     const weight = miss.context.samplers.fetches.sample(miss.loop().now_ms);
     if (weight == 0 and !isLogged(miss)) return;
     const fetch = miss.fetch.?;
@@ -103,6 +106,7 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) 
 /// Record that a body has failed after its response had started, or that the fill for `primary_key`
 /// has ended without being stored.
 pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
+    tracing.endStore(miss, false);
     const fetch = miss.fetch.?;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
     if (miss.mayNotifyPython()) miss.notifyPython(.{ .fetch_event = .body_aborted, .payload = primary_key, .data = failure });

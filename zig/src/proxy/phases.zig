@@ -25,6 +25,9 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Site = site_table.Site;
 const upload_window_bytes = @import("exchange.zig").upload_window_bytes;
 
+const ready_path = "/.well-known/neurocache-ready";
+const speculation_rules_path = "/.neurocache/next/";
+
 /// Limit on the requests for the node itself from a client that the site's rules reject, so that it
 /// cannot flood Python with them. The burst is for applications that purge many URLs at once.
 const rejected_client_limit = rate_limit.Limit{ .id = 0, .interval_ns = std.time.ns_per_s / 100, .burst = 2000, .is_per_client = true };
@@ -52,7 +55,7 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
 
     // Look up the cache, and apply the rules that count only misses.
     const may_use_cache = decision.response == null and !decision.bypasses_cache;
-    const fetch_settings = findFetchSettings(loop, &host, request);
+    const fetch_settings = if (request.is_object_api) null else host.fetch_settings.load(.acquire);
     const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null) else .absent;
     if (lookup == .served_stale) return revalidate(loop, exchange, request, key, hash, site, fetch_settings.?);
     if (lookup == .served) return;
@@ -63,7 +66,7 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
         synthetic.discardBody(exchange, request);
         return synthetic.respond(loop, exchange, decision, site.flags & site_table.Flag.x_cache != 0, serial);
     }
-    dispatch(loop, exchange, request, key, hash, site, if (decision.response == null) fetch_settings else null, lookup != .absent, serial);
+    dispatch(loop, exchange, request, key, hash, site, fetch_settings, lookup != .absent, serial);
 }
 
 /// Identify the client and the host, and normalize the target. Returns null if that is too long.
@@ -105,7 +108,7 @@ fn limiterFor(loop: *const LoopContext, exchange: *const Exchange, host: *const 
 /// response if it turns out to be none of these (neuro/proxy/router.py).
 fn mayBeForNode(request: *const Request, decision: *const Decision, limiter: *const Limiter) bool {
     const is_well_known = std.mem.startsWith(u8, request.target, "/.well-known/acme-challenge/") or
-        std.mem.startsWith(u8, request.target, "/.well-known/neurocache-ready");
+        std.mem.startsWith(u8, request.target, ready_path);
     const is_purge = std.mem.eql(u8, request.head.method, "PURGE") or std.mem.eql(u8, request.head.method, "BAN");
     if (decision.response.?.status < 400) return is_well_known or is_purge or !request.head.is_encoded;
     return (is_well_known or is_purge) and limiter.take(&.{rejected_client_limit}) == 0;
@@ -132,13 +135,11 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
     };
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
     exchange.move(.dispatch);
-    const blob = createEvent(loop, exchange, request, key, hash, is_known) orelse {
+    const blob = createEvent(loop, exchange, request, key, hash, site, fetch_settings, is_known) orelse {
         exchange.slot.release();
         exchange.releaseDecision();
         return synthetic.reject(loop, exchange, 503);
     };
-    // Without memory for a snapshot, Python gets the request.
-    if (fetch_settings) |settings| blob.attachSnapshot(loop, request, site, settings) catch {};
     exchange.is_fast_path = blob.snapshot != null;
     exchange.credit = if (exchange.is_fast_path and request.hasBody() and !request.expects_continue) upload_window_bytes else 0;
     events.sendRequest(loop, exchange, blob);
@@ -152,11 +153,17 @@ fn revalidate(loop: *LoopContext, exchange: *Exchange, request: *const Request, 
 }
 
 /// Create the REQUEST event, and keep what the response will need. Returns null if out of memory.
-fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, is_known: bool) ?*events.Blob {
+fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: ?*FetchSettings, is_known: bool) ?*events.Blob {
     exchange.retainDecision(loop.sites) catch return null;
     const blob = events.createRequest(loop, exchange, request, key, hash, is_known) orelse return null;
     const decision: *const Decision = &loop.evaluation.decision;
-    if (decision.response == null) return blob;
+    if (decision.response == null) {
+        if (!isForControlPlane(loop, site, settings, request)) blob.attachSnapshot(loop, request, site, settings) catch {
+            blob.destroy();
+            return null;
+        };
+        return blob;
+    }
     blob.event.flags |= types.EventFlag.refused;
     blob.attachPayload(synthetic.allocate(decision, synthetic.describe) orelse {
         blob.destroy();
@@ -165,11 +172,13 @@ fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request,
     return blob;
 }
 
-/// Return the settings with which the engine may fetch for this request, or null if only Python can.
-fn findFetchSettings(loop: *const LoopContext, host: *const site_table.Host, request: *const Request) ?*FetchSettings {
-    if (request.is_object_api or hit.needsPython(loop, host.site, request)) return null;
-    if (!request.head.is_encoded) return null;
-    // Paths that start with `/.` include those that the node serves itself.
-    if (request.target[0] != '/' or std.mem.startsWith(u8, request.target, "/.") or request.authority.length == 0) return null;
-    return host.fetch_settings.load(.acquire);
+/// Whether neuro/proxy/router.py serves the request, because it is for the node itself or for no site.
+fn isForControlPlane(loop: *const LoopContext, site: *const Site, settings: ?*FetchSettings, request: *const Request) bool {
+    const routing = loop.shared.routing.load(.monotonic);
+    if (request.is_object_api or !request.head.is_encoded or hit.needsPython(loop, site, request)) return true;
+    if (settings == null and !routing.opens_sites) return true;
+    if (routing.handles_purge and std.mem.eql(u8, request.head.method, "PURGE")) return true;
+    if (routing.handles_ban and std.mem.eql(u8, request.head.method, "BAN")) return true;
+    if (std.mem.startsWith(u8, request.target, speculation_rules_path)) return (settings orelse return true).has_speculation_rules;
+    return std.mem.eql(u8, std.mem.sliceTo(request.target, '?'), ready_path);
 }

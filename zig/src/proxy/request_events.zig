@@ -24,7 +24,9 @@ pub const Snapshot = struct {
     request: Request,
     table: *site_table.Table,
     site: *const site_table.Site,
+    /// Undefined until `has_settings`, which fetch/routing.zig waits for.
     settings: *FetchSettings,
+    has_settings: bool,
     decision: *const Decision,
 };
 
@@ -51,8 +53,8 @@ pub const Blob = struct {
     }
 
     /// Attach the current request and its decision to its REQUEST event.
-    pub fn attachSnapshot(self: *Blob, loop: *const LoopContext, request: *const Request, site: *const site_table.Site, settings: *FetchSettings) error{OutOfMemory}!void {
-        try self.attachCopyOf(.{ .request = request.*, .table = @constCast(loop.sites), .site = site, .settings = settings, .decision = &loop.evaluation.decision });
+    pub fn attachSnapshot(self: *Blob, loop: *const LoopContext, request: *const Request, site: *const site_table.Site, settings: ?*FetchSettings) error{OutOfMemory}!void {
+        try self.attachCopyOf(.{ .request = request.*, .table = @constCast(loop.sites), .site = site, .settings = settings orelse undefined, .has_settings = settings != null, .decision = &loop.evaluation.decision });
     }
 
     fn attachCopyOf(self: *Blob, source: Snapshot) error{OutOfMemory}!void {

@@ -18,6 +18,8 @@ pub const FetchSettings = struct {
     edited_names: []const Pattern,
     /// How long a request waits for the fetch of another one.
     collapse_wait_ms: u32,
+    /// One in this many misses without `traceparent` is traced; 0 for none. Null disables tracing.
+    trace_every: ?u32,
     vary_names_max: u32,
     variants_max: u32,
     image_timeout_ms: u64,

@@ -90,12 +90,22 @@ pub const ControlOperation = enum(u32) {
     hold,
     release_hold,
     count_waiters,
+    set_routing,
     is_fetching,
     remember_uncacheable,
     forget_uncacheable,
     uncacheable_for,
     reserve_spill,
     release_spill,
+};
+
+/// What the control plane handles; the argument of `set_routing`.
+pub const Routing = packed struct(u8) {
+    /// Whether it opens sites on demand. If not, it gets the requests for a site without fetch settings.
+    opens_sites: bool = false,
+    handles_purge: bool = false,
+    handles_ban: bool = false,
+    reserved: u5 = 0,
 };
 
 pub const EventFlag = struct {

@@ -32,6 +32,7 @@ pub const Shared = struct {
     image_bytes: std.atomic.Value(u64) = .init(0),
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
+    routing: Atomic(types.Routing) = .init(.{}),
     cache_locks: CacheLocks = .{},
     slice_locks: SliceLocks = .{},
     learned: LearnedValues = .{},
@@ -64,8 +65,7 @@ pub const Shared = struct {
     /// Keep matching fetches in flight from storing their responses, and wake the requests that wait for them.
     pub fn recordPurge(self: *Shared, slab: *const Slab, selectors: PurgeSelectors) void {
         self.purge_history.record(slab, selectors);
-        _ = self.cache_locks.wake_count.fetchAdd(1, .seq_cst);
-        self.wake(self, null);
+        self.wakeLockWaiters();
     }
 
     pub fn notifyFill(self: *Shared, handle: u64) void {

@@ -1,0 +1,114 @@
+//! The first phase of a miss: waits until its site is open, and responds to the requests that must not
+//! reach an origin. neuro/proxy/router.py replies to the queries.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const forwarding = @import("../http/proxying/forwarding.zig");
+const control_plane = @import("control_plane.zig");
+const failure = @import("failure.zig");
+const origin_request = @import("origin_request.zig");
+const tracing = @import("tracing.zig");
+const Address = @import("../net/remote_address.zig").Address;
+const Handover = @import("miss.zig").Handover;
+const Miss = @import("miss.zig").Miss;
+const Scratch = @import("../http/scratch.zig").Scratch;
+
+/// Path prefix of ACME HTTP-01 challenges (RFC 8555 section 8.3).
+const acme_path = "/.well-known/acme-challenge/";
+const acme_timeout_ms = 5000;
+const open_timeout_ms = 60_000;
+/// Each reload during the wait can make another query necessary.
+const open_queries_max = 8;
+const allow = "Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
+
+pub const State = struct { is_done: bool = false, open_query_count: u8 = 0 };
+
+/// Return whether the miss may go on. If not, it has finished or continues in a later step.
+pub fn route(miss: *Miss, scratch: *Scratch) Handover!bool {
+    if (miss.routing.is_done or miss.is_background) return true;
+    if (!miss.snapshot.has_settings) {
+        miss.routing.open_query_count += 1;
+        try control_plane.query(miss, "open-site", "", open_timeout_ms, onSiteOpened);
+        return false;
+    }
+    miss.routing.is_done = true;
+    const request = &miss.snapshot.request;
+    const method = request.head.method;
+    const headers = try origin_request.clientHeaders(miss, scratch);
+    try tracing.begin(miss, headers);
+    warnOfUntrustedProxy(miss);
+
+    if (std.mem.eql(u8, method, "CONNECT") or std.mem.eql(u8, method, "TRACE")) {
+        // CONNECT would make this an open proxy, and TRACE would reveal internal headers.
+        try failure.send(miss, scratch, .{ .status = 405, .reason = "method", .text = "Method not allowed", .proxy_error = "http_request_denied", .lines = allow });
+    } else if (forwarding.isLoop(headers, miss.snapshot.settings.cdn_id)) {
+        const text = "Forwarding loop detected; check that the origin does not point back to this node";
+        try failure.send(miss, scratch, .{ .status = 508, .reason = "loop", .text = text, .proxy_error = "proxy_loop_detected" });
+    } else if (std.mem.eql(u8, method, "OPTIONS") and forwarding.maxForwards(headers) == 0) {
+        // The request is addressed to this node (RFC 9110 section 7.6.2).
+        try failure.send(miss, scratch, .{ .status = 204, .reason = "method", .text = "", .lines = allow });
+    } else if (std.mem.startsWith(u8, request.target, acme_path)) {
+        try control_plane.query(miss, "acme-challenge", "", acme_timeout_ms, onChallengeReply);
+    } else return true;
+    return false;
+}
+
+/// Send the key authorization. An unknown token goes to the origin, which may have its own ACME client.
+fn onChallengeReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
+    const text = reply orelse "";
+    if (text.len == 0) return miss.setTimer(0);
+    try failure.send(miss, scratch, .{ .status = 200, .reason = "acme-challenge", .text = text });
+}
+
+/// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
+fn warnOfUntrustedProxy(miss: *const Miss) void {
+    const flags = miss.event.?.event.flags & (types.EventFlag.peer_loopback | types.EventFlag.relayed);
+    if (flags != types.EventFlag.peer_loopback or miss.context.has_warned_of_proxy or !miss.snapshot.request.hasNamed("x-forwarded-proto")) return;
+    miss.context.has_warned_of_proxy = true;
+    control_plane.notifyAlways(miss, "untrusted-proxy", "");
+}
+
+// ---------------------------------------------------------------- sites that are not open yet
+
+fn onSiteOpened(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
+    if (!tryAdoptSettings(miss)) {
+        const is_usable = try moveToCurrentTable(miss);
+        const may_retry = reply != null and miss.routing.open_query_count < open_queries_max;
+        if (!is_usable or !(tryAdoptSettings(miss) or may_retry)) return failure.send(miss, scratch, .{
+            .status = 503,
+            .reason = "site-unavailable",
+            .text = "The configuration of this site is being loaded; try again later",
+            .lines = "Retry-After: 1\r\n",
+        });
+    }
+    // The thread loads the newest table in its next iteration.
+    miss.setTimer(if (miss.snapshot.has_settings) 0 else 1);
+}
+
+fn tryAdoptSettings(miss: *Miss) bool {
+    const snapshot = miss.snapshot;
+    snapshot.settings = snapshot.table.findHost(snapshot.request.authority.slice()).fetch_settings.load(.acquire) orelse return false;
+    snapshot.has_settings = true;
+    return true;
+}
+
+/// Apply the current rules, because a table that a reload has replaced gets no more settings. Returns
+/// false if they reject the request or give it another cache key.
+fn moveToCurrentTable(miss: *Miss) error{OutOfMemory}!bool {
+    const loop = miss.loop();
+    const snapshot = miss.snapshot;
+    const request = &snapshot.request;
+    if (snapshot.table == loop.sites) return true;
+    const site = loop.sites.find(request.authority.slice());
+    request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
+    const key = miss.primaryKey();
+    if (!std.mem.eql(u8, key, site.writeKey(request, &loop.key) orelse return false)) return false;
+    const address = Address{ .family = miss.event.?.event.client_family, .bytes = miss.event.?.event.client_address };
+    loop.evaluation.evaluate(site.rules, .{ .request = request, .key = key, .address = &address, .limiter = null, .now_s = loop.wall_s }, &loop.rule_scratch) catch return false;
+    if (loop.evaluation.decision.response != null) return false;
+    const decision = try loop.evaluation.decision.createCopy();
+    snapshot.decision.destroyCopy();
+    snapshot.table.release();
+    snapshot.table, snapshot.site, snapshot.decision = .{ loop.sites.retain(), site, decision };
+    return true;
+}

@@ -1,0 +1,93 @@
+//! Distributed tracing of misses: one span for the request, with children for each upstream attempt
+//! and for storing the response. neuro/proxy/request_spans.py exports the finished spans.
+
+const std = @import("std");
+const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
+const trace_context = @import("../http/trace_context.zig");
+const report = @import("report.zig");
+const Cause = @import("../upstream/failure_cause.zig").Cause;
+const Headers = @import("../http/headers.zig").Headers;
+const Miss = @import("miss.zig").Miss;
+
+/// The status of a request whose client has left, as in the access log.
+const client_closed_request = 499;
+
+const Span = struct { id: [16]u8, started_us: u64 };
+
+pub const Trace = struct {
+    id: [32]u8,
+    /// Empty if the trace starts here.
+    parent_id: []const u8,
+    random: std.Random.DefaultPrng,
+    request: Span = undefined,
+    attempt: ?Span = null,
+    store: ?Span = null,
+    status: u16 = client_closed_request,
+    outcome: u8 = types.Outcome.err,
+    reason: []const u8 = "",
+
+    fn startSpan(self: *Trace, miss: *const Miss) Span {
+        return .{ .id = std.fmt.hex(self.random.next() | 1), .started_us = miss.loop().wallUs() };
+    }
+};
+
+/// Start to trace the request if its `traceparent` says so, or else by random sampling.
+pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
+    const every = miss.snapshot.settings.trace_every orelse return;
+    const parent = trace_context.findParent(headers);
+    if (if (parent) |span| !span.is_sampled else every == 0) return;
+    var random: extern struct { id: [16]u8, seed: u64, sample: u64 } = undefined;
+    if (!sys.fillRandom(std.mem.asBytes(&random)) or (parent == null and random.sample % every != 0)) return;
+    const trace = try miss.arena.allocator().create(Trace);
+    trace.* = .{
+        .id = if (parent) |span| span.trace_id[0..32].* else std.fmt.bytesToHex(random.id, .lower),
+        .parent_id = if (parent) |span| span.span_id else "",
+        .random = .init(random.seed),
+    };
+    trace.request = trace.startSpan(miss);
+    miss.trace = trace;
+}
+
+/// Start the span of an upstream request, and return its `traceparent` line; empty if it is not traced.
+pub fn beginAttempt(miss: *Miss) error{OutOfMemory}![]const u8 {
+    const trace = miss.trace orelse return "";
+    trace.attempt = trace.startSpan(miss);
+    return std.mem.concat(miss.arena.allocator(), u8, &.{ "traceparent: 00-", &trace.id, "-", &trace.attempt.?.id, "-01\r\n" });
+}
+
+/// End that span, which lasts until the response headers. Call before the fetch is destroyed.
+pub fn endAttempt(miss: *const Miss) void {
+    const trace = miss.trace orelse return;
+    const fetch = miss.fetch orelse return;
+    const span = trace.attempt orelse return;
+    trace.attempt = null;
+    const origin = @intFromPtr(fetch.origin);
+    if (fetch.hasHead()) return send(miss, "upstream", span, span.started_us + fetch.first_byte_us, .{ origin, fetch.reading.head.status }, "");
+    send(miss, "upstream", span, null, .{ origin, 0 }, if (fetch.phase == .failed) Cause.of(fetch).code else "cancelled");
+}
+
+pub fn recordResponse(miss: *Miss, response: *const types.Response, reason: []const u8) void {
+    const trace = miss.trace orelse return;
+    trace.status, trace.outcome = .{ response.status, response.outcome };
+    trace.reason = miss.arena.allocator().dupe(u8, reason) catch "";
+    if (miss.fill != null) trace.store = trace.startSpan(miss);
+}
+
+pub fn endStore(miss: *const Miss, is_stored: bool) void {
+    const trace = miss.trace orelse return;
+    send(miss, "store", trace.store orelse return, null, .{ @intFromBool(is_stored), 0 }, "");
+    trace.store = null;
+}
+
+pub fn end(miss: *const Miss) void {
+    const trace = miss.trace orelse return;
+    send(miss, "request", trace.request, null, .{ trace.outcome, trace.status }, trace.reason);
+}
+
+fn send(miss: *const Miss, kind: []const u8, span: Span, ended_us: ?u64, numbers: [2]u64, text: []const u8) void {
+    if (miss.event == null) return;
+    const trace = miss.trace.?;
+    const parent_id = if (std.mem.eql(u8, &span.id, &trace.request.id)) trace.parent_id else &trace.request.id;
+    report.send(miss, "span", &.{ span.started_us, ended_us orelse miss.loop().wallUs(), numbers[0], numbers[1] }, &.{ kind, &trace.id, parent_id, &span.id, text });
+}
