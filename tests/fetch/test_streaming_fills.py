@@ -161,18 +161,20 @@ async def test_stale_hit_is_revalidated_anonymously_without_python(
         assert (origin.counts[b"/a"], edge.count("handed_over")) == (2, 0)
 
 
-@pytest.mark.parametrize("status", [b"304", b"404"])
-async def test_revalidation_leaves_an_expired_fill_intact(origin: Origin, status: bytes) -> None:
-    lines = (b"Cache-Control: max-age=1, stale-while-revalidate=600", b'ETag: "1"')
+async def test_expired_fill_is_revalidated_only_when_complete(origin: Origin) -> None:
+    lines = (b"Cache-Control: max-age=2, stale-while-revalidate=600", b'ETag: "1"')
     resume = serve_in_two_parts(origin, *lines)
     async with run_edge(origin.url, fast_path=True) as edge:
         first = await start_reading(edge)
-        expires_s = int(time.time()) + 1
+        expires_s = int(time.time()) + 2
         await poll_until(lambda: time.time() > expires_s)
-        origin.gives(b"/a", b"", FRESH, status=status)
+        origin.gives(b"/a", b"", FRESH, status=b"304")
+        assert b"collapsed" in (await edge.request(b"HEAD", b"/a")).cache_status
+        await poll_until(lambda: edge.count("background_tasks") == 1)  # Only the fill is left.
+        assert origin.counts[b"/a"] == 1
+        resume.set()
+        assert await finish_reading(*first) == BODY
         async with asyncio.timeout(30):
             while origin.counts[b"/a"] == 1:
                 await edge.request(b"HEAD", b"/a")
-        await poll_until(lambda: edge.count("background_tasks") == 1)  # Only the fill is left.
-        resume.set()
-        assert await finish_reading(*first) == BODY
+        assert (await edge.get(b"/a")).body == BODY
