@@ -94,6 +94,7 @@ class EngineFetches:
         self.queries = Queries(exchanges.engine)
         self.queries.register("invalidation-failed", _log_failed_invalidation)
         self.queries.register("digest-mismatch", _log_digest_mismatch)
+        self.queries.register("slices-interrupted", _log_interrupted_slices)
         self.queries.register("background-rejected", self._record_rejection)
         self.background = BackgroundFetches(exchanges.engine)
         self._collapser = collapser
@@ -291,6 +292,10 @@ class EngineFetches:
 
 def _log_failed_invalidation(query: Query) -> None:
     _log.error("cannot write an invalidation to disk", extra={"reason": query.payload.decode()})
+
+
+def _log_interrupted_slices(query: Query) -> None:
+    _log.info("sliced response interrupted", extra={"reason": query.payload.decode()})
 
 
 def _log_digest_mismatch(query: Query) -> None:

@@ -22,9 +22,6 @@ from bench.hits.run import running
 from bench.misses.servers import start
 from neuro.cli.local.site_config_templates import RECIPES
 
-SLOW_PATH_CELLS = {"webdav": "range"}
-"""The columns of each row that still need Python. Remove a cell when the engine serves it."""
-
 SINGLE_NODE_ROWS = [name for name, row in ROWS.items() if row.nodes == 1]
 MISSES = 5
 HIT = report.Run("default", "hit", "neurocache", 1_000, 0, 30_000, 0, 0)
@@ -63,7 +60,7 @@ def plans() -> Iterator[dict[str, Plan]]:
         yield prepared
 
 
-def list_slow_path_columns(plan: Plan) -> Iterator[str]:
+def list_python_columns(plan: Plan) -> Iterator[str]:
     """Send the requests of a row, and yield the columns that need Python."""
     (node,) = plan[0][0].servers
     assert isinstance(node, Node)
@@ -82,9 +79,8 @@ def list_slow_path_columns(plan: Plan) -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SINGLE_NODE_ROWS)
-def test_only_the_listed_cells_use_python(plans: dict[str, Plan], name: str) -> None:
-    found = list_slow_path_columns(plans[name])
-    assert " ".join(found) == SLOW_PATH_CELLS.get(name, "")
+def test_no_cell_uses_python(plans: dict[str, Plan], name: str) -> None:
+    assert not list(list_python_columns(plans[name]))
 
 
 def test_every_recipe_has_a_row() -> None:

@@ -1,4 +1,4 @@
-"""Hits on sliced files take the fast path over every protocol, and survive the loss of a slice."""
+"""Hits on sliced files are served over every protocol, and survive the loss of a slice."""
 
 from __future__ import annotations
 
@@ -152,18 +152,18 @@ async def test_download_of_a_removed_file_continues_only_in_its_version(
     assert player.edge.slab.stats()["objects_live"] == 0
 
 
-async def test_engine_and_python_send_the_same_headers(origin: Origin, edge: Edge) -> None:
+async def test_hits_and_lookups_send_the_same_headers(origin: Origin, edge: Edge) -> None:
     Video(origin, 3 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-")
     await poll_until(lambda: edge.slab.stats()["objects_live"] == 4)
-    # Python merges the two ranges into the one that the engine gets.
+    # Two ranges need the full lookup, which merges them into the range of the plain hit.
     replies = [await edge.get(b"/clip", b"Range: bytes=" + text) for text in (b"5-", b"5-9,7-")]
-    assert edge.count("hits_native") == 1
-    native, python = (
+    assert edge.count("hits_native") == 2
+    hit, looked_up = (
         sorted(line for line in reply.lines if line[0] not in (b"Age", b"Cache-Status"))
         for reply in replies
     )
-    assert native == python
+    assert hit == looked_up
     head = await edge.request(b"HEAD", b"/clip")
     assert head.get(b"content-length") == b"%d" % (3 * SLICE)
 

@@ -127,9 +127,7 @@ async def test_several_clients_of_two_servers_at_once_get_complete_files(
     assert all(videos[0].body.endswith(reply.body) for reply in replies)
 
 
-async def test_response_waits_for_a_slow_client(
-    origin: Any, edge: Any
-) -> None:
+async def test_response_waits_for_a_slow_client(origin: Any, edge: Any) -> None:
     videos = Video(origin, 200 * SLICE), OtherVideo(origin, 200 * SLICE)
     responders = round_robin(origin, *videos)
     slow = await edge.connect(limit=4_096)
@@ -197,9 +195,7 @@ async def test_a_file_that_has_changed_within_its_lifetime_arrives_whole(
         assert (reply.get(b"etag"), reply.body) == (b'"v2"', video.body)
 
 
-async def test_download_of_a_vanished_version_is_aborted(
-    origin: Any, edge: Any
-) -> None:
+async def test_download_of_a_vanished_version_is_aborted(origin: Any, edge: Any) -> None:
     video = Video(origin, 40 * SLICE)
     old = video.body
     await edge.get(b"/clip", b"Range: bytes=0-9")

@@ -138,7 +138,7 @@ pub fn reject(miss: *Miss, scratch: *Scratch, status: u16, reason: []const u8) H
 
 /// Send an uncacheable response of the node, and finish.
 pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Handover!void {
-    if (miss.slices.transfer) |transfer| if (transfer.onFailure()) return;
+    if (miss.slices.transfer) |transfer| if (transfer.onFailure(response.reason)) return;
     if (!miss.hasClient()) return miss.finish();
     if (miss.exchange.?.state != .dispatched) return closeClient(miss);
     var pages = miss.snapshot.decision.actions(.error_page, .{ .status = response.status, .content_type = "text/plain" });

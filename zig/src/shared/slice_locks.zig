@@ -18,6 +18,8 @@ pub const SliceLocks = struct {
     /// Incremented when a lock gets its first waiter, and when such a lock is released.
     wake_count: Atomic(u64) = .init(0),
     slots: [slot_count]Atomic(Slot) = @splat(.init(.{})),
+    /// For each lock: where the open response of its holder ends in the file, or 0 if there is none yet.
+    response_ends: [slot_count]Atomic(u64) = @splat(.init(0)),
     marks: [slot_count]Atomic(MarkSlot) = @splat(.init(.{})),
 };
 
@@ -35,6 +37,7 @@ pub const SliceLock = struct {
     }
 
     pub fn release(self: SliceLock) void {
+        self.responseEnd().store(0, .seq_cst);
         if (self.slot().swap(.{}, .seq_cst).is_awaited) self.wakeAll();
     }
 
@@ -48,6 +51,10 @@ pub const SliceLock = struct {
         if (self.slot().cmpxchgStrong(self.held(false), self.held(true), .seq_cst, .seq_cst)) |found| return found == self.held(true);
         self.wakeAll();
         return true;
+    }
+
+    pub fn responseEnd(self: SliceLock) *Atomic(u64) {
+        return &self.shared.slice_locks.response_ends[self.tag % slot_count];
     }
 
     fn held(self: SliceLock, is_awaited: bool) Slot {

@@ -74,23 +74,22 @@ pub const SliceFill = struct {
         slot.readable.store(handle, .release);
     }
 
-    /// Publish or abort the slice, and release everything.
-    pub fn end(self: *SliceFill, result: enum { publish, abort }) void {
+    /// End the fill and release everything. With `discard`, only its current readers get the slice.
+    pub fn end(self: *SliceFill, result: enum { publish, discard, abort }) void {
         const loop = self.file.loop;
         if (self.object) |object| {
             const handle = loop.slab.handleOf(object);
-            if (result == .publish and self.publish(object)) loop.slab.unpin(object) else fill.abort(loop.slab, object) catch {};
+            const is_complete = switch (result) {
+                .publish => !std.meta.isError(fill.publish(loop.slab, object, null)),
+                .discard => !std.meta.isError(fill.completeUnindexed(loop.slab, object)),
+                .abort => false,
+            };
+            if (is_complete) loop.slab.unpin(object) else fill.abort(loop.slab, object) catch {};
             if (self.slot) |slot| loop.shared.active_fills.remove(slot, handle);
             loop.shared.notifyFill(handle);
         }
         _ = loop.shared.active_fills.charge(loop.slab, self.file.spanOf(self.number).length, 0);
         _ = loop.shared.background_count.fetchSub(1, .seq_cst);
         allocator.free(self.meta);
-    }
-
-    fn publish(self: *SliceFill, object: *Object) bool {
-        const slab = self.file.loop.slab;
-        if (self.file.isCurrent()) _ = fill.publish(slab, object, null) catch return false else fill.completeUnindexed(slab, object) catch return false;
-        return true;
     }
 };

@@ -317,8 +317,8 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     miss.lock_key, miss.may_collapse, miss.is_conditional = .{ .{ .url = url, .collapse = url }, true, false };
     miss.admission.is_continuation = true;
     miss.setTimer(0);
-    transfer.parts = miss.arena.allocator().dupe(Part, parts) catch return transfer.abort();
-    origin_request.keepRequest(miss) catch transfer.abort();
+    transfer.parts = miss.arena.allocator().dupe(Part, parts) catch return transfer.abort("out-of-memory");
+    origin_request.keepRequest(miss) catch transfer.abort("out-of-memory");
 }
 
 /// Start a request over, because the version that it was about to send is gone.

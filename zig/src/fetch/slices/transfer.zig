@@ -16,6 +16,7 @@ const quarantine = @import("../../slab/maintenance/corruption_check.zig");
 const request_rules = @import("../../rules/origin/request.zig");
 const cache_fill = @import("../cache_fill.zig");
 const client_limit = @import("../client_limit.zig");
+const control_plane = @import("../control_plane.zig");
 const failure = @import("../failure.zig");
 const lookup = @import("../lookup.zig");
 const origin_request = @import("../origin_request.zig");
@@ -87,6 +88,8 @@ pub const Transfer = struct {
     checked_number: u64 = 0,
     /// How much more this response may store, so that one download cannot flush the cache.
     budget_bytes: u64,
+    /// Whether other requests have waited for slices from this transfer.
+    has_followers: bool = false,
     /// Set after a failure. The next request is then sent only when the client needs its bytes.
     is_read_ahead_paused: bool = false,
     broken_count: u8 = 0,
@@ -102,12 +105,13 @@ pub const Transfer = struct {
     awaited: ?SliceLock = null,
     stalled_since_ms: ?u64 = null,
 
-    /// Writes `unwritten` to the fill, or else verifies `verified`.
+    /// Writes `unwritten` to the fill, or else verifies `held`.
     job: Job = undefined,
     unwritten: []const u8 = "",
     write_result: ?slice_fill.WriteError!void = null,
-    /// The slice that was last verified in the thread pool. Pinned.
-    verified: ?*Object = null,
+    /// A pinned slice that this response may send although others may not: it has just been verified,
+    /// or it has been received but not stored.
+    held: ?struct { number: u64, slice: *Object } = null,
 
     fn start(self: *Transfer, scratch: *Scratch) Handover!void {
         const miss = self.miss;
@@ -126,7 +130,7 @@ pub const Transfer = struct {
             const span = miss.slices.content.?.span;
             try self.openStream(scratch, span);
             const number = self.file.numberAt(span.offset);
-            if (self.canStore(number) and self.file.find(number) == null) try self.beginFill(scratch, number) else self.setLock(null);
+            if (self.canStore(number) and self.find(number) == null) try self.beginFill(scratch, number) else self.setLock(null);
         } else self.closeStream();
         if (self.head != null) self.first_gap = self.findFirstGap();
     }
@@ -136,7 +140,7 @@ pub const Transfer = struct {
         const slab = self.file.loop.slab;
         if (self.fill) |*fill| fill.end(.abort);
         if (self.head) |head| head.destroy();
-        if (self.verified) |slice| slab.unpin(slice);
+        if (self.held) |held| slab.unpin(held.slice);
         slab.unpin(self.file.manifest);
     }
 
@@ -160,7 +164,7 @@ pub const Transfer = struct {
     /// Continue after the client has drained most of its queue. The miss may be freed.
     pub fn onWritable(self: *Transfer) void {
         if (self.miss.stage == .slicing) return phases.advance(self.miss);
-        _ = self.send() catch self.abort();
+        _ = self.send() catch self.abort("out-of-memory");
     }
 
     /// Whether a sleeping transfer has work because of a slice lock.
@@ -228,7 +232,10 @@ pub const Transfer = struct {
 
     fn sendHead(self: *Transfer) bool {
         const head = self.head orelse return false;
-        if (self.first_gap) |gap| if (!self.isComing(gap) and self.file.find(gap.number) == null) {
+        if (self.first_gap) |gap| if (self.find(gap.number) != null) {
+            self.first_gap = self.findFirstGap();
+        };
+        if (self.first_gap) |gap| if (!self.isComing(gap)) {
             const is_late = self.is_read_ahead_paused or self.file.loop.now_ms >= self.started_ms + head_wait_ms;
             if (!is_late or self.isStalledAt(gap.at)) return false;
         };
@@ -242,10 +249,10 @@ pub const Transfer = struct {
         const slab = self.file.loop.slab;
         const number = self.file.numberAt(span.offset);
         const is_own = self.fill != null and self.fill.?.number == number;
-        const slice = (if (is_own) self.fill.?.object else self.file.find(number)) orelse return false;
+        const slice = (if (is_own) self.fill.?.object else self.find(number)) orelse return false;
         if (slice.state() == .live) {
-            if (slice != self.verified and !quarantine.isServable(slab, slice, self.file.loop.stats.requests +% number)) {
-                if (!slice.isDamaged() and self.miss.stage == .slicing) self.verify(slice);
+            if ((self.held == null or slice != self.held.?.slice) and !quarantine.isServable(slab, slice, self.file.loop.stats.requests +% number)) {
+                if (!slice.isDamaged() and self.miss.stage == .slicing) self.verify(number, slice);
                 return false;
             }
             slab.touch(slice);
@@ -276,29 +283,46 @@ pub const Transfer = struct {
     }
 
     /// Abort the response, so that the client does not mistake a partial body for a complete one.
-    pub fn abort(self: *Transfer) void {
+    pub fn abort(self: *Transfer, reason: []const u8) void {
         const miss = self.miss;
         const is_incomplete = self.isReading() or self.head != null;
+        if (is_incomplete) control_plane.notify(miss, "slices-interrupted", reason);
         miss.finish();
         if (is_incomplete) miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
     }
 
     // ------------------------------------------------------------ finding gaps
 
+    fn find(self: *const Transfer, number: u64) ?*Object {
+        if (self.held) |held| if (held.number == number and !held.slice.isDamaged()) return held.slice;
+        return self.file.find(number);
+    }
+
+    fn hold(self: *Transfer, number: u64, slice: *Object) void {
+        self.file.loop.slab.pin(slice);
+        if (self.held) |previous| self.file.loop.slab.unpin(previous.slice);
+        self.held = .{ .number = number, .slice = slice };
+    }
+
     fn gapAt(self: *const Transfer, number: u64, span: Span) ?Gap {
-        if (self.file.find(number) != null) return null;
+        if (self.find(number) != null) return null;
         return .{ .number = number, .at = @max(span.offset, self.file.spanOf(number).offset), .end = span.end() };
     }
 
-    /// Return the first gap of the response. Clients often abandon a range, so only its start counts.
+    /// Return the first gap that no open response covers. Clients often abandon a range, so only its
+    /// start counts.
     fn findFirstGap(self: *const Transfer) ?Gap {
         var left: u64 = if (self.head.?.response.status == 200) checked_slices_max else self.parts.len + self.file.numberAt(read_ahead_bytes_max);
         for (self.parts) |part| {
+            var covered_end: u64 = 0;
             var number = self.file.numberAt(part.span.offset);
             while (left > 0 and part.span.length > 0 and self.file.spanOf(number).offset < part.span.end()) : (number += 1) {
                 left -= 1;
                 const gap = self.gapAt(number, part.span) orelse continue;
-                if (!self.isComing(gap)) return gap;
+                if (self.isComing(gap) or gap.at < covered_end) continue;
+                const lock = self.lockOf(number);
+                covered_end = lock.responseEnd().load(.seq_cst);
+                if (gap.at >= covered_end or !lock.wait()) return gap;
             }
         }
         return null;
@@ -306,7 +330,12 @@ pub const Transfer = struct {
 
     fn findNextGap(self: *Transfer) ?Gap {
         if (!self.isReading()) return null;
-        if (self.head != null) return self.first_gap;
+        if (self.head != null) {
+            // Store the rest of the open response before another request replaces it.
+            const stream = self.stream orelse return self.first_gap;
+            const number = self.file.numberAt(stream.at);
+            return if (self.canStore(number)) .{ .number = number, .at = stream.at, .end = stream.end } else self.first_gap;
+        }
         const span = self.parts[0].span;
         if (span.length == 0) return null;
         const current = self.file.numberAt(span.offset);
@@ -346,6 +375,7 @@ pub const Transfer = struct {
         if (self.fill != null) return self.continueFill();
         if (self.stream) |*stream| if (stream.isExhausted(self.miss)) return self.endStream();
         if (self.stream != null and self.isFollowed()) {
+            self.has_followers = true;
             // Otherwise each of the other clients would need its own origin request.
             self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
             const number = self.miss.slices.lock.?.number;
@@ -379,8 +409,13 @@ pub const Transfer = struct {
         return true;
     }
 
+    /// Whether any other request could use a new slice.
+    fn isReachable(self: *const Transfer) bool {
+        return self.has_followers or self.file.isCurrent();
+    }
+
     fn mayStore(self: *const Transfer) bool {
-        return self.budget_bytes > 0 and self.file.isCurrent() and !cache_fill.isDiskBehind(self.miss);
+        return self.budget_bytes > 0 and self.isReachable() and !cache_fill.isDiskBehind(self.miss);
     }
 
     /// Whether the open response has all of a slice, and it may be stored.
@@ -395,30 +430,38 @@ pub const Transfer = struct {
 
     /// Replace the lock that this transfer holds. Another request may have the new one.
     fn setLock(self: *Transfer, number: ?u64) void {
-        self.miss.slices.setLock(if (number) |one| .of(self.file.loop.shared, self.file.layout.nonce, one) else null);
+        self.miss.slices.setLock(if (number) |one| self.lockOf(one) else null);
+        if (self.stream) |stream| if (self.miss.slices.lock) |lock| lock.responseEnd().store(stream.end, .seq_cst);
+    }
+
+    fn lockOf(self: *const Transfer, number: u64) SliceLock {
+        return .of(self.file.loop.shared, self.file.layout.nonce, number);
+    }
+
+    /// Wait for the request that has locked the slice of a gap. Returns false if there is none or it is late.
+    fn awaitHolder(self: *Transfer, gap: Gap) bool {
+        const lock = self.lockOf(gap.number);
+        const now_ms = self.file.loop.now_ms;
+        if (std.meta.eql(self.miss.slices.lock, lock) or now_ms >= (self.stalled_since_ms orelse now_ms) + lock_timeout_ms or !lock.wait()) return false;
+        if (self.stalled_since_ms == null and self.isStalledAt(gap.at)) self.stalled_since_ms = now_ms;
+        if (self.stream == null) self.setLock(null);
+        self.awaited = lock;
+        return true;
     }
 
     /// Request everything from a gap to the end of its range, unless another request has its slice next.
     fn requestGap(self: *Transfer, scratch: *Scratch, gap: Gap) Handover!bool {
         const miss = self.miss;
         const loop = self.file.loop;
-        if (loop.now_ms < self.retry_at_ms) return false;
-        if (self.stream != null) self.closeStream();
-        const is_stalled = self.isStalledAt(gap.at);
-        self.setLock(gap.number);
-        if (miss.slices.lock == null) {
-            const lock = SliceLock.of(self.file.loop.shared, self.file.layout.nonce, gap.number);
-            if (is_stalled and self.stalled_since_ms == null) self.stalled_since_ms = loop.now_ms;
-            if (loop.now_ms < (self.stalled_since_ms orelse loop.now_ms) + lock_timeout_ms and lock.wait()) {
-                self.awaited = lock;
-                return false;
-            }
-        }
+        if (loop.now_ms < self.retry_at_ms or self.awaitHolder(gap)) return false;
         // The previous holder may just have begun the slice.
-        const is_found = self.file.find(gap.number) != null;
+        if (self.find(gap.number) != null) return true;
         const is_stored = self.mayStore();
-        if (is_found or !is_stored) self.setLock(null);
-        if (is_found or (!is_stored and !is_stalled and self.head == null)) return is_found;
+        if (!is_stored and self.head == null and !self.isStalledAt(gap.at)) return false;
+        if (self.stream != null) self.closeStream();
+        self.setLock(if (is_stored) gap.number else null);
+        if (self.awaitHolder(gap)) return false;
+        if (self.find(gap.number) != null) return true;
 
         const first = if (is_stored) self.file.spanOf(gap.number).offset else gap.at;
         const end = if (is_stored) self.file.spanOf(self.file.numberAt(gap.end - 1)).end() else gap.end;
@@ -449,17 +492,17 @@ pub const Transfer = struct {
             return failure.respond(miss, scratch, .invalid);
         } else {
             slices.retire(miss, self.file, result);
-            return if (self.head != null) slices.restart(miss) else self.abort();
+            return if (self.head != null) slices.restart(miss) else self.abort(@tagName(result));
         }
         try self.advance();
     }
 
     /// Handle a request that failed or was rejected. Returns false if the client must get the error.
-    pub fn onFailure(self: *Transfer) bool {
+    pub fn onFailure(self: *Transfer, reason: []const u8) bool {
         const is_stalled = if (self.request) |request| self.isStalledAt(request.span.offset) else true;
         if (is_stalled and self.head != null) return false;
         if (is_stalled or self.is_read_ahead_paused) {
-            self.abort();
+            self.abort(reason);
             return true;
         }
         self.request = null;
@@ -484,7 +527,7 @@ pub const Transfer = struct {
             self.broken_count += 1;
         }
         self.closeStream();
-        if (self.broken_count >= broken_responses_max) self.abort();
+        if (self.broken_count >= broken_responses_max) self.abort("incomplete");
         return true;
     }
 
@@ -532,8 +575,11 @@ pub const Transfer = struct {
         if (stream.at < slice.end()) return true;
         self.used_ms = self.file.loop.now_ms;
         self.broken_count = 0;
-        if (stream.at == stream.end and !cache_fill.isBodyIntact(self.miss)) _ = self.file.remove();
-        fill.end(.publish);
+        const is_intact = stream.at < stream.end or cache_fill.isBodyIntact(self.miss);
+        if (!is_intact) _ = self.file.remove();
+        const is_published = is_intact and self.isReachable();
+        if (!is_published) self.hold(fill.number, fill.object.?);
+        fill.end(if (is_published) .publish else .discard);
         self.fill = null;
         return true;
     }
@@ -552,11 +598,8 @@ pub const Transfer = struct {
     // ------------------------------------------------------------ the thread pool
 
     /// Check a slice from before a restart against its checksum. A corrupt one becomes a gap.
-    fn verify(self: *Transfer, slice: *Object) void {
-        const slab = self.file.loop.slab;
-        if (self.verified) |previous| slab.unpin(previous);
-        slab.pin(slice);
-        self.verified = slice;
+    fn verify(self: *Transfer, number: u64, slice: *Object) void {
+        self.hold(number, slice);
         self.submit(runVerify);
     }
 
@@ -575,7 +618,7 @@ pub const Transfer = struct {
     }
 
     fn runVerify(job: *Job) void {
-        const slab, const slice = .{ of(job).file.loop.slab, of(job).verified.? };
+        const slab, const slice = .{ of(job).file.loop.slab, of(job).held.?.slice };
         if (bodies.load(slab, slice, 0, slice.filled())) _ = quarantine.verify(slab, slice) else quarantine.removeCorruptBody(slab, slice);
     }
 
