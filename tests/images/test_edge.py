@@ -12,12 +12,14 @@ from neuro.config.sites.images import ImagesConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.http.headers import Headers
-from neuro.proxy import image_filter
+from neuro.images.converter import IMAGE_BYTES_MAX
+from neuro.engine.abi_constants import Control
 from neuro.proxy.explain_query_parser import ExplainQuery
 from tests.images.samples import CACHEABLE, PHOTO, decode
 from tests.nodes.peer_cluster import SITE_KEY, run_cluster
 
 IMAGES = ImagesConfig(path=("/*",), widths=(100, 200), timeout_ms=60_000)
+QUEUE_BYTES_MAX = 128 << 20
 JPEG, WEBP = b"Content-Type: image/jpeg", b"Accept: image/webp"
 
 
@@ -55,16 +57,31 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
         assert (await edge.get(b"/a.jpg?width=100", WEBP)).body == first.body
 
 
-@pytest.mark.parametrize(("limit", "result"), [("QUEUE", b"busy"), ("IMAGE", b"rejected")])
-async def test_original_is_complete_if_a_limit_is_reached_while_it_arrives(
-    start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch, limit: str, result: bytes
+async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
+    start_edge: Any, origin: Any
 ) -> None:
-    monkeypatch.setattr(image_filter, f"{limit}_BYTES_MAX", 10 * len(PHOTO))
     origin.gives(b"/a.jpg", PHOTO * 100, JPEG, CACHEABLE)
     async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
+        taken = QUEUE_BYTES_MAX - 10 * len(PHOTO)
+        edge.service._engine.control(Control.RELEASE_IMAGE_BYTES, number=-taken % (1 << 64))
         reply = await edge.get(b"/a.jpg", WEBP)
-        assert (reply.get(b"neurocache-image"), reply.body) == (result, PHOTO * 100)
-        assert edge.service.stats()["image_queue_bytes"] == 0
+        assert (reply.get(b"neurocache-image"), reply.body) == (b"busy", PHOTO * 100)
+        assert edge.count("image_queue_bytes") == taken
+        assert edge.service.stats()["image_results"]["busy"] == 1
+
+
+async def test_original_is_complete_if_it_turns_out_too_large(start_edge: Any, origin: Any) -> None:
+    original = PHOTO + bytes(IMAGE_BYTES_MAX)
+
+    @origin.on(b"/a.jpg")
+    async def respond(request: Any) -> None:
+        head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n%b\r\n%b" % (JPEG, CACHEABLE)
+        await request.send(b"%b\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (head, len(original), original))
+
+    async with start_edge(origin.url, rules=make_site(origin.url), arena_bytes=512 << 20) as edge:
+        reply = await edge.get(b"/a.jpg", WEBP)
+        assert (reply.get(b"neurocache-image"), reply.body == original) == (b"rejected", True)
+        assert edge.count("image_queue_bytes") == 0
 
 
 @pytest.mark.parametrize(

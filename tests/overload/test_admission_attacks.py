@@ -314,8 +314,7 @@ async def test_slow_readers_hold_no_slot_and_are_not_disconnected(site: Overload
     await site.hold(site.line.limiter.limit)
     await site.wait_until_queued(site.start_request(b"/page"))
     (pool,) = site.edge.service._pools.values()
-    # With this many, connections would be closed.
-    assert pool._queue.fail_abandoned(ValueError()) == 0
+    assert not pool.slots.queue.is_scarce  # Otherwise, slow readers would be preempted.
     end.set()
     assert {reply.body for reply in await asyncio.gather(*readers)} == {b"ab"}
 
