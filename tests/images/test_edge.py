@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import functools
+import hashlib
 from dataclasses import replace
 from typing import Any
 
@@ -11,9 +13,9 @@ import pytest
 from neuro.config.sites.images import ImagesConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.abi_constants import Control
 from neuro.http.headers import Headers
 from neuro.images.converter import IMAGE_BYTES_MAX
-from neuro.engine.abi_constants import Control
 from neuro.proxy.explain_query_parser import ExplainQuery
 from tests.images.samples import CACHEABLE, PHOTO, decode
 from tests.nodes.peer_cluster import SITE_KEY, run_cluster
@@ -55,6 +57,19 @@ async def test_refresh_ahead_keeps_the_variant(start_edge: Any, origin: Any) -> 
         await refresh
         assert edge.service.stats()["image_results"]["converted"] == 2
         assert (await edge.get(b"/a.jpg?width=100", WEBP)).body == first.body
+
+
+@pytest.mark.parametrize(("extra", "result"), [(b"", "converted"), (b"x", "rejected")])
+async def test_image_is_converted_only_if_its_digest_matches(
+    start_edge: Any, origin: Any, extra: bytes, result: str
+) -> None:
+    original = PHOTO * 100
+    digest = base64.b64encode(hashlib.sha256(original + extra).digest())
+    origin.gives(b"/a.jpg", original, JPEG, CACHEABLE, b"Content-Digest: sha-256=:%b:" % digest)
+    async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
+        await edge.request(b"HEAD", b"/a.jpg", WEBP)
+        assert edge.count("image_queue_bytes") == 0
+        assert edge.service.stats()["image_results"][result] == 1
 
 
 async def test_original_is_complete_if_the_queue_fills_while_it_arrives(

@@ -10,6 +10,7 @@ const std = @import("std");
 const http = @import("../http/headers.zig");
 const binary = @import("../shared/binary_reader.zig");
 const origin_set = @import("../upstream/origin_set.zig");
+const collapsing = @import("collapsing.zig");
 const control_plane = @import("control_plane.zig");
 const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
@@ -136,7 +137,7 @@ fn sendRequest(miss: *Miss, has_stale_fallback: bool) bool {
     const self = &miss.admission;
     var numbers = [_]u64{
         @intFromPtr(self.origin),
-        @intFromBool(miss.is_background and !self.is_continuation),
+        @intFromBool(miss.is_background),
         @intFromBool(self.is_from_peer),
         @intFromBool(self.is_continuation),
         @intFromBool(miss.has_lock),
@@ -148,6 +149,7 @@ fn sendRequest(miss: *Miss, has_stale_fallback: bool) bool {
 
 fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
     const self = &miss.admission;
+    if (collapsing.isAbandoned(miss)) return miss.finish();
     if (reply) |bytes| {
         var reader = binary.Reader{ .bytes = bytes };
         switch (reader.value(Reply, scratch.fixed.allocator()) catch .busy) {

@@ -162,7 +162,7 @@ fn sendWithBody(miss: *Miss, command: *Command) void {
     sendParts(miss, object) catch miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
 }
 
-fn sendParts(miss: *const Miss, object: *Object) error{OutOfMemory}!void {
+fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
     const slab = miss.loop().slab;
     for (miss.multipart) |part| {
         const framing = try miss.command(.write, part.framing);

@@ -132,6 +132,8 @@ fn receive(miss: *Miss, scratch: *Scratch) Handover!?Result {
     const head = &fetch.reading.head;
     const body = fetch.reading.body.items;
     if ((head.content_length orelse body.len) > image_bytes_max) return .rejected;
+    if (miss.body.verifier == null) try miss.body.verifyDigest(miss, scratch);
+    if (miss.body.verifier) |verifier| verifier.update(body[miss.image.charged_bytes..]);
     release(miss);
     miss.image.charged_bytes = body.len;
     if (miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic) + body.len > queue_bytes_max) return .busy;
@@ -140,6 +142,7 @@ fn receive(miss: *Miss, scratch: *Scratch) Handover!?Result {
         .failed => try failure.respond(miss, scratch, .of(fetch)),
         .done => {
             if (fetch.reading.has_extra_bytes) return .rejected;
+            if (miss.body.verifier) |verifier| if (!verifier.matches()) return .rejected;
             if (!try submit(miss, scratch, body)) return .busy;
         },
         else => if (fetch.window <= image_bytes_max) {

@@ -181,7 +181,7 @@ pub const Miss = struct {
     member: *const origin_set.Member = undefined,
     admission: admission_of.Admission = .{},
     image: image_of.Image = .{},
-    client_ticket: ?*client_limit.Ticket = null,
+    client_shares: client_limit.Shares = &.{},
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
     fill: ?*CacheFill = null,
@@ -345,7 +345,8 @@ pub const Miss = struct {
     }
 
     /// Execute a response command, or discard it if there is no client.
-    pub fn execute(self: *const Miss, made: *Command) void {
+    pub fn execute(self: *Miss, made: *Command) void {
+        client_limit.leaveIfFetched(self);
         if (self.exchange == null) return commands.discard(self.context.worker, made);
         commands.execute(self.context.worker, made);
     }

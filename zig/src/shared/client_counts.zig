@@ -1,6 +1,6 @@
 //! Exact counts of the misses that each client has in flight, shared by all threads.
 //!
-//! A miss adds at most `Share.count_max` entries, so the limit on requests in flight bounds the table.
+//! A miss adds at most 3 entries, so the limit on requests in flight bounds the table.
 
 const std = @import("std");
 const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
@@ -8,11 +8,7 @@ const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 const allocator = std.heap.c_allocator;
 
 /// The keyed hash of a site and a client or network, with its limit.
-pub const Share = struct {
-    pub const count_max = 3;
-    key: u64,
-    limit: u64,
-};
+pub const Share = struct { key: u64, limit: u64 };
 
 pub const ClientCounts = struct {
     mutex: Mutex = .{},
