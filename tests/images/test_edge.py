@@ -95,7 +95,8 @@ async def test_original_is_complete_if_it_turns_out_too_large(start_edge: Any, o
 
     async with start_edge(origin.url, rules=make_site(origin.url), arena_bytes=512 << 20) as edge:
         reply = await edge.get(b"/a.jpg", WEBP)
-        assert (reply.get(b"neurocache-image"), reply.body == original) == (b"rejected", True)
+        assert (reply.get(b"neurocache-image"), len(reply.body)) == (b"rejected", len(original))
+        assert hashlib.sha256(reply.body).digest() == hashlib.sha256(original).digest()
         assert edge.count("image_queue_bytes") == 0
 
 
