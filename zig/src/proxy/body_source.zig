@@ -302,6 +302,7 @@ pub const Source = struct {
             const rest = command.framedRest();
             const count = @min(rest.len, left);
             vectors.add(rest[0..count]);
+            if (count < rest.len) return .more;
             left -= count;
         }
         if (vectors.isFull()) return .more;
