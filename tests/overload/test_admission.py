@@ -108,6 +108,9 @@ async def test_new_client_gets_an_uncacheable_waiting_page(site: OverloadedSite)
     assert site.origin.requests[-1].get(b"cookie") is None
     assert b"; hit" in (await site.browse(b"/cached")).cache_status
     assert (site.line.counts.waiting_page, site.line.counts.retried) == (1, 1)
+    for event in site.held:  # A request is counted when it ends.
+        event.set()
+    await asyncio.gather(*site.tasks)
     stats = site.edge.service.upstream_stats()[site.origin.url]
     assert (stats["requests"], stats["errors"]) == (len(site.origin.requests), {})
 
