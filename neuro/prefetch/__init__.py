@@ -4,5 +4,5 @@
 `refresh_candidates`; the algorithms and budgets are in `predictors`. `access_pattern_collector` and
 `sessionizer` gather anonymized access patterns for training, `model_sync` distributes trained
 models, and `learned_data_erasure` replicates requests to forget URLs. `early_hints` passes
-predictions to browsers.
+predictions to browsers, and `fetcher` passes requests to the engine.
 """

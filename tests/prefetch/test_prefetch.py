@@ -20,6 +20,7 @@ from neuro.prefetch.early_hints import format_preload_links
 from neuro.prefetch.predictor_thread import HORIZON_S_MIN, PredictorThread
 from neuro.prefetch.predictors import prefetch_budget
 from neuro.prefetch.predictors.online_predictor import Candidate
+from tests.explain.test_explain import explain
 from tests.prefetch.test_refresh_ahead import OWN
 
 if TYPE_CHECKING:
@@ -152,6 +153,7 @@ async def test_what_a_page_names_is_fetched_and_hinted_at(origin: Any, start_edg
         await asyncio.sleep(TTL_S + 0.2)
         reply = await edge.get(b"/page", AGENT, b"Sec-Fetch-Mode: navigate")
         part = await edge.get(b"/a.css", AGENT)
+        assert edge.service.prediction.describe()["hints"]["early"] == 1
     assert reply.informed == [103]
     links = [value for name, value in reply.lines if name == b"Link"]
     assert links == [b"</a.css>; rel=preload; as=style", b"</b.js>; rel=preload; as=script"]
@@ -245,7 +247,7 @@ async def test_clients_still_collapse_after_a_rejected_prefetch(
         assert service.prediction._fetcher.fetch(b"http://site.test/page")
         await until(lambda: origin.counts[b"/page"] == 1)
         pending = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
-        await until(lambda: service._collapser._table._waiter_count == len(pending))
+        await until(lambda: explain(edge, b"/page")["fetch"]["waiting"] == len(pending))
         rejection.set()
         replies = await asyncio.gather(*pending)
     assert {reply.body for reply in replies} == {b"page"}

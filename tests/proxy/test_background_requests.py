@@ -14,6 +14,7 @@ import pytest
 from neuro.config.sites.access import AccessRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.background_fetches import FetchOutcome
 from tests.nodes.node_process import read_nginx_log
 from tests.nodes.peer_cluster import run_cluster
 from tests.prefetch.test_prefetch import AGENT, GENEROUS
@@ -204,7 +205,8 @@ async def test_client_dependent_response_is_not_refreshed_without_a_client(
         await edge.get(b"/a", b"Cookie: Lang=de", b"User-Agent: iPhone")
         keys = [stored.key for stored in edge.service._store.scan()]
         (variant,) = set(keys) - {KEY}
-        assert not edge.service.prediction._fetcher.revalidate(variant)
+        started = edge.service.prediction._fetcher.revalidate(variant)
+        assert started is None or (await started).outcome == FetchOutcome.SKIPPED
 
 
 @pytest.mark.parametrize(

@@ -140,13 +140,23 @@ async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: Origin) -> 
         served_count = count(edge)["served_stale"]
         crowd = [asyncio.create_task(edge.get(b"/a")) for _ in range(60)]
         await wait_for(
-            lambda: count(edge)["served_stale"] - served_count + edge.begun_count >= len(crowd)
+            lambda: (
+                count(edge)["served_stale"]
+                - served_count
+                + explain(edge, b"/a")["fetch"]["waiting"]
+                >= len(crowd) - 1  # One client may be fetching.
+            )
         )
-        await wait_for(lambda: explain(edge, b"/a")["fetch"]["waiting"])
         page.gate.set()
         old = [reply.body for reply in await asyncio.gather(*crowd)].count(b"first")
         await settle(edge)
         assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
+
+
+async def test_client_goes_to_the_origin_if_python_does_not_reply(origin: Origin) -> None:
+    async with trusting(origin) as edge:
+        edge.service._engine_fetches.queries.register("serve-stale", lambda _: None)
+        assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status
 
 
 async def test_origin_or_client_can_forbid_serving_stale(origin: Origin) -> None:
@@ -260,7 +270,6 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
-@pytest.mark.usefixtures("patient_peers")
 async def test_revalidation_by_a_peer_counts_as_unchanged(origin: Origin) -> None:
     Page(origin, b"/a", b"max-age=2", is_old=False)
     async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
@@ -291,9 +300,9 @@ async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Orig
         page.gate.clear()
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, path)
-        copy = edge.service._storage.acquire(b"http://site.test" + path, None)
+        copy = edge.service._store.slab.acquire(b"http://site.test" + path)
         assert copy is not None
-        copy.end_grace()
+        copy.refresh(copy.born, copy.expires, 0, copy.stale_if_error_s)
         copy.release()
         was_served_stale = await is_served_stale(edge, path)
         page.gate.set()

@@ -47,7 +47,7 @@ pub fn findInParameter(scratch: *Scratch, parameter: []const u8) Scratch.Error!?
 }
 
 fn decode(scratch: *Scratch, text: []const u8) Scratch.Error![]const u8 {
-    return path.unescape(text, try scratch.alloc(u8, text.len));
+    return path.decode(text, try scratch.alloc(u8, text.len));
 }
 
 fn isSecretName(name: []const u8) bool {
