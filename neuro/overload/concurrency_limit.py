@@ -67,9 +67,9 @@ class ConcurrencyLimiter:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.in_flight = 0
-        """Slow-path requests that are waiting for response headers."""
+        """Requests from the queue that are waiting for response headers."""
         self.engine_in_flight = 0
-        """Fast-path requests that the engine has sent to the origin."""
+        """Requests that the engine has sent with direct slots, which bypass the queue."""
         self.overflow_count = 0
         """Requests in overflow slots, which are not included in `in_flight`."""
         self.waiting_count = 0
@@ -194,7 +194,7 @@ class ConcurrencyLimiter:
     def count_used_slots(self, now_s: float) -> int:
         """Return the number of in-flight origin requests that count toward the concurrency limit.
 
-        Requests that the engine sent on its own (the fast path) stop counting `lease_s` seconds
+        Requests that the engine sent with direct slots stop counting `lease_s` seconds
         after enforcement of the limit began.
         """
         is_recent = not self.is_enforced or now_s - self.since_s < self.lease_s

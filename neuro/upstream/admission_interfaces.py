@@ -59,7 +59,7 @@ class OriginLoad(Protocol):
     """The load of one origin, as measured by its adaptive concurrency limit."""
 
     engine_in_flight: int
-    """Number of fast-path requests in flight to the origin."""
+    """Number of requests with direct slots, which bypass the queue."""
     waiting_count: int
     """Number of queued requests."""
     is_overloaded: bool
