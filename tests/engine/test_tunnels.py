@@ -6,25 +6,22 @@ import socket
 import struct
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from neuro._core.engine import ACCESS_RECORD_BYTES, ClosedEvent
+from neuro._core.engine import ClosedEvent
 from tests.engine.engine_driver import WAIT_S, Client, EngineDriver
+from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, read_exactly, run_proxy
+from tests.upstream import test_upstream_tls
 
-FIELDS = b"Connection: Upgrade\r\nUpgrade: websocket\r\n"
-UPGRADE_HEADERS = ("Connection: keep-alive, Upgrade", "Upgrade: WebSocket")
-LONG_MS = 600_000
-ACCESS = struct.Struct("=QQQQQQIHBBQ")
+certificate = test_upstream_tls.certificate
 
 
-def tcp_pair() -> tuple[socket.socket, socket.socket]:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        near = socket.create_connection(server.getsockname(), WAIT_S)
-        far, _ = server.accept()
-    far.settimeout(WAIT_S)
-    near.setblocking(False)
-    return near, far
+@pytest.fixture
+def proxy() -> Iterator[ProxyDriver]:
+    with run_proxy() as proxy:
+        yield proxy
 
 
 @pytest.fixture
@@ -33,38 +30,17 @@ def driver() -> Iterator[EngineDriver]:
         yield driver
 
 
-def join(
-    driver: EngineDriver, early: bytes = b"", rest: bytes = b"", idle_ms: int = LONG_MS
-) -> tuple[Client, socket.socket, int]:
+def join(proxy: ProxyDriver, early: bytes = b"", rest: bytes = b"") -> tuple[Client, socket.socket]:
     """Return the client and origin sockets after the 101 response."""
-    client = driver.client()
+    client = proxy.client()
     client.get("/chat", *UPGRADE_HEADERS)
     if early:
         client.send(early)
-    request = driver.next_request()
-    assert request.is_upgrade
-    near, far = tcp_pair()
-    driver.clients.append(far)
-    if early:
-        far.setblocking(False)
-        with pytest.raises(BlockingIOError):
-            far.recv(1)
-        far.settimeout(WAIT_S)
-    assert driver.engine.tunnel(request.request, near.detach(), FIELDS, rest, idle_ms=idle_ms)
+    far = proxy.accept_upgrade(rest)
     head = client.read_head()
     assert head.status == 101
     assert (head.get(b"Connection"), head.get(b"Upgrade")) == (b"Upgrade", b"websocket")
-    return client, far, request.request
-
-
-def read_exactly(end: socket.socket, count: int) -> bytes:
-    parts = []
-    while count:
-        data = end.recv(min(count, 1 << 18))
-        assert data
-        parts.append(data)
-        count -= len(data)
-    return b"".join(parts)
+    return client, far
 
 
 def read_to_end(end: socket.socket) -> bytes:
@@ -74,11 +50,11 @@ def read_to_end(end: socket.socket) -> bytes:
     return b"".join(parts)
 
 
-def test_bytes_pass_in_both_directions_and_the_end_is_recorded(driver: EngineDriver) -> None:
-    client, far, request = join(driver, early=b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n", rest=b"hello")
+def test_bytes_pass_in_both_directions(proxy: ProxyDriver) -> None:
+    client, far = join(proxy, early=b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n", rest=b"hello")
     assert client.read_exactly(5) == b"hello"
     assert read_exactly(far, 28) == b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
-    assert driver.engine.stats()["requests_in_flight"] == 0
+    assert proxy.engine.stats()["requests_in_flight"] == 0
     far.sendall(b"to client")
     assert client.read_exactly(9) == b"to client"
     client.send(b"to origin")
@@ -86,18 +62,14 @@ def test_bytes_pass_in_both_directions_and_the_end_is_recorded(driver: EngineDri
     client.close()
     assert read_to_end(far) == b""
     far.close()
-    assert driver.next_event(ClosedEvent, request).is_complete
-    driver.assert_no_event()
-    (row,) = ACCESS.iter_unpack(driver.engine.poll_access())
-    assert len(driver.engine.poll_access()) % ACCESS_RECORD_BYTES == 0
-    assert (row[4], row[7]) == (14, 101)
-    driver.wait_for_stat("connections_open", 0)
-    assert driver.engine.stats()["requests_in_flight"] == 0
+    proxy.wait_for_stat("tunnels_open", 0)
+    proxy.wait_for_stat("connections_open", 0)
+    assert proxy.engine.stats()["requests_in_flight"] == 0
 
 
 @pytest.mark.parametrize("is_client_first", [True, False])
-def test_half_closed_side_still_receives(driver: EngineDriver, is_client_first: bool) -> None:
-    client, far, request = join(driver)
+def test_half_closed_side_still_receives(proxy: ProxyDriver, is_client_first: bool) -> None:
+    client, far = join(proxy)
     first, second = (client.socket, far) if is_client_first else (far, client.socket)
     first.sendall(b"last words")
     first.shutdown(socket.SHUT_WR)
@@ -105,14 +77,14 @@ def test_half_closed_side_still_receives(driver: EngineDriver, is_client_first: 
     second.sendall(b"a payload")
     second.shutdown(socket.SHUT_WR)
     assert read_to_end(first) == b"a payload"
-    driver.next_event(ClosedEvent, request)
+    proxy.wait_for_stat("tunnels_open", 0)
 
 
 @pytest.mark.parametrize("reader_is_client", [True, False])
 def test_a_slow_reader_holds_the_other_end_back_and_loses_nothing(
-    driver: EngineDriver, reader_is_client: bool
+    proxy: ProxyDriver, reader_is_client: bool
 ) -> None:
-    client, far, _ = join(driver)
+    client, far = join(proxy)
     reader, writer = (client.socket, far) if reader_is_client else (far, client.socket)
     data = bytes(range(256)) * (64 << 10)  # 16 MiB, which exceeds the socket buffers.
     writer.setblocking(False)
@@ -130,42 +102,59 @@ def test_a_slow_reader_holds_the_other_end_back_and_loses_nothing(
     thread.join(WAIT_S)
 
 
+@pytest.mark.needs("openssl")
+@pytest.mark.parametrize("early_bytes", [1, 20_000, 70_000])
+def test_no_tls_record_waits_for_a_later_one(
+    certificate: tuple[Path, Path], early_bytes: int
+) -> None:
+    with run_proxy(certificate) as proxy:
+        client, far = join(proxy, rest=bytes(early_bytes))
+        assert client.read_exactly(early_bytes) == bytes(early_bytes)
+        far.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        for _ in range(50):
+            far.sendall(b"record")
+        far.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
+        assert client.read_exactly(300) == b"record" * 50
+
+
 def reset(end: socket.socket) -> None:
     end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     end.close()
 
 
 @pytest.mark.parametrize("is_client", [True, False])
-def test_data_sent_before_a_reset_is_delivered(driver: EngineDriver, is_client: bool) -> None:
-    client, far, request = join(driver)
+def test_data_sent_before_a_reset_is_delivered(proxy: ProxyDriver, is_client: bool) -> None:
+    client, far = join(proxy)
     dying, other = (client.socket, far) if is_client else (far, client.socket)
     dying.sendall(b"the end")
     assert read_exactly(other, 7) == b"the end"
     reset(dying)
     assert read_to_end(other) == b""
-    driver.next_event(ClosedEvent, request)
+    proxy.wait_for_stat("tunnels_open", 0)
 
 
 def test_only_the_tunnel_idle_timeout_ends_a_tunnel() -> None:
-    with EngineDriver(idle_timeout_ms=100, send_timeout_ms=100, body_timeout_ms=100) as driver:
-        client, far, request = join(driver, idle_ms=600)
+    with run_proxy(
+        tunnel_idle_timeout_ms=600, idle_timeout_ms=100, send_timeout_ms=100, body_timeout_ms=100
+    ) as proxy:
+        client, far = join(proxy)
         assert read_to_end(far) == b""
         client.assert_closed()
-        driver.next_event(ClosedEvent, request)
-        assert driver.engine.stats()["timeouts_idle"] == 1
+        proxy.wait_for_stat("tunnels_open", 0)
+        assert proxy.engine.stats()["timeouts_idle"] == 1
 
 
-def test_a_stop_delivers_what_has_arrived_and_ends_both(driver: EngineDriver) -> None:
-    client, far, request = join(driver)
+def test_a_stop_delivers_what_has_arrived_and_ends_both(proxy: ProxyDriver) -> None:
+    client, far = join(proxy)
     far.sendall(b"before")
     assert client.read_exactly(6) == b"before"
-    driver.engine.drain()
+    proxy.engine.drain()
     assert read_to_end(far) == b""
     assert client.read_rest() == b""
     far.close()
     client.close()
-    driver.next_event(ClosedEvent, request)
-    driver.wait_for_stat("connections_open", 0)
+    proxy.wait_for_stat("tunnels_open", 0)
+    proxy.wait_for_stat("connections_open", 0)
 
 
 def test_what_follows_an_upgrade_is_never_a_request(driver: EngineDriver) -> None:

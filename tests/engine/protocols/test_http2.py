@@ -27,7 +27,7 @@ from tests.engine.protocols.http2_client import (
     frame,
     request_headers,
 )
-from tests.engine.test_tunnels import FIELDS, tcp_pair
+from tests.engine.proxy_driver import ProxyDriver, read_exactly, run_proxy
 
 LARGE = os.urandom(3 << 20)
 
@@ -337,21 +337,22 @@ def test_both_ends_of_a_connection_close_with_streams_open(driver: EngineDriver)
     # Closing the driver checks for leaked pins.
 
 
-def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver) -> None:
-    driver.put("/a", b"hello")
-    client = connect(driver)
+@pytest.fixture
+def proxy() -> Iterator[ProxyDriver]:
+    with run_proxy() as proxy:
+        yield proxy
+
+
+def test_a_websocket_is_a_stream_of_its_own(proxy: ProxyDriver) -> None:
+    proxy.put("/a", b"hello")
+    client = connect(proxy)
     client.opens_windows = False
     headers = (*request_headers("/chat", "CONNECT"), (":protocol", "websocket"))
     stream = client.send_header_block(
         block(*headers, ("sec-websocket-version", "13")), is_end=False
     )
-    request = driver.next_request()
-    assert request.is_upgrade
-    assert (request.method, request.target, request.has_body) == (b"GET", b"/chat", False)
-    near, far = tcp_pair()
-    driver.clients.append(far)
     client.send(frame(DATA, 0, stream, b"early"))
-    assert driver.engine.tunnel(request.request, near.detach(), FIELDS, b"hi", idle_ms=60_000)
+    far = proxy.accept_upgrade(b"hi")
     assert far.recv(5) == b"early"
     response = client.responses[stream]
     while response.body != b"hi":
@@ -377,4 +378,17 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver) -> None:
     assert received == 4 * LARGE[:10_000]
     far.close()
     assert client.read_stream(stream).is_whole
-    assert driver.next_event(ClosedEvent, request.request).is_complete
+    proxy.wait_for_stat("tunnels_open", 0)
+
+
+@pytest.mark.parametrize("rest", [b"", b"cdGET /smuggled HTTP/1.1\r\n\r\n"], ids=["short", "long"])
+def test_origin_never_gets_a_body_that_differs_from_its_length(rest: bytes) -> None:
+    with run_proxy(request_buffering="off") as proxy:
+        client = connect(proxy)
+        headers = block(*request_headers("/", "POST"), ("content-length", "4"))
+        stream = client.send_header_block(headers, is_end=False)
+        client.send(frame(DATA, 0, stream, b"ab"))
+        far, _ = proxy.accept()
+        assert read_exactly(far, 2) == b"ab"
+        client.send(frame(DATA, END_STREAM, stream, rest))
+        assert far.recv(100) == b""

@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from aioquic.h3.connection import encode_frame
@@ -23,7 +24,7 @@ from tests.certificates import make_certificate
 from tests.engine.engine_driver import ETAG, HOST, E, EngineDriver
 from tests.engine.protocols.http3_streams import BEGIN, HEADERS
 from tests.engine.protocols.quic_client import Http3Response, QuicClient
-from tests.engine.test_tunnels import tcp_pair
+from tests.engine.proxy_driver import ProxyDriver, read_exactly, run_proxy
 
 OWN = make_certificate(HOST)
 OTHER = make_certificate("other.test")
@@ -262,21 +263,25 @@ def test_stopping_node_finishes_accepted_requests(driver: EngineDriver, client: 
     assert client.closed.error_code == NO_ERROR
 
 
-def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver, client: QuicClient) -> None:
+@pytest.fixture
+def proxy() -> Iterator[ProxyDriver]:
+    with run_proxy() as proxy:
+        proxy.engine.set_certificates([OWN])
+        yield proxy
+
+
+def test_a_websocket_is_a_stream_of_its_own(proxy: ProxyDriver) -> None:
     """RFC 9220. The origin sees an HTTP/1.1 upgrade request."""
-    put(driver, "/a", b"hello")
+    client = connect(proxy)
+    put(proxy, "/a", b"hello")
     client.pump(lambda: client.http.received_settings is not None)
     assert (client.http.received_settings or {})[ENABLE_CONNECT_PROTOCOL] == 1
     headers = ((":protocol", "websocket"), ("sec-websocket-version", "13"))
     stream = client.begin("/chat", *headers, method="CONNECT", is_end=False)
-    request = next_request(driver, client)
-    assert request.is_upgrade
-    assert (request.method, request.target, request.has_body) == (b"GET", b"/chat", False)
-    near, far = tcp_pair()
-    driver.clients.append(far)
     client.send_body(stream, b"early")
     head = b"sec-websocket-protocol: chat\r\n"
-    assert driver.engine.tunnel(request.request, near.detach(), head, b"hi", idle_ms=60_000)
+    client.pump(lambda: proxy.engine.stats()["requests"] == 1)
+    far = proxy.accept_upgrade(b"hi", head)
     response = client.responses[stream]
     client.pump(lambda: response.body == b"hi")
     assert (response.status, response.get(b"sec-websocket-protocol")) == (200, b"chat")
@@ -304,7 +309,20 @@ def test_a_websocket_is_a_stream_of_its_own(driver: EngineDriver, client: QuicCl
     assert received == LARGE[:200_000]
     far.close()
     assert client.read(stream).is_over
-    assert driver.next_event(ClosedEvent, request.request).is_complete
+    proxy.wait_for_stat("tunnels_open", 0)
+
+
+@pytest.mark.parametrize("mode", ["always", "off"])
+def test_large_upload_reaches_the_origin(mode: str) -> None:
+    body = LARGE[:400_000]
+    with run_proxy(request_buffering=mode) as proxy, ThreadPoolExecutor() as threads:
+        proxy.engine.set_certificates([OWN])
+        client = connect(proxy)
+        stream = client.begin("/", ("content-length", str(len(body))), method="PUT", is_end=False)
+        client.send_body(stream, body, is_end=True)
+        received = threads.submit(lambda: read_exactly(proxy.accept()[0], len(body)))
+        client.pump(received.done)
+        assert received.result() == body
 
 
 def test_connection_migration_works(driver: EngineDriver, client: QuicClient) -> None:

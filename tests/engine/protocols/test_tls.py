@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from neuro._core.engine import ClosedEvent, RequestEvent
+from neuro._core.engine import ClosedEvent
 from neuro.errors import InvalidArgument
 from tests.certificate_files import issue
 from tests.certificates import Certificate, make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
+from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, run_proxy
 from tests.engine.test_limits import trust
-from tests.engine.test_tunnels import FIELDS, UPGRADE_HEADERS, tcp_pair
 
 LARGE = os.urandom(3 << 20)
 OWN = make_certificate(HOST, f"*.{HOST}")
@@ -222,13 +222,17 @@ def test_unknown_alpn_protocols_are_rejected(driver: EngineDriver) -> None:
         connect(driver, alpn=("imap",))
 
 
-def test_a_websocket_tunnel_carries_bytes_both_ways(driver: EngineDriver) -> None:
-    client = connect(driver)
+@pytest.fixture
+def proxy() -> Iterator[ProxyDriver]:
+    with run_proxy() as proxy:
+        proxy.engine.set_certificates([OWN])
+        yield proxy
+
+
+def test_a_websocket_tunnel_carries_bytes_both_ways(proxy: ProxyDriver) -> None:
+    client = connect(proxy)
     client.get("/chat", *UPGRADE_HEADERS)
-    request = driver.next_event(RequestEvent)
-    near, far = tcp_pair()
-    driver.clients.append(far)
-    assert driver.engine.tunnel(request.request, near.detach(), FIELDS, b"early", idle_ms=60_000)
+    far = proxy.accept_upgrade(b"early")
     assert client.read_head().status == 101
     assert client.read_exactly(5) == b"early"
     client.send(LARGE[:100_000])

@@ -40,7 +40,7 @@ pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Handover!void {
     try failure.reject(miss, scratch, 503, "tunnels-full");
 }
 
-/// Forward the origin's 101 response with these headers, join the two connections, and finish.
+/// Forward the origin's 101 response with these headers, and join the two connections.
 pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Handover!void {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
@@ -52,7 +52,8 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Handove
     report.recordResponse(miss, &.{ .kind = .respond, .request = miss.request_id, .response = std.mem.zeroInit(types.Response, .{ .status = 101, .outcome = types.Outcome.bypass }) }, miss.reason);
     const origin = try fetch.connection.?.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
     commands.beginTunnel(miss.context.worker, miss.exchange.?, .{ .origin = origin, .headers = lines, .early_bytes = fetch.reading.body.items, .idle_ms = settings.tunnel_idle_ms });
-    miss.finish();
+    miss.endFetch();
+    miss.stage = .tunneling;
 }
 
 /// Move a live stream to the origin's limit for streams. Returns false if that is reached.

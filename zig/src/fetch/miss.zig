@@ -113,6 +113,8 @@ pub const Stage = enum {
     filling,
     /// Streaming a response that is not stored.
     passing,
+    /// Counting toward the limits while downstream/tunnel.zig relays a WebSocket connection.
+    tunneling,
     /// Sending a sliced file. Each request for missing slices returns to `fetching`.
     slicing,
     finished,

@@ -66,7 +66,7 @@ fn runPhase(miss: *Miss) Handover!void {
         .filling => try miss.fill.?.advance(),
         .passing => passthrough.advance(miss),
         .slicing => try miss.slices.transfer.?.advance(),
-        .finished => {},
+        .tunneling, .finished => {},
     }
 }
 

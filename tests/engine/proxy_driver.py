@@ -1,0 +1,83 @@
+"""A proxy in a background thread, for tests that use blocking sockets as client and as origin."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+import threading
+from collections.abc import Iterator
+from typing import Any, cast
+
+from neuro._core.engine import Engine
+from neuro.engine.settings import OriginSettings
+from tests.engine.engine_driver import WAIT_S, EngineDriver, listen_settings
+from tests.nodes.edge import CALM, Edge, run_edge
+
+UPGRADE_HEADERS = ("Connection: keep-alive, Upgrade", "Upgrade: WebSocket")
+SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+
+
+class ProxyDriver(EngineDriver):
+    """A driver whose engine forwards to `listener`. The edge consumes the engine's events."""
+
+    def __init__(self, edge: Edge, listener: socket.socket) -> None:
+        self.slab, self.engine = edge.slab, cast("Engine", edge.service.tls)
+        self.listener = listener
+        self.clients = []
+
+    def accept(self) -> tuple[socket.socket, bytes]:
+        """Accept a connection as the origin, and return it with its request head."""
+        connection, head = self.listener.accept()[0], b""
+        self.clients.append(connection)
+        connection.settimeout(WAIT_S)
+        while not head.endswith(b"\r\n\r\n"):
+            head += read_exactly(connection, 1)
+        return connection, head
+
+    def accept_upgrade(self, early: bytes = b"", headers: bytes = b"") -> socket.socket:
+        """Accept a WebSocket handshake, and send `early` together with the response."""
+        connection, head = self.accept()
+        assert head.startswith(b"GET /chat HTTP/1.1\r\n")
+        assert b"\r\nUpgrade: websocket\r\n" in head
+        connection.sendall(SWITCHING + headers + b"\r\n" + early)
+        return connection
+
+
+@contextlib.contextmanager
+def run_proxy(origin_tls: tuple[Any, Any] | None = None, **options: Any) -> Iterator[ProxyDriver]:
+    """Run a proxy with these listen settings. `origin_tls` is a certificate and a key file."""
+    listener = socket.create_server(("127.0.0.1", 0))
+    listener.settimeout(WAIT_S)
+    url = f"{'https' if origin_tls else 'http'}://127.0.0.1:{listener.getsockname()[1]}"
+    ca_file = None
+    if origin_tls is not None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(*origin_tls)
+        listener, ca_file = context.wrap_socket(listener, server_side=True), str(origin_tls[0])
+    origin = OriginSettings(url, tls_ca_file=ca_file, timeouts=CALM)
+    edge = run_edge(url, origins=origin, listen=listen_settings(**options))
+    with listener, asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        loop, stack = runner.get_loop(), contextlib.AsyncExitStack()
+        driver = ProxyDriver(runner.run(stack.enter_async_context(edge)), listener)
+        thread = threading.Thread(target=loop.run_forever)
+        thread.start()
+        try:
+            yield driver
+        finally:
+            for client in driver.clients:
+                client.close()
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            runner.run(stack.aclose())
+
+
+def read_exactly(end: socket.socket, count: int) -> bytes:
+    parts = []
+    while count:
+        data = end.recv(min(count, 1 << 18))
+        assert data
+        parts.append(data)
+        count -= len(data)
+    return b"".join(parts)
