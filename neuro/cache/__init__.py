@@ -40,7 +40,6 @@ from neuro.cache.http_messages import (
     StoredResponse,
 )
 from neuro.cache.key import object_key, site_key, target_uri_keys, variant_key
-from neuro.cache.request_collapsing import CollapseTable, Role, Wake, WakeAction
 from neuro.cache.request_decision import on_origin_failure, plan_request, variant_keys_for
 from neuro.cache.request_outcome_types import (
     WORDS,
@@ -71,7 +70,6 @@ __all__ = [
     "VARIANTS",
     "WORDS",
     "CacheRequest",
-    "CollapseTable",
     "EntryMalformed",
     "EntryMeta",
     "Fetch",
@@ -87,15 +85,12 @@ __all__ = [
     "Reply",
     "ResponsePlan",
     "Revalidate",
-    "Role",
     "Serve",
     "SharedCachePolicy",
     "SlicePlan",
     "StorePlan",
     "StoredResponse",
     "StreamOnly",
-    "WakeAction",
-    "Wake",
     "Write",
     "build_first_reply",
     "build_reply",

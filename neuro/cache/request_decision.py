@@ -351,7 +351,7 @@ def _may_collapse(request: CacheRequest, is_uncacheable: bool) -> bool:
 
 
 def _method(request: CacheRequest, *, is_whole: bool) -> bytes:
-    """Return GET if the response is to be stored. `SiteHandler` may send a HEAD first."""
+    """Return GET if the response is to be stored. `Site` may send a HEAD first."""
     return b"GET" if is_whole else request.method
 
 

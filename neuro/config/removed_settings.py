@@ -12,7 +12,9 @@ from typing import Final
 REMOVED_KEYS: Final = {
     "edge.field_count_max": "",
     "edge.client_bytes_per_s_min": "",
-    "edge.shadow_check_every": "edge.fast_path",
+    "edge.shadow_check_every": "",
+    "edge.check_every": "",
+    "edge.fast_path": "",
     "origin.idle_connections_max": "",
     "origin.retries_max": "site.retry.attempts_max",
     "cache.slice_bytes": "site.cache.slice_bytes",

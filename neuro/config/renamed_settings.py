@@ -56,7 +56,6 @@ class RenamedValue(NamedTuple):
 
 ALIASES: Final = (
     RenamedKey("edge", "also", "extra_binds"),
-    RenamedKey("edge", "check_every", "fast_path"),
     RenamedKey("dns", "answers_per_s", "responses_per_s"),  # dialect: ok
     RenamedValue("cache.profile", "careful", "strict"),
     RenamedKey("cluster", "enrolled", "managed_ca", "--enrolled"),  # dialect: ok

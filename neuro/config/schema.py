@@ -174,13 +174,6 @@ class EdgeConfig:
         minimum=1,
         maximum=16_384,
     )
-    fast_path: bool = option(
-        BOOLEAN,
-        "Handle common misses in the edge engine. If `false`, every miss takes the slow path "
-        "through Python",
-        reason="a miss on the slow path costs about 10 times as much CPU",
-        default=True,
-    )
     request_line_bytes_max: int = option(
         SIZE,
         "Maximum length of the request line. Longer requests get a 414",

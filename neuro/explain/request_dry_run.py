@@ -39,11 +39,11 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.config import LoadedConfig
     from neuro.config.sites.bucket import BucketConfig
+    from neuro.engine.cache_locks import CacheLocks
     from neuro.proxy.cache_decision_log import Decision
     from neuro.proxy.cache_storage import CacheStorage
-    from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.lookup_result import LookupResult
-    from neuro.proxy.site_handler import SiteHandler
+    from neuro.proxy.site import Site
     from neuro.proxy.site_table import SiteTable
     from neuro.rules.rule_table import Decision as RuleDecision
 
@@ -69,7 +69,7 @@ class Explainer:
         self,
         get_sites: Callable[[], SiteTable],
         storage: CacheStorage,
-        collapser: CollapsedRequests,
+        collapser: CacheLocks,
         clock: Clock,
     ) -> None:
         self._get_sites = get_sites
@@ -157,7 +157,7 @@ class Explainer:
             if found is not None:
                 found.release()
 
-    def would_fetch(self, site: SiteHandler, request: CacheRequest) -> bool:
+    def would_fetch(self, site: Site, request: CacheRequest) -> bool:
         """Whether a request would wait for a response that other requests could share."""
         found, plan = self._look_up(site, request, self._clock.wall_s())
         if found is not None:
@@ -165,7 +165,7 @@ class Explainer:
         return not plan.action.serves and plan.may_collapse
 
     def _look_up(
-        self, site: SiteHandler, request: CacheRequest, now_s: int
+        self, site: Site, request: CacheRequest, now_s: int
     ) -> tuple[LookupResult | None, Plan]:
         """Return the stored response, which the caller releases, and the plan for the request."""
         found = None
@@ -190,7 +190,7 @@ class Explainer:
 
     def _describe_plan(
         self,
-        site: SiteHandler,
+        site: Site,
         request: CacheRequest,
         found: LookupResult | None,
         plan: Plan,
@@ -347,7 +347,7 @@ def _describe_fetch(plan: Plan, validators: Headers, owner: str | None) -> str:
 
 
 def _describe_site(
-    site: SiteHandler,
+    site: Site,
     info: RequestInfo,
     request: CacheRequest,
     decision: RuleDecision,
@@ -379,7 +379,7 @@ def _describe_bucket(bucket: BucketConfig, target: bytes) -> str | None:
 
 
 def _describe_key(
-    site: SiteHandler, info: RequestInfo, request: CacheRequest, found: LookupResult | None
+    site: Site, info: RequestInfo, request: CacheRequest, found: LookupResult | None
 ) -> dict[str, Any]:
     kept = url_of(request.key).partition(b"?")[2].split(b"&")
     parameters = [(p, p in kept) for p in info.target.partition(b"?")[2].split(b"&") if p]
@@ -460,7 +460,7 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
 
 
 def _describe_freshness(
-    site: SiteHandler, found: LookupResult | None, now_s: int
+    site: Site, found: LookupResult | None, now_s: int
 ) -> dict[str, Any] | None:
     if found is None or found.stored.meta.is_marker:
         return None

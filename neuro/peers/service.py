@@ -87,7 +87,7 @@ class PeerService:
             clock=clock,
             identify=parts.identify,
             position=lambda: parts.control.purges.position,
-            is_uncacheable=flights.is_uncacheable,
+            is_uncacheable=lambda _key: False,
             tls=parts.server_tls,
         )
         self.port = 0

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from neuro.engine.internal_request_info import RequestInfo
     from neuro.native import Slab
     from neuro.proxy.explain_query_parser import ExplainQuery
-    from neuro.proxy.site_handler import SiteHandler
+    from neuro.proxy.site import Site
     from neuro.proxy.site_table import SiteTable
 
 _NODE_PATH_PREFIX: Final = b"/.neurocache/"
@@ -51,7 +51,7 @@ class PrefetchFetcher:
         self,
         get_sites: Callable[[], SiteTable],
         fetches: BackgroundFetches,
-        would_fetch: Callable[[SiteHandler, CacheRequest], bool],
+        would_fetch: Callable[[Site, CacheRequest], bool],
         slab: Slab,
         clock: Clock,
         excluded: tuple[str, ...] = (),
@@ -132,7 +132,7 @@ class PrefetchFetcher:
 
     def _find_site(
         self, request: RequestInfo, *, needs_prediction: bool = True
-    ) -> SiteHandler | None:
+    ) -> Site | None:
         sites, target = self._get_sites(), request.target
         site = sites.find(request.authority)
         if site is None or (needs_prediction and not site.rules.config.prediction):
@@ -170,7 +170,7 @@ class PrefetchFetcher:
         return headers
 
 
-def _is_image(site: SiteHandler, request: RequestInfo) -> bool:
+def _is_image(site: Site, request: RequestInfo) -> bool:
     """Whether the URL is an optimized image, whose key does not determine width and format."""
     rules = site.rules
     return bool(rules.config.images.path and rules.table.find_image_accept(request, Headers()))

@@ -15,16 +15,14 @@ from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
 from neuro import native
-from neuro.cache import WORDS, Outcome
+from neuro.cache import WORDS
 from neuro.errors import NeuroCacheError
-from neuro.http.content.ranges import Span
-from neuro.http.headers import Header, Headers
+from neuro.http.headers import Headers
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator
 
     from neuro.native import RequestEvent
-    from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.rules.rule_table import Decision
 
 BODY_WINDOW_BYTES = 262_144
@@ -118,19 +116,12 @@ class ClientExchange:
         "_is_withheld",
         "_queued_bytes",
         "_stage",
-        "_turn",
         "_writable",
-        "collapse_key",
         "decision",
-        "decisions",
         "headers",
-        "keep",
         "log_reasons",
-        "on_drain",
         "reason",
-        "remainder",
         "request",
-        "requeue",
         "sent",
         "shows_outcome",
         "task",
@@ -146,26 +137,14 @@ class ClientExchange:
         self._is_withheld = request.expects_continue  # Until the first read of the body.
         self._body_arrival = Signal()
         self._writable = Signal()
-        self._turn = Signal()
         self.request = request
         self.headers = Headers(request.headers)
         self.task: asyncio.Task[None] | None = None
-        self.keep: Callable[[asyncio.Task[None]], None] | None = None
-        """Adopts the handler's task if the client disconnects, because others wait for its fetch.
-        """
-        self.requeue: Callable[[ClientExchange], None] | None = None
-        """Puts the request back into the fair queue; None if it did not come through one."""
-        self.on_drain: Callable[[], None] | None = None
-        """Called when the send queue has drained, for a writer that does not wait."""
         self.shows_outcome = False  # Whether to add X-Cache.
         self.decision: Decision | None = None  # Set if the site has error pages.
         self.reason = ""  # The reason shown in the access log.
         self.sent = (0, 0)  # Status and outcome, once they are sent.
-        self.remainder: tuple[int, Span] | None = None
-        """After `resume`: the handle of the manifest, and the bytes that are still to be sent."""
         self.log_reasons: dict[int, str] | None = None
-        self.decisions: DecisionLog | None = None  # Log that records the decision.
-        self.collapse_key = request.key  # Key for request collapsing.
 
     # -------------------------------------------------------------- state
 
@@ -193,20 +172,6 @@ class ClientExchange:
     def accepts_objects(self) -> bool:
         """Whether `put_object` is supported. It is not for a request from a peer."""
         return isinstance(self._engine, native.Engine)
-
-    async def wait_for_turn(self) -> None:
-        """Put this request back in the dispatcher's round-robin queue, and wait for its turn.
-
-        Call this after an event that wakes many requests at once, so that they do not monopolize
-        the event loop.
-        """
-        if self.requeue is not None:
-            self.requeue(self)
-            await self._turn.wait()
-
-    def on_turn(self) -> None:
-        """Resume the handler that is blocked in `wait_for_turn`, unless it has been cancelled."""
-        self._turn.notify()
 
     # ------------------------------------------------------- request body
 
@@ -240,17 +205,6 @@ class ClientExchange:
             await self._body_arrival.wait()
 
     # ----------------------------------------------------------- response
-
-    def inform(self, status: int, headers: Iterable[Header]) -> None:
-        """Send an informational (1xx) response other than 101. Source: RFC 9110 section 15.2."""
-        if self._stage is _Stage.WAITING:
-            self._engine.inform(self.request.request, status, Headers(headers).to_bytes())
-
-    def resume(self, status: int, manifest_handle: int, offset: int, length: int) -> None:
-        """Take over a sliced hit that the engine has begun. Continue with `write` and `finish`."""
-        self.remainder = (manifest_handle, Span(offset, length))
-        self._stage = _Stage.STARTED
-        self.sent = (status, Outcome.HIT)
 
     def send_bytes(
         self, status: int, headers: Headers, body: bytes, *, outcome: int, close: bool = False
@@ -352,22 +306,6 @@ class ClientExchange:
             self._stage = _Stage.FINISHED
             self._engine.abort(self.request.request)
 
-    async def switch_to_tunnel(self, begin: Callable[[int], bool]) -> None:
-        """Turn the client connection into a tunnel, as for WebSocket, and wait until it closes.
-
-        Args:
-            begin: Opens the tunnel, given the engine's request ID. Returns False if the client is
-                gone.
-
-        Raises:
-            ClientGone: The client has already disconnected.
-        """
-        self._require_present()
-        self._record_reason()
-        self._check(begin(self.request.request))
-        self._stage = _Stage.FINISHED
-        await self._writable.wait()
-
     # ------------------------------------------ events from the dispatcher
 
     def on_body(self, data: bytes, is_last: bool) -> None:
@@ -380,8 +318,6 @@ class ClientExchange:
         """Resume the writer, because the engine's send queue is below its low-water mark."""
         self._queued_bytes = 0
         self._writable.notify()
-        if self.on_drain is not None:
-            self.on_drain()
 
     def on_closed(self, is_complete: bool) -> None:
         """Record that the engine has ended the request, and wake any waiting reader or writer."""
@@ -391,17 +327,9 @@ class ClientExchange:
         self._writable.notify()
 
     def abandon(self) -> None:
-        """Cancel the request's handler task, because the client has disconnected.
-
-        If other requests wait for its origin fetch, the task is passed to the `keep` callback and
-        continues instead.
-        """
-        if self.task is None:
-            return
-        if self.keep is None:
+        """Cancel the request's handler task, because the client has disconnected."""
+        if self.task is not None:
             self.task.cancel()
-        else:
-            self.keep(self.task)
 
     # ------------------------------------------------------------ helpers
 
@@ -422,9 +350,6 @@ class ClientExchange:
             headers = headers.replace(b"X-Cache", WORDS[outcome])
         self._record_reason()
         self.sent = (status, outcome)
-        if self.decisions is not None and outcome != Outcome.HIT:
-            cache_status = WORDS[outcome].decode("ascii")
-            self.decisions.record(self.request.key, cache_status, self.reason, status)
         self._check(
             self._engine.respond(
                 self.request.request,

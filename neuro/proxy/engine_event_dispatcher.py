@@ -11,7 +11,6 @@ import asyncio
 import logging
 import math
 from collections import OrderedDict
-from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -63,7 +62,7 @@ class Dispatcher:
         self._body_type = native.BodyEvent
         self._closed_type = native.ClosedEvent
         self._exchanges: dict[int, ClientExchange | None] = {}  # None: the engine finishes it.
-        self._queue = FairRequestQueue()  # Requests waiting to start or resume.
+        self._queue = FairRequestQueue()  # Requests waiting to start.
         self._is_batch_scheduled = False
         self._is_reading = False
         self.failures = 0  # Handlers that raised an unexpected exception.
@@ -131,9 +130,7 @@ class Dispatcher:
             self._fetches.handle_event(event)
             return
         if isinstance(event, self._request_type):
-            if event.is_revalidation:
-                self._fetches.revalidate(event)
-            elif event.is_report:
+            if event.is_report:
                 self._fetches.queries.dispatch(event)
             else:
                 self._enqueue(ClientExchange(self._engine, event))
@@ -158,19 +155,8 @@ class Dispatcher:
 
     def _enqueue(self, exchange: ClientExchange) -> None:
         exchange.log_reasons = self.log_reasons
-        exchange.requeue = self._requeue
         self._exchanges[exchange.request.request] = exchange
         self._queue.add(exchange)
-        if exchange.request.remainder is not None:
-            exchange.resume(*exchange.request.remainder)
-        if exchange.request.fetch:
-            self._fetches.take_over(exchange)
-
-    def _requeue(self, exchange: ClientExchange) -> None:
-        self._queue.add(exchange)
-        if not self._is_batch_scheduled:
-            self._is_batch_scheduled = True
-            asyncio.get_running_loop().call_soon(self._begin_next)
 
     def _begin_next(self) -> None:
         batch = self._queue.pop_batch(monotonic())
@@ -181,29 +167,18 @@ class Dispatcher:
         loop = asyncio.get_running_loop()
         loop.call_soon(lambda: self._queue.begin(monotonic()))
         for exchange in batch:
-            if exchange.task is not None:
-                exchange.on_turn()
-                continue
             exchange.task = loop.create_task(self._run(exchange))
-            if exchange.request.fetch:
-                exchange.task.add_done_callback(partial(self._release_fetch, exchange))
-            if exchange.is_gone:
-                exchange.abandon()
         loop.call_soon(self._begin_next)
 
     def _end(self, request: int, is_complete: bool) -> None:
         exchange = self._exchanges.pop(request, None)
         if exchange is not None:
-            if exchange.task is None and exchange.keep is None:
+            if exchange.task is None:
                 self._queue.drop(exchange)
-                self._release_fetch(exchange)
             was_complete = exchange.is_finished
             exchange.on_closed(is_complete)
             if not was_complete:
                 exchange.abandon()
-
-    def _release_fetch(self, exchange: ClientExchange, _task: object = None) -> None:
-        self._fetches.release(exchange.request)
 
     async def _run(self, exchange: ClientExchange) -> None:
         if not await run_handler(self._handler, exchange, self._error_headers):

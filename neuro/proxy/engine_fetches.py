@@ -1,8 +1,6 @@
 """Python's side of the fetches that the engine performs itself (zig/src/fetch).
 
-It publishes each site's origins and cache policy, records the engine's reports, and takes over the
-requests that the engine hands over. Such a request goes through the site's handler like any other,
-and finds its origin fetch already in progress.
+It publishes each site's origins and cache policy, and records the engine's reports.
 """
 
 from __future__ import annotations
@@ -26,13 +24,11 @@ from neuro.telemetry.spans import get_recorder
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.engine.background_tasks import BackgroundTasks
     from neuro.engine.settings import EdgeSettings
     from neuro.native import FetchEvent, RequestEvent
     from neuro.proxy.cache_storage import CacheStorage
-    from neuro.proxy.collapsed_requests import CollapsedRequests
     from neuro.proxy.router import Router
-    from neuro.proxy.site_handler import SiteHandler
+    from neuro.proxy.site import Site
     from neuro.upstream.engine_request_bridge import Exchanges
 
 _log = logging.getLogger("neuro.edge")
@@ -82,12 +78,9 @@ class EngineFetches:
     def __init__(
         self,
         exchanges: Exchanges,
-        collapser: CollapsedRequests,
         router: Router,
         *,
         storage: CacheStorage,
-        background: BackgroundTasks,
-        is_enabled: bool,
     ) -> None:
         self._exchanges = exchanges
         self._engine = exchanges.engine
@@ -97,14 +90,10 @@ class EngineFetches:
         self.queries.register("slices-interrupted", _log_interrupted_slices)
         self.queries.register("background-rejected", self._record_rejection)
         self.background = BackgroundFetches(exchanges.engine)
-        self._collapser = collapser
         self._router = router
         self._storage = storage
-        self._background = background
-        self._is_enabled = is_enabled
         self._nodes: tuple[int, ...] | None = ()
         self._timer: asyncio.TimerHandle | None = None
-        self._held_locks: dict[int, bytes] = {}  # Request collapsing keys, by request ID.
         router.register(self.queries)
         self.queries.register("span", functools.partial(record_span, exchanges))
         self.queries.register("fetch-failed", self._record_failure)
@@ -136,18 +125,16 @@ class EngineFetches:
     def publish_routing(self) -> None:
         """Tell the engine which requests the router handles; see `Routing` in abi_types.zig."""
         methods = self._router.purge_methods
-        bits = self._is_enabled | (b"PURGE" in methods) << 1 | (b"BAN" in methods) << 2
+        bits = 1 | (b"PURGE" in methods) << 1 | (b"BAN" in methods) << 2
         self._engine.control(Control.SET_ROUTING, number=bits)
 
-    def publish_site(self, site: SiteHandler, settings: EdgeSettings) -> None:
+    def publish_site(self, site: Site, settings: EdgeSettings) -> None:
         """Let the engine fetch for a site. Must be repeated for each new site table."""
-        if self._is_enabled:
-            encoded = encode((list(site.rules.hosts), _list_fetch_settings(site, settings)))
-            status = self._engine.control(Control.SET_FETCH_SETTINGS, encoded)
-            if status < 0:
-                _log.error(
-                    "cannot publish the fetch settings of a site", extra={"site": site.rules.title}
-                )
+        encoded = encode((list(site.rules.hosts), _list_fetch_settings(site, settings)))
+        if self._engine.control(Control.SET_FETCH_SETTINGS, encoded) < 0:
+            _log.error(
+                "cannot publish the fetch settings of a site", extra={"site": site.rules.title}
+            )
 
     def publish_nodes(self) -> None:
         """Tell the engine which nodes own keys."""
@@ -164,53 +151,11 @@ class EngineFetches:
         self.update_cluster()
         self._timer = asyncio.get_running_loop().call_later(CLUSTER_POLL_S, self._watch_cluster)
 
-    # ----------------------------------------------------------- handovers
-
-    def take_over(self, exchange: ClientExchange) -> None:
-        """Adopt the fetch and the cache lock that came with a request, until `release`."""
-        if self._adopt(exchange.request):
-            exchange.keep = functools.partial(self._continue_for_waiters, exchange.request.request)
-
-    def revalidate(self, event: RequestEvent) -> None:
-        """Start or continue the background revalidation of a stale hit."""
-        if event.fetch:
-            self._adopt(event)
-        site = self._router.sites.find(event.authority)
-        release = functools.partial(self.release, event)
-        is_started = False
-        try:
-            is_started = site is not None and site.revalidate(event, release)
-        except Exception:  # noqa: BLE001  (the other events of this batch must be dispatched)
-            _log.exception("request failed", extra={"method": event.method, "target": event.target})
-        if not is_started:
-            release()
-
-    def release(self, event: RequestEvent) -> None:
-        """Release whatever came with a request and has not been used by its handler."""
-        self._exchanges.drop_begun(event.fetch)
-        if (key := self._held_locks.pop(event.request, None)) is not None:
-            self._collapser.share(key, event.request)
-            self._collapser.end_lead(key, event.request)
-
-    def _adopt(self, event: RequestEvent) -> bool:
-        """Returns whether other requests may wait for this one."""
-        begun = self._exchanges.adopt(event)
-        key = begun.flight_key
-        if key and self._collapser.take_over(key, event.request, begun.mark):
-            self._held_locks[event.request] = key
-        return event.request in self._held_locks
-
-    def _continue_for_waiters(self, request: int, task: asyncio.Task[None]) -> None:
-        self._collapser.record_leader_left(request)
-        self._background.adopt(task)
-
     # ------------------------------------------------------------- reports
 
     def handle_event(self, event: FetchEvent) -> None:
         """Handle an event that belongs to no request."""
-        if event.kind == FetchEventKind.LOCK_RELEASED:
-            self._collapser.record_completion(event.payload, is_shared=event.number == 0)
-        elif event.kind == FetchEventKind.BACKGROUND_ENDED:
+        if event.kind == FetchEventKind.BACKGROUND_ENDED:
             self.background.handle_result(event.number, event.payload)
         elif event.kind == FetchEventKind.BODY_ABORTED:
             if event.payload:
@@ -238,7 +183,7 @@ class EngineFetches:
                 )
         return report.reason
 
-    def _record_fetch(self, site: SiteHandler, event: RequestEvent, report: Report) -> None:
+    def _record_fetch(self, site: Site, event: RequestEvent, report: Report) -> None:
         key, status, is_stored = event.key, report.origin_status, bool(report.is_stored)
         pool, latency_ms = self._exchanges.pools[report.origin], report.first_byte_us // 1_000
         action = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
@@ -303,7 +248,7 @@ def _log_digest_mismatch(query: Query) -> None:
     _log.warning("response not cached because of a digest mismatch", extra={"algorithm": algorithm})
 
 
-def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[object, ...]:
+def _list_fetch_settings(site: Site, settings: EdgeSettings) -> tuple[object, ...]:
     """Return the members of `FetchSettings` in zig/src/rules/fetch_settings.zig."""
     policy = site.policy
     routes = zip(site.origins.sets, site.rules.config.origin_sets, strict=True)
@@ -323,7 +268,7 @@ def _list_fetch_settings(site: SiteHandler, settings: EdgeSettings) -> tuple[obj
         settings.listen.tunnels_max,
         settings.listen.tunnel_idle_timeout_ms,
         policy.revalidates_on_other_etag,
-        site.forwarder.cdn_id,
+        site.cdn_id,
         bool(settings.trusted_proxies),
         policy.has_adaptive_ttl,
         site.rules.config.early_hints,

@@ -1,10 +1,7 @@
-"""Routing of slow-path requests to a site or the object API, by host and path.
+"""Routes the requests that the node serves itself, instead of a site's cache or origin.
 
-The router itself responds to forwarding loops, unknown hosts, and methods that a proxy must not
-forward. The engine has already applied the site's access rules. The origin always comes from the
-configuration, never from the request.
-
-A reload replaces the site table for new requests. Requests in flight keep their site.
+These are the object API, ACME challenges, readiness probes, purges, speculation rules and requests
+for unknown hosts. The engine has already applied the site's access rules.
 """
 
 from __future__ import annotations
@@ -16,13 +13,10 @@ from urllib.parse import quote_from_bytes
 from neuro.cache import Outcome
 from neuro.cache.key import is_blob_key
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.dates import format_date
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding_headers import is_loop, max_forwards
 from neuro.http.proxying.proxy_status import (
     DESTINATION_NOT_FOUND,
     HTTP_REQUEST_DENIED,
-    PROXY_LOOP_DETECTED,
     PROXY_STATUS,
     proxy_status,
 )
@@ -37,7 +31,6 @@ if TYPE_CHECKING:
     from neuro.engine.queries import Queries, Query
     from neuro.native import RequestEvent
     from neuro.proxy.client_exchange import ClientExchange
-    from neuro.proxy.site_handler import SiteHandler
     from neuro.proxy.site_table import SiteTable
 
 _log = logging.getLogger("neuro.edge")
@@ -69,20 +62,18 @@ class PurgeHandler(RequestHandler, Protocol):
 
 
 class Router:
-    """Top-level handler that routes each slow-path request to a site or a built-in endpoint."""
+    """The handler of every request that the engine passes to Python."""
 
     def __init__(
         self,
         *,
         object_api: RequestHandler,
         sites: SiteTable,
-        cdn_id: bytes,
         clock: Clock,
         purge_method: PurgeHandler | None = None,
     ) -> None:
         self._purge_method = purge_method
         self.object_api = object_api
-        self._cdn_id = cdn_id
         self._clock = clock
         self.sites = sites
         self._has_warned = False
@@ -115,20 +106,6 @@ class Router:
 
     async def __call__(self, exchange: ClientExchange) -> None:
         """Route one request and send its response."""
-        if exchange.remainder is not None:
-            await self._resume(exchange)
-        else:
-            await self._route(exchange)
-
-    async def _resume(self, exchange: ClientExchange) -> None:
-        """Continue a response that the engine began, and to which it has applied the rules."""
-        site = self.sites.find(exchange.request.authority)
-        if site is None:
-            exchange.abort()
-        else:
-            await site.resume(exchange)
-
-    async def _route(self, exchange: ClientExchange) -> None:
         request = exchange.request
         if request.peer_is_loopback and not (request.is_relayed or self._has_warned):
             self._warn_of_proxy(request)
@@ -168,21 +145,13 @@ class Router:
                 b"unknown-host",
                 DESTINATION_NOT_FOUND,
             )
-        elif is_loop(exchange.headers, self._cdn_id):
-            self._reject(
-                exchange,
-                508,
-                "Forwarding loop detected; check that the origin does not point back to this node",
-                b"loop",
-                PROXY_LOOP_DETECTED,
-            )
-        elif request.method == b"OPTIONS" and max_forwards(exchange.headers) == 0:
-            # The request is addressed to this node, not the origin (RFC 9110 section 7.6.2).
-            exchange.reason = "method"
-            headers = Headers(((b"Date", format_date(self._clock.wall_s())), _METHODS))
-            exchange.send_headers(204, headers, length=None, outcome=Outcome.BYPASS)
+        elif site.hints.has_rules and request.target.startswith(RULES_PATH):
+            exchange.shows_outcome = site.rules.x_cache
+            site.hints.serve_rules(exchange, self._clock.wall_s())
         else:
-            await self._handle_site(exchange, site)
+            # A reload has overtaken the request, or the engine was short of memory.
+            exchange.reason = "failure"
+            send_text(exchange, 503, "Please try again", now_s=self._clock.wall_s())
 
     async def _handle_object(self, exchange: ClientExchange) -> None:
         request, now_s = exchange.request, self._clock.wall_s()
@@ -245,20 +214,6 @@ class Router:
                 "fix": f"if this is your proxy, start the node with `--trusted-proxies {peer}`",
             },
         )
-
-    async def _handle_site(self, exchange: ClientExchange, site: SiteHandler) -> None:
-        request, now_s = exchange.request, self._clock.wall_s()
-        exchange.shows_outcome = site.rules.x_cache
-        if site.rules.config.error_page:
-            exchange.decision = site.rules.decide(request)
-        try:
-            if site.hints.has_rules and request.target.startswith(RULES_PATH):
-                site.hints.serve_rules(exchange, now_s)
-            else:
-                await site.handle(exchange)
-        finally:
-            if self.on_response is not None:
-                self.on_response(exchange)
 
     def _reject(
         self, exchange: ClientExchange, status: int, text: str, detail: bytes, error: bytes

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.engine.settings import SiteSettings
-    from neuro.proxy.site_handler import SiteHandler
+    from neuro.proxy.site import Site
     from neuro.rules.site_rules import SiteRules
 
 EAGER_SITES_MAX: Final = 64
@@ -48,7 +48,7 @@ class _Site:
     """Set only for a site that is opened eagerly."""
     shared_rules: SiteRules
     """The rules that the engine gets, which other sites may share."""
-    handler: SiteHandler | None = None
+    handler: Site | None = None
 
     @property
     def title(self) -> str:
@@ -60,7 +60,7 @@ class SiteTable:
 
     def __init__(
         self,
-        open_site: Callable[[SiteSettings, SiteRules], SiteHandler],
+        open_site: Callable[[SiteSettings, SiteRules], Site],
         settings: EdgeSettings | None = None,
         active: SiteTable | None = None,
         checked: SiteTable | None = None,
@@ -104,7 +104,7 @@ class SiteTable:
                 self.rows.setdefault(title, len(self.rows))
         self._groups = _group_by_rules(self._sites)
 
-    def find(self, authority: bytes) -> SiteHandler | None:
+    def find(self, authority: bytes) -> Site | None:
         """Return the handler of the site for a normalized authority, opening it if necessary; or
         None.
         """
@@ -142,7 +142,7 @@ class SiteTable:
         origins = list(dict.fromkeys(origin.url for origin in site.settings.list_origins()))
         return {"name": title, "hosts": list(site.hosts), "origins": origins}
 
-    def open(self) -> list[SiteHandler]:
+    def open(self) -> list[Site]:
         """Create the request handlers that are needed at startup, and return all existing handlers.
 
         The handler of any other site is created at its first request.
@@ -150,7 +150,7 @@ class SiteTable:
         wanted = (site for site in self._sites if site.handler or site.rules)
         return [site.handler or self._open(site) for site in wanted]
 
-    def list_open(self) -> list[SiteHandler]:
+    def list_open(self) -> list[Site]:
         """Return the request handlers that have been created so far."""
         return [site.handler for site in self._sites if site.handler]
 
@@ -168,7 +168,7 @@ class SiteTable:
             rows={host: self.rows.get(s.title, 0) for s in self._sites for host in s.hosts},
         )
 
-    def _open(self, site: _Site) -> SiteHandler:
+    def _open(self, site: _Site) -> Site:
         site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))
         return site.handler
 

@@ -13,10 +13,10 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
-from neuro.cache import CollapseTable
 from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
+from neuro.engine.cache_locks import CacheLocks
 from neuro.engine.learned_values import LearnedValues
 from neuro.explain.request_dry_run import Explainer
 from neuro.http.caching.cache_status import CacheStatus
@@ -33,27 +33,17 @@ from neuro.prefetch.early_hints import SiteHints
 from neuro.prefetch.fetcher import PrefetchFetcher
 from neuro.prefetch.scheduler import PrefetchScheduler
 from neuro.proxy.active_fills import ActiveFills
-from neuro.proxy.background_revalidation import BackgroundRevalidator
 from neuro.proxy.cache_decision_log import DecisionLog
 from neuro.proxy.cache_storage import CacheStorage
-from neuro.proxy.collapsed_requests import CollapsedRequests
 from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
 from neuro.proxy.engine_fetches import EngineFetches
-from neuro.proxy.fair_concurrency_limit import FairSlots
 from neuro.proxy.fill_notifier import FillNotifier
-from neuro.proxy.forwarded_message_builder import Forwarder
-from neuro.proxy.origin_fetch import OriginFetcher
 from neuro.proxy.router import Router
-from neuro.proxy.site_handler import SiteHandler
+from neuro.proxy.site import Site
 from neuro.proxy.site_origins import SiteOrigins
-from neuro.proxy.site_response_sender import Responder
 from neuro.proxy.site_table import SiteTable
-from neuro.proxy.slices.origin_fetcher import SliceSource
-from neuro.proxy.slices.sender import SliceSender
-from neuro.proxy.slices.storage import SliceStore
 from neuro.proxy.synthetic_responses import text_headers
 from neuro.proxy.url_origin_stats import OriginCosts
-from neuro.proxy.websocket_tunnels import Tunnels
 from neuro.purge.history import PurgeHistory
 from neuro.purge.http_purge_handler import PurgeMethod
 from neuro.purge.purger import Purger
@@ -129,7 +119,6 @@ class EdgeService:
         self._clock = clock
         self._store = store
         self._engine = _make_engine(store, settings.listen, inherited or {})
-        self._tunnel_slots = FairSlots(settings.listen.tunnels_max, self._engine.abort)
         self._background = BackgroundTasks()
         self.costs = OriginCosts(clock)
         self._storage = CacheStorage(
@@ -137,8 +126,7 @@ class EdgeService:
         )
         self.purge_history = PurgeHistory(self._engine)
         self._storage.purges_of_late = self.purge_history.recent
-        table = CollapseTable(wait_timeout_ms=settings.limits.collapse_wait_ms)
-        self._collapser = CollapsedRequests(table, self._engine, self._storage.purges, clock)
+        self._collapser = CacheLocks(self._engine)
         self._exchanges = Exchanges(self._engine, settings.listen)
         self.overload = AdmissionRegistry(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
@@ -152,18 +140,10 @@ class EdgeService:
         self._handler = Router(
             object_api=self._object_api,
             sites=SiteTable(self._open_site),
-            cdn_id=settings.loop_token.encode("ascii"),
             clock=clock,
             purge_method=self._purge_method,
         )
-        self._engine_fetches = EngineFetches(
-            self._exchanges,
-            self._collapser,
-            self._handler,
-            storage=self._storage,
-            background=self._background,
-            is_enabled=settings.listen.fast_path,
-        )
+        self._engine_fetches = EngineFetches(self._exchanges, self._handler, storage=self._storage)
         self._images = ImageQueries(self._engine, self._engine_fetches.queries)
         self._slot_queries = SlotQueries(
             self._engine_fetches.queries,
@@ -514,7 +494,7 @@ class EdgeService:
         slab = self._store.slab
         return StaleRegistry(slab, self.agent, self.access, self._clock, lambda: self.sites)
 
-    def _open_site(self, site: SiteSettings, rules: SiteRules) -> SiteHandler:
+    def _open_site(self, site: SiteSettings, rules: SiteRules) -> Site:
         origins = SiteOrigins(rules, [self._open_origins(each) for each in site.origin_sets])
         handler = self._make_site(site, rules, origins)
         self._engine_fetches.publish_site(handler, self._settings)
@@ -535,10 +515,9 @@ class EdgeService:
             origins.start_probes(self._background.spawn)
         return origins
 
-    def _make_site(self, site: SiteSettings, rules: SiteRules, origins: SiteOrigins) -> SiteHandler:
+    def _make_site(self, site: SiteSettings, rules: SiteRules, origins: SiteOrigins) -> Site:
         admission = self.overload.make_site(rules, sorted(origins.urls))
         cdn_id = self._settings.loop_token.encode("ascii")
-        forwarder = Forwarder(cdn_id, rules, self._settings, admission)
         policy = make_policy(site, rules)
         if site.adaptive_ttl and self.prediction is not None:
             policy = replace(policy, has_adaptive_ttl=True)
@@ -550,56 +529,14 @@ class EdgeService:
             site.outdated_one_in,
             should_project=self.prediction is not None,
         )
-        idle_ms = self._settings.listen.tunnel_idle_timeout_ms
-        tunnels = Tunnels(self._engine, self._tunnel_slots, rules.hosts[0], idle_ms=idle_ms)
-        slices = SliceStore(
-            source=SliceSource(origins, forwarder, rules, self._clock),
-            storage=self._storage,
-            background=self._background,
-            limits=self._settings.limits,
-            clock=self._clock,
-            notify_fill=self._notices.notify,
-        )
-        fetcher = OriginFetcher(
-            origins=origins,
-            forwarder=forwarder,
+        return Site(
             rules=rules,
             policy=policy,
-            storage=self._storage,
-            flights=self._collapser,
-            background=self._background,
-            limits=self._settings.limits,
-            clock=self._clock,
-            notify_fill=self._notices.notify,
-            peers=self.peers.make_fetcher(policy, forwarder.concurrency) if self.peers else None,
-            set_joinable=self._engine.set_joinable,
-            slices=slices,
+            origins=origins,
+            decisions=self._storage.decisions,
+            line=admission,
             hints=hints,
             stale_server=stale_server,
-            images=self._images,
-        )
-        return SiteHandler(
-            fetcher=fetcher,
-            origins=origins,
-            forwarder=forwarder,
-            rules=rules,
-            policy=policy,
-            storage=self._storage,
-            flights=self._collapser,
-            clock=self._clock,
-            slices=slices,
-            tunnels=tunnels,
-            hints=hints,
-            is_canary=bool(site.canary_hash),
-            revalidator=BackgroundRevalidator(
-                fetcher, self._collapser, self._background, self._settings.limits.background_max
-            ),
-            responder=Responder(
-                policy=policy,
-                clock=self._clock,
-                sender=SliceSender(slices, self._clock, policy.object_bytes_max),
-                tunnels=tunnels,
-                start_run=fetcher.start_run,
-                line=admission,
-            ),
+            cdn_id=cdn_id,
+            trusts_forwarded_host=self._settings.trusts_forwarded_host,
         )

@@ -31,7 +31,7 @@ class Case(NamedTuple):
 async def compare_paths(origin: Origin, cases: Sequence[Case], rules: str = "") -> None:
     """Assert that clients and the origin see the same traffic on both paths."""
     async with (
-        run_edge(origin.url, rules=read_site(rules), fast_path=True) as fast,
+        run_edge(origin.url, rules=read_site(rules)) as fast,
         run_edge(origin.url, rules=read_site(rules), fast_path=False) as slow,
     ):
         for number, case in enumerate(cases):

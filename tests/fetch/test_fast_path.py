@@ -26,7 +26,7 @@ THREADS = listen_settings(port=0, thread_count=4)
 
 @pytest.fixture
 async def edge(origin: Origin) -> AsyncIterator[Edge]:
-    async with run_edge(origin.url, listen=THREADS, fast_path=True) as running:
+    async with run_edge(origin.url, listen=THREADS) as running:
         yield running
 
 
@@ -117,7 +117,7 @@ async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: 
         inside -= 1
         await request.respond(b"hello", NO_STORE)
 
-    async with run_edge(origin.url, listen=THREADS, connections_max=6, fast_path=True) as edge:
+    async with run_edge(origin.url, listen=THREADS, connections_max=6) as edge:
         replies = await asyncio.gather(*(edge.get(b"/a?%d" % number) for number in range(120)))
         assert {reply.status for reply in replies} == {200}
         assert most <= 6
@@ -142,7 +142,7 @@ async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, ed
 
 async def test_dialing_stops_when_the_client_leaves() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:  # It never starts a handshake.
-        async with run_edge(f"https://127.0.0.1:{silent.getsockname()[1]}", fast_path=True) as edge:
+        async with run_edge(f"https://127.0.0.1:{silent.getsockname()[1]}") as edge:
             (pool,) = edge.service._pools.values()
             client = await edge.connect()
             client.send(b"POST", b"/", (), b"form")
@@ -174,7 +174,7 @@ def test_python_enums_match_the_c_header(name: str, prefix: str) -> None:
 
 async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(origin: Origin) -> None:
     origin.gives(b"/a", b"hello")
-    async with run_edge(origin.url, default_ttl_s=600, fast_path=True) as edge:
+    async with run_edge(origin.url, default_ttl_s=600) as edge:
         for _ in range(3):
             assert (await edge.get(b"/a", b"Cache-Control: max-age=0")).body == b"hello"
         assert (origin.counts[b"/a"], edge.count("handed_over")) == (1, 0)

@@ -68,7 +68,7 @@ async def test_later_requests_read_the_fill_after_its_client_has_left(
     origin: Origin, rules: str, is_chunked: bool
 ) -> None:
     resume = serve_in_two_parts(origin, FRESH, is_chunked=is_chunked)
-    async with run_edge(origin.url, rules=read_site(rules), fast_path=True) as edge:
+    async with run_edge(origin.url, rules=read_site(rules)) as edge:
         first, second = await start_reading(edge, GZIP), await start_reading(edge, GZIP)
         assert b"collapsed" in second[1].cache_status
         first[0].close()
@@ -80,7 +80,7 @@ async def test_later_requests_read_the_fill_after_its_client_has_left(
 
 async def test_range_request_reads_the_fill(origin: Origin) -> None:
     resume = serve_in_two_parts(origin, FRESH, b"Vary: Accept-Encoding")
-    async with run_edge(origin.url, fast_path=True) as edge:
+    async with run_edge(origin.url) as edge:
         first = await start_reading(edge)
         assert (await edge.get(b"/a", b"Range: bytes=10-19")).body == BODY[10:20]
         resume.set()
@@ -99,7 +99,7 @@ async def test_fill_is_discarded_only_by_a_matching_invalidation(
         "prefix": Selector(SelectorKind.PREFIX, b"http://site.test/"),
     }.get(cause, Selector(SelectorKind.TAG, cause.encode()))
     log = LocalPurgeLog(tmp_path / "purges")
-    async with run_edge(origin.url, purge_log=log, fast_path=True) as edge:
+    async with run_edge(origin.url, purge_log=log) as edge:
         assert edge.service.purger is not None
         first = await start_reading(edge)
         if cause == "method":
@@ -120,7 +120,7 @@ async def test_first_client_gets_a_body_that_outgrows_the_cache(origin: Origin, 
     body = BODY * 5
     resume = serve_in_two_parts(origin, FRESH, is_chunked=True, body=body)
     site = read_site(rules)
-    async with run_edge(origin.url, rules=site, object_bytes_max=1 << 20, fast_path=True) as edge:
+    async with run_edge(origin.url, rules=site, object_bytes_max=1 << 20) as edge:
         first = await start_reading(edge, GZIP)
         resume.set()
         assert await finish_reading(*first) == body
@@ -131,7 +131,7 @@ async def test_first_client_gets_a_body_that_outgrows_the_cache(origin: Origin, 
 @pytest.mark.parametrize("line", [FRESH, b"Cache-Control: no-store"])
 async def test_compressed_bytes_arrive_while_the_origin_pauses(origin: Origin, line: bytes) -> None:
     serve_in_two_parts(origin, line, is_chunked=True)
-    async with run_edge(origin.url, rules=read_site(COMPRESSION), fast_path=True) as edge:
+    async with run_edge(origin.url, rules=read_site(COMPRESSION)) as edge:
         client, _ = await start_reading(edge, GZIP)
         decoder, text = zlib.decompressobj(wbits=31), b""
         async with asyncio.timeout(30):
@@ -148,7 +148,7 @@ async def test_stale_hit_is_revalidated_anonymously_without_python(
 ) -> None:
     stale = (b"Cache-Control: max-age=60, stale-while-revalidate=600", b"Age: 90", b'ETag: "1"')
     origin.gives(b"/a", BODY, *stale, b"Content-Type: text/html")
-    async with run_edge(origin.url, rules=read_site(COMPRESSION), fast_path=True) as edge:
+    async with run_edge(origin.url, rules=read_site(COMPRESSION)) as edge:
         await edge.get(b"/a", GZIP)
         new = BODY[::-1] * (status == b"200")
         origin.gives(b"/a", new, FRESH, b"Content-Type: text/html", status=status)
@@ -164,7 +164,7 @@ async def test_stale_hit_is_revalidated_anonymously_without_python(
 async def test_expired_fill_is_revalidated_only_when_complete(origin: Origin) -> None:
     lines = (b"Cache-Control: max-age=2, stale-while-revalidate=600", b'ETag: "1"')
     resume = serve_in_two_parts(origin, *lines)
-    async with run_edge(origin.url, fast_path=True) as edge:
+    async with run_edge(origin.url) as edge:
         first = await start_reading(edge)
         expires_s = int(time.time()) + 2
         await poll_until(lambda: time.time() > expires_s)

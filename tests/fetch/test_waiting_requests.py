@@ -17,7 +17,7 @@ async def test_requests_collapse_again_after_their_fetch_is_invalidated(origin: 
         await resume.wait()
         await request.respond(b"old", b"Cache-Control: max-age=600")
 
-    async with run_edge(origin.url, fast_path=True) as edge:
+    async with run_edge(origin.url) as edge:
         replies = asyncio.gather(*(edge.get(b"/a") for _ in range(CLIENT_COUNT)))
         await poll_until(
             lambda: (edge.count("requests"), origin.counts[b"/a"]) == (CLIENT_COUNT, 1)

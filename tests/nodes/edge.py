@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 import struct
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Any
 
@@ -40,8 +39,6 @@ CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
 """Long timeouts for tests that do not test them. Origin, node and clients share a loop that may
 stall.
 """
-FAST_PATH = os.environ.get("NEUROCACHE_EDGE_FAST_PATH") != "false"
-"""If False, Python performs every origin fetch."""
 Handler = Callable[["OriginRequest"], Awaitable[None]]
 
 
@@ -304,7 +301,6 @@ async def run_edge(
     listen: ListenSettings | None = None,
     prediction: PredictionSettings | None = None,
     clock: Clock | None = None,
-    fast_path: bool = FAST_PATH,
     purge_log: LocalPurgeLog | None = None,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
@@ -318,7 +314,7 @@ async def run_edge(
         site_options.setdefault("origins", origin_settings)
         sites = (SiteSettings(**site_options),)
     settings = EdgeSettings(
-        listen=replace(listen or listen_settings(), fast_path=fast_path),
+        listen=listen or listen_settings(),
         sites=sites,
         limits=limits or EdgeLimits(),
         prediction=prediction,
@@ -351,9 +347,9 @@ async def origin() -> AsyncIterator[Origin]:
     await server.stop()
 
 
-@pytest_asyncio.fixture(params=[True, False], ids=["engine", "python"])
-async def edge(origin: Origin, request: pytest.FixtureRequest) -> AsyncIterator[Edge]:
-    async with run_edge(origin.url, fast_path=request.param) as running:
+@pytest_asyncio.fixture
+async def edge(origin: Origin) -> AsyncIterator[Edge]:
+    async with run_edge(origin.url) as running:
         yield running
 
 

@@ -97,7 +97,7 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     try slices.plan(miss, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed) miss.collapsing.result.failed else null;
     if (miss.may_collapse and shared_failure == null) {
-        try checkOwnership(miss, stale != null);
+        
         const is_cold = found.object == null and found.marker == null and !miss.is_background;
         if (try collapsing.lockOrWait(miss, is_cold)) return .wait;
     }

@@ -13,7 +13,6 @@ const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const commands = @import("../downstream/response_commands.zig");
 const origin_set = @import("../upstream/origin_set.zig");
-const python = @import("../upstream/python_fetch.zig");
 const background = @import("background.zig");
 const admission_of = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
@@ -147,7 +146,6 @@ pub const Miss = struct {
     upload: Upload = .{},
     /// The slot of a WebSocket connection or a live stream.
     lease: ?*Lease = null,
-    is_handed_over: bool = false,
     routing: routing.State = .{},
     trace: ?*tracing.Trace = null,
     background: background.State = .{},
@@ -212,7 +210,7 @@ pub const Miss = struct {
     /// Free the miss if it has finished and no event can refer to it any more.
     pub fn destroyIfDone(self: *Miss) void {
         if (self.stage != .finished or self.exchange != null) return;
-        if (self.is_background and !self.is_handed_over) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
+        if (self.is_background) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         if (self.collapsing.is_orphaned) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         tracing.end(self);
         self.context.all.remove(&self.in_all);
@@ -355,55 +353,5 @@ pub const Miss = struct {
 
     pub fn notifyPython(self: *const Miss, fetch_event: events.FetchEvent) void {
         events.pushFetchEvent(self.loop(), fetch_event) catch @panic("out of memory queuing an event for Python");
-    }
-
-    /// Whether Python can accept a REPORT or REVALIDATE event.
-    pub fn mayNotifyPython(self: *const Miss) bool {
-        return control_plane.isResponsive(self);
-    }
-
-    /// Give the request event to Python, as an event of this kind.
-    pub fn sendEvent(self: *Miss, kind: u16) void {
-        const event = self.event.?;
-        background.finish(self);
-        self.event = null;
-        event.event.kind = kind;
-        if (kind != types.EventKind.request) _ = self.loop().shared.unread_events.fetchAdd(1, .monotonic);
-        events.sendToPython(self.loop(), event);
-    }
-
-    /// Pass the request, its buffered body, its fetch and its cache lock to Python, and finish.
-    pub fn handOver(self: *Miss) void {
-        defer self.finish();
-        if (if (self.is_background) !self.mayNotifyPython() else self.exchange == null) return;
-        const fetch = self.fetch;
-        if (fetch) |one| self.attachFetch(one) catch @panic("out of memory handing a fetch over to Python");
-        self.releaseLock(.retry_lookup);
-        if (self.attempts) |*attempts| attempts.cancel();
-        self.releaseOriginSlot();
-        self.is_handed_over = true;
-        self.sendEvent(if (self.is_background) types.EventKind.revalidate else types.EventKind.request);
-        if (self.upload.memory.items.len > 0) events.sendBodyToPython(self.loop(), self.request_id, self.upload.memory.items, self.upload.is_complete);
-        if (fetch) |one| python.adopt(one);
-        if (!self.hasClient()) return; // Its CLOSED event still refers to this miss.
-        self.exchange.?.miss = null;
-        self.exchange = null;
-    }
-
-    /// Attach the fetch in progress to the request event, as neuro/upstream/engine_request_bridge.py
-    /// reads it. The cache lock stays taken until Python has registered the fetch.
-    fn attachFetch(self: *Miss, fetch: *Fetch) Handover!void {
-        const head = fetch.request.items[0..fetch.request.items.len -| self.upload.memory.items.len];
-        var payload = Text{ .out = try allocator.alloc(u8, 64 + head.len) };
-        try payload.putWide(@intFromPtr(fetch.origin));
-        try payload.putWide(self.purge_sequence);
-        try payload.putWide((self.loop().now_us -| fetch.started_us) / 1000);
-        try payload.putText("");
-        try payload.putText(head);
-        try payload.putWide(self.attempts.?.tried);
-        try payload.putWide(self.attempts.?.retry_count);
-        self.event.?.event.fetch = try fetch.ensureId();
-        self.event.?.attachPayload(payload.written());
-        self.fetch = null;
     }
 };

@@ -1,8 +1,7 @@
 //! The life of a request that needs an origin. It continues proxy/phases.zig; start at `runPhase`.
 //!
 //! This directory contains no caching rules and no site rules. It calls those in http/caching and
-//! rules/origin, as Python does. A step that fails with `Handover` has met a case that only Python
-//! handles. docs/concepts/fast-and-slow-path.md lists these cases.
+//! rules/origin.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
@@ -84,7 +83,7 @@ pub fn advance(miss: *Miss) void {
         query.has_deferred_work = true;
         return;
     }
-    runPhase(miss) catch |err| if (err == error.OutOfMemory) failure.abort(miss, err) else miss.handOver();
+    runPhase(miss) catch |err| failure.abort(miss, err);
     collapsing.checkOrphan(miss);
     miss.destroyIfDone();
 }
@@ -101,7 +100,7 @@ pub fn onReply(context: *Context, query_id: u64, reply: ?[]const u8) void {
     const query = control_plane.takeQuery(miss).?;
     if (query.has_deferred_work and miss.fetch != null) miss.setTimer(0);
     var scratch = context.scratch();
-    query.on_reply(miss, &scratch, reply) catch |err| if (err == error.OutOfMemory) failure.abort(miss, err) else miss.handOver();
+    query.on_reply(miss, &scratch, reply) catch |err| failure.abort(miss, err);
     collapsing.checkOrphan(miss);
     miss.destroyIfDone();
 }
@@ -127,29 +126,27 @@ pub fn processEvents(context: *Context) void {
                 continue;
             };
         } else if (if (is_present) exchange.miss else blob.miss) |found| {
-            if (consume(@ptrCast(@alignCast(found)), blob)) continue;
+            consume(@ptrCast(@alignCast(found)), blob);
+            continue;
         }
         events.sendToPython(loop, blob);
     }
 }
 
-/// Handle an event for a miss. Returns false if the event must go to Python.
-fn consume(miss: *Miss, blob: *events.Blob) bool {
+/// Handle an event for a miss.
+fn consume(miss: *Miss, blob: *events.Blob) void {
     switch (blob.event.kind) {
         types.EventKind.body => upload.receive(miss, blob),
         types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss) else if (miss.slices.transfer) |transfer| transfer.onWritable(),
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
             if (!miss.isStoring()) if (miss.has_lock) collapsing.orphan(miss) else miss.finish();
-            const is_handed_over = miss.is_handed_over;
             miss.exchange = null;
             if (miss.stage == .slicing) advance(miss) else miss.destroyIfDone();
-            if (is_handed_over) return false;
             blob.slot.release();
         },
     }
     blob.destroy();
-    return true;
 }
 
 // ---------------------------------------------------------------- queues

@@ -109,5 +109,5 @@ pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
     tracing.endStore(miss, false);
     const fetch = miss.fetch.?;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
-    if (miss.mayNotifyPython()) miss.notifyPython(.{ .fetch_event = .body_aborted, .payload = primary_key, .data = failure });
+    if (control_plane.isResponsive(miss)) miss.notifyPython(.{ .fetch_event = .body_aborted, .payload = primary_key, .data = failure });
 }

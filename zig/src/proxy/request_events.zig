@@ -310,17 +310,6 @@ pub fn sendToPython(loop: *LoopContext, blob: *Blob) void {
     loop.shared.events.push(&blob.node);
 }
 
-/// Send Python the request body bytes that the fast path consumed before falling back.
-pub fn sendBodyToPython(loop: *LoopContext, request: u64, bytes: []const u8, is_last: bool) void {
-    const blob = Blob.create(types.EventKind.body, null, bytes.len) orelse @panic("out of memory buffering a request body");
-    @memcpy(blob.tail(bytes.len), bytes);
-    blob.event.request = request;
-    blob.event.data = blob.tail(0).ptr;
-    blob.event.data_length = bytes.len;
-    if (is_last) blob.event.flags = types.EventFlag.last;
-    sendToPython(loop, blob);
-}
-
 /// An origin-side event. neurocache.h documents the members that each kind uses.
 pub const FetchEvent = struct {
     fetch_event: types.FetchEvent,
