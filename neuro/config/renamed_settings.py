@@ -88,8 +88,6 @@ RENAMED_KEYS: Final = {each.old_path: each for each in ALIASES if isinstance(eac
 _RENAMED_VALUES: Final = {
     (each.path, each.old): each.new for each in ALIASES if isinstance(each, RenamedValue)
 }
-CHECK_EVERY: Final = "edge.check_every"
-"""The only key whose type has changed: 0 became `false`, and any other number `true`."""
 
 
 class Setting(NamedTuple):
@@ -143,10 +141,6 @@ def resolve_aliases(
             if written not in diagnostics.warnings:
                 old, new = f"`{spell(written)}`", f"`{spell(path)}`"
                 warn_deprecated(diagnostics, written, source_of(written), old, new)
-            if written == CHECK_EVERY and str(value).isdigit():
-                is_on = str(value) != "0"
-                resolved[path] = Setting(str(is_on) if isinstance(value, str) else is_on, written)
-                continue
         if isinstance(value, str) and (path, value) in REMOVED_VALUES:
             warning = describe_removed_value(source_of(written), path, value)
             diagnostics.warnings.setdefault(f"{path}={value}", warning)

@@ -17,7 +17,6 @@ from neuro.errors import ConfigError
 OWN_SETTINGS = """
 [edge]
 <also|extra_binds> = "127.0.0.1:81"
-<check_every = 7|fast_path = true>
 [dns]
 <answers_per_s|responses_per_s> = 9
 [prediction]
@@ -120,7 +119,7 @@ def test_rules_without_a_site_accept_an_old_table_name() -> None:
 
 def test_old_flags_and_variables_keep_their_names() -> None:
     assert set(RENAMED_FLAGS) >= {
-        *("--edge-also", "--edge-check-every", "--dns-answers-per-s", "--enrolled"),
+        *("--edge-also", "--dns-answers-per-s", "--enrolled"),
         *("--first-config", "--prediction-pace", "--policy-origin-work", "--policy-lifetimes"),
         *("--policy-own-requests-max", "--policy-own-bytes-max", "--policy-practice"),
     }
@@ -136,19 +135,10 @@ def test_old_flag_overrides_new_key() -> None:
     assert loaded.config.prediction.time_scale == 4
 
 
-def test_check_every_zero_disables_the_fast_path() -> None:
-    in_file = load("edge.check_every = 0")
-    assert not in_file.config.edge.fast_path
-    assert "`edge.fast_path`" in in_file.warnings[0]
-    assert not load("", {}, {"NEUROCACHE_EDGE_CHECK_EVERY": "0"}).config.edge.fast_path
-    assert load("edge.check_every = 0", {"--edge-check-every": "5"}).config.edge.fast_path
-
-
 @pytest.mark.parametrize(
     ("text", "flags"),
     [
         ("prediction = { pace = 2, time_scale = 2 }", {}),
-        ("edge = { check_every = 0, fast_path = true }", {}),
         (SITE.format("a") + "line.mode = 'off'\noverload.mode = 'off'", {}),
         ("", {"--prediction-pace": "2", "--prediction-time-scale": "2"}),
         ("", {"--tls-ca": "ca", "--cluster-tls-ca": "ca", **SITE_FLAGS}),
