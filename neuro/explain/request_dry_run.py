@@ -76,6 +76,7 @@ class Explainer:
         self._storage = storage
         self._collapser = collapser
         self._clock = clock
+        self.would_serve_stale: Callable[[CacheRequest, StoredResponse], bool] = lambda *_: False
         self.find_peers: Callable[[bytes], Sequence[str]] | None = None
         self.find_owner: Callable[[bytes], str | None] = lambda _: None
         self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
@@ -180,11 +181,7 @@ class Explainer:
         plan = plan_request(request, None if found is None else found.stored, now_s, site.policy)
         if self._collapser.uncacheable_for_ms(request.flight_key):
             return found, plan._replace(may_collapse=False)
-        if (
-            found
-            and plan.reason == "stale"
-            and site.stale_server.would_serve(request, found.stored)
-        ):
+        if found and plan.reason == "stale" and self.would_serve_stale(request, found.stored):
             plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
         return found, plan
 

@@ -23,7 +23,6 @@ from neuro.http.headers import Headers
 from neuro.proxy.router import RULES_PATH
 
 if TYPE_CHECKING:
-    from neuro.config.sites.schema import SiteConfig
     from neuro.prefetch.predictor_thread import PredictorThread
     from neuro.proxy.client_exchange import ClientExchange
 
@@ -78,14 +77,13 @@ class HintCounts:
         return {"rules": self.rules, "used": self.used}
 
 
-class SiteHints:
-    """Generator of one site's speculation rules; needs prediction enabled."""
+class SpeculationRules:
+    """Generator of speculation rules. They are empty if prediction is disabled."""
 
-    def __init__(self, prediction: HintSource | None, site: SiteConfig) -> None:
+    def __init__(self, prediction: HintSource | None) -> None:
         self._prediction = prediction
-        self.has_rules = site.speculation_rules
 
-    def serve_rules(self, exchange: ClientExchange, now_s: int) -> None:
+    def serve(self, exchange: ClientExchange, now_s: int) -> None:
         """Serve the speculation rules JSON that lists a page's likely next pages."""
         exchange.reason = "speculation-rules"
         headers = Headers(

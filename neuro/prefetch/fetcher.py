@@ -52,6 +52,7 @@ class PrefetchFetcher:
         get_sites: Callable[[], SiteTable],
         fetches: BackgroundFetches,
         would_fetch: Callable[[Site, CacheRequest], bool],
+        may_serve_stale: Callable[[bytes, float], bool],
         slab: Slab,
         clock: Clock,
         excluded: tuple[str, ...] = (),
@@ -60,6 +61,7 @@ class PrefetchFetcher:
         self._get_sites = get_sites
         self._fetches = fetches
         self._would_fetch = would_fetch
+        self._may_serve_stale = may_serve_stale
         self._excluded = excluded
         self._slab = slab
         self._clock = clock
@@ -100,12 +102,11 @@ class PrefetchFetcher:
         The site's staleness budget decides this. If so, no client would wait for the object even
         without a refresh.
         """
-        site = self._get_sites().find(make_anonymous_request(primary_of(key)).authority)
-        if site is None or (pinned := self._slab.acquire(key, touch=False)) is None:
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
             return False
         at_s = 2 * pinned.expires - pinned.born
         pinned.release()
-        return site.stale_server.covers(key, at_s)
+        return self._may_serve_stale(key, at_s)
 
     def fetch(self, key: bytes) -> Future[FetchResult] | None:
         """Start prefetching a missing or stale object. Returns None if that is not allowed."""
@@ -130,9 +131,7 @@ class PrefetchFetcher:
         skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
         return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
 
-    def _find_site(
-        self, request: RequestInfo, *, needs_prediction: bool = True
-    ) -> Site | None:
+    def _find_site(self, request: RequestInfo, *, needs_prediction: bool = True) -> Site | None:
         sites, target = self._get_sites(), request.target
         site = sites.find(request.authority)
         if site is None or (needs_prediction and not site.rules.config.prediction):

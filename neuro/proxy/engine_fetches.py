@@ -273,7 +273,7 @@ def _list_fetch_settings(site: Site, settings: EdgeSettings) -> tuple[object, ..
         policy.has_adaptive_ttl,
         site.rules.config.early_hints,
         site.rules.config.speculation_rules,
-        site.stale_server.is_active,
+        site.has_staleness_budget,
         policy.slice_bytes,
         policy.combines_without_validator,
         settings.limits.fills_max,

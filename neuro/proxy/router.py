@@ -80,6 +80,7 @@ class Router:
         self.objects_require_https = False
         """Whether object API reads are redirected to HTTPS. Writers have a token or are local."""
         self.find_challenge_response: Callable[[bytes], bytes | None] = lambda _token: None
+        self.serve_speculation_rules: Callable[[ClientExchange, int], None] = lambda *_: None
         self.get_unready_reasons: Callable[[], Sequence[str]] | None = None
         self.on_response: Callable[[ClientExchange], None] | None = None
 
@@ -145,9 +146,9 @@ class Router:
                 b"unknown-host",
                 DESTINATION_NOT_FOUND,
             )
-        elif site.hints.has_rules and request.target.startswith(RULES_PATH):
+        elif site.rules.config.speculation_rules and request.target.startswith(RULES_PATH):
             exchange.shows_outcome = site.rules.x_cache
-            site.hints.serve_rules(exchange, self._clock.wall_s())
+            self.serve_speculation_rules(exchange, self._clock.wall_s())
         else:
             # A reload has overtaken the request, or the engine was short of memory.
             exchange.reason = "failure"

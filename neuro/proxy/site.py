@@ -13,14 +13,12 @@ if TYPE_CHECKING:
     from neuro.engine.internal_request_info import AnyRequest
     from neuro.http.headers import Headers
     from neuro.overload.priority_classifier import PriorityClassifier
-    from neuro.prefetch.early_hints import SiteHints
     from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.proxy.site_origins import SiteOrigins
     from neuro.rules.site_rules import SiteRules
-    from neuro.stale.serve_stale import SiteStaleness
 
 
-@dataclass(frozen=True, slots=True, eq=False, kw_only=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True, eq=False, kw_only=True)
 class Site:
     """A site's compiled rules, cache policy and origins."""
 
@@ -29,8 +27,7 @@ class Site:
     origins: SiteOrigins
     decisions: DecisionLog
     line: PriorityClassifier
-    hints: SiteHints
-    stale_server: SiteStaleness
+    has_staleness_budget: bool
     cdn_id: bytes
     """This node's name in Via and CDN-Loop."""
     trusts_forwarded_host: bool

@@ -29,7 +29,7 @@ from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.overload.slot_queries import SlotQueries
 from neuro.peers.service import PeerService
 from neuro.peers.topology import Topology
-from neuro.prefetch.early_hints import SiteHints
+from neuro.prefetch.early_hints import SpeculationRules
 from neuro.prefetch.fetcher import PrefetchFetcher
 from neuro.prefetch.scheduler import PrefetchScheduler
 from neuro.proxy.active_fills import ActiveFills
@@ -165,7 +165,9 @@ class EdgeService:
         self.stale_budget = self._make_stale_registry()
         self.stale_budget.register(self._engine_fetches.queries)
         self.purge_history.on_purge = self.stale_budget.record_purge
+        self.explainer.would_serve_stale = self.stale_budget.would_serve
         self.prediction = self._make_prediction()
+        self._handler.serve_speculation_rules = SpeculationRules(self.prediction).serve
 
     @property
     def port(self) -> int:
@@ -223,6 +225,7 @@ class EdgeService:
             lambda: self._handler.sites,
             self._engine_fetches.background,
             self.explainer.would_fetch,
+            self.stale_budget.covers,
             self._store.slab,
             self._clock,
             excluded,
@@ -521,22 +524,22 @@ class EdgeService:
         policy = make_policy(site, rules)
         if site.adaptive_ttl and self.prediction is not None:
             policy = replace(policy, has_adaptive_ttl=True)
-        hints = SiteHints(self.prediction, rules.config)
-        stale_server = SiteStaleness(
+        staleness = SiteStaleness(
             self.stale_budget,
             rules.config,
             policy,
             site.outdated_one_in,
             should_project=self.prediction is not None,
         )
-        return Site(
+        opened = Site(
             rules=rules,
             policy=policy,
             origins=origins,
             decisions=self._storage.decisions,
             line=admission,
-            hints=hints,
-            stale_server=stale_server,
+            has_staleness_budget=staleness.is_active,
             cdn_id=cdn_id,
             trusts_forwarded_host=self._settings.trusts_forwarded_host,
         )
+        self.stale_budget.sites[opened] = staleness
+        return opened

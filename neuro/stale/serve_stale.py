@@ -12,6 +12,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from weakref import WeakKeyDictionary
 
 from neuro import native
 from neuro.cache import Outcome
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from neuro.engine.queries import Queries, Query
     from neuro.learning.agent import Agent
     from neuro.native import Object, Slab
+    from neuro.proxy.site import Site
     from neuro.proxy.site_table import SiteTable
 
 SAMPLED_MAX: Final = 32
@@ -118,6 +120,7 @@ class StaleRegistry:
         )
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
+        self.sites: WeakKeyDictionary[Site, SiteStaleness] = WeakKeyDictionary()
         self.slab = slab
         self._feed = feed
         self._get_sites = get_sites
@@ -165,7 +168,18 @@ class StaleRegistry:
         if not key.startswith(SITE_PREFIXES):
             return None
         site = self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
-        return None if site is None else site.stale_server
+        return None if site is None else self.sites[site]
+
+    def covers(self, key: bytes, at_s: float) -> bool:
+        """Whether the object with this key has expired at `at_s`, but may be served stale."""
+        site = self.find_site(key)
+        return site is not None and site.find_coverage(key, at_s) is not None
+
+    def would_serve(self, request: CacheRequest, stored: StoredResponse) -> bool:
+        """Whether a request would get this expired response now. Has no side effects."""
+        return self.covers(stored.key, self.now_s) and bool(
+            native.call_caching_rule("may_use_staleness_budget", request.message)
+        )
 
     def decide_retention(self, pinned: Object, budget: StalenessBudget) -> None:
         """Decide whether a response that was just fetched is retained after it expires.
@@ -295,20 +309,10 @@ class SiteStaleness:
                 return self._budgets[found[0]] if found[1] else None
         return self._budgets[-1]
 
-    def covers(self, key: bytes, at_s: float) -> bool:
-        """Whether the object with this key has expired at `at_s`, but may be served stale."""
-        return self._find_covered(key, at_s) is not None
-
-    def would_serve(self, request: CacheRequest, stored: StoredResponse) -> bool:
-        """Whether a request would get this expired response now. Has no side effects."""
-        return self.covers(stored.key, self._registry.now_s) and bool(
-            native.call_caching_rule("may_use_staleness_budget", request.message)
-        )
-
     def try_charge(self, key: bytes) -> bool:
         """Charge the budget for one stale response. Returns False if the client has to wait."""
         now_s = self._registry.now_s
-        if (covered := self._find_covered(key, now_s)) is None:
+        if (covered := self.find_coverage(key, now_s)) is None:
             return False
         budget, born_s = covered
         self._track(key, born_s, budget).count += 1
@@ -347,9 +351,7 @@ class SiteStaleness:
         finally:
             pinned.release()
 
-    # ------------------------------------------------------------- helpers
-
-    def _find_covered(self, key: bytes, at_s: float) -> tuple[StalenessBudget, int] | None:
+    def find_coverage(self, key: bytes, at_s: float) -> tuple[StalenessBudget, int] | None:
         """Return the budget that would pay for serving an object stale, and its birth time."""
         budget = self.find_budget(key) if self.is_active else None
         if budget is None or not budget.is_active:

@@ -1132,6 +1132,8 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
      * if it was a cache fill; data: the name of the fetch's failure, if any.
      */
     NC_FETCH_EVENT_BODY_ABORTED,
+    /* The result of NC_CONTROL_START_BACKGROUND. number: its ID; payload: see fetch/background.zig. */
+    NC_FETCH_EVENT_BACKGROUND_ENDED,
     /*
      * A cache lock that Python waits for was released. payload: its key; number 0: repeat the
      * lookup, 1: each waiter fetches for itself.
@@ -1168,6 +1170,11 @@ enum {
     NC_CONTROL_INVALIDATE_FILLS,     /* those of this primary key */
     /* Resize a fill from `key` (8 bytes, little-endian) to `number` bytes. Returns 0 if refused. */
     NC_CONTROL_CHARGE_FILL,
+    NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
+    /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */
+    NC_CONTROL_SET_PRELOAD_LINKS,
+    NC_CONTROL_SET_HIT_COUNT,
+    NC_CONTROL_COUNT_EARLY_HINTS,    /* returns the 103 responses that the engine has generated */
     NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */
     NC_CONTROL_SET_PURGE_SEQUENCE,   /* number: sequence number of the newest purge */
     /* number 1: a purge has its sequence number but is not enforced in the slab yet. */
