@@ -27,8 +27,8 @@ def test_the_page_is_up_to_date() -> None:
 
 def test_every_literal_detail_is_documented() -> None:
     sent = find_in_sources("neuro", "*.py", r'(?:detail ?= ?b|exchange\.reason = )"([a-z-]+)"')
-    sent |= find_in_sources("zig/src", "*.zig", r"; detail=([a-z-]+)")
-    assert sent - {*REASONS, *OTHER_DETAILS} == set()
+    sent |= find_in_sources("zig/src", "*.zig", r"; detail=([a-z_-]+)")
+    assert sent - {*REASONS, *OTHER_DETAILS, *ORIGIN_ERRORS} == set()
 
 
 def test_every_origin_error_is_documented() -> None:

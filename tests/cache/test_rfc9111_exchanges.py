@@ -110,6 +110,20 @@ async def test_4_3_3_a_server_error_on_validation_is_forwarded_or_hidden_by_stal
     assert (await edge.get(b"/x")).body == b"stored"
 
 
+@pytest.mark.parametrize(("etag", "then"), [(ETAG, b"; hit"), (b'ETag: "b"', b"fwd=uri-miss")])
+async def test_4_3_5_a_head_response_freshens_or_drops_the_stored_get(
+    origin: Origin, etag: bytes, then: bytes
+) -> None:
+    async with run_edge(origin.url, ignore_request_cache_control=False) as edge:
+        await store(edge, origin, EXPIRED + b", public", ETAG)
+        origin.gives(b"/x", b"stored", FRESH + b", public", etag)
+        # Either header prevents request collapsing, so the HEAD does not become a GET.
+        line = AUTHORIZATION if etag == ETAG else b"Cache-Control: no-store"
+        await edge.request(b"HEAD", b"/x", line)
+        assert origin.requests[-1].method == b"HEAD"
+        assert then in (await edge.get(b"/x")).cache_status
+
+
 async def test_4_3_5_a_personal_head_does_not_invalidate_the_shared_response(
     edge: Edge, origin: Origin
 ) -> None:

@@ -156,9 +156,12 @@ pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, 
     // The slab has no times before 1970, and a hit must not understate the age.
     if (freshness.born_s <= 0) objects.rejection = "too-old";
     try invalidation.joinGroups(miss, scratch, entry.groups);
-    const headers = try miss.keep(try entry.headers.serialize(scratch));
+    // The slab has no times before 1970. Such an age is stored as a header; see http/caching/reply.zig.
+    const age = if (freshness.born_s > 0) "" else try scratch.print("Age: {d}\r\n", .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s});
+    const lines = try entry.headers.serialize(scratch);
+    const headers = try miss.keep(if (age.len == 0) lines else try scratch.concat(&.{ lines, age }));
     const etag = if (entity_tag.of(entry.headers) != null) response_parser.Lines.find(headers, "etag").?.value else headers[0..0];
-    var flags: u32 = 0;
+    var flags: u32 = if (age.len > 0) object_of.flag_needs_python else 0;
     if (entry.audience.allows_authorized) flags |= object_of.flag_authorized_ok;
     if (entry.audience.allows_any_cookie) flags |= object_of.flag_any_cookie;
     if (entry.tags.len > 0) flags |= object_of.flag_tagged;

@@ -152,7 +152,8 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
     const snapshot = miss.snapshot;
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.may_collapse) "GET" else miss.request.method;
-    const is_cached = miss.uses_cache or miss.slices.transfer != null;
+    // If-Match refers to a cached response, so the origin must see the request that produced it.
+    const is_cached = miss.uses_cache or miss.slices.transfer != null or std.mem.eql(u8, miss.reason, "origin-precondition");
     var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, try image.requestHeaders(miss, scratch, planned), .{
         .key = miss.primaryKey(),
         .client_address = if (miss.is_background) request_rules.anonymous_address else try clientAddress(miss, scratch),

@@ -5,6 +5,7 @@
 
 const std = @import("std");
 const date = @import("../date.zig");
+const freshness = @import("freshness.zig");
 const http = @import("../headers.zig");
 const range = @import("range.zig");
 const statuses = @import("../methods_and_statuses.zig");
@@ -18,6 +19,7 @@ const of_complete_content = http.staticNames(&.{ "content-digest", "content-md5"
 pub const Stored = struct {
     status: u16,
     headers: Headers,
+    /// 0 if that is before 1970. Then the Age and Date headers give the age.
     born_s: u64,
     /// The length of the complete representation. While it is unknown, Range is ignored.
     length: ?u64,
@@ -40,8 +42,14 @@ pub const Reply = struct {
 pub fn build(scratch: *Scratch, method: []const u8, request: Headers, stored: Stored, now_s: u64, boundary: []const u8) Scratch.Error!Reply {
     var reply = try select(scratch, method, request, stored, @intCast(now_s), boundary);
     const ageless = try reply.headers.without(scratch, .{http.staticNames(&.{"age"})});
-    reply.headers = try ageless.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{now_s -| stored.born_s}) }});
+    reply.headers = try ageless.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{currentAgeS(stored, now_s)}) }});
     return reply;
+}
+
+fn currentAgeS(stored: Stored, now_s: u64) u64 {
+    if (stored.born_s > 0) return now_s -| stored.born_s;
+    const date_s = stored.headers.singleDate("date", @intCast(now_s)) orelse return now_s;
+    return @max(now_s, freshness.parseAge(stored.headers) + (now_s -| @max(0, date_s)));
 }
 
 fn select(scratch: *Scratch, method: []const u8, request: Headers, stored: Stored, now_s: i64, boundary: []const u8) Scratch.Error!Reply {
