@@ -40,11 +40,11 @@ if TYPE_CHECKING:
     from neuro.config import LoadedConfig
     from neuro.config.sites.bucket import BucketConfig
     from neuro.engine.cache_locks import CacheLocks
-    from neuro.proxy.cache_decision_log import Decision
-    from neuro.proxy.cache_storage import CacheStorage
-    from neuro.proxy.lookup_result import LookupResult
+    from neuro.explain.cache_inspector import CacheInspector, LookupResult
+    from neuro.proxy.cache_decision_log import Decision, DecisionLog
     from neuro.proxy.site import Site
     from neuro.proxy.site_table import SiteTable
+    from neuro.purge.history import PurgeHistory
     from neuro.rules.rule_table import Decision as RuleDecision
 
 SCHEMA_VERSION: Final = 2
@@ -68,12 +68,16 @@ class Explainer:
     def __init__(
         self,
         get_sites: Callable[[], SiteTable],
-        storage: CacheStorage,
+        cache: CacheInspector,
+        decisions: DecisionLog,
+        purges: PurgeHistory,
         collapser: CacheLocks,
         clock: Clock,
     ) -> None:
         self._get_sites = get_sites
-        self._storage = storage
+        self._cache = cache
+        self._decisions = decisions
+        self._purges = purges
         self._collapser = collapser
         self._clock = clock
         self.would_serve_stale: Callable[[CacheRequest, StoredResponse], bool] = lambda *_: False
@@ -124,60 +128,43 @@ class Explainer:
         headers = query.headers.without(b"authorization") if has_password else query.headers
         request = site.request_origin(info, headers)
         found, plan = self._look_up(site, request, now_s)
-        try:
-            is_miss = access.bypasses_cache or not plan.action.serves
-            if is_miss and any(row.is_for_misses for row in access.find()):
-                access = table.evaluate(info, query.headers, now_s=now_s, is_miss=True)
-            decision = _decide_by_rules(info, access) or self._describe_plan(
-                site, request, found, plan, now_s
-            )
-            urls = site.origins.choose(info).urls
-            needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
-            return (
-                document
-                | {"site": _describe_site(site, info, request, access, found)}
-                | {"key": _describe_key(site, info, request, found)}
-                | {"stored": _describe_stored(found, now_s)}
-                | {"variants": self._list_variants(request, found, now_s)}
-                | {"freshness": _describe_freshness(site, found, now_s)}
-                | {"decision": decision}
-                | {
-                    "overload": site.line.explain(info, query.headers, urls)
-                    if needs_origin
-                    else None
-                }
-                | {
-                    "request_headers": [
-                        [_text(name), _text(value)] for name, value in query.headers
-                    ]
-                }
-                | {"advice": self._suggest(info, request, found)}
-                | self._describe_state(request, found)
-            )
-        finally:
-            if found is not None:
-                found.release()
+        is_miss = access.bypasses_cache or not plan.action.serves
+        if is_miss and any(row.is_for_misses for row in access.find()):
+            access = table.evaluate(info, query.headers, now_s=now_s, is_miss=True)
+        decision = _decide_by_rules(info, access) or self._describe_plan(
+            site, request, found, plan, now_s
+        )
+        urls = site.origins.choose(info).urls
+        needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
+        return (
+            document
+            | {"site": _describe_site(site, info, request, access, found)}
+            | {"key": _describe_key(site, info, request, found)}
+            | {"stored": _describe_stored(found, now_s)}
+            | {"variants": self._list_variants(request, found, now_s)}
+            | {"freshness": _describe_freshness(site, found, now_s)}
+            | {"decision": decision}
+            | {"overload": site.line.explain(info, query.headers, urls) if needs_origin else None}
+            | {"request_headers": [[_text(name), _text(value)] for name, value in query.headers]}
+            | {"advice": self._suggest(info, request, found)}
+            | self._describe_state(request, found)
+        )
 
     def would_fetch(self, site: Site, request: CacheRequest) -> bool:
         """Whether a request would wait for a response that other requests could share."""
-        found, plan = self._look_up(site, request, self._clock.wall_s())
-        if found is not None:
-            found.release()
+        _, plan = self._look_up(site, request, self._clock.wall_s())
         return not plan.action.serves and plan.may_collapse
 
     def _look_up(
         self, site: Site, request: CacheRequest, now_s: int
     ) -> tuple[LookupResult | None, Plan]:
         """Return the stored response, which the caller releases, and the plan for the request."""
-        found = None
         is_prefetch = is_browser_prefetch(request.fields, site.rules.vary_names)
         if is_prefetch and has_implicit_vary(request.key):
             found, plan = self._look_up(site, replace(request, key=url_of(request.key)), now_s)
             if plan.action is Action.SERVE_FRESH:
                 return found, plan
-        if found is not None:
-            found.release()
-        found = self._storage.find(request, selects_language=True)
+        found = self._cache.find(request)
         plan = plan_request(request, None if found is None else found.stored, now_s, site.policy)
         if self._collapser.uncacheable_for_ms(request.flight_key):
             return found, plan._replace(may_collapse=False)
@@ -209,7 +196,7 @@ class Explainer:
             validators = list_validators(found.stored, now_s, site.policy)
         is_joined = plan.may_collapse and self._collapser.waiting(request.flight_key) is not None
         cache_status = "COLLAPSED" if is_joined else "REVALIDATE" if validators else "MISS"
-        owner = None if self._storage.may_miss_purges else self.find_owner(request.key)
+        owner = None if self._cache.may_miss_purges else self.find_owner(request.key)
         return _describe_decision(cache_status, plan.reason) | {
             "forward": plan.forward,
             "then": _describe_fetch(plan, validators, owner if plan.may_collapse else None),
@@ -220,7 +207,7 @@ class Explainer:
     ) -> list[dict[str, Any]]:
         if found is None or found.marker is None:
             return []
-        variants = self._storage.sample_variants(found.marker)
+        variants = self._cache.sample_variants(found.marker)
         return [_describe_variant(request, variant, now_s) for variant in variants]
 
     def _suggest(
@@ -229,7 +216,7 @@ class Explainer:
         path, suggestion = _text(info.target.partition(b"?")[0]), None
         storability_events = [
             event
-            for event in self._storage.decisions.get(request.key)
+            for event in self._decisions.get(request.key)
             if event.cache_status in _STORABILITY_STATUSES
         ]
         if found is not None and not found.stored.meta.is_marker:
@@ -245,7 +232,7 @@ class Explainer:
 
     def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> dict[str, Any]:
         key, collapse_key = request.key, request.flight_key
-        events = self._storage.decisions.get(key)
+        events = self._decisions.get(key)
         storability_events = [
             event for event in events if event.cache_status in _STORABILITY_STATUSES
         ]
@@ -262,7 +249,7 @@ class Explainer:
                 "is_soft_purged": stored is not None and bool(stored.flags & SOFT_PURGED),
                 "recent": [
                     {"at": purge.at_s, "soft": purge.is_soft, "by": purge.actor}
-                    for purge in self._storage.purges_of_late
+                    for purge in self._purges.recent
                     if purge.matches(key, tags)
                 ],
             },
@@ -270,7 +257,7 @@ class Explainer:
             "fetch": {
                 "is_fetching": self._collapser.waiting(collapse_key) is not None,
                 "waiting": self._collapser.waiting(collapse_key) or 0,
-                "filling": self._storage.run_count(key),
+                "filling": self._cache.count_fills(key),
             },
             "holders": {
                 "this_node": stored is not None,
@@ -282,20 +269,16 @@ class Explainer:
 
     def _explain_object(self, query: ExplainQuery, now_s: int) -> dict[str, Any]:
         request = CacheRequest(query.method, object_key(query.target), Headers())
-        found = self._storage.find(request)
-        try:
-            is_there = found is not None and found.stored.is_fresh(now_s)
-            return {
-                "site": None,
-                "key": {"primary": _text(request.key), "made_of": "the path after /cache/"},
-                "stored": _describe_stored(found, now_s),
-                "decision": _describe_decision("OBJECT", "object-api")
-                | {"status": 200 if is_there else 404},
-                **self._describe_state(request, found),
-            }
-        finally:
-            if found is not None:
-                found.release()
+        found = self._cache.find(request)
+        is_there = found is not None and found.stored.is_fresh(now_s)
+        return {
+            "site": None,
+            "key": {"primary": _text(request.key), "made_of": "the path after /cache/"},
+            "stored": _describe_stored(found, now_s),
+            "decision": _describe_decision("OBJECT", "object-api")
+            | {"status": 200 if is_there else 404},
+            **self._describe_state(request, found),
+        }
 
 
 def _text(data: bytes) -> str:

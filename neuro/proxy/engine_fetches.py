@@ -26,9 +26,10 @@ if TYPE_CHECKING:
 
     from neuro.engine.settings import EdgeSettings
     from neuro.native import FetchEvent, RequestEvent
-    from neuro.proxy.cache_storage import CacheStorage
+    from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.proxy.router import Router
     from neuro.proxy.site import Site
+    from neuro.proxy.url_origin_stats import OriginCosts
     from neuro.upstream.engine_request_bridge import Exchanges
 
 _log = logging.getLogger("neuro.edge")
@@ -80,7 +81,8 @@ class EngineFetches:
         exchanges: Exchanges,
         router: Router,
         *,
-        storage: CacheStorage,
+        decisions: DecisionLog,
+        costs: OriginCosts,
     ) -> None:
         self._exchanges = exchanges
         self._engine = exchanges.engine
@@ -91,7 +93,8 @@ class EngineFetches:
         self.queries.register("background-rejected", self._record_rejection)
         self.background = BackgroundFetches(exchanges.engine)
         self._router = router
-        self._storage = storage
+        self._decisions = decisions
+        self._costs = costs
         self._nodes: tuple[int, ...] | None = ()
         self._timer: asyncio.TimerHandle | None = None
         router.register(self.queries)
@@ -159,7 +162,7 @@ class EngineFetches:
             self.background.handle_result(event.number, event.payload)
         elif event.kind == FetchEventKind.BODY_ABORTED:
             if event.payload:
-                self._storage.decisions.record(event.payload, "NOT-STORED", "incomplete")
+                self._decisions.record(event.payload, "NOT-STORED", "incomplete")
             if event.data:
                 _log.info("origin response interrupted", extra={"reason": event.data.decode()})
         else:
@@ -169,7 +172,7 @@ class EngineFetches:
         status, origin = PackedReader(query.payload).read_integers(2)
         reason = "background_fetch_rejected" if status < _SERVER_ERRORS else "origin_error"
         url = self._exchanges.pools[origin].settings.url
-        self._storage.decisions.record(query.request.key, "FAILED", reason, 0, url)
+        self._decisions.record(query.request.key, "FAILED", reason, 0, url)
 
     def record_report(self, event: RequestEvent, payload: bytes) -> str:
         """Record a fetch of the engine, and return its reason code for the access log."""
@@ -178,7 +181,7 @@ class EngineFetches:
             self._record_fetch(site, event, report)
             if not report.is_background:
                 self._record_response(event, report.status, report.outcome, report.reason)
-                self._storage.costs.record_miss(
+                self._costs.record_miss(
                     event.key, report.origin_status, is_cacheable=bool(report.is_stored)
                 )
         return report.reason
@@ -189,7 +192,7 @@ class EngineFetches:
         action = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
         action = action if is_stored else "NOT-STORED"
         site.decisions.record(key, action, report.storage_reason, status, pool.settings.url)
-        self._storage.costs.record(key, latency_ms, is_cacheable=is_stored, count=report.weight)
+        self._costs.record(key, latency_ms, is_cacheable=is_stored, count=report.weight)
         headers = Headers.from_bytes(report.header_lines)
         for origins in site.origins.sets:
             origins.record_fast_path(pool, headers)
@@ -206,7 +209,7 @@ class EngineFetches:
         return reason
 
     def _record_response(self, event: RequestEvent, status: int, outcome: int, reason: str) -> None:
-        self._storage.decisions.record(event.key, WORDS[outcome].decode("ascii"), reason, status)
+        self._decisions.record(event.key, WORDS[outcome].decode("ascii"), reason, status)
         if self._router.on_response is not None:
             exchange = ClientExchange(self._engine, event)
             exchange.sent, exchange.reason = (status, outcome), reason
@@ -220,7 +223,7 @@ class EngineFetches:
             if origins.native.number == number and origins.members:
                 url = origins.members[index].pool.settings.url
                 action = "FELL-BACK" if status else "FAILED"
-                self._storage.decisions.record(event.key, action, reason, status, url)
+                self._decisions.record(event.key, action, reason, status, url)
                 if reason == UpstreamOpen.code:
                     origins.record_unavailable(weight)
                 return

@@ -18,6 +18,7 @@ from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.engine.cache_locks import CacheLocks
 from neuro.engine.learned_values import LearnedValues
+from neuro.explain.cache_inspector import CacheInspector
 from neuro.explain.request_dry_run import Explainer
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.images.image_queries import ImageQueries
@@ -32,9 +33,7 @@ from neuro.peers.topology import Topology
 from neuro.prefetch.early_hints import SpeculationRules
 from neuro.prefetch.fetcher import PrefetchFetcher
 from neuro.prefetch.scheduler import PrefetchScheduler
-from neuro.proxy.active_fills import ActiveFills
 from neuro.proxy.cache_decision_log import DecisionLog
-from neuro.proxy.cache_storage import CacheStorage
 from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
 from neuro.proxy.engine_fetches import EngineFetches
 from neuro.proxy.fill_notifier import FillNotifier
@@ -121,11 +120,8 @@ class EdgeService:
         self._engine = _make_engine(store, settings.listen, inherited or {})
         self._background = BackgroundTasks()
         self.costs = OriginCosts(clock)
-        self._storage = CacheStorage(
-            store, ActiveFills(self._engine), DecisionLog(clock), self.costs
-        )
+        self.decisions = DecisionLog(clock)
         self.purge_history = PurgeHistory(self._engine)
-        self._storage.purges_of_late = self.purge_history.recent
         self._collapser = CacheLocks(self._engine)
         self._exchanges = Exchanges(self._engine, settings.listen)
         self.overload = AdmissionRegistry(store.slab.hash, clock)
@@ -143,7 +139,9 @@ class EdgeService:
             clock=clock,
             purge_method=self._purge_method,
         )
-        self._engine_fetches = EngineFetches(self._exchanges, self._handler, storage=self._storage)
+        self._engine_fetches = EngineFetches(
+            self._exchanges, self._handler, decisions=self.decisions, costs=self.costs
+        )
         self._images = ImageQueries(self._engine, self._engine_fetches.queries)
         self._slot_queries = SlotQueries(
             self._engine_fetches.queries,
@@ -154,7 +152,14 @@ class EdgeService:
         self.peers: PeerService | None = None
         self.topology: Topology | None = None
         self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
-        self.explainer = Explainer(lambda: self.sites, self._storage, self._collapser, clock)
+        self.explainer = Explainer(
+            lambda: self.sites,
+            CacheInspector(store.slab, self._engine),
+            self.decisions,
+            self.purge_history,
+            self._collapser,
+            clock,
+        )
         self._notes: dict[int, str] = {}
         self._bridge: Dispatcher | None = None
         self._own_access: AccessSubscription | None = None
@@ -535,7 +540,7 @@ class EdgeService:
             rules=rules,
             policy=policy,
             origins=origins,
-            decisions=self._storage.decisions,
+            decisions=self.decisions,
             line=admission,
             has_staleness_budget=staleness.is_active,
             cdn_id=cdn_id,

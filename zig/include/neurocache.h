@@ -1164,21 +1164,19 @@ enum {
      * if it is invalid.
      */
     NC_CONTROL_SET_FETCH_SETTINGS, NC_CONTROL_SET_SHARING_NODES,
-    /* Fills in progress (shared/active_fills.zig). The first two return a handle, or -1. */
-    NC_CONTROL_FIND_FILL,            /* the readable fill with this key */
-    NC_CONTROL_NEXT_FILL,            /* the smallest handle above `number` */
-    NC_CONTROL_INVALIDATE_FILLS,     /* those of this primary key */
-    /* Resize a fill from `key` (8 bytes, little-endian) to `number` bytes. Returns 0 if refused. */
-    NC_CONTROL_CHARGE_FILL,
+    /* Fills in progress (shared/active_fills.zig). */
+    NC_CONTROL_FIND_FILL,            /* returns the readable fill with this key, or -1 */
+    NC_CONTROL_COUNT_FILLS,          /* returns their number for this primary key */
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */
     NC_CONTROL_SET_PRELOAD_LINKS,
     NC_CONTROL_SET_HIT_COUNT,
     NC_CONTROL_COUNT_EARLY_HINTS,    /* returns the 103 responses that the engine has generated */
     NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */
-    NC_CONTROL_SET_PURGE_SEQUENCE,   /* number: sequence number of the newest purge */
-    /* number 1: a purge has its sequence number but is not enforced in the slab yet. */
-    NC_CONTROL_SET_PURGING,
+    /* Purges, as fetches in flight see them (slab/purge_history.zig). */
+    NC_CONTROL_BEGIN_PURGE,          /* key: selectors; returns the previous sequence number */
+    NC_CONTROL_SET_PENDING_PURGES,   /* the slab does not enforce the purges after `number` yet */
+    NC_CONTROL_BLOCK_RULES,          /* store nothing that was fetched under this rules digest */
     /*
      * number: address of the object directory's NC_DIRECTORY_COUNTER_COUNT byte counters, which
      * must outlive the engine (shared/shared_state.zig).

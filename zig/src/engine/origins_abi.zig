@@ -151,9 +151,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
             defer engine.slab.unpin(object);
             return @bitCast(engine.slab.handleOf(object));
         },
-        .next_fill => return @bitCast(shared.active_fills.next(number) orelse return -1),
-        .invalidate_fills => shared.active_fills.invalidate(engine.slab, text),
-        .charge_fill => return @intFromBool(shared.active_fills.charge(engine.slab, std.mem.readVarInt(u64, text, .little), number)),
+        .count_fills => return shared.active_fills.countFor(engine.slab, text),
         .start_background => engine.threads[@intCast(number % engine.threads.len)].commands.push(&(Command.create(.background, number, text) orelse return -1).node),
         .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
         .set_preload_links, .set_hit_count => |which| {

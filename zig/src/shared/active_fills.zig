@@ -1,4 +1,4 @@
-//! Table of the cache fills in progress, for read-while-write and invalidation, and their space limit.
+//! Table of the cache fills in progress, for read-while-write, and their space limit.
 //!
 //! FILLING objects are not in the slab index, so their writers list them here. The table holds only
 //! handles. A reader pins the object and then compares its key; a stale handle fails the generation
@@ -51,7 +51,7 @@ pub const ActiveFills = struct {
         if (slot.handle.cmpxchgStrong(handle, 0, .seq_cst, .monotonic) == null) _ = self.count.fetchSub(1, .seq_cst);
     }
 
-    /// Open or close one of Python's fills for readers. When it is closed, its object may be gone.
+    /// Open or close a fill that is written through the C ABI. When it is closed, its object may be gone.
     pub fn set(self: *ActiveFills, slab: *Slab, handle: u64, is_open: bool) void {
         if (is_open) {
             if (self.add(slab, slab.objectOf(handle) orelse return)) |slot| slot.readable.store(handle, .release);
@@ -60,27 +60,17 @@ pub const ActiveFills = struct {
         };
     }
 
-    /// Remove the fills of a primary key and of its variants.
-    pub fn invalidate(self: *ActiveFills, slab: *Slab, primary_key: []const u8) void {
-        if (self.count.load(.seq_cst) == 0) return;
+    /// Return the number of fills of a primary key and of its variants.
+    pub fn countFor(self: *ActiveFills, slab: *Slab, primary_key: []const u8) u32 {
+        var count: u32 = 0;
         for (&self.slots) |*slot| {
             const handle = slot.handle.load(.seq_cst);
             if (handle == 0) continue;
             const object = slab.pinHandle(handle) orelse continue;
             defer slab.unpin(object);
-            if (std.mem.eql(u8, purge.primaryOf(object.key()), primary_key)) self.remove(slot, handle);
+            count += @intFromBool(std.mem.eql(u8, purge.primaryOf(object.key()), primary_key));
         }
-    }
-
-    /// Return the smallest listed handle above `previous`, or null.
-    pub fn next(self: *const ActiveFills, previous: u64) ?u64 {
-        if (self.count.load(.seq_cst) == 0) return null;
-        var smallest: ?u64 = null;
-        for (&self.slots) |*slot| {
-            const handle = slot.handle.load(.seq_cst);
-            if (handle > previous) smallest = @min(handle, smallest orelse handle);
-        }
-        return smallest;
+        return count;
     }
 
     /// Pin and return the readable fill for a key, or null if there is none.
