@@ -38,6 +38,7 @@ class RequestEvent:
     client_address: str
     client_networks: tuple[bytes, bytes]
     is_relayed: bool
+    is_from_node: bool
     is_refused: bool
     """Whether `payload` is a rule's response, to send unless the request is for the node."""
     decision: object

@@ -28,6 +28,7 @@ cdef class RequestEvent:
     cdef readonly bint is_upgrade
     cdef readonly bint peer_is_loopback
     cdef readonly bint is_relayed
+    cdef readonly bint is_from_node
     cdef readonly bytes scheme
     cdef readonly int peer_port
     cdef readonly uint64_t received_ms
@@ -147,6 +148,7 @@ cdef RequestEvent request_event(const nc_event *event):
     self.is_stale_hit = event.flags & NC_EVENT_STALE_HIT != 0
     self.is_upgrade = event.flags & NC_EVENT_UPGRADE != 0
     self.peer_is_loopback = event.flags & NC_EVENT_PEER_LOOPBACK != 0
+    self.is_from_node = event.flags & NC_EVENT_FROM_NODE != 0
     self.is_relayed = event.flags & NC_EVENT_RELAYED != 0
     self.scheme = b"https" if event.scheme == NC_SCHEME_HTTPS else b"http"
     self.peer_port = event.peer_port

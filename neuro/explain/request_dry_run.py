@@ -60,7 +60,7 @@ _FLAGS: Final = ((AUTHORIZED_OK, "can be served to requests with an Authorizatio
 class Explainer:
     """Builder of `ctl explain` reports, which show how this node would handle a request.
 
-    The optional `find_peers` callback maps a primary cache key to the names of the nodes that have
+    The optional `find_peers` callback maps a primary cache key to the IDs of the nodes that have
     the object. It is None if the nodes do not share objects. `find_owner` returns the key's
     owner, unless that is this node.
     """
@@ -81,8 +81,8 @@ class Explainer:
         self._collapser = collapser
         self._clock = clock
         self.would_serve_stale: Callable[[CacheRequest, StoredResponse], bool] = lambda *_: False
-        self.find_peers: Callable[[bytes], Sequence[str]] | None = None
-        self.find_owner: Callable[[bytes], str | None] = lambda _: None
+        self.find_peers: Callable[[bytes], Sequence[int]] | None = None
+        self.find_owner: Callable[[bytes], int | None] = lambda _: None
         self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
 
     async def explain_with_locations(
@@ -241,7 +241,7 @@ class Explainer:
         tags = () if stored is None else stored.meta.tags
         peers = None
         if self.find_peers is not None:
-            peers = list(self.find_peers(key))
+            peers = [str(node) for node in self.find_peers(key)]
         return {
             "filled_from": filled[-1].origin if filled and stored is not None else None,
             "storability": _describe_event(storability_events[-1]) if storability_events else None,
@@ -262,7 +262,7 @@ class Explainer:
             "holders": {
                 "this_node": stored is not None,
                 "peers": peers,
-                "owner": self.find_owner(key),
+                "owner": None if (owner := self.find_owner(key)) is None else str(owner),
             },
             "events": [_describe_event(event) for event in events],
         }
@@ -318,7 +318,7 @@ def _describe_event(event: Decision) -> dict[str, Any]:
     }
 
 
-def _describe_fetch(plan: Plan, validators: Headers, owner: str | None) -> str:
+def _describe_fetch(plan: Plan, validators: Headers, owner: int | None) -> str:
     sent = [_text(name) for name in validators.names()]
     conditions = f" with {', '.join(sent)}" if sent else ""
     others = "are collapsed" if plan.may_collapse else "are not collapsed"

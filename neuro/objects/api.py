@@ -11,6 +11,7 @@ import base64
 import hashlib
 import logging
 import mimetypes
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome
@@ -19,18 +20,17 @@ from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
-from neuro.errors import ObjectTooLarge, SlabFull
+from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
 from neuro.http.bearer_auth import Tokens
 from neuro.http.caching.cache_control import response_directives
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.caching.conditional_requests import stored_etag, strongly_equal, weakly_equal
+from neuro.http.caching.conditional_requests import strongly_equal, weakly_equal
 from neuro.http.caching.freshness import explicit_lifetime_s
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers, split_list
 from neuro.http.hostname_classification import is_direct
 from neuro.http.proxying.forwarding_headers import is_client_claim
 from neuro.proxy.cached_response_sender import send_reply
-from neuro.proxy.passthrough import relay_entry
 from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.storage import ObjectHead
 from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
@@ -45,8 +45,18 @@ if TYPE_CHECKING:
     from neuro.objects.cluster_read_write import ObjectCluster
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.storage import ObjectStore
+    from neuro.upstream.response import UpstreamResponse
 
 _log = logging.getLogger("neuro.edge")
+
+_FORWARDED_HEADERS: Final = (
+    b"range",
+    b"if-range",
+    b"if-match",
+    b"if-none-match",
+    b"if-modified-since",
+)
+_PEER_HOP_HEADERS: Final = (b"connection", b"content-length", b"cache-status", b"neurocache-peer")
 
 ALLOW: Final = b"GET, HEAD, PUT, DELETE, OPTIONS"
 
@@ -135,21 +145,22 @@ class ObjectApi:
 
     async def _read_from_peer(self, exchange: ClientExchange) -> None:
         """Serve the object from a peer, or respond with 404."""
-        entry = None if self.cluster is None else await self.cluster.find(exchange.request)
-        if entry is None:
+        request, found = exchange.request, None
+        if self.cluster is not None and not request.is_from_node:
+            lines = [line for line in exchange.headers if line[0].lower() in _FORWARDED_HEADERS]
+            found = await self.cluster.find(request.key, request.method, lines)
+        if found is None:
             self._send_text(exchange, 404, "No object is stored under this key")
             return
-        stored = entry.entry.stored
+        node, response = found
+        exchange.reason = f"peer-{node}"
         try:
-            if not self._check_preconditions(exchange, stored_etag(stored.fields)):
-                return
-            request = CacheRequest(exchange.request.method, stored.key, exchange.headers)
-            status = CacheStatus(forward=b"uri-miss", detail=b"peer-%d" % entry.node)
-            reply = build_reply(request, stored, self._clock.wall_s(), status)
-            exchange.reason = f"peer-{entry.node}"
-            await relay_entry(exchange, reply, entry.body, outcome=Outcome.OBJECT_API)
+            await _relay(exchange, response)
+        except UpstreamError as error:
+            _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
+            exchange.abort()
         finally:
-            entry.body.close()
+            response.close()
 
     def _find(self, key: bytes) -> Object | None:
         found = self._store.slab.acquire(key)
@@ -164,11 +175,11 @@ class ObjectApi:
         etag = self._find_etag(exchange.request.key)
         if etag is not None or self.cluster is None:
             return etag
-        entry = await self.cluster.find(exchange.request)
-        if entry is None:
+        if (found := await self.cluster.find(exchange.request.key, b"HEAD")) is None:
             return None
-        entry.body.close()
-        return stored_etag(entry.entry.stored.fields)
+        _, response = found
+        response.close()
+        return response.head.fields.get_single(b"etag")
 
     async def _purge_everywhere(self, exchange: ClientExchange) -> bool:
         """Purge the key on all nodes. On failure, send an error response and return False."""
@@ -408,6 +419,35 @@ class ObjectApi:
         )
 
 
+async def _relay(exchange: ClientExchange, response: UpstreamResponse) -> None:
+    """Send a peer's response. The end of a complete object is withheld unless it matches its ETag.
+
+    Raises:
+        UpstreamError: The body is incomplete or wrong.
+    """
+    status, headers = response.head.status, response.head.fields.without(*_PEER_HOP_HEADERS)
+    cache_status = b"NeuroCache; fwd=uri-miss; detail=" + exchange.reason.encode("ascii")
+    headers = headers.append(b"Cache-Status", cache_status)
+    length = response.head.content_length
+    if exchange.request.method == b"HEAD" or not length:
+        exchange.send_headers(status, headers, length=length, outcome=Outcome.OBJECT_API)
+        return
+    exchange.start(status, headers, length=length, outcome=Outcome.OBJECT_API)
+    digest = hashlib.sha256()
+    while block := await response.read():
+        digest.update(block)
+        length -= len(block)
+        is_complete = status == HTTPStatus.OK and not length
+        if is_complete and _format_etag(digest.digest()) != headers.get_single(b"etag"):
+            raise UpstreamError("the object does not match its ETag")
+        await exchange.write(block)
+    exchange.finish()
+
+
+def _format_etag(sha256: bytes) -> bytes:
+    return b'"sha256-' + base64.urlsafe_b64encode(sha256).rstrip(b"=") + b'"'
+
+
 def _matches_etag(value: bytes, etag: bytes | None, *, is_strong: bool) -> bool:
     """Whether a list of entity tags, or "*", matches the current ETag."""
     if etag is None:
@@ -474,8 +514,7 @@ class Upload:
     @property
     def etag(self) -> bytes:
         """Strong ETag derived from the body's SHA-256 digest."""
-        text = base64.urlsafe_b64encode(self.digest).rstrip(b"=")
-        return b'"sha256-' + text + b'"'
+        return _format_etag(self.digest)
 
     async def receive(self, body: AsyncIterator[bytes]) -> None:
         """Read the complete request body into the buffer.

@@ -10,12 +10,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON
 from neuro.cache.key import BLOB_PATH_PREFIX, object_key
-from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import SlabError, UpstreamError
 from neuro.http.headers import Headers
 from neuro.storage import ObjectHead
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.clock import Clock
-    from neuro.native import RequestEvent
     from neuro.objects.cluster_read_write import ObjectCluster
     from neuro.storage import ObjectStore
 
@@ -96,28 +94,20 @@ class ClusterBlobs:
         Reading stops once `bytes_max` is exceeded.
         """
         cluster = self._get_cluster()
-        if cluster is None:
+        if cluster is None or (found := await cluster.find(blob_key(name))) is None:
             return None
-        target = BLOB_PATH_PREFIX + name.encode("ascii")
-        info = RequestInfo(
-            method=b"GET", target=target, authority=b"-", key=blob_key(name), client_address=""
-        )
-        found = await cluster.find(cast("RequestEvent", info))
-        if found is None:
-            return None
+        node, response = found
         data = bytearray()
         try:
-            while len(data) <= bytes_max and (piece := await found.body.read()):
+            while len(data) <= bytes_max and (piece := await response.read()):
                 data += piece
         except UpstreamError as error:
-            _log.info(
-                "cannot fetch a file from a peer", extra={"peer": found.node, "reason": str(error)}
-            )
+            _log.info("cannot fetch a file from a peer", extra={"peer": node, "reason": str(error)})
             return None
         finally:
-            found.body.close()
+            response.close()
         if hashlib.sha256(data).hexdigest() != name:
-            _log.warning("file from a peer has the wrong hash", extra={"peer": found.node})
+            _log.warning("file from a peer has the wrong hash", extra={"peer": node})
             return None
         return bytes(data)
 

@@ -7,68 +7,55 @@ copied. Concurrent writes of one key at two nodes may leave both objects until t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
 
-from neuro.cache import CacheRequest
+from neuro.cache.key import OBJECT_PREFIX
 from neuro.cache.purge_rule import Selector, SelectorKind
-from neuro.http.headers import Headers
-from neuro.peers.client import PeerEntry
-from neuro.peers.inbound_request import peer_operation
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Sequence
 
-    from neuro.native import RequestEvent
-    from neuro.peers.client import PeerClient
+    from neuro.http.headers import Header
+    from neuro.peers.service import PeerService
     from neuro.purge.purger import Purger
+    from neuro.upstream.response import UpstreamResponse
 
-_ACTOR = "object api"
+HOLDERS_MAX: Final = 2
+_ACTOR: Final = "object api"
 
 
-class ObjectCluster(Protocol):
-    """Interface through which the object API reads and invalidates objects on other nodes."""
+class ObjectCluster:
+    """Reads and invalidates objects on other nodes, through the peer port and the purge log."""
 
-    async def find(self, info: RequestEvent) -> PeerEntry | None:
-        """Fetch the requested object from a peer, or return None if no peer has it.
+    def __init__(self, peers: PeerService, purger: Purger) -> None:
+        self._peers = peers
+        self._purger = purger
 
-        The caller must read or close the body.
-        """
-        ...
+    async def find(
+        self, key: bytes, method: bytes = b"GET", headers: Sequence[Header] = ()
+    ) -> tuple[int, UpstreamResponse] | None:
+        """Return a peer that has the object and its response, which the caller must close."""
+        peers, target = self._peers, key.removeprefix(OBJECT_PREFIX)
+        nodes = peers.find_holders(key)[:HOLDERS_MAX]
+        if (owner := peers.find_owner(key)) is not None and owner not in nodes:
+            nodes.append(owner)
+        for node in nodes:
+            if (response := await peers.request(node, "object", target, headers, method)) is None:
+                continue
+            status = response.head.status
+            if status != HTTPStatus.NOT_FOUND and status < HTTPStatus.INTERNAL_SERVER_ERROR:
+                return node, response
+            response.close()
+        return None
 
     async def forget(self, key: bytes) -> None:
-        """Purge a key on every node of the cluster.
+        """Purge a key on every node. Does nothing on a standalone node.
 
         Raises:
             PurgeRejected, PurgeUncertain, PurgeInvalid: The purge could not be replicated.
             OSError: The local disk write failed.
         """
-        ...
-
-
-class PeerObjects:
-    """Cluster access for the object API, built on peer fetches and the purge log."""
-
-    def __init__(
-        self, sources: PeerClient, purger: Purger, is_standalone: Callable[[], bool]
-    ) -> None:
-        self._sources = sources
-        self._purger = purger
-        self._is_standalone = is_standalone
-
-    async def find(self, info: RequestEvent) -> PeerEntry | None:
-        """Fetch the object from a peer. Requests that came from a peer are not forwarded."""
-        if peer_operation(info) is not None:
-            return None
-        request = CacheRequest(b"GET", info.key, Headers())
-        response = await self._sources.fetch(info, request, may_fetch=False)
-        if isinstance(response, PeerEntry):
-            return response
-        if response is not None:
-            response.close()
-        return None
-
-    async def forget(self, key: bytes) -> None:
-        """Purge a key on every node. Does nothing on a standalone node."""
-        if self._is_standalone():
-            return
-        await self._purger.purge((Selector(SelectorKind.URL, key),), is_soft=False, actor=_ACTOR)
+        if not self._peers.is_alone():
+            selector = Selector(SelectorKind.URL, key)
+            await self._purger.purge((selector,), is_soft=False, actor=_ACTOR)

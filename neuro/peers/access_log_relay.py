@@ -1,9 +1,8 @@
 """Streams one node's access log to another over the peer port.
 
 Admin ports listen on loopback by default, so `ctl log --cluster` reaches the other nodes through
-the local one. The request is `LOG `, the filters as a query string, and a blank line; it is not
-HTTP, so no client request that a peer forwards can look like it. The reply is one line, empty or
-with an error message, followed by the server-sent events of the admin API.
+the local one. The filters are the query string of a control request. The response body is one line,
+empty or with an error message, followed by the server-sent events of the admin API.
 """
 
 from __future__ import annotations
@@ -13,10 +12,9 @@ from contextlib import aclosing, closing
 from typing import TYPE_CHECKING, Final, cast
 from urllib.parse import parse_qsl, urlencode
 
-from neuro.peers.http1_codec import END
-from neuro.peers.inbound_request import PeerRequestError
+from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
-from neuro.peers.protocol import LOG_REQUEST_PREFIX
+from neuro.peers.node_requests import ACCESS_LOG_PATH, PEER_HEADER, format_peer_header
 from neuro.telemetry.access_log_tail import HEARTBEAT_INTERVAL_S, TapInvalid
 from neuro.units import parse_address
 
@@ -50,7 +48,7 @@ async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes
 
 
 async def follow_peer_log(
-    control: Control | None, node: int, filters: Mapping[str, str]
+    control: Control | None, own: int, node: int, filters: Mapping[str, str]
 ) -> AsyncGenerator[str, None]:
     """Yield an empty string once connected, then a peer's events until the connection ends.
 
@@ -69,12 +67,17 @@ async def follow_peer_log(
             reader, writer = await asyncio.open_connection(host, port, ssl=tls and tls.client)
             transport = cast("asyncio.Transport", writer.transport)
             if tls is not None and identify_node(tls.trust, transport) != node:
-                raise PeerRequestError("its certificate belongs to another node")
-            writer.write(LOG_REQUEST_PREFIX + urlencode(filters).encode("ascii") + END)
+                raise PeerRejected("its certificate belongs to another node")
+            # HTTP/1.0 has no chunked coding to decode. A witness has no engine to send this.
+            target = ACCESS_LOG_PATH + b"?" + urlencode(filters).encode("ascii")
+            header = PEER_HEADER + b": " + format_peer_header("control", own)
+            writer.write(b"GET %b HTTP/1.0\r\n%b\r\n\r\n" % (target, header))
+            while (await reader.readline()).strip():
+                pass
             reply = await reader.readline()
         if reply != b"\n":
             text = reply.decode("utf-8", "replace").strip()
-            raise PeerRequestError(text or "it closed the connection; it may run an older version")
+            raise PeerRejected(text or "it closed the connection; it may run an older version")
     except BaseException as error:
         if writer is not None:
             writer.close()

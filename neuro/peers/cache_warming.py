@@ -19,12 +19,14 @@ from neuro.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.access_log_feed import RECORD_BYTES
 from neuro.engine.background_fetches import FetchOutcome
+from neuro.errors import UpstreamError
+from neuro.peers.node_requests import POPULAR_KEYS_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
-    from neuro.peers.client import PeerClient
+    from neuro.peers.service import PeerService
     from neuro.prefetch.fetcher import PrefetchFetcher
 
 KEYS_MAX: Final = 8_192
@@ -107,11 +109,11 @@ def choose_keys(keys: Iterable[bytes], metadata: Metadata, budget_bytes: int) ->
 
 
 async def warm_up(
-    sources: PeerClient, fetcher: PrefetchFetcher, metadata: Metadata, budget_bytes: int
+    peers: PeerService, fetcher: PrefetchFetcher, metadata: Metadata, budget_bytes: int
 ) -> None:
     """Copy up to `budget_bytes` of popular objects from peers. Cancel it to limit the time."""
-    await _wait_until_none(lambda: sources.is_alone)
-    lists = await sources.fetch_popular(LIST_BYTES_MAX)
+    await _wait_until_none(lambda: not peers.list_peers())
+    lists = await asyncio.gather(*(_fetch_key_list(peers, node) for node in peers.list_peers()))
     candidates = {
         key: hash_key(key) for text in lists for key in text.split(b"\n")[:KEYS_MAX] if key
     }
@@ -131,6 +133,22 @@ async def warm_up(
         _log.info(
             "cache warming finished", extra={"objects": copied, "candidates": len(candidates)}
         )
+
+
+async def _fetch_key_list(peers: PeerService, node: int) -> bytes:
+    """Return the recently hit keys of a peer, one per line, or none if it fails."""
+    if (response := await peers.request(node, "control", POPULAR_KEYS_PATH)) is None:
+        return b""
+    text = bytearray()
+    try:
+        while len(text) < LIST_BYTES_MAX and (block := await response.read()):
+            text += block
+    except UpstreamError as error:
+        _log.info("peer request failed", extra={"peer": node, "reason": str(error)})
+        return b""
+    finally:
+        response.close()
+    return bytes(text)
 
 
 async def _wait_until_none(count_missing: Callable[[], int]) -> None:

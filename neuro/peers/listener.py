@@ -1,7 +1,7 @@
 """Listening socket for cache requests from peers, and peer authentication.
 
 The socket is bound before the node joins the cluster, so that the advertised address is valid.
-`neuro.peers.service` handles the requests.
+`neuro.peers.service` passes it to the engine.
 """
 
 from __future__ import annotations
@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING
 from neuro.cluster.pki.ca import CertificateError, is_witness, read_identity
 from neuro.errors import StartError
 from neuro.listener import describe_bind_error
-from neuro.peers.client import PeerSettings
-from neuro.peers.inbound_request import PeerRequestError
+from neuro.peers.connections import PeerRejected
 from neuro.peers.service import PeerServiceParts
 from neuro.units import format_address
 
@@ -73,13 +72,12 @@ class PeerListener:
         assert listener is not None
         tls = control.content_tls
         return PeerServiceParts(
-            PeerSettings(self._config.node.id),
+            self._config.node.id,
             plane,
             listener,
             partial(identify_node, None if tls is None else tls.trust),
             lambda: not control.has_peers,
             control.company,
-            None if tls is None else tls.server,
             None if tls is None else (tls.files.ca, tls.files.certificate, tls.files.key),
         )
 
@@ -98,7 +96,7 @@ def identify_node(trust: TrustStore | None, transport: asyncio.Transport) -> int
     """Return the node ID in a peer's TLS certificate, or 0 for a plaintext connection.
 
     Raises:
-        PeerRequestError: The certificate is untrusted, or belongs to a client or witness.
+        PeerRejected: The certificate is untrusted, or belongs to a client or witness.
     """
     if trust is None:
         return 0
@@ -107,11 +105,11 @@ def identify_node(trust: TrustStore | None, transport: asyncio.Transport) -> int
         node, has_no_data = read_identity(der).node, is_witness(der)
     except CertificateError as error:
         _log.warning("peer cache connection rejected", extra={"reason": error.message})
-        raise PeerRequestError(error.message) from error
+        raise PeerRejected(error.message) from error
     if not node:
-        raise PeerRequestError(
+        raise PeerRejected(
             "peer cache requests require a node certificate, got a client certificate"
         )
     if has_no_data:
-        raise PeerRequestError("peer cache requests are not allowed with a witness certificate")
+        raise PeerRejected("peer cache requests are not allowed with a witness certificate")
     return node

@@ -1,7 +1,7 @@
 """Policy for which objects a node announces in the object directory, and how often.
 
 Each entry costs every node memory and time, so only large or popular objects are listed. Others are
-found at their key's owner (`selection`). See
+found at their key's owner. See
 docs/development/decisions/0150-control-plane-backends.md.
 """
 

@@ -1,134 +1,382 @@
-"""A node's part in a group that shares content: the door for peers, and the way to them.
+"""The control plane of cache sharing. The engine sends and serves the requests for sites.
 
-Owns both ends and their start and stop. Never: who is in the group, which the control plane says,
-nor certificates, which whoever composes the node reads.
+`PeerService` publishes the live peers, their certificates, the routes and the purge log positions
+to the engine (zig/src/shared/cluster.zig), and answers its queries about the object directory.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+import logging
+import os
+from dataclasses import astuple, dataclass, field
+from typing import TYPE_CHECKING, Final
 
-from neuro.peers.client import PeerClient
-from neuro.peers.popularity_sketch import Popularity
-from neuro.peers.request_server import PeerServer
-from neuro.peers.response_handler import PeerFetcher
+from neuro import native
+from neuro.cache import Outcome
+from neuro.cache.rendezvous_hash import rank_nodes
+from neuro.cluster.metadata.control_plane_interfaces import hash_key
+from neuro.engine.abi_constants import Control, PackedReader, encode
+from neuro.errors import UpstreamError
+from neuro.http.headers import Headers
+from neuro.peers.connections import PeerCertificates, PeerPool, read_file_stamps
+from neuro.peers.node_requests import (
+    ACCESS_LOG_PATH,
+    PEER_HEADER,
+    POPULAR_KEYS_PATH,
+    format_peer_header,
+)
+from neuro.peers.settings import SharingRules
+from neuro.tasks import keep_running
+from neuro.upstream.request import UpstreamRequest
 
 if TYPE_CHECKING:
-    import asyncio
     import socket
-    import ssl
-    from collections.abc import Callable, Sequence
+    from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
     from pathlib import Path
 
-    from neuro.cache import SharedCachePolicy
     from neuro.clock import Clock
     from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
-    from neuro.peers.client import PeerSettings
-    from neuro.proxy.collapsed_requests import CollapsedRequests
-    from neuro.proxy.fill_notifier import FillNotifier
-    from neuro.proxy.router import Router
-    from neuro.storage import ObjectStore
-    from neuro.upstream.client_concurrency import ClientConcurrency
+    from neuro.engine.queries import Queries, Query
+    from neuro.engine.settings import OriginsSettings
+    from neuro.http.headers import Header
+    from neuro.peers.node_requests import Operation
+    from neuro.peers.topology import Topology
+    from neuro.proxy.cache_decision_log import DecisionLog
+    from neuro.proxy.client_exchange import ClientExchange
     from neuro.upstream.engine_request_bridge import Exchanges
+    from neuro.upstream.origin_set import OriginSet
+    from neuro.upstream.response import UpstreamResponse
+
+_log = logging.getLogger("neuro.edge")
+
+BACKLOG: Final = 1_024
+POLL_S: Final = 0.25
+"""Interval at which the certificate files are checked for changes."""
+_POSITION_UNKNOWN: Final = 2**64 - 1
 
 
 @dataclass(frozen=True, slots=True)
 class PeerServiceParts:
-    """What a node brings along to share content.
+    """What a node needs to share its cache."""
 
-    `identify` gives the node in the certificate of a connection, 0 without TLS; it raises
-    QuestionError for a certificate that is no member's. `listener` is bound and does not block; it
-    is closed at the end. `is_alone`: no other node could have an object, not even one that is down.
-    `company` is set once there are others: nobody is let in before; None: at once.
-    """
-
-    settings: PeerSettings
+    node: int
     control: ControlPlane
     listener: socket.socket
+    """The bound socket of the peer port, which the service closes."""
     identify: Callable[[asyncio.Transport], int]
+    """Returns the node ID in a connection's certificate, or raises `PeerRejected`."""
     is_alone: Callable[[], bool] = lambda: False
-    company: asyncio.Event | None = None
-    server_tls: ssl.SSLContext | None = None
-    client_tls: Sequence[Path] | None = None  # the authority, this node's certificate, its key
+    """Whether the cluster has no other member, not even one that is down."""
+    has_peers: asyncio.Event | None = None
+    """If given, the port stays closed until this is set."""
+    tls_files: Sequence[Path] | None = None
+    """The cluster's CA, this node's certificate and its key."""
+    rules: SharingRules = field(default_factory=SharingRules)
 
 
 class PeerService:
-    """Both directions; `start` once, then `stop` once."""
+    """Cache sharing of one node, from `start` until `stop`."""
 
     def __init__(
         self,
         parts: PeerServiceParts,
-        *,
-        store: ObjectStore,
-        notices: FillNotifier,
-        handler: Router,
-        clock: Clock,
-        flights: CollapsedRequests,
+        topology: Topology,
         exchanges: Exchanges,
+        *,
+        queries: Queries,
+        decisions: DecisionLog,
+        list_origins: Callable[[], Iterable[OriginSet]],
+        clock: Clock,
     ) -> None:
         self._parts = parts
+        self._control = parts.control
+        self._topology = topology
+        self._exchanges = exchanges
+        self._engine = exchanges.engine
+        self._decisions = decisions
+        self._list_origins = list_origins
         self._clock = clock
-        self._popularity = Popularity()
+        self._certificates = PeerCertificates(parts.identify, self._on_certificates_changed)
+        self._pools: dict[int, PeerPool] = {}
+        self._published = b""
+        self._tls_stamps: object = None
+        self._is_running = False
+        self._cleanups = contextlib.ExitStack()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._log_streams: set[ClientExchange] = set()
+        self.port: int = parts.listener.getsockname()[1]
         self.is_alone = parts.is_alone
-        self.sources = PeerClient(
-            parts.settings,
-            parts.control,
-            exchanges,
-            tls=parts.client_tls,
-            identify=parts.identify,
-            clock=clock,
-        )
-        self.server = PeerServer(
-            store=store,
-            notices=notices,
-            handler=handler,
-            clock=clock,
-            identify=parts.identify,
-            position=lambda: parts.control.purges.position,
-            is_uncacheable=lambda _key: False,
-            tls=parts.server_tls,
-        )
-        self.port = 0
-        self._subscriptions = contextlib.ExitStack()
+        self.list_popular_keys: Callable[[], bytes] = bytes
+        """Returns the recently hit keys, for the cache warming of a peer."""
+        self.serve_log: Callable[[bytes], AsyncGenerator[bytes, None]] | None = None
+        """Yields the reply to a request for the access log; see `access_log_relay`."""
+        queries.register("directory", self._look_up_directory)
+        queries.register("peer-response", self._record_response)
+        queries.register("peer-failed", self._record_failure)
+        exchanges.verifiers[0] = self._verify_inbound
 
-    async def start(self) -> None:
-        """Lets peers in, as soon as there are any."""
-        membership = self._parts.control.membership
-        self._subscriptions.callback(membership.watch_epoch(self.sources.record_epoch))
-        self._subscriptions.callback(membership.watch_nodes(self.sources.on_nodes_changed))
-        self.port = await self.server.start(self._parts.listener, self._parts.company)
+    def start(self) -> None:
+        """Start sharing. The port opens as soon as the cluster has another member."""
+        membership, purges = self._control.membership, self._control.purges
+        self._is_running = True
+        self._topology.on_change = self._publish
+        self._engine.control(Control.SET_DIRECTORY, number=native.KEY_COUNTERS_ADDRESS)
+        self._cleanups.callback(membership.watch_epoch(self._on_joined))
+        self._cleanups.callback(membership.watch_nodes(self._on_nodes_changed))
+        self._cleanups.callback(purges.watch_purges(self._publish_positions))
+        self._cleanups.callback(purges.watch_position(self._publish_positions))
+        self._publish_positions()
+        self._on_nodes_changed()
+        if self._parts.tls_files is not None:
+            self._load_tls()
+            self._tasks.append(keep_running(self._watch_tls, "watch peer certificates"))
+        if (has_peers := self._parts.has_peers) is None or has_peers.is_set():
+            self._listen()
+        else:
+            self._tasks.append(asyncio.create_task(self._listen_later(has_peers)))
+
+    def drain(self) -> None:
+        """End the access log streams, and free the port if the engine does not have it yet."""
+        for task in self._tasks:
+            task.cancel()
+        self._parts.listener.close()
+        for exchange in tuple(self._log_streams):
+            exchange.abort()
 
     async def stop(self) -> None:
-        """Lets nobody in any more, and asks nobody. Idempotent."""
-        self._subscriptions.close()
-        await self.server.stop()
-        self._parts.listener.close()
-        self.sources.close()
+        """Stop sharing. Idempotent."""
+        self._is_running = False
+        self._cleanups.close()
+        self.drain()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        while self._pools:
+            self._pools.popitem()[1].close()
 
     def stats(self) -> dict[str, dict[str, int]]:
-        """Counters: what this node asked for, and what it gave."""
-        requested, given = self.sources.stats, self.server.stats
+        """Return the counters of the requests to peers ("asked") and from peers ("given")."""
+
+        def read(name: str) -> int:
+            return max(0, self._engine.control(Control.READ_PEER_COUNTER, name.encode("ascii")))
+
+        both = ("entry", "plain", "miss", "entry_bytes")
+        closed_count = read("connections_closed")
+        connections = {"connections": read("connections_opened") - closed_count}
         return {
-            "asked": {
-                "entry": requested.entries,
-                "plain": requested.plain,
-                "miss": requested.misses,
-                "failed": requested.failures,
-                "wrong": requested.wrong,
-                "skipped": requested.skipped,
-                "entry_bytes": requested.entry_bytes,
-            },
-            "given": {
-                "entry": given.entries,
-                "plain": given.plain,
-                "miss": given.misses,
-                "entry_bytes": given.entry_bytes,
-                "connections": given.connections_open,
-            },
+            "asked": {name: read(f"sent_{name}") for name in (*both, "failed", "wrong", "skipped")},
+            "given": {name: read(f"received_{name}") for name in both} | connections,
         }
 
-    def make_fetcher(self, policy: SharedCachePolicy, limits: ClientConcurrency) -> PeerFetcher:
-        """The way to the peers for one site."""
-        return PeerFetcher(self.sources, self._popularity, policy, limits, self._clock)
+    def list_peers(self) -> dict[int, str]:
+        """Return the address of each live peer that shares its cache."""
+        return {
+            node.id: node.content_address
+            for node in self._control.metadata.nodes()
+            if node.is_alive and node.content_address and node.id != self._parts.node
+        }
+
+    def find_owner(
+        self, key: bytes, origins: Iterable[OriginsSettings] = (), *, is_cluster_wide: bool = False
+    ) -> int | None:
+        """Return the peer that owns a key of these origins, or None if this node does."""
+        owners = self._topology.route(origins, is_cluster_wide=is_cluster_wide).owners
+        return next((n for n in rank_nodes(key, owners)[:1] if n != self._parts.node), None)
+
+    def find_holders(self, key: bytes) -> list[int]:
+        """Return the peers that the object directory lists for a key."""
+        entry = self._control.metadata.find(hash_key(key))
+        return [] if entry is None else [n for n in entry.nodes if n != self._parts.node]
+
+    # ---------------------------------------------------------- publishing
+
+    def add_origins(self, origins: OriginsSettings) -> None:
+        """Publish the routes of newly opened origins, unless the default routes apply."""
+        if self._list_routes([origins]) != self._list_routes([]):
+            self._publish()
+
+    def _publish(self) -> None:
+        if not self._is_running:
+            return
+        parts, default = self._parts, self._list_routes([])
+        pools = [self._get_pool(*each) for each in self.list_peers().items()]
+        routes = ((o.native.number, self._list_routes([o.settings])) for o in self._list_origins())
+        view = (
+            parts.node,
+            parts.tls_files is not None,
+            astuple(parts.rules),
+            [(pool.node, pool.origin_set.number) for pool in pools],
+            list(self._certificates.nodes.items()),
+            default,
+            sorted(each for each in routes if each[1] != default),
+        )
+        if (encoded := encode(view)) != self._published:
+            self._published = encoded
+            self._engine.control(Control.SET_CLUSTER, encoded)
+
+    def _list_routes(self, origins: list[OriginsSettings]) -> tuple[object, ...]:
+        """Return the routes for both peer scopes, as the engine reads them."""
+        routes = (self._topology.route(origins, is_cluster_wide=each) for each in (False, True))
+        return tuple(
+            (*map(list, (r.owners, r.fallbacks, r.far, r.slow)), r.is_origin_unreachable)
+            for r in routes
+        )
+
+    def _get_pool(self, node: int, address: str) -> PeerPool:
+        pool = self._pools.get(node)
+        if pool is None or pool.address != address:
+            if pool is not None:
+                pool.retire()
+            tls_files = self._parts.tls_files
+            pool = PeerPool(node, address, self._exchanges, tls_files, self._certificates)
+            self._pools[node] = pool
+        return pool
+
+    def _find_known_position(self) -> int:
+        """Return how far a peer must have applied the purge log for its objects to be usable.
+
+        This includes purges that are not applied here yet, because a purge does not match objects
+        that are stored while it is being applied.
+        """
+        purges = self._control.purges
+        newest = max(purges.position, purges.last_sequence)
+        return newest if purges.is_current else _POSITION_UNKNOWN
+
+    def _publish_positions(self) -> None:
+        self._engine.control(Control.SET_KNOWN_POSITION, number=self._find_known_position())
+        self._engine.control(Control.SET_APPLIED_POSITION, number=self._control.purges.position)
+
+    def _on_joined(self, _epoch: int) -> None:
+        self._engine.control(Control.QUERY_PREVIOUS_OWNERS)
+        self._on_nodes_changed()
+
+    def _on_nodes_changed(self) -> None:
+        self._topology.refresh()
+        self._publish()
+
+    def _on_certificates_changed(self, revoked_node: int) -> None:
+        if (pool := self._pools.pop(revoked_node, None)) is not None:
+            pool.close()
+        self._publish()
+
+    # ----------------------------------------------------------- peer port
+
+    def _listen(self) -> None:
+        with self._parts.listener as listener:
+            try:
+                listener.listen(BACKLOG)
+            except OSError as error:
+                _log.error("cannot open the peer port", extra={"reason": error.strerror})
+                return
+            listener.setblocking(False)
+            if self._engine.control(Control.LISTEN_FOR_PEERS, number=listener.fileno()) < 0:
+                _log.error("cannot open the peer port", extra={"reason": "too many open files"})
+
+    async def _listen_later(self, has_peers: asyncio.Event) -> None:
+        await has_peers.wait()
+        self._listen()
+
+    async def _watch_tls(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_S)
+            self._load_tls()
+
+    def _load_tls(self) -> None:
+        """Load the port's TLS files if they have changed. While unusable, the old ones stay."""
+        files = self._parts.tls_files or ()
+        with contextlib.suppress(OSError):
+            if (stamps := read_file_stamps(files)) != self._tls_stamps:
+                paths = b"".join(os.fsencode(path) + b"\0" for path in files)
+                if self._engine.control(Control.LOAD_PEER_CREDENTIALS, paths) == 0:
+                    self._tls_stamps = stamps
+
+    def _verify_inbound(self, _fetch: int, certificate: bytes) -> None:
+        self._certificates.check(certificate)
+
+    async def handle(self, exchange: ClientExchange) -> None:
+        """Serve a peer's request for the control plane."""
+        path, _, query = exchange.request.target.partition(b"?")
+        if not exchange.request.is_object_api:  # The request is for an unknown site.
+            exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
+        elif path == POPULAR_KEYS_PATH:
+            exchange.send_bytes(200, Headers(), self.list_popular_keys(), outcome=Outcome.BYPASS)
+        elif path != ACCESS_LOG_PATH or self.serve_log is None:
+            exchange.send_bytes(404, Headers(), b"", outcome=Outcome.ERROR)
+        elif self._parts.tls_files is None and not exchange.request.peer_is_loopback:
+            # The log has client addresses, which `--insecure` alone must not expose to the network.
+            text = b"following the log of another host requires cluster certificates\n"
+            exchange.send_bytes(403, Headers(), text, outcome=Outcome.ERROR)
+        else:
+            await self._stream_log(exchange, self.serve_log(query))
+
+    async def _stream_log(
+        self, exchange: ClientExchange, blocks: AsyncGenerator[bytes, None]
+    ) -> None:
+        self._log_streams.add(exchange)
+        try:
+            exchange.start(200, Headers(), length=None, outcome=Outcome.BYPASS)
+            async for block in blocks:
+                await exchange.write(block)
+            exchange.finish()
+        finally:
+            self._log_streams.discard(exchange)
+            await blocks.aclose()
+
+    async def request(
+        self,
+        node: int,
+        operation: Operation,
+        target: bytes,
+        headers: Iterable[Header] = (),
+        method: bytes = b"GET",
+    ) -> UpstreamResponse | None:
+        """Send a request to a peer. Returns None if it is down, fails or declines.
+
+        The caller must close the response.
+        """
+        if (address := self.list_peers().get(node)) is None:
+            return None
+        position = self._find_known_position() if operation == "object" else 0
+        value = format_peer_header(operation, self._parts.node, position)
+        lines = [(b"Host", b"node"), (PEER_HEADER, value), *headers]
+        try:
+            async with asyncio.timeout(self._parts.rules.silent_timeout_ms / 1_000):
+                pool = self._get_pool(node, address)
+                response = await pool.fetch(UpstreamRequest(method, target, lines))
+        except (UpstreamError, TimeoutError) as error:
+            _log.info(
+                "peer request failed", extra={"peer": node, "reason": str(error) or "timeout"}
+            )
+            return None
+        if response.head.fields.get_single(PEER_HEADER.lower()) == b"plain":
+            return response
+        response.close()
+        return None
+
+    # ------------------------------------------------ messages of the engine
+
+    def _look_up_directory(self, query: Query) -> None:
+        """Reply with the `Listing` of zig/src/fetch/peers/sources.zig."""
+        entry = self._control.metadata.find(hash_key(query.request.key))
+        if entry is None:
+            query.reply()
+            return
+        # The expiry time is by the clock of a holder.
+        left_s, pools = entry.expires_at - self._clock.wall_s(), self._pools
+        fresh = [n for n in entry.nodes if n in pools and left_s + pools[n].clock.behind_s > 0]
+        query.reply(encode((fresh, entry.size_bytes, entry.expires_at, entry.content_hash)))
+
+    def _record_response(self, query: Query) -> None:
+        reader, key = PackedReader(query.payload), query.request.key
+        node, status, own_now_s, peer_now_s = reader.read_integers(4)
+        if peer_now_s:
+            self._decisions.record(key, "FROM-PEER", f"peer-{node}", status)
+            if node in self._pools:
+                self._pools[node].clock.record(own_now_s - peer_now_s)
+        elif reason := reader.read_bytes().decode("latin-1"):
+            self._decisions.record(key, "NOT-STORED", reason, status, f"node {node}")
+
+    def _record_failure(self, query: Query) -> None:
+        reader = PackedReader(query.payload)
+        (node,), reason = reader.read_integers(1), reader.read_bytes().decode("latin-1")
+        _log.info("peer request failed", extra={"peer": node, "reason": reason})

@@ -72,7 +72,7 @@ class WarmupGate:
         peers = self._edge.peers
         assert peers is not None
         recent_hits = RecentHits(self._store.find_key, self._metadata, record_hits)
-        peers.server.list_wanted = recent_hits.to_bytes
+        peers.list_popular_keys = recent_hits.to_bytes
         expects_others = self._config.cluster.managed_ca
         self._edge.access.subscribe(
             pick=lambda block: (
@@ -100,6 +100,6 @@ class WarmupGate:
             budget_bytes = config.node.cache_size_bytes // 2
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(config.sharing.warm_up_ms / 1_000):
-                    await warm_up(peers.sources, fetcher, self._metadata, budget_bytes)
+                    await warm_up(peers, fetcher, self._metadata, budget_bytes)
         finally:
             self.is_due = False

@@ -90,7 +90,7 @@ async def run_model_sync(
     secret_store = LocalSecretStore(directory, _LOCAL) if plane is None else plane.secrets
 
     def find_holders(name: str) -> list[str]:
-        return [] if edge.peers is None else edge.peers.sources.find_holders(blob_key(name))
+        return [] if edge.peers is None else [*map(str, edge.peers.find_holders(blob_key(name)))]
 
     model_sync = ModelSync(
         ModelStore(directory), secret_store, edge.files, find_holders, config.node.id

@@ -5,12 +5,10 @@ It publishes each site's origins and cache policy, and records the engine's repo
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro import native
 from neuro.cache import WORDS, Outcome
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
 from neuro.engine.background_fetches import BackgroundFetches
@@ -22,8 +20,6 @@ from neuro.proxy.request_spans import record_span
 from neuro.telemetry.spans import get_recorder
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from neuro.engine.settings import EdgeSettings
     from neuro.native import FetchEvent, RequestEvent
     from neuro.proxy.cache_decision_log import DecisionLog
@@ -33,8 +29,6 @@ if TYPE_CHECKING:
     from neuro.upstream.engine_request_bridge import Exchanges
 
 _log = logging.getLogger("neuro.edge")
-CLUSTER_POLL_S: Final = 0.2
-"""How soon the engine learns that this node has stopped querying the previous owners of keys."""
 _SERVER_ERRORS: Final = 500
 
 
@@ -95,25 +89,10 @@ class EngineFetches:
         self._router = router
         self._decisions = decisions
         self._costs = costs
-        self._nodes: tuple[int, ...] | None = ()
-        self._timer: asyncio.TimerHandle | None = None
         router.register(self.queries)
         self.queries.register("span", functools.partial(record_span, exchanges))
         self.queries.register("fetch-failed", self._record_failure)
         self.queries.register("step-failed", self._log_failed_step)
-        self.find_nodes: Callable[[], tuple[int, ...] | None] | None = None
-        """Returns the nodes that share their caches, this one first; None while that changes."""
-
-    def start(self) -> None:
-        """Start following the cluster's membership, if there is a cluster."""
-        if self.find_nodes is not None:
-            self._engine.control(Control.SET_DIRECTORY, number=native.KEY_COUNTERS_ADDRESS)
-            self._watch_cluster()
-
-    def stop(self) -> None:
-        """Stop following the cluster's membership. Idempotent."""
-        if self._timer is not None:
-            self._timer.cancel()
 
     def count_served(self) -> int:
         """Return the number of client requests that the engine has fetched without Python."""
@@ -138,21 +117,6 @@ class EngineFetches:
             _log.error(
                 "cannot publish the fetch settings of a site", extra={"site": site.rules.title}
             )
-
-    def publish_nodes(self) -> None:
-        """Tell the engine which nodes own keys."""
-        encoded = b"" if self._nodes is None else encode([str(node) for node in self._nodes])
-        self._engine.control(Control.SET_SHARING_NODES, encoded)
-
-    def update_cluster(self) -> None:
-        """Publish the cluster's nodes if they have changed."""
-        if self.find_nodes is not None and (nodes := self.find_nodes()) != self._nodes:
-            self._nodes = nodes
-            self.publish_nodes()
-
-    def _watch_cluster(self) -> None:
-        self.update_cluster()
-        self._timer = asyncio.get_running_loop().call_later(CLUSTER_POLL_S, self._watch_cluster)
 
     # ------------------------------------------------------------- reports
 
@@ -261,6 +225,7 @@ def _list_fetch_settings(site: Site, settings: EdgeSettings) -> tuple[object, ..
             _to_encodable(value, is_optional=value is policy.heuristic) for value in policy.native
         ),
         policy.rules_digest,
+        site.rules.config.peer_scope == "cluster",
         site.rules.edited_patterns,
         settings.limits.collapse_wait_ms,
         [recorder.every] if (recorder := get_recorder()) else [],

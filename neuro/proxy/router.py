@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import quote_from_bytes
 
 from neuro.cache import Outcome
-from neuro.cache.key import is_blob_key
+from neuro.cache.key import OBJECT_PATH, is_blob_key
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.headers import Headers
 from neuro.http.proxying.proxy_status import (
@@ -20,12 +20,11 @@ from neuro.http.proxying.proxy_status import (
     PROXY_STATUS,
     proxy_status,
 )
-from neuro.peers.inbound_request import peer_operation
 from neuro.proxy.synthetic_responses import send_synthetic, send_text, text_headers
 from neuro.rules.rule_table import SyntheticResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from neuro.clock import Clock
     from neuro.engine.queries import Queries, Query
@@ -81,6 +80,7 @@ class Router:
         """Whether object API reads are redirected to HTTPS. Writers have a token or are local."""
         self.find_challenge_response: Callable[[bytes], bytes | None] = lambda _token: None
         self.serve_speculation_rules: Callable[[ClientExchange, int], None] = lambda *_: None
+        self.handle_peer_request: Callable[[ClientExchange], Awaitable[None]] | None = None
         self.get_unready_reasons: Callable[[], Sequence[str]] | None = None
         self.on_response: Callable[[ClientExchange], None] | None = None
 
@@ -108,6 +108,10 @@ class Router:
     async def __call__(self, exchange: ClientExchange) -> None:
         """Route one request and send its response."""
         request = exchange.request
+        if request.is_from_node and self.handle_peer_request is not None:
+            is_object = request.is_object_api and request.target.startswith(OBJECT_PATH)
+            await (self.object_api.handle if is_object else self.handle_peer_request)(exchange)
+            return
         if request.peer_is_loopback and not (request.is_relayed or self._has_warned):
             self._warn_of_proxy(request)
         if not request.target.isascii():
@@ -158,9 +162,7 @@ class Router:
         request, now_s = exchange.request, self._clock.wall_s()
         exchange.reason = "object-api"
         is_read = request.method in (b"GET", b"HEAD")
-        if peer_operation(request) is not None:
-            await self.object_api.handle(exchange)
-        elif is_blob_key(request.key):
+        if is_blob_key(request.key):
             text = "This path is reserved for cluster nodes"
             send_text(exchange, 404, text, now_s=now_s)
         elif is_read and self.objects_require_https and request.scheme == b"http":

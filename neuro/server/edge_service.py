@@ -25,7 +25,7 @@ from neuro.images.image_queries import ImageQueries
 from neuro.learning.agent import Agent
 from neuro.objects.api import ObjectApi
 from neuro.objects.cluster_blob_transfer import ClusterBlobs
-from neuro.objects.cluster_read_write import PeerObjects
+from neuro.objects.cluster_read_write import ObjectCluster
 from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.overload.slot_queries import SlotQueries
 from neuro.peers.service import PeerService
@@ -36,7 +36,6 @@ from neuro.prefetch.scheduler import PrefetchScheduler
 from neuro.proxy.cache_decision_log import DecisionLog
 from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
 from neuro.proxy.engine_fetches import EngineFetches
-from neuro.proxy.fill_notifier import FillNotifier
 from neuro.proxy.router import Router
 from neuro.proxy.site import Site
 from neuro.proxy.site_origins import SiteOrigins
@@ -78,8 +77,6 @@ if TYPE_CHECKING:
 
 _SETTLE_POLL_S: Final = 0.001
 _DRAIN_POLL_S: Final = 0.02
-PEERS_DRAIN_S: Final = 5.0
-"""Time at shutdown to finish in-flight responses to peers, whose clients are waiting."""
 # Larger than the capacity of the access log ring.
 _LOG_RECORDS_MAX: Final = 262_144
 _LOG_TEXT_POLLS_MAX: Final = 32
@@ -148,7 +145,6 @@ class EdgeService:
             lambda origin: self._exchanges.pools[origin].slots,
             lambda authority: site.line if (site := self.sites.find(authority)) else None,
         )
-        self._notices = FillNotifier(self._engine.notify_fill)
         self.peers: PeerService | None = None
         self.topology: Topology | None = None
         self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
@@ -203,26 +199,23 @@ class EdgeService:
 
     def enable_peer_sharing(self, parts: PeerServiceParts) -> None:
         """Enable fetching misses from peers and serving objects to them. Call before `start`."""
-        self.topology = Topology(parts.settings.node, parts.control.metadata)
+        self.topology = Topology(parts.node, parts.control.metadata)
         self.topology.list_origins = self._origins.keys
         self.topology.list_overloaded = self.overload.list_overloaded
         self.peers = PeerService(
             parts,
-            store=self._store,
-            notices=self._notices,
-            handler=self._handler,
+            self.topology,
+            self._exchanges,
+            queries=self._engine_fetches.queries,
+            decisions=self._storage.decisions,
+            list_origins=self._origins.values,
             clock=self._clock,
-            flights=self._collapser,
-            exchanges=self._exchanges,
         )
-        self._engine_fetches.find_nodes = self.peers.sources.find_nodes
-        self.peers.sources.on_nodes_changed = self._engine_fetches.update_cluster
-        self.explainer.find_peers = self.peers.sources.find_holders
-        self.explainer.find_owner = self.peers.sources.find_owner
+        self._handler.handle_peer_request = self.peers.handle
+        self.explainer.find_peers = self.peers.find_holders
+        self.explainer.find_owner = self._find_owner
         if self.purger is not None:
-            self._object_api.cluster = PeerObjects(
-                self.peers.sources, self.purger, self.peers.is_alone
-            )
+            self._object_api.cluster = ObjectCluster(self.peers, self.purger)
 
     def make_background_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher:
         """Create a fetcher for background requests. `excluded` are patterns of private URLs."""
@@ -243,7 +236,7 @@ class EdgeService:
         if self.purger is not None:
             self.purger.start()  # Must run before the first hit is served.
         if self.peers is not None:
-            await self.peers.start()
+            self.peers.start()
         self._bridge = Dispatcher(
             self._engine,
             self._handler,
@@ -251,7 +244,6 @@ class EdgeService:
             error_headers=error_headers.without(b"date"),
             log_reasons=self._notes if self._text_every else None,
         )
-        self._engine_fetches.start()
         self._bridge.start()
         self._buffer_monitor.start()
         self.agent.start()
@@ -300,6 +292,8 @@ class EdgeService:
         if self._bridge is None:
             return True
         self._engine.drain()
+        if self.peers is not None:
+            self.peers.drain()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(deadline_s):
                 while self._engine.stats()["connections_open"]:
@@ -326,8 +320,6 @@ class EdgeService:
         """
         if self.prediction is not None:
             await self.prediction.stop()
-        if self.peers is not None:
-            await self.peers.server.drain(0)
         if self.purger is not None:
             await self.purger.stop()
         await self.agent.stop()
@@ -348,10 +340,6 @@ class EdgeService:
         self.access.stop()
         if self.prediction is not None:
             await self.prediction.stop()
-        if self.peers is not None:
-            # The cluster already knows that this node is leaving, so peers send no new requests.
-            await self.peers.server.drain(PEERS_DRAIN_S)
-        self._engine_fetches.stop()
         await self._bridge.stop()
         if self.peers is not None:
             await self.peers.stop()
@@ -451,10 +439,18 @@ class EdgeService:
             self._store,
             self.make_background_fetcher(settings.patterns.exclude or ()),
             self._clock,
-            lambda key: self.peers is None or self.peers.sources.is_owner(key),
+            lambda key: self._find_owner(key) is None,
             self.agent,
             LearnedValues(self._engine),
         )
+
+    def _find_owner(self, key: bytes) -> int | None:
+        """Return the peer that owns a primary cache key, or None if this node does."""
+        authority = key.partition(b"://")[2].partition(b"/")[0]
+        if self.peers is None or (site := self.sites.find(authority)) is None:
+            return None
+        origins, scope = [site.origins.own.settings], site.rules.config.peer_scope
+        return self.peers.find_owner(key, origins, is_cluster_wide=scope == "cluster")
 
     def _normalize(self, selector: Selector) -> Selector:
         return self.sites.normalize_selector(selector)
@@ -494,7 +490,6 @@ class EdgeService:
 
     def _publish_fetch_settings(self) -> None:
         """Complete the engine's new site table. `_open_site` adds the sites that open later."""
-        self._engine_fetches.publish_nodes()
         for handler in self._handler.sites.list_open():
             self._engine_fetches.publish_site(handler, self._settings)
 
@@ -521,6 +516,8 @@ class EdgeService:
                 origin_settings, pools, self._exchanges, clock=self._clock
             )
             origins.start_probes(self._background.spawn)
+            if self.peers is not None:
+                self.peers.add_origins(origin_settings)
         return origins
 
     def _make_site(self, site: SiteSettings, rules: SiteRules, origins: SiteOrigins) -> Site:

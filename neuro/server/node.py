@@ -339,7 +339,7 @@ class Node:
         if listener is not None:
             edge.enable_peer_sharing(listener.detach(control, plane))
             assert edge.peers is not None
-            edge.peers.server.serve_log = partial(serve_log, follow_log=self._follow_own_log)
+            edge.peers.serve_log = partial(serve_log, follow_log=self._follow_own_log)
             warmer = WarmupGate(
                 self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
             )

@@ -79,6 +79,6 @@ async def test_node_that_fetched_through_a_peer_knows_the_reason(origin: Origin)
         assert format_lines(document)[2] == "MISS: not cacheable (set-cookie)"
         assert 'remove = ["Set-Cookie"]' in document["advice"]["lines"]
         document = explain(bystander.edge, b"/a")
-        assert bystander.server.stats.misses == 1
+        assert bystander.received["miss"] == 1
         assert document["events"] == [], "a peer's lookup is not a failed client request"
         assert any(f"on node {owner.node}, which owns" in line for line in format_lines(document))

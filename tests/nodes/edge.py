@@ -302,6 +302,7 @@ async def run_edge(
     prediction: PredictionSettings | None = None,
     clock: Clock | None = None,
     purge_log: LocalPurgeLog | None = None,
+    loop_token: str = "neurocache-1",
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
     slab = Slab(arena_bytes, object_bytes_max=object_bytes_max)
@@ -317,6 +318,7 @@ async def run_edge(
         listen=listen or listen_settings(),
         sites=sites,
         limits=limits or EdgeLimits(),
+        loop_token=loop_token,
         prediction=prediction,
         trusted_proxies=tuple(map(ip_network, trusted_proxies)),
         trusts_forwarded_host=trusts_forwarded_host,
@@ -362,9 +364,7 @@ def start_edge() -> Callable[..., contextlib.AbstractAsyncContextManager[Edge]]:
 @pytest.fixture
 def patient_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lengthen the peer timeouts like `CALM`, so that a stalled loop does not cause a failover."""
-    monkeypatch.setattr("neuro.peers.client.LOOKUP_TIMEOUT_MS", CALM.first_byte_ms)
-    monkeypatch.setattr("neuro.peers.pool.SILENT_MS", CALM.first_byte_ms)
-    monkeypatch.setattr("neuro.peers.pool._TIMEOUTS", CALM)
+    monkeypatch.setattr("neuro.peers.connections.TIMEOUTS", CALM)
 
 
 async def poll_until(condition: Callable[[], bool], timeout_s: float = 30.0) -> None:

@@ -9,19 +9,30 @@ import asyncio
 import contextlib
 import ctypes
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping
+import ssl
+from collections import UserDict
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from neuro import native
 from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, NodeInfo, hash_key
-from neuro.peers.client import PeerSettings
-from neuro.peers.selection import SharingRules
 from neuro.peers.service import PeerServiceParts
+from neuro.peers.settings import SharingRules
+from neuro.peers.topology import PeerRoute
 
 SITE_KEY = b"http://site.test"
 HOLDING_COUNT = 4_194_304  # NC_DIRECTORY_COUNTER_COUNT
+PATIENT = SharingRules(
+    directory_timeout_ms=20_000,
+    connect_timeout_ms=20_000,
+    lookup_timeout_ms=20_000,
+    silent_timeout_ms=20_000,
+    fetch_timeout_ms=20_000,
+)
+"""Timeouts that do not expire on a busy machine."""
 
 
 def directory_counter(key_hash: bytes) -> ctypes.c_uint8:
@@ -35,7 +46,7 @@ class FakeMetadata:
     """Fake of the parts of `Metadata` that the edge uses."""
 
     own: int
-    addresses: dict[int, str]
+    addresses: Mapping[int, str]
     entries: dict[bytes, CacheEntry] = field(default_factory=dict)
     dead: set[int] = field(default_factory=set)
 
@@ -60,9 +71,44 @@ class FakeMetadata:
 
 @dataclass
 class FakePurges:
+    """Fake purge log that reports every assignment to its listeners."""
+
+    listeners: list[Callable[[], None]] = field(default_factory=list)
     position: int = 0
     last_sequence: int = 0
     is_current: bool = True
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        for listener in self.listeners:
+            listener()
+
+    def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
+        self.listeners.append(listener)
+        return lambda: self.listeners.remove(listener)
+
+    watch_position = watch_purges
+
+
+class Addresses(UserDict[int, str]):
+    """The peer ports of the live nodes. Every change is reported to the members."""
+
+    def __init__(self, members: Mapping[int, Member]) -> None:
+        super().__init__()
+        self._members = members
+
+    def __setitem__(self, node: int, address: str) -> None:
+        super().__setitem__(node, address)
+        self.notify()
+
+    def __delitem__(self, node: int) -> None:
+        super().__delitem__(node)
+        self.notify()
+
+    def notify(self) -> None:
+        for member in self._members.values():
+            for listener in member.control.membership.node_listeners:
+                listener()
 
 
 @dataclass
@@ -100,13 +146,33 @@ class Member:
     edge: Any
     control: FakeControlPlane
 
-    @property
-    def sources(self) -> Any:
-        return self.edge.service.peers.sources
+    def set_route(self, route: PeerRoute) -> None:
+        """Use this route for all sites, whatever the round-trip times."""
+        topology = self.edge.service.topology
+        topology.route = lambda *_, **__: route
+        topology.on_change()
 
     @property
-    def server(self) -> Any:
-        return self.edge.service.peers.server
+    def sent(self) -> Any:
+        """The counters of this node's requests to peers."""
+        return self.edge.service.peers.stats()["asked"]
+
+    @property
+    def received(self) -> Any:
+        return self.edge.service.peers.stats()["given"]
+
+
+async def exchange_bytes(member: Member, request: bytes, **options: Any) -> bytes:
+    """Send bytes to a member's peer port, and return all that arrives until the connection ends."""
+    port = member.edge.service.peers.port
+    reader, writer = await asyncio.open_connection("127.0.0.1", port, **options)
+    try:
+        writer.write(request)
+        return await asyncio.wait_for(reader.read(), 60)
+    except (ConnectionError, ssl.SSLError):
+        return b""
+    finally:
+        writer.transport.abort()
 
 
 class PeerCluster:
@@ -114,7 +180,7 @@ class PeerCluster:
 
     def __init__(self) -> None:
         self.members: dict[int, Member] = {}
-        self.addresses: dict[int, str] = {}
+        self.addresses = Addresses(self.members)
 
     def __getitem__(self, node: int) -> Member:
         return self.members[node]
@@ -130,10 +196,9 @@ async def run_cluster(
     origin_url: str | Callable[[int], str],
     *,
     count: int = 3,
-    rules: SharingRules | None = None,
-    fetch_timeout_ms: int = 20_000,
+    rules: SharingRules = PATIENT,
     identify: Callable[[int], Callable[[asyncio.Transport], int]] | None = None,
-    tls: Callable[[int], tuple[Any, Any]] | None = None,
+    tls: Callable[[int], Sequence[Path]] | None = None,
     own_options: Mapping[int, dict[str, Any]] | None = None,
     **options: Any,
 ) -> AsyncIterator[PeerCluster]:
@@ -145,17 +210,16 @@ async def run_cluster(
     async with contextlib.AsyncExitStack() as stack:
         for node in range(1, count + 1):
             control = FakeControlPlane(FakeMetadata(node, cluster.addresses))
-            server_tls, client_tls = tls(node) if tls is not None else (None, None)
             parts = PeerServiceParts(
-                PeerSettings(node, rules or SharingRules(), fetch_timeout_ms),
+                node,
                 control,  # type: ignore[arg-type]
                 socket.create_server(("127.0.0.1", 0)),
                 identify(node) if identify is not None else lambda _transport: 0,
-                server_tls=server_tls,
-                client_tls=client_tls,
+                tls_files=None if tls is None else tls(node),
+                rules=rules,
             )
             url = origin_url if isinstance(origin_url, str) else origin_url(node)
-            own = {**options, **(own_options or {}).get(node, {})}
+            own = {"loop_token": f"node-{node}", **options, **(own_options or {}).get(node, {})}
             edge = await stack.enter_async_context(start_edge(url, peers=parts, **own))
             cluster.members[node] = Member(node, edge, control)
             cluster.addresses[node] = f"127.0.0.1:{edge.service.peers.port}"

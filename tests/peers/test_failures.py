@@ -18,10 +18,11 @@ from neuro.config.sites.rules import RequestHeaderRule, ResponseHeaderRule, Rewr
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import OriginSettings, SiteSettings
+from neuro.peers.settings import SharingRules
 from neuro.rules.cache_rules_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
 from tests.nodes.edge import CALM
-from tests.nodes.peer_cluster import SITE_KEY, PeerCluster, run_cluster
+from tests.nodes.peer_cluster import PATIENT, SITE_KEY, PeerCluster, run_cluster
 
 REWRITE = RewriteRule(path="/page", to="/draft")
 FRESH = b"Cache-Control: max-age=600"
@@ -48,7 +49,7 @@ async def test_unreachable_origin_costs_a_cluster_little_more_than_one_node(
 ) -> None:
     timeouts = replace(CALM, connect_ms=1_000 * CONNECT_S)
     with black_hole() as url:
-        async with run_cluster(start_edge, url, timeouts=timeouts) as cluster:
+        async with run_cluster(start_edge, url, timeouts=timeouts, rules=SharingRules()) as cluster:
             _, other, _ = cluster.ranked(b"/a")
             async with asyncio.timeout(2.5 * CONNECT_S):
                 reply = await other.edge.get(b"/a")
@@ -63,9 +64,26 @@ async def test_object_is_served_although_its_owner_cannot_reach_the_origin(
     owner, other = rank_nodes(SITE_KEY + b"/a", (1, 2))
     urls = {owner: "http://127.0.0.1:1", other: origin.url}
     async with run_cluster(start_edge, urls.__getitem__, count=2) as cluster:
-        assert (await cluster[owner].edge.get(b"/a")).status == 502
-        reply = await cluster[other].edge.get(b"/a")
-        assert (reply.status, reply.body) == (200, b"hello")
+        for node in (other, owner):
+            reply = await cluster[node].edge.get(b"/a")
+            assert (reply.status, reply.body) == (200, b"hello")
+        assert origin.counts[b"/a"] == 1
+
+
+async def test_owner_that_cannot_connect_releases_the_peer_early(
+    start_edge: Any, origin: Any
+) -> None:
+    origin.gives(b"/a", b"hello", FRESH)
+    owner, other = rank_nodes(SITE_KEY + b"/a", (1, 2))
+    options: dict[str, Any] = {
+        "rules": replace(PATIENT, connect_timeout_ms=0),
+        "timeouts": replace(CALM, connect_ms=600_000),
+    }
+    with black_hole() as url:
+        urls = {owner: url, other: origin.url}
+        async with run_cluster(start_edge, urls.__getitem__, count=2, **options) as cluster:
+            assert (await cluster[other].edge.get(b"/a")).body == b"hello"
+            assert (cluster[other].sent["miss"], cluster[other].sent["failed"]) == (1, 0)
 
 
 @pytest.mark.slow
@@ -161,7 +179,7 @@ async def test_object_stored_under_a_removed_rule_is_not_shared(
         assert (await requester.edge.get(b"/page")).body == b"page"
 
 
-def test_node_without_rules_has_no_digest_and_shares_with_older_builds() -> None:
+def test_node_without_rules_has_no_digest() -> None:
     config = load_config({"--origin": "http://127.0.0.1:9000"}, {}).config
     (site,) = make_edge_settings(config, "node").sites
     assert site.rules is not None

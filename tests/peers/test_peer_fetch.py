@@ -7,19 +7,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import ssl
 from collections.abc import AsyncIterator
-from functools import partial
-from pathlib import Path
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from neuro.cluster.pki import ca
-from neuro.cluster.pki.revocation_and_rotation import TrustStore
-from neuro.peers.listener import identify_node
-from neuro.peers.selection import SharingRules
-from tests.nodes.peer_cluster import run_cluster
+from tests.nodes.peer_cluster import PATIENT, run_cluster
 
 MIB = 1 << 20
 FRESH = b"Cache-Control: max-age=600"
@@ -123,11 +117,11 @@ async def test_uncacheable_response_passes_through_the_owner_only_once(
         owner, other, _ = cluster.ranked(b"/private")
         first = await other.edge.get(b"/private")
         assert (first.status, first.body, first.get(b"x-end")) == (200, b"mine", b"to-end")
-        assert first.get(b"neurocache-answer") is None
-        requested = owner.server.stats.plain
+        assert first.get(b"neurocache-peer") is None
+        requested = owner.received["plain"]
         assert requested == 1
         await other.edge.get(b"/private")
-        assert owner.server.stats.plain == requested, "it is remembered as uncacheable"
+        assert owner.received["plain"] == requested, "it is remembered as uncacheable"
         assert origin.counts[b"/private"] == 2
 
 
@@ -136,8 +130,7 @@ async def test_requests_with_credentials_bypass_peers(start_edge: Any, origin: A
     async with run_cluster(start_edge, origin.url) as cluster:
         owner, other, _ = cluster.ranked(b"/a")
         await other.edge.get(b"/a", b"Authorization: Basic eDp5")
-        stats = owner.server.stats
-        assert (stats.entries, stats.plain, stats.misses) == (0, 0, 0)
+        assert not any(owner.received.values())
 
 
 async def test_ranges_and_conditions_are_met_from_another_nodes_entry(
@@ -177,7 +170,7 @@ async def test_node_behind_on_purges_is_not_trusted(start_edge: Any, origin: Any
         await owner.edge.get(b"/a")
         other.control.purges.position = 7
         await other.edge.get(b"/a")
-        assert owner.server.stats.misses == 1
+        assert owner.received["miss"] == 1
         assert origin.counts[b"/a"] == 2
         owner.control.purges.position = 7
         other.edge.slab.delete(b"http://site.test/a")
@@ -195,7 +188,7 @@ async def test_pending_purge_already_blocks_peer_copies(start_edge: Any, origin:
         other.control.purges.last_sequence = 7
         assert (await other.edge.get(b"/a")).body == b"new"
         assert (await other.edge.get(b"/a")).body == b"new"
-        assert owner.server.stats.misses == 1
+        assert owner.received["miss"] == 1
 
 
 async def test_holder_gets_only_a_lookup(start_edge: Any, origin: Any) -> None:
@@ -207,7 +200,7 @@ async def test_holder_gets_only_a_lookup(start_edge: Any, origin: Any) -> None:
                 b"/a", second.node, size=5, content_hash=bytes(32), expires_at=2**32 - 1
             )
         await owner.edge.get(b"/a")  # The holder does not have the object after all.
-        assert second.server.stats.misses == 1
+        assert second.received["miss"] == 1
         assert origin.counts[b"/a"] == 1
         owner.edge.slab.delete(b"http://site.test/a")
         await second.edge.get(b"/a")
@@ -221,26 +214,14 @@ async def test_holder_gets_only_a_lookup(start_edge: Any, origin: Any) -> None:
 
 async def test_lookup_miss_does_not_fail_concurrent_clients(start_edge: Any, origin: Any) -> None:
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
-        edge = cluster[1].edge
-        clients = [await edge.connect() for _ in range(8)]
-        query = b"Host: site.test\r\nNeuroCache-Question: lookup\r\nNeuroCache-Asker: 2\r\n\r\n"
-        reader, writer = await asyncio.open_connection("127.0.0.1", edge.service.peers.port)
-        try:
-            for number in range(150):
-                target = b"/n%d" % number
-                origin.gives(target, b"here", FRESH)
-                writer.write(b"GET " + target + b" HTTP/1.1\r\n" + query)
-                for client in clients:
-                    client.send(b"GET", target)
-                heads = [await client.read_head() for client in clients]
-                assert {head.status for head in heads} == {200}
-                for client in clients:
-                    assert await client.reader.readexactly(4) == b"here"
-                await reader.readuntil(b"\r\n\r\n")
-        finally:
-            writer.transport.abort()
-            for client in clients:
-                client.close()
+        for target in (b"/n%d" % number for number in range(50)):
+            origin.gives(target, b"here", FRESH)
+            owner, other = cluster.ranked(target)
+            listed = {"size": 4, "content_hash": b"", "expires_at": 2**32 - 1}
+            owner.control.metadata.set_holders(target, other.node, **listed)
+            replies = await asyncio.gather(*(each.edge.get(target) for each in (owner, other) * 3))
+            assert {(reply.status, reply.body) for reply in replies} == {(200, b"here")}
+        assert cluster[1].received["miss"] + cluster[2].received["miss"] > 0
 
 
 async def test_content_with_another_hash_is_neither_served_whole_nor_stored(
@@ -281,8 +262,8 @@ async def test_small_corrupt_body_is_fetched_from_the_next_source(
         reply = await second.edge.get(b"/a")
         assert (reply.is_whole, reply.body) == (True, body)
         assert origin.counts[b"/a"] == 2
-        assert second.sources.stats.wrong == 1
-        assert third.server.stats.misses == is_stored_elsewhere
+        assert second.sent["wrong"] == 1
+        assert third.received["miss"] == is_stored_elsewhere
 
 
 async def test_small_truncated_body_is_fetched_from_the_next_source(
@@ -303,7 +284,7 @@ async def test_small_truncated_body_is_fetched_from_the_next_source(
             is_small = target == b"/small"
             assert (reply.is_whole, reply.body == body) == (is_small, is_small)
             assert origin.counts[target] == (2 if is_small else 1)
-            assert other.sources.stats.failures >= 1
+            assert other.sent["failed"] >= 1
 
 
 @contextlib.asynccontextmanager
@@ -329,7 +310,7 @@ async def cutting(address: str, *, after_bytes: int) -> AsyncIterator[str]:
 async def test_a_dead_or_silent_peer_only_costs_time(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     origin.gives(b"/b", b"world", FRESH)
-    options: dict[str, Any] = {"fetch_timeout_ms": 200}
+    options: dict[str, Any] = {"rules": replace(PATIENT, fetch_timeout_ms=200)}
     async with (
         silent_server() as address,
         run_cluster(start_edge, origin.url, **options) as cluster,
@@ -340,7 +321,7 @@ async def test_a_dead_or_silent_peer_only_costs_time(start_edge: Any, origin: An
         owner, other, _ = cluster.ranked(b"/b")
         cluster.addresses[owner.node] = address
         assert (await other.edge.get(b"/b")).body == b"world"
-        assert other.sources.stats.failures >= 1
+        assert other.sent["failed"] >= 1
 
 
 @contextlib.asynccontextmanager
@@ -358,18 +339,15 @@ async def silent_server() -> AsyncIterator[str]:
 
 @pytest.mark.slow
 async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_is_not(
-    start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
+    start_edge: Any, origin: Any
 ) -> None:
-    # Far longer than the heartbeat interval, because all nodes share this loop.
-    monkeypatch.setattr("neuro.peers.pool.SILENT_MS", 2_000)
-
     @origin.on(b"/slow")
     async def respond(request: Any) -> None:
         await asyncio.sleep(3)
         await request.respond(b"late", FRESH)
 
     origin.gives(b"/quick", b"soon", FRESH)
-    options: dict[str, Any] = {"fetch_timeout_ms": 20_000}
+    options: dict[str, Any] = {"rules": replace(PATIENT, silent_timeout_ms=2_000)}
     async with (
         silent_server() as address,
         run_cluster(start_edge, origin.url, **options) as cluster,
@@ -382,13 +360,15 @@ async def test_a_peer_that_waits_for_its_origin_is_waited_for_and_a_silent_one_i
         cluster.addresses[owner.node] = address
         async with asyncio.timeout(15):
             assert (await other.edge.get(b"/quick")).body == b"soon"
-        assert other.sources.stats.failures == 1
+        assert other.sent["failed"] == 1
 
 
 async def test_failing_peer_is_skipped(
     start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.peers.pool.OPEN_MS", 60_000)  # The peer is retried after this time.
+    monkeypatch.setattr(
+        "neuro.peers.connections.OPEN_MS", 60_000
+    )  # The peer is retried after this time.
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         requested = []
         for number in range(40):
@@ -399,14 +379,14 @@ async def test_failing_peer_is_skipped(
                 cluster.addresses[2] = "127.0.0.1:1"
                 requested.append(await other.edge.get(target))
         assert len(requested) > 8
-        assert cluster[1].sources.stats.failures == 3
-        assert cluster[1].sources.stats.skipped == len(requested) - 3
+        assert cluster[1].sent["failed"] == 3
+        assert cluster[1].sent["skipped"] == len(requested) - 3
 
 
 async def test_small_objects_are_copied_by_request_count_and_large_ones_never(
     start_edge: Any, origin: Any
 ) -> None:
-    rules = SharingRules(1_000, 2_000, copy_after=2, popular_after=4)
+    rules = replace(PATIENT, copy_bytes_max=1_000, popular_bytes_max=2_000, popular_after=4)
     for name, size in ((b"/small", 1_000), (b"/middle", 1_500), (b"/large", 2_500)):
         origin.gives(name, bytes(size), FRESH)
     async with run_cluster(start_edge, origin.url, rules=rules) as cluster:
@@ -442,90 +422,3 @@ async def test_expired_entries_are_revalidated_by_their_owner_only(
                 assert int(reply.get(b"age")) <= 1
                 revalidations = origin.counts[b"/short"] - before
         assert revalidations == 1
-
-
-async def test_garbage_on_the_peer_listener_closes_the_connection(
-    start_edge: Any, origin: Any
-) -> None:
-    origin.gives(b"/a", b"hello", FRESH)
-    requests = [
-        b"GET /a HTTP/1.1\r\nHost: site.test\r\n\r\n",
-        b"POST /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\nNeuroCache-Asker: 2\r\n\r\n",
-        b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: all\r\nNeuroCache-Asker: 2\r\n\r\n",
-        b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\nNeuroCache-Asker: x\r\n\r\n",
-        b"\x16\x03\x01\x02\x00\x01\x00\x01",
-        b"\x00" * 64,
-        b"GET /" + b"a" * 400_000,
-    ]
-    async with run_cluster(start_edge, origin.url, count=1) as cluster:
-        port = cluster[1].edge.service.peers.port
-        for query in requests:
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.write(query)
-            if query.startswith(b"\x16"):
-                writer.write(bytes(400_000))
-            async with asyncio.timeout(30):
-                try:
-                    assert await reader.read() == b"", query
-                except ConnectionError:
-                    pass
-            writer.close()
-        assert origin.counts[b"/a"] == 0
-
-
-@pytest.mark.slow
-async def test_nodes_know_each_other_by_their_certificates(
-    start_edge: Any, origin: Any, tmp_path: Path
-) -> None:
-    """Node 3 has the certificate of node 9. No peer trusts it, but it still trusts them."""
-    ca.init_ca(tmp_path)
-    files = {node: ca.issue_node(tmp_path, node) for node in (1, 2, 9)}
-    client_files = ca.issue_client(tmp_path, "somebody")
-
-    def tls(node: int) -> tuple[Any, Any]:
-        own = files[node if node != 3 else 9]
-        return ca.make_server_context(own), (own.ca, own.certificate, own.key)
-
-    origin.gives(b"/a", b"hello", FRESH)
-    identify = partial(identify_node, TrustStore(files[1]))
-    options: dict[str, Any] = {"tls": tls, "identify": lambda _node: identify}
-    async with run_cluster(start_edge, origin.url, **options) as cluster:
-        for number in range(60):
-            target = b"/n%d" % number
-            origin.gives(target, b"x", FRESH)
-            owner, other, _ = cluster.ranked(target)
-            await owner.edge.get(target)
-            await other.edge.get(target)
-            is_trusted = 3 not in (owner.node, other.node)
-            assert origin.counts[target] == (1 if is_trusted else 2), (owner.node, other.node)
-        port = cluster[1].edge.service.peers.port
-        context = ca.make_client_context(client_files)
-        query = b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\n"
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
-        writer.write(query + b"NeuroCache-Asker: 2\r\n\r\n")
-        async with asyncio.timeout(30):
-            with contextlib.suppress(ConnectionError, ssl.SSLError):
-                assert await reader.read() == b""
-        writer.transport.abort()
-        reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(query + b"NeuroCache-Asker: 2\r\n\r\n")
-        async with asyncio.timeout(30):
-            with contextlib.suppress(ConnectionError):
-                assert b"HTTP" not in await reader.read()
-        writer.transport.abort()
-        assert origin.counts[b"/a"] == 0
-
-
-async def test_idle_peer_connections_are_evicted(
-    start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("neuro.peers.request_server.CONNECTIONS_MAX", 2)
-    origin.gives(b"/a", b"hello", FRESH)
-    async with run_cluster(start_edge, origin.url) as cluster:
-        owner, other, _ = cluster.ranked(b"/a")
-        port = owner.edge.service.peers.port
-        silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(5)]
-        assert b"detail=peer-%d" % owner.node in (await other.edge.get(b"/a")).cache_status
-        assert await silent[0][0].read() == b""
-        for _, writer in silent:
-            writer.close()

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -18,10 +19,10 @@ from neuro.peers.object_announcement_policy import (
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.peers.selection import FALLBACK_MISSES_MAX, FALLBACK_MS_MAX, PreviousOwnerFallback
-from tests.nodes.peer_cluster import PeerCluster, run_cluster
+from tests.nodes.peer_cluster import PATIENT, PeerCluster, run_cluster
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
+FALLBACK_MISSES_MAX = 256  # `PreviousOwners` in zig/src/shared/cluster.zig.
 FRESH = b"Cache-Control: max-age=600"
 
 
@@ -36,9 +37,6 @@ def away(cluster: PeerCluster, *nodes: int) -> Iterator[None]:
     addresses = {node: cluster.addresses.pop(node) for node in nodes}
     yield
     cluster.addresses.update(addresses)
-    for member in cluster.members.values():
-        for listener in member.control.membership.node_listeners:
-            listener()
     for node in nodes:
         cluster[node].control.membership.begin_anew()
 
@@ -52,7 +50,6 @@ async def test_new_nodes_fetch_their_keys_from_previous_owners(
             for target in targets:
                 origin.gives(target, target, FRESH, *[b"Vary: X-Kind"] * (len(target) % 2))
                 await cluster[1].edge.get(target)
-        assert [cluster[node].sources.is_settled for node in (1, 2, 3)] == [True, False, False]
         for target, node in zip(targets, itertools.cycle((1, 2, 3))):
             assert (await cluster[node].edge.get(target)).body == target
         for target in targets:
@@ -83,8 +80,7 @@ async def test_previous_owners_are_skipped_once_they_stop_helping(
         for target in find_targets(cluster, 2, FALLBACK_MISSES_MAX + 5):
             origin.gives(target, b"new", FRESH)
             await cluster[2].edge.get(target)
-        assert cluster[1].server.stats.misses == FALLBACK_MISSES_MAX
-        assert cluster[2].sources.is_settled
+        assert cluster[1].received["miss"] == FALLBACK_MISSES_MAX
 
 
 async def test_object_stale_at_the_previous_owner_comes_from_the_origin(
@@ -103,29 +99,18 @@ async def test_object_stale_at_the_previous_owner_comes_from_the_origin(
 
 
 async def test_a_copy_that_no_client_waits_for_has_more_time_than_a_lookup(
-    start_edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
+    start_edge: Any, origin: Any
 ) -> None:
-    monkeypatch.setattr("neuro.peers.client.LOOKUP_TIMEOUT_MS", 0)
+    rules = replace(PATIENT, lookup_timeout_ms=0)
     origin.gives(b"/a", b"page", FRESH)
-    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+    async with run_cluster(start_edge, origin.url, count=2, rules=rules) as cluster:
         owner, other = cluster.ranked(b"/a")
         await owner.edge.get(b"/a")
         fetcher = other.edge.service.make_background_fetcher(())
         copy = fetcher.copy_from_peer(b"http://site.test/a")
         assert copy is not None
         assert (await copy).outcome == FetchOutcome.STORED
-        assert (other.sources.stats.entries, origin.counts[b"/a"]) == (1, 1)
-
-
-def test_previous_owners_are_queried_while_it_helps() -> None:
-    succession = PreviousOwnerFallback()
-    assert succession.is_over(0)
-    for now_ms in (0, FALLBACK_MS_MAX - 1):
-        succession.renew(now_ms)
-        for _ in range(FALLBACK_MISSES_MAX - 1):
-            succession.record_miss()
-        assert not succession.is_over(now_ms + FALLBACK_MS_MAX - 1)
-        assert succession.is_over(now_ms + FALLBACK_MS_MAX)
+        assert (other.sent["entry"], origin.counts[b"/a"]) == (1, 1)
 
 
 @contextlib.asynccontextmanager
@@ -154,7 +139,7 @@ async def test_unannounced_body_is_verified_too(start_edge: Any, origin: Any) ->
         await owner.edge.get(b"/a")
         async with garbling(cluster.addresses[owner.node]) as cluster.addresses[owner.node]:
             assert (await other.edge.get(b"/a")).body == b"right"
-        assert other.sources.stats.wrong == 1
+        assert other.sent["wrong"] == 1
 
 
 async def test_the_hash_that_one_node_has_announced_says_nothing_of_another(

@@ -11,7 +11,7 @@ import pytest
 from neuro.config.sites.access import LimitsConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.peers.selection import SharingRules
+from neuro.peers.settings import SharingRules
 from tests.nodes.peer_cluster import run_cluster
 
 SIZE = 1 << 20

@@ -271,7 +271,7 @@ async def test_peers_share_browser_prefetch_responses(start_edge: Any, origin: A
         await owner.edge.get(b"/")  # which its own clients get for a prefetch
         for _ in range(2):
             assert (await other.edge.get(b"/", *ahead)).body == expected(ahead)
-        assert other.sources.stats.wrong == 0
+        assert other.sent["wrong"] == 0
         assert origin.counts[b"/"] == 2
 
 

@@ -95,7 +95,7 @@ async def test_known_ca_is_accepted_and_the_connection_reused(
 async def test_nothing_is_sent_to_a_peer_with_the_certificate_of_another_node(
     certificate: tuple[Path, Path], port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("neuro.peers.pool._TIMEOUTS", CALM)
+    monkeypatch.setattr("neuro.peers.connections.TIMEOUTS", CALM)
 
     def identify(transport: asyncio.Transport) -> int:
         shown = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)

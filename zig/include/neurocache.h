@@ -679,6 +679,7 @@ enum { /* nc_event.flags */
     NC_EVENT_PEER_LOOPBACK = 1u << 5, /* the peer's address is 127.0.0.0/8 or ::1 */
     NC_EVENT_UPGRADE = 1u << 6,       /* WebSocket upgrade; the connection's last request */
     NC_EVENT_RELAYED = 1u << 7,       /* the peer is a trusted proxy */
+    NC_EVENT_FROM_NODE = 1u << 11,    /* the request arrived on the peer port */
     NC_EVENT_EXTRA_BYTES = 1u << 8,   /* FETCH: the origin sent more bytes than it declared */
     /*
      * REQUEST: the engine has sent the head (see `status`) and part of the body of a sliced object,
@@ -1163,7 +1164,11 @@ enum {
      * Add to the current site table; `key` is the encoded value (rules/site_table.zig). Returns -1
      * if it is invalid.
      */
-    NC_CONTROL_SET_FETCH_SETTINGS, NC_CONTROL_SET_SHARING_NODES,
+    NC_CONTROL_SET_FETCH_SETTINGS,
+    /* Cache sharing; see zig/src/shared/cluster.zig and zig/src/engine/peer_connections.zig. */
+    NC_CONTROL_SET_CLUSTER, NC_CONTROL_SET_KNOWN_POSITION, NC_CONTROL_SET_APPLIED_POSITION,
+    NC_CONTROL_QUERY_PREVIOUS_OWNERS, NC_CONTROL_LISTEN_FOR_PEERS,
+    NC_CONTROL_LOAD_PEER_CREDENTIALS, NC_CONTROL_READ_PEER_COUNTER,
     /* Fills in progress (shared/active_fills.zig). */
     NC_CONTROL_FIND_FILL,            /* returns the readable fill with this key, or -1 */
     NC_CONTROL_COUNT_FILLS,          /* returns their number for this primary key */

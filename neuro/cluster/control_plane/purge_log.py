@@ -53,6 +53,7 @@ class ClusterPurgeLog:
         self._seen_sequence = 0
         self._seen: tuple[NodeRegistry, int] | None = None
         self._on_purges: Signal[[]] = Signal()
+        self._on_position: Signal[[]] = Signal()
         self._position_changed = asyncio.Event()
         self._waiters: list[asyncio.Event] = []
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -148,6 +149,7 @@ class ClusterPurgeLog:
         """Record that this node's cache has applied all purges up to `sequence`."""
         if sequence > self.position:
             self.position = sequence
+            self._on_position()
             self._position_changed.set()
 
     async def wait_applied(self, sequence: int, timeout_s: float) -> PurgeProgress:
@@ -167,6 +169,10 @@ class ClusterPurgeLog:
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever the purge log changes; return an unsubscribe function."""
         return self._on_purges.watch(listener)
+
+    def watch_position(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """Call `listener` whenever `position` advances; return an unsubscribe function."""
+        return self._on_position.watch(listener)
 
     def on_applied(self) -> None:
         """Notify waiters and listeners after the local replica has applied commands."""

@@ -216,6 +216,10 @@ class SharedPurgeLog(Protocol):
         """Wait until all live nodes have applied a purge or time runs out; return the progress."""
         ...
 
+    def watch_position(self, listener: Callable[[], None]) -> Callable[[], None]:
+        """Call `listener` whenever `position` advances; return an unsubscribe function."""
+        ...
+
     def watch_purges(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` on new purges, catch-up or removal; return an unsubscribe function."""
         ...

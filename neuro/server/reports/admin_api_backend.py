@@ -226,7 +226,7 @@ class NodeStatus:
         else:
             from neuro.peers.access_log_relay import follow_peer_log  # noqa: PLC0415 (cluster only)
 
-            events = follow_peer_log(self._find_control(), node, filters)
+            events = follow_peer_log(self._find_control(), self._node_id, node, filters)
         async with aclosing(events):
             async for text in events:
                 yield text

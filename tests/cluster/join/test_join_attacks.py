@@ -44,7 +44,7 @@ from neuro.cluster.transport.frames import (
     encode_welcome,
 )
 from neuro.config import load_config
-from neuro.peers.inbound_request import PeerRequestError
+from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
 from neuro.raft import Change, ChangeKind
 from neuro.raft.messages import Propose
@@ -362,7 +362,7 @@ async def test_witness_cannot_read_secrets_or_content_or_admit_nodes(group: Clus
         *join_address.sockets[0].getsockname(), ssl=ca.make_client_context(witness.files)
     )
     with contextlib.closing(join_address), contextlib.closing(await came.get()) as end:
-        with pytest.raises(PeerRequestError, match="witness"):
+        with pytest.raises(PeerRejected, match="witness"):
             identify_node(tls.trust, end.transport)  # type: ignore[arg-type]
         writer.close()
 

@@ -30,7 +30,7 @@ from neuro.cluster.transport import Member, TransportProtocol, TransportSettings
 from neuro.cluster.transport.channel import TransportError
 from neuro.cluster.transport.frames import ChannelType
 from neuro.cluster.transport.outbound_handshake import OutboundHandshake
-from neuro.peers.inbound_request import PeerRequestError
+from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
 from neuro.units import Address
 from tests.certificate_files import write
@@ -111,7 +111,7 @@ async def is_admitted_as_peer(cluster: Cluster, host: Host) -> bool:
     assert tls is not None
 
     def serve(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.closing(writer), contextlib.suppress(PeerRequestError):
+        with contextlib.closing(writer), contextlib.suppress(PeerRejected):
             writer.write(b"%d" % identify_node(tls.trust, writer.transport))  # type: ignore[arg-type]
 
     with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", ssl=tls.server)) as port:

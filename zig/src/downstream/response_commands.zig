@@ -12,6 +12,8 @@ const teardown = @import("teardown.zig");
 const output = @import("output.zig");
 const stream_output = @import("stream_output.zig");
 const tunnel = @import("tunnel.zig");
+const std = @import("std");
+const peer_requests = @import("../proxy/peer_requests.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Socket = @import("socket.zig").Socket;
@@ -42,13 +44,14 @@ pub fn execute(worker: *Worker, command: *Command) void {
         .write => return write(worker, exchange, command),
         .finish => finish(worker, exchange),
         .abort => teardown.close(worker, exchange.link),
-        .resume_body, .wake, .fetch, .reply, .background => unreachable,
+        .resume_body, .wake, .fetch, .listen_for_peers, .reply, .background => unreachable,
     }
     command.destroy();
 }
 
 /// Free a command whose request has ended, along with its pin.
 pub fn discard(worker: *Worker, command: *Command) void {
+    if (command.kind == .listen_for_peers) _ = std.c.close(@intCast(command.count));
     if (command.object) |object| worker.loop.slab.unpin(object);
     command.destroy();
 }
@@ -170,6 +173,7 @@ fn writeHead(
 ) void {
     const headers = command.data();
     const status = command.response.status;
+    if (command.object) |object| if (peer_requests.writeEntryHead(&worker.loop, exchange, object, status, length, is_chunked)) return;
     var writer = head_writer.Writer{
         .buffer = worker.loop.reserve(exchange.link, headers.len + head_overhead_bytes_max),
     };

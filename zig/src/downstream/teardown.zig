@@ -114,6 +114,7 @@ fn releaseContents(worker: *Worker, socket: *Socket) void {
 pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
     _ = sys.close(socket.descriptor.fd);
     _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
+    if (socket.peer.is_node) worker.loop.shared.cluster.count(.connections_closed, 1);
     types.bump(&worker.loop.stats.connections_open, @as(u64, 0) -% 1);
     worker.sockets.give(socket);
 }

@@ -133,6 +133,7 @@ pub const Acceptor = struct {
             .client = .at(.from(&address), worker.loop.slab),
             .port = address.port(),
             .is_beside_http3 = self.listeners.was_first,
+            .is_node = self.listeners.was_peer_port,
         };
         const count = &worker.loop.shared.connection_count;
         const has_slot = count.fetchAdd(1, .monotonic) < worker.options.connections_max or self.freeSlot(worker, &peer);
@@ -161,7 +162,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
         return false;
     }
     sys.sendWithoutDelay(fd);
-    const expects_proxy_header = worker.options.proxy_protocol != 0 and
+    const expects_proxy_header = worker.options.proxy_protocol != 0 and !peer.is_node and
         worker.loop.sites.trusted.contains(&peer.client.address);
     socket.* = .{
         .descriptor = .{ .fd = fd },
@@ -174,6 +175,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     exchange.?.open(&socket.link, &socket.peer);
     socket.link.deadline_ms = worker.loop.now_ms + worker.options.idle_timeout_ms;
     types.bump(&worker.loop.stats.connections_open, 1);
+    if (peer.is_node) worker.loop.shared.cluster.count(.connections_opened, 1);
     return true;
 }
 

@@ -1,4 +1,4 @@
-//! Publishes the site and certificate tables from Python to all engine threads (read-copy-update).
+//! Publishes the site, cluster and certificate tables from Python to all engine threads (read-copy-update).
 //!
 //! An old table is freed once no thread uses it. The tables are defined in rules/site_table.zig and
 //! tls/certificate_table.zig.
@@ -8,6 +8,7 @@ const sys = @import("../sys.zig");
 const datagrams = @import("../http3/datagrams.zig");
 const sites_of = @import("../rules/site_table.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
+const cluster = @import("../shared/cluster.zig");
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const Thread = @import("event_loop.zig").Thread;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
@@ -22,6 +23,12 @@ pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory 
 /// use.
 pub fn areSitesSettled(engine: *Engine) bool {
     return release(engine, &engine.sites, sitesSeenBy);
+}
+
+pub fn setCluster(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
+    engine.cluster.publish(try cluster.Table.create(bytes));
+    wakeAll(engine);
+    _ = release(engine, &engine.cluster, clusterSeenBy);
 }
 
 /// Publish a serialized certificate table for future TLS handshakes. The first certificate enables
@@ -75,6 +82,10 @@ fn release(engine: *Engine, tables: anytype, comptime seenBy: fn (*const Thread)
 
 fn sitesSeenBy(thread: *const Thread) u64 {
     return thread.worker.loop.sites_seen.load(.acquire);
+}
+
+fn clusterSeenBy(thread: *const Thread) u64 {
+    return thread.cluster_seen.load(.acquire);
 }
 
 fn credentialsSeenBy(thread: *const Thread) u64 {

@@ -29,6 +29,8 @@ const BufferCensus = @import("buffer_budget_enforcement.zig").BufferCensus;
 const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const mappings = @import("../anonymous_mappings.zig");
+const peer_connections = @import("peer_connections.zig");
+const peer_serving = @import("../fetch/peers/serving.zig");
 const miss_scratch_bytes = @import("../fetch/miss.zig").scratch_bytes;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
 const MissContext = @import("../fetch/miss.zig").Context;
@@ -68,6 +70,9 @@ pub const Thread = struct {
     /// The HTTP/3 endpoint, which Python's thread sets when the first certificate is loaded.
     quic: std.atomic.Value(?*Endpoint) = .init(null),
     has_begun_drain: std.atomic.Value(bool) = .init(false),
+    /// The generation of the cluster table in use, and of the one applied to the connections.
+    cluster_seen: std.atomic.Value(u64) = .init(0),
+    cluster_checked: u64 = 0,
     next_scan_ms: u64 = 0,
     scan_interval_ms: u64,
     acceptor: Acceptor = .{},
@@ -93,6 +98,8 @@ pub const Thread = struct {
                 self.serve(event.events, event.data.u64);
                 self.census.runIfDue(self);
             }
+            if (self.cluster_checked != self.cluster_seen.raw) peer_connections.recheck(worker, &self.fetches);
+            self.cluster_checked = self.cluster_seen.raw;
             // Clients were served first to keep hits fast. Now do a bounded amount of origin work.
             fetch_phases.processEvents(&self.misses);
             self.fetches.work();
@@ -105,6 +112,7 @@ pub const Thread = struct {
             if (loop.now_ms >= self.next_scan_ms) {
                 self.next_scan_ms = loop.now_ms + self.scan_interval_ms;
                 deadlines.scan(worker);
+                peer_serving.checkWaiting(&self.misses);
                 if (loop.is_draining) drainSockets(worker);
             }
             self.pin_limit.enforce(worker, self.engine.threads);
@@ -131,6 +139,7 @@ pub const Thread = struct {
         const loop = &self.worker.loop;
         const tls = &self.worker.tls;
         loop.sites = self.engine.sites.take(&loop.sites_seen);
+        loop.cluster = &self.engine.cluster.take(&self.cluster_seen).view;
         tls.credentials = self.engine.credentials.take(&tls.credentials_seen);
         loop.requires_certificate = tls.credentials.clients.mode == .required;
         if (self.quic.load(.acquire)) |endpoint| if (!endpoint.is_watched) {
@@ -173,6 +182,7 @@ pub const Thread = struct {
             switch (command.kind) {
                 .fetch => python_fetch.execute(&self.fetches, command),
                 .background => background.execute(&self.misses, command.request, command.data()),
+                .listen_for_peers => self.acceptor.listeners.addPeerPort(self.worker.epoll, @intCast(command.count)),
                 .reply => fetch_phases.onReply(&self.misses, command.request, command.data()),
                 else => {
                     commands.execute(&self.worker, command);

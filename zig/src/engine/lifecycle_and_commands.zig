@@ -24,6 +24,7 @@ const credentials_of = @import("../tls/certificate_table.zig");
 const channel_of = @import("../tls/server_connection.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
 const datagrams = @import("../http3/datagrams.zig");
+const cluster_of = @import("../shared/cluster.zig");
 const Listener = @import("../disk/io_threads.zig").Listener;
 const Pools = @import("../upstream/pool.zig").Pools;
 const Published = @import("../shared/rcu.zig").Published;
@@ -47,6 +48,7 @@ pub const Engine = struct {
     threads: []*Thread = &.{},
     sites: Published(sites_of.Table),
     credentials: Published(credentials_of.Table),
+    cluster: Published(cluster_of.Table),
     pools: Pools = .{},
     loads: Listener = .{ .notify = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
@@ -75,6 +77,7 @@ pub const Engine = struct {
             },
             .sites = undefined,
             .credentials = undefined,
+            .cluster = undefined,
         };
         try self.shared.spill_space.configure(options);
         encoder_abi.budget.bytes_max = options.buffer_bytes_max;
@@ -88,6 +91,8 @@ pub const Engine = struct {
         errdefer self.sites.deinit();
         self.credentials = .init(credentials_of.Table.create("", null) catch return error.NoMemory);
         errdefer self.credentials.deinit();
+        self.cluster = .init(cluster_of.Table.create("") catch return error.NoMemory);
+        errdefer self.cluster.deinit();
         if (!channel_of.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
         const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch return error.NoMemory;
         self.threads = threads[0..0];
@@ -256,6 +261,8 @@ pub const Engine = struct {
         self.shared.learned.deinit();
         self.sites.deinit();
         self.credentials.deinit();
+        self.cluster.deinit();
+        self.shared.cluster.credentials.deinit();
         std.heap.c_allocator.free(self.threads.ptr[0..count]);
         std.heap.c_allocator.destroy(self);
     }

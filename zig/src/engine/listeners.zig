@@ -1,6 +1,6 @@
 //! A thread's listening sockets, one per bind address, served round-robin.
 //!
-//! Clients are treated the same on every listener.
+//! Clients are treated the same on every listener. The peer port accepts only other nodes.
 
 const sys = @import("../sys.zig");
 
@@ -14,9 +14,11 @@ pub const Listeners = struct {
     first: i32 = -1,
     extra: [count_max]i32 = @splat(-1),
     count: usize = 0,
+    peer_port: i32 = -1,
     next_index: usize = 0,
     /// Whether the last client arrived on the primary listener.
     was_first: bool = true,
+    was_peer_port: bool = false,
 
     pub fn isFull(self: *const Listeners) bool {
         return self.count == count_max;
@@ -36,25 +38,32 @@ pub const Listeners = struct {
         }
     }
 
+    /// Take ownership of the peer port's socket. It is closed if the other listeners are.
+    pub fn addPeerPort(self: *Listeners, epoll: i32, fd: i32) void {
+        if (self.first >= 0 and self.peer_port < 0 and sys.watch(epoll, fd, sys.EPOLLIN, tag)) self.peer_port = fd else _ = sys.close(fd);
+    }
+
     /// Accept the next client, and return its descriptor, or -1 with errno set.
     pub fn accept(self: *Listeners, address: *sys.Address) i32 {
-        for (0..self.count + 1) |_| {
+        const total = self.count + 1 + @intFromBool(self.peer_port >= 0);
+        for (0..total) |_| {
             const index = self.next_index;
             // Rotate, so that a busy listener cannot starve the others.
-            self.next_index = if (index == self.count) 0 else index + 1;
+            self.next_index = (index + 1) % total;
             self.was_first = index == self.count;
-            const fd = sys.accept(if (self.was_first) self.first else self.extra[index], address);
+            self.was_peer_port = index > self.count;
+            const fd = sys.accept(if (self.was_first) self.first else if (self.was_peer_port) self.peer_port else self.extra[index], address);
             if (fd >= 0 or sys.errno() != sys.errno_again) return fd;
         }
         return -1;
     }
 
     pub fn rewatch(self: *const Listeners, epoll: i32, events: u32) void {
-        if (self.first >= 0) sys.rewatch(epoll, self.first, events, tag);
+        for ([_]i32{ self.first, self.peer_port }) |fd| if (fd >= 0) sys.rewatch(epoll, fd, events, tag);
         for (self.extra[0..self.count]) |fd| sys.rewatch(epoll, fd, events, tag);
     }
 
-    /// Write as many descriptors as fit to `out`, and return their number.
+    /// Write as many descriptors of client listeners as fit to `out`, and return their number.
     pub fn list(self: *const Listeners, out: []i32) usize {
         if (self.first < 0 or out.len == 0) return 0;
         const count = @min(self.count, out.len - 1);
@@ -64,8 +73,8 @@ pub const Listeners = struct {
     }
 
     pub fn close(self: *Listeners, epoll: i32) void {
-        var all: [1 + count_max]i32 = undefined;
-        for (all[0..self.list(&all)]) |fd| {
+        for ([_]i32{ self.first, self.peer_port } ++ self.extra) |fd| {
+            if (fd < 0) continue;
             // close() alone leaves a socket in the epoll set while another process has it open.
             sys.unwatch(epoll, fd);
             _ = sys.close(fd);

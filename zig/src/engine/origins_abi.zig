@@ -8,6 +8,8 @@ const types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge.zig");
 const origin_of = @import("../upstream/origin_limits_and_counters.zig");
 const origin_set = @import("../upstream/origin_set.zig");
+const config_publish = @import("config_publish.zig");
+const peer_connections = @import("peer_connections.zig");
 const Address = @import("../upstream/dial.zig").Address;
 const Command = @import("../shared/python_command.zig").Command;
 const Engine = @import("lifecycle_and_commands.zig").Engine;
@@ -145,7 +147,13 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
     switch (std.enums.fromInt(types.ControlOperation, operation) orelse return -1) {
         .reply => (engine.threadOf(number) orelse return -1).commands.push(&(Command.create(.reply, number, text) orelse return -1).node),
         .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch return -1,
-        .set_sharing_nodes => engine.sites.current.load(.monotonic).setSharingNodes(text) catch return -1,
+        .set_cluster => config_publish.setCluster(engine, text) catch return -1,
+        .set_known_position => shared.cluster.known_position.store(number, .seq_cst),
+        .set_applied_position => shared.cluster.applied_position.store(number, .seq_cst),
+        .query_previous_owners => shared.cluster.previous_owners.begin(now_ms),
+        .listen_for_peers => peer_connections.listen(engine, @intCast(number)) catch return -1,
+        .load_peer_credentials => peer_connections.loadCredentials(engine, text) catch return -1,
+        .read_peer_counter => return @bitCast(shared.cluster.read(text) orelse return -1),
         .find_fill => {
             const object = shared.active_fills.find(engine.slab, &shared.purge_history, engine.slab.hashKey(text), text) orelse return -1;
             defer engine.slab.unpin(object);

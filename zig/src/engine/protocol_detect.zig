@@ -10,6 +10,8 @@ const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
 const http2 = @import("../http2/session.zig");
+const openssl = @import("../tls/openssl.zig");
+const peer_connections = @import("peer_connections.zig");
 const Channel = @import("../tls/server_connection.zig").Channel;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
@@ -25,11 +27,12 @@ pub fn receive(worker: *Worker, socket: *Socket) void {
             socket.link.awaited = .nothing;
             socket.link.deadline_ms = worker.loop.now_ms + worker.options.idle_timeout_ms;
             if (channel.isHttp2()) return beginHttp2(worker, socket);
-            socket.phase = .http1;
+            if (!socket.peer.is_node or peer_connections.authenticate(worker, socket)) socket.phase = .http1;
+            if (!socket.isOpen() or socket.phase == .closing) return;
         }
     } else if (received == .bytes) {
         if (socket.phase == .proxy_header) parseProxyHeader(worker, socket);
-        if (socket.phase == .fresh) switch (detect(worker, socket.link.input.slice())) {
+        if (socket.phase == .fresh) switch (detect(worker, socket)) {
             .undecided => {},
             .http1 => socket.phase = .http1,
             .http2 => return beginHttp2(worker, socket),
@@ -65,7 +68,9 @@ fn parseProxyHeader(worker: *Worker, socket: *Socket) void {
 /// Identify the protocol from the first bytes. TLS starts with record type 22 (RFC 8446 section
 /// 5.1), which starts no HTTP method; without a certificate, it is treated as a malformed request.
 /// No HTTP/1.1 request starts with the HTTP/2 connection preface (RFC 9113 section 3.4).
-fn detect(worker: *const Worker, bytes: []const u8) enum { undecided, http1, http2, tls } {
+fn detect(worker: *const Worker, socket: *const Socket) enum { undecided, http1, http2, tls } {
+    if (socket.peer.is_node) return if (worker.loop.cluster.uses_tls) .tls else .http1;
+    const bytes = socket.link.input.slice();
     if (std.mem.startsWith(u8, bytes, http2.preface)) return .http2;
     if (std.mem.startsWith(u8, http2.preface, bytes)) return .undecided;
     return if (bytes[0] == 22 and worker.tls.credentials.findFirstContext() != null) .tls else .http1;
@@ -73,7 +78,9 @@ fn detect(worker: *const Worker, bytes: []const u8) enum { undecided, http1, htt
 
 fn beginTls(worker: *Worker, socket: *Socket) bool {
     const link = &socket.link;
-    const channel = Channel.create(&worker.tls, &socket.descriptor) orelse return false;
+    const ssl = if (socket.peer.is_node) worker.loop.shared.cluster.credentials.accept() else openssl.SSL_new(worker.tls.credentials.findFirstContext().?);
+    if (socket.peer.is_node) worker.tls.hello_count += 1;
+    const channel = Channel.create(&worker.tls, &socket.descriptor, ssl orelse return false) orelse return false;
     socket.tls = channel;
     socket.phase = .handshake;
     socket.peer.scheme = .https;

@@ -15,6 +15,7 @@ const control_plane = @import("control_plane.zig");
 const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
+const peer_serving = @import("peers/serving.zig");
 const Handover = @import("miss.zig").Handover;
 const Miss = @import("miss.zig").Miss;
 const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
@@ -184,6 +185,7 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Handover!
         headers = try headers.extend(scratch, &.{.{ .name = "Content-Security-Policy", .value = response.page_policy }});
     }
     synthetic.lines = try headers.serialize(scratch);
+    if (!miss.admission.is_from_peer) peer_serving.setResult(miss, .plain);
     try failure.send(miss, scratch, synthetic);
 }
 

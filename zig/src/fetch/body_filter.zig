@@ -6,6 +6,7 @@
 
 const std = @import("std");
 const digest_of = @import("../http/caching/digest.zig");
+const peer_response = @import("peers/response.zig");
 const Encoder = @import("../compression/encoder.zig").Encoder;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -81,6 +82,10 @@ pub const BodyFilter = struct {
         if (self.state != .open) return;
         const fetch = miss.fetch.?;
         const input = &fetch.reading.body;
+        if (!peer_response.verify(miss)) {
+            self.state = .failed;
+            return;
+        }
         const had_bytes = input.items.len;
         const is_drained = (if (self.encoder != null) self.compress(miss) else self.move(input)) catch {
             self.state = .failed;

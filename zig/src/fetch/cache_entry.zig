@@ -17,6 +17,7 @@ const vary = @import("../http/caching/vary.zig");
 const purge_history = @import("../slab/purge_history.zig");
 const invalidation = @import("invalidation.zig");
 const origin_response = @import("origin_response.zig");
+const Audience = @import("../http/caching/sharing.zig").Audience;
 const Entry = @import("../http/caching/evaluation.zig").Entry;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -155,32 +156,37 @@ pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, 
     const freshness = &entry.freshness;
     // The slab has no times before 1970, and a hit must not understate the age.
     if (freshness.born_s <= 0) objects.rejection = "too-old";
-    try invalidation.joinGroups(miss, scratch, entry.groups);
+    var headers = entry.headers;
     // The slab has no times before 1970. Such an age is stored as a header; see http/caching/reply.zig.
-    const age = if (freshness.born_s > 0) "" else try scratch.print("Age: {d}\r\n", .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s});
-    const lines = try entry.headers.serialize(scratch);
-    const headers = try miss.keep(if (age.len == 0) lines else try scratch.concat(&.{ lines, age }));
-    const etag = if (entity_tag.of(entry.headers) != null) response_parser.Lines.find(headers, "etag").?.value else headers[0..0];
-    var flags: u32 = if (age.len > 0) object_of.flag_needs_python else 0;
-    if (entry.audience.allows_authorized) flags |= object_of.flag_authorized_ok;
-    if (entry.audience.allows_any_cookie) flags |= object_of.flag_any_cookie;
-    if (entry.tags.len > 0) flags |= object_of.flag_tagged;
+    if (freshness.born_s <= 0) headers = try headers.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s}) }});
+    try describeHead(miss, scratch, objects, status, headers, entry.audience, meta);
+    const spec = &objects.response;
+    if (freshness.born_s <= 0) spec.flags |= object_of.flag_needs_python;
+    spec.born, spec.expires = .{ clampTime(freshness.born_s), clampTime(freshness.expiresS()) };
+    spec.stale_while_revalidate, spec.stale_if_error = .{ freshness.stale_while_revalidate_s, freshness.stale_if_error_s };
+}
+
+/// Like `describe`, without the times.
+pub fn describeHead(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, headers: Headers, audience: Audience, meta: *const Metadata) Handover!void {
+    try invalidation.joinGroups(miss, scratch, meta.groups);
+    const lines = try miss.keep(try headers.serialize(scratch));
+    const etag = if (entity_tag.of(headers) != null) response_parser.Lines.find(lines, "etag").?.value else lines[0..0];
+    var flags: u32 = 0;
+    if (audience.allows_authorized) flags |= object_of.flag_authorized_ok;
+    if (audience.allows_any_cookie) flags |= object_of.flag_any_cookie;
+    if (meta.tags.len > 0) flags |= object_of.flag_tagged;
     if (meta.slice_bytes > 0) flags |= object_of.flag_needs_python;
     if (status == 204) flags |= object_of.flag_bodiless;
     objects.response = .{
         .key = objects.response.key,
         .status = status,
-        .headers = headers,
-        .headers_304 = try miss.keep(try (try validation.notModifiedHeaders(scratch, entry.headers)).serialize(scratch)),
+        .headers = lines,
+        .headers_304 = try miss.keep(try (try validation.notModifiedHeaders(scratch, headers)).serialize(scratch)),
         .meta = try encode(miss, scratch, objects, meta),
         .body_length = 0,
-        .etag_offset = @intCast(etag.ptr - headers.ptr),
+        .etag_offset = @intCast(etag.ptr - lines.ptr),
         .etag_length = @intCast(etag.len),
-        .last_modified = clampTime(entry.headers.singleDate("last-modified", @intCast(meta.response_time_s)) orelse 0),
-        .born = clampTime(freshness.born_s),
-        .expires = clampTime(freshness.expiresS()),
-        .stale_while_revalidate = freshness.stale_while_revalidate_s,
-        .stale_if_error = freshness.stale_if_error_s,
+        .last_modified = clampTime(headers.singleDate("last-modified", @intCast(meta.response_time_s)) orelse 0),
         .flags = flags,
     };
 }
@@ -191,7 +197,7 @@ fn encode(miss: *Miss, scratch: *Scratch, objects: *Objects, meta: *const Metada
     return "";
 }
 
-fn clampTime(time_s: i64) u32 {
+pub fn clampTime(time_s: i64) u32 {
     return @intCast(std.math.clamp(time_s, 0, time_s_max));
 }
 

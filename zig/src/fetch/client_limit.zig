@@ -14,7 +14,7 @@ pub const Shares = []const Share;
 /// Count a request that needs an origin, or return false if its client is at the limit. Idempotent.
 pub fn tryEnter(miss: *Miss) error{OutOfMemory}!bool {
     // A peer's request was counted by the node that its client is connected to.
-    if (miss.client_shares.len > 0 or miss.is_background or miss.admission.is_from_peer) return true;
+    if (miss.client_shares.len > 0 or miss.is_background or miss.isForPeer()) return true;
     const snapshot = miss.snapshot;
     var rules = snapshot.decision.actions(.in_flight_limit, null);
     const rule = rules.next() orelse return true;

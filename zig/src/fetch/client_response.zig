@@ -16,6 +16,7 @@ const cache_entry = @import("cache_entry.zig");
 const report = @import("report.zig");
 const staleness_budget = @import("staleness_budget.zig");
 const slices = @import("slices/slices.zig");
+const peer_serving = @import("peers/serving.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -51,6 +52,7 @@ pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16,
     const lines = try all.serialize(scratch);
     if (lines.len > head_bytes_max) return error.OutOfMemory;
     const command = try miss.command(.respond, lines);
+    peer_serving.recordResponse(miss);
     command.response = std.mem.zeroInit(types.Response, .{ .length = types.length_unknown, .status = status, .outcome = @backingInt(outcome) });
     return command;
 }
@@ -118,7 +120,7 @@ pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: Cach
         command.destroy();
         miss.forward = .partial;
         command = try headOfCached(miss, scratch, object, length, .{ .outcome = .MISS });
-    } else types.bump(&loop.stats.hits_native, 1);
+    } else types.bump(&loop.stats.hits_native, @intFromBool(!miss.isForPeer()));
     attachBody(miss, command, object);
     if (object.state() == .live) loop.slab.touch(object);
     report.recordLocalResponse(miss, command, options.reason);
@@ -181,7 +183,7 @@ pub fn sendInterim(miss: *Miss, scratch: *Scratch) Handover!void {
     const reading = &miss.fetch.?.reading;
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const interim = &reading.interims.items[0];
-        if (interim.status == 100) continue;
+        if (interim.status == 100 or miss.isForPeer()) continue;
         if (interim.lines.len > head_bytes_max) continue;
         const headers = try forwarding.withoutOriginHop(scratch, try .parse(scratch, interim.lines));
         const command = try miss.command(.inform, try (try headers.without(scratch, .{content_length})).serialize(scratch));

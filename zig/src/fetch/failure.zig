@@ -13,6 +13,7 @@ const control_plane = @import("control_plane.zig");
 const lookup = @import("lookup.zig");
 const report = @import("report.zig");
 const origin_request = @import("origin_request.zig");
+const peer_serving = @import("peers/serving.zig");
 const Handover = @import("miss.zig").Handover;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
@@ -29,6 +30,7 @@ pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Handover!void {
     const fallback = try findFallback(miss, scratch, miss.stale, null);
     share(miss, cause);
     if (fallback == .serve) return serve(miss, scratch, fallback.serve);
+    if (!cause.isUnreachable() and cause.status != 503) peer_serving.setResult(miss, .failed);
     const reason = if (cause.status == 504) "origin-timeout" else "origin-failed";
     try send(miss, scratch, .{
         .status = if (fallback == .must_revalidate and cause.status != 503) 504 else cause.status,
@@ -141,6 +143,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Handover!void {
     if (miss.slices.transfer) |transfer| if (transfer.onFailure(response.reason)) return;
     if (!miss.hasClient()) return miss.finish();
     if (miss.exchange.?.state != .dispatched) return closeClient(miss);
+    if (miss.fetch) |fetch| if (fetch.sent > 0 and !fetch.flags.is_repeatable) peer_serving.setResult(miss, .failed);
     var pages = miss.snapshot.decision.actions(.error_page, .{ .status = response.status, .content_type = "text/plain" });
     const page = pages.next();
     const body = if (page) |found| found.content.body else try scratch.concat(&.{ response.text, "\n" });

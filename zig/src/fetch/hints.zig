@@ -15,7 +15,7 @@ const rules_path = "/.neurocache/next/";
 
 /// Let a browser load a page's styles and scripts while the origin generates the page.
 pub fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-    if (!miss.snapshot.settings.has_early_hints or !miss.uses_cache or !miss.hasClient()) return;
+    if (!miss.snapshot.settings.has_early_hints or !miss.uses_cache or !miss.hasClient() or miss.isForPeer()) return;
     if (!miss.request.message.headers.hasMember("sec-fetch-mode", "navigate")) return;
     const links = try findLinks(miss, scratch);
     if (links.len == 0) return;

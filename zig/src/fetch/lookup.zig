@@ -14,7 +14,6 @@ const object_of = @import("../arena/object_layout.zig");
 const catalog = @import("../slab/object_registration.zig");
 const quarantine = @import("../slab/maintenance/corruption_check.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
-const change_feed = @import("../slab/change_feed.zig");
 const request_rules = @import("../rules/origin/request.zig");
 const shareability = @import("../proxy/credentialed_request_check.zig");
 const background = @import("background.zig");
@@ -24,6 +23,7 @@ const verification = @import("verification.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
+const peer_serving = @import("peers/serving.zig");
 const Handover = @import("miss.zig").Handover;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
@@ -48,7 +48,7 @@ pub const Plan = enum {
 /// Decide what to do with a request, and record in `miss` what a fetch needs.
 pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
     miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
-    if (bypassesCache(miss)) return .fetch;
+    if (bypassesCache(miss)) return if (try peer_serving.declineIfCacheOnly(miss)) .handled else .fetch;
     for (0..attempts_max) |_| {
         if (try tryPlan(miss, scratch)) |result| {
             if (result == .fetch) planHead(miss);
@@ -80,11 +80,11 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     }
 
     if (stale != null and decision.forward == .stale and try serveByBudget(miss, scratch, &found)) return .handled;
+    if (try peer_serving.declineIfCacheOnly(miss)) return .handled;
     miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
     miss.reason = decision.reason;
     miss.may_collapse = decision.may_collapse or miss.is_background;
-    if (!miss.is_background) {
-    }
+    if (!miss.is_background) {}
     if (stale) |object| if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
     return collapse(miss, scratch, &found, stale);
 }
@@ -97,7 +97,6 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     try slices.plan(miss, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed) miss.collapsing.result.failed else null;
     if (miss.may_collapse and shared_failure == null) {
-        
         const is_cold = found.object == null and found.marker == null and !miss.is_background;
         if (try collapsing.lockOrWait(miss, is_cold)) return .wait;
     }
@@ -154,7 +153,7 @@ fn findAndDecide(miss: *const Miss, scratch: *Scratch) Scratch.Error!struct { Fo
     const snapshot = miss.snapshot;
     const message = miss.request.message;
     // A browser prefetch may use the response for normal requests; see proxy/browser_prefetch.zig.
-    if (message.has_implicit_vary and !miss.is_background and implicit_vary.isBrowserPrefetch(&snapshot.request, snapshot.site.flags)) {
+    if (message.has_implicit_vary and !miss.is_background and !miss.isForPeer() and implicit_vary.isBrowserPrefetch(&snapshot.request, snapshot.site.flags)) {
         var normal = message;
         normal.uri.len -= implicit_vary.key_suffix.len;
         normal.has_implicit_vary = false;
@@ -287,27 +286,4 @@ pub fn findObject(miss: *const Miss, key: []const u8, scope: Scope) ?*Object {
 /// Return the metadata of an object that a lookup has found.
 pub fn readMetadata(scratch: *Scratch, object: *const Object) Scratch.Error!Metadata {
     return try metadata.decode(scratch, object.meta()) orelse .{};
-}
-
-// ---------------------------------------------------------------- clusters
-
-/// Fail unless this node owns the key and no peer may have the response. Mirrors `rank_nodes` in
-/// neuro/cache/rendezvous_hash.py.
-fn checkOwnership(miss: *const Miss, is_stored: bool) Handover!void {
-    const nodes = miss.loop().sites.sharingNodes() orelse return error.Unsupported;
-    if (nodes.len == 0) return;
-    const key = miss.primaryKey();
-    const own = scoreOf(nodes[0], key);
-    for (nodes[1..]) |node| if (scoreOf(node, key) >= own) return error.Unsupported;
-    // Peers revalidate against the owner, so none of them has a newer copy.
-    if (is_stored) return;
-    const counts = miss.loop().shared.directory_counters.load(.acquire) orelse return error.Unsupported;
-    const index = std.mem.readInt(u32, change_feed.digestOf(key)[4..8], .little) % types.directory_counter_count;
-    if (@atomicLoad(u8, &counts[index], .monotonic) != 0) return error.Unsupported;
-}
-
-fn scoreOf(node: []const u8, key: []const u8) u64 {
-    var digest: [8]u8 = undefined;
-    std.crypto.hash.blake2.Blake2b(64).hash(key, &digest, .{ .key = node });
-    return std.mem.readInt(u64, &digest, .big);
 }

@@ -24,6 +24,9 @@ const staleness_budget = @import("staleness_budget.zig");
 const slices_of = @import("slices/slices.zig");
 const routing = @import("routing.zig");
 const tracing = @import("tracing.zig");
+const peer_request = @import("peers/request.zig");
+const peer_serving = @import("peers/serving.zig");
+const PeerState = @import("../proxy/peer_requests.zig").State;
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("cache_fill.zig").CacheFill;
 const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
@@ -104,6 +107,8 @@ pub const Context = struct {
 pub const Stage = enum {
     /// Buffering the request body, or waiting for another request's fetch.
     preparing,
+    /// Waiting for a peer's response.
+    peering,
     /// Waiting for the response headers.
     fetching,
     /// Waiting briefly for the rest of a small cacheable body.
@@ -182,6 +187,9 @@ pub const Miss = struct {
     admission: admission_of.Admission = .{},
     image: image_of.Image = .{},
     client_shares: client_limit.Shares = &.{},
+    /// The requests that this miss sends to peers, and the request of a peer that it serves.
+    peer: peer_request.State = .{},
+    from_peer: PeerState = .{},
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
     fill: ?*CacheFill = null,
@@ -203,6 +211,7 @@ pub const Miss = struct {
             .snapshot = event.snapshot.?,
         };
         if (event.exchange) |exchange| exchange.miss = self;
+        peer_serving.init(self);
         context.all.append(&self.in_all);
         return self;
     }
@@ -269,6 +278,7 @@ pub const Miss = struct {
 
     /// Destroy the fetch and release its slot at the origin.
     pub fn endFetch(self: *Miss) void {
+        peer_request.endFetch(self);
         tracing.endAttempt(self);
         if (self.fetch) |fetch| fetch.destroy();
         self.fetch = null;
@@ -321,6 +331,11 @@ pub const Miss = struct {
     /// Whether a client is waiting for the response or receiving it.
     pub fn hasClient(self: *const Miss) bool {
         return (self.exchange orelse return false).request == self.request_id;
+    }
+
+    /// Whether the client is another node.
+    pub fn isForPeer(self: *const Miss) bool {
+        return self.from_peer.operation != null;
     }
 
     pub fn primaryKey(self: *const Miss) []const u8 {

@@ -12,12 +12,13 @@ const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
 const image = @import("image.zig");
 const lookup = @import("lookup.zig");
-const failure = @import("failure.zig");
 const background = @import("background.zig");
 const long_lived = @import("long_lived.zig");
 const upload = @import("upload.zig");
 const slices = @import("slices/slices.zig");
 const tracing = @import("tracing.zig");
+const failure = @import("failure.zig");
+const peer_request = @import("peers/request.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = @import("miss.zig").Handover;
 const Headers = http.Headers;
@@ -30,7 +31,7 @@ const Listener = *const fn (*Fetch) void;
 
 /// RFC 9110 section 9.2.2.
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
-const client_conditionals = http.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
+pub const client_conditionals = http.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
 /// Set `miss.request` to the client's request as the cache and the origin see it.
 pub fn prepare(miss: *Miss, scratch: *Scratch) Handover!void {
@@ -72,7 +73,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
         .avoided = slices.avoidedOrigins(miss, set),
         .full = admission.findFullMembers(miss, set),
         .key = miss.primaryKey(),
-        .is_retryable = !snapshot.request.hasBody() and http.indexOf(&idempotent_methods, method) != null,
+        .is_retryable = isRetryable(miss, method),
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
     try sendTo(miss, scratch, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable), listener);
@@ -88,7 +89,7 @@ pub fn hasFailed(miss: *const Miss) bool {
 pub fn retry(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
     const fetch = miss.fetch.?;
     const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
-        return if (fetch.hasHead()) miss.setTimer(0) else failure.respond(miss, scratch, .of(fetch));
+        return if (fetch.hasHead()) miss.setTimer(0) else peer_request.fallBack(miss, scratch, .of(fetch));
     miss.endFetch();
     try sendTo(miss, scratch, member, listener);
 }
@@ -112,16 +113,25 @@ fn startFetch(miss: *Miss) Handover!void {
     const authority = miss.snapshot.request.authority.slice();
     const host = if (member.host.len > 0 or authority.len == 0) member.authority else authority;
     fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, try tracing.beginAttempt(miss), "\r\n", miss.upload.inlineBody() orelse "" }));
+    start(miss, fetch, request.method, request.authenticates_connection);
+}
+
+fn isRetryable(miss: *const Miss, method: []const u8) bool {
+    return !miss.snapshot.request.hasBody() and http.indexOf(&idempotent_methods, method) != null;
+}
+
+/// Start a fetch that has its request, at an origin or a peer, and give it to the miss.
+pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_connection: bool) void {
     fetch.context = miss;
     if (miss.hasClient()) fetch.client_hash = miss.exchange.?.client.hash;
     fetch.start(.{
-        .is_head_method = std.mem.eql(u8, request.method, "HEAD"),
-        .is_repeatable = miss.attempts.?.is_retryable,
+        .is_head_method = std.mem.eql(u8, method, "HEAD"),
+        .is_repeatable = isRetryable(miss, method),
         .has_body = miss.snapshot.request.hasBody(),
         .has_more_body = miss.upload.inlineBody() == null,
         .may_upgrade = miss.snapshot.request.is_upgrade,
-        .authenticates_connection = request.authenticates_connection,
-        .has_content = upload.hasContent(request.method),
+        .authenticates_connection = authenticates_connection,
+        .has_content = upload.hasContent(method),
     });
     miss.fetch = fetch;
     miss.stage = .fetching;
@@ -183,7 +193,7 @@ pub fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
     request.unkeyed = try miss.keepAll(request.unkeyed);
 }
 
-fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
+pub fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
     const event = &miss.event.?.event;
     return sys.writeAddress(event.client_family, &event.client_address, (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes]);
 }

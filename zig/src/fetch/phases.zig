@@ -24,6 +24,8 @@ const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
 const routing = @import("routing.zig");
+const peer_request = @import("peers/request.zig");
+const peer_serving = @import("peers/serving.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Handover = miss_of.Handover;
@@ -41,6 +43,7 @@ fn runPhase(miss: *Miss) Handover!void {
     switch (miss.stage) {
         .preparing => {
             if (!try routing.route(miss, &scratch)) return;
+            if (peer_serving.disagrees(miss)) return peer_serving.decline(miss);
             if (!try upload.buffer(miss)) return;
             if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, &scratch);
             if (collapsing.keepsWaiting(miss)) return;
@@ -54,6 +57,7 @@ fn runPhase(miss: *Miss) Handover!void {
                 .skip => miss.finish(),
             }
         },
+        .peering => try peer_request.advance(miss, &scratch),
         .fetching, .buffering => {
             admission.recordHead(miss);
             if (miss.slices.transfer) |transfer| _ = try transfer.send();
@@ -73,7 +77,7 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Handover!void {
     miss.request.message.requests_per_s = try adaptive_ttl.findRequestRate(miss, scratch);
     try staleness_budget.beginFetch(miss, scratch);
     try hints.sendEarlyHints(miss, scratch);
-    try origin_request.send(miss, scratch, onFetchProgress);
+    try peer_request.begin(miss, scratch);
 }
 
 /// Run the current phase. The miss may be freed.

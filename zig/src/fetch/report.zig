@@ -27,7 +27,7 @@ const Sampler = struct {
     unreported: u32 = 0,
 
     /// Count an event. Returns how many events its report represents, or 0 if it is not sampled.
-    fn sample(self: *Sampler, now_ms: u64) u32 {
+    pub fn sample(self: *Sampler, now_ms: u64) u32 {
         self.unreported +|= 1;
         const debt_ms = @max(self.debt_ms, now_ms);
         if (debt_ms >= now_ms + burst_count * report_interval_ms) return 0;
@@ -37,10 +37,11 @@ const Sampler = struct {
     }
 };
 
-pub const Samplers = struct { fetches: Sampler = .{}, failures: Sampler = .{}, local_responses: Sampler = .{} };
+pub const Samplers = struct { fetches: Sampler = .{}, failures: Sampler = .{}, local_responses: Sampler = .{}, peer_responses: Sampler = .{} };
 
-/// Record that `command` is about to be sent, with a cached or a synthetic response.
+/// Record that `command` is about to be sent, with a cached, a synthetic or a peer's response.
 pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
+    if (miss.isForPeer() or miss.is_background) return;
     tracing.recordResponse(miss, &command.response, reason);
     const weight = miss.context.samplers.local_responses.sample(miss.loop().now_ms);
     if (weight > 0 or isLogged(miss)) send(miss, "response", &.{ weight, command.response.status, command.response.outcome }, &.{reason});
@@ -61,7 +62,7 @@ pub fn endAttempt(miss: *Miss) void {
     const attempts = &(miss.attempts orelse return);
     if (!attempts.is_open) return;
     if (miss.fetch.?.isRefused()) attempts.cancel() else attempts.succeed(miss.loop().now_ms);
-    if (!miss.is_background) types.bump(&miss.fetch.?.stats().fast_path_responses, 1);
+    if (!miss.is_background and !miss.isForPeer()) types.bump(&miss.fetch.?.stats().fast_path_responses, 1);
 }
 
 /// Whether the access log needs the request's reason code.
@@ -83,6 +84,7 @@ pub fn send(miss: *const Miss, topic: []const u8, numbers: []const u64, texts: [
 /// Record that the origin has responded and `command` is about to be sent. `reason` says why the
 /// response is or is not stored.
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
+    if (miss.peer.source != null) return recordLocalResponse(miss, command, reason);
     endAttempt(miss);
     tracing.recordResponse(miss, &command.response, if (command.object != null) miss.reason else reason);
     const weight = miss.context.samplers.fetches.sample(miss.loop().now_ms);

@@ -102,7 +102,7 @@ fn coversObject(miss: *const Miss, scratch: *Scratch, object: *const Object) Scr
 
 /// Peers have their own budgets.
 fn coversClient(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
-    return !miss.is_background and try coversRequest(scratch, miss.request.message);
+    return !miss.is_background and !miss.isForPeer() and try coversRequest(scratch, miss.request.message);
 }
 
 // ---------------------------------------------------------------- serving stale
@@ -218,6 +218,6 @@ fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding 
     return if (object.status() == 200 and object.bodyLength() == previous.body_bytes and object.body_crc32c == previous.body_crc32c) .unchanged else .changed;
 }
 
-fn isFromPeer(_: *const Miss) bool {
-    return false;
+fn isFromPeer(miss: *const Miss) bool {
+    return miss.peer.source != null;
 }

@@ -33,6 +33,10 @@ pub const Peer = struct {
     protocol: Protocol = .http1,
     /// Whether it connected by TCP to the address that also serves HTTP/3 over UDP.
     is_beside_http3: bool = false,
+    /// Whether it connected to the peer port, and the node ID in its certificate, if it has one.
+    is_node: bool = false,
+    node: u16 = 0,
+    awaits_verification: bool = false,
 };
 
 pub const Address = struct {

@@ -16,6 +16,7 @@ const rule_table = @import("../rules/rule_table.zig");
 const sites_of = @import("../rules/site_table.zig");
 const access_log_ring = @import("../shared/access_log_ring.zig");
 const thread_pool = @import("../shared/thread_pool.zig");
+const ClusterView = @import("../shared/cluster.zig").View;
 const Link = @import("../net/transport_interface.zig").Link;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
@@ -57,6 +58,8 @@ pub const LoopContext = struct {
     sites_seen: std.atomic.Value(u64) = .init(0),
     /// The site table for this iteration.
     sites: *const sites_of.Table = undefined,
+    /// The other nodes, for this iteration.
+    cluster: *const ClusterView = &.{},
     /// Whether TLS clients must present a certificate.
     requires_certificate: bool = false,
     /// The Alt-Svc header line; empty if HTTP/3 is disabled.

@@ -10,6 +10,7 @@ const body = @import("../http/body_decoder.zig");
 const peer_of = @import("../net/remote_address.zig");
 const exchange_state = @import("exchange_state.zig");
 const rule_table = @import("../rules/rule_table.zig");
+const peer_requests = @import("peer_requests.zig");
 const Account = @import("event_loop_context.zig").Account;
 const Decision = rule_table.Decision;
 const Link = @import("../net/transport_interface.zig").Link;
@@ -52,6 +53,7 @@ pub const Exchange = struct {
     /// The peer, or the client named by a trusted proxy; see client_identity.zig.
     client: peer_of.Client = .{},
     is_relayed: bool = false,
+    from_peer: peer_requests.State = .{},
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
     decoder: body.Decoder = .{},

@@ -3,6 +3,7 @@
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const response_headers = @import("../rules/response_headers.zig");
+const peer_requests = @import("peer_requests.zig");
 const Disposition = @import("exchange_state.zig").Disposition;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
@@ -167,6 +168,7 @@ pub const Writer = struct {
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
         // Other clients may be behind a firewall that blocks it.
         if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(loop.alt_svc);
+        if (exchange.peer.is_node) peer_requests.writeResult(loop, exchange, self);
         self.endHead(exchange.disposition);
     }
 

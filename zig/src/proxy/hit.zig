@@ -33,6 +33,7 @@ const Writer = head_writer.Writer;
 const Site = @import("../rules/site_table.zig").Site;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 const access_flags = @import("prefetch_training_flags.zig");
+const peer_requests = @import("peer_requests.zig");
 
 /// Bodies up to this size are copied after their headers, so that pipelined hits need one send.
 const copied_body_bytes_max = 16384;
@@ -55,7 +56,7 @@ pub const Lookup = enum {
 pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: *const Site, key: []const u8, hash: Hash, serial: u64, can_fetch: bool) Lookup {
     const found = loop.slab.find(hash, key);
     if (!isNative(loop, site, request)) return if (found == null) .absent else .unusable;
-    if (browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return .served;
+    if (!exchange.peer.is_node and browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return .served;
     if (found) |primary| if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
         .python => {},
         .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return .served,
@@ -67,7 +68,7 @@ pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: 
         },
     };
     // A fill that began before a reload may lack what the key now selects by.
-    if (site.key.selecting_names.len == 0 and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return .served;
+    if (site.key.selecting_names.len == 0 and !exchange.peer.is_node and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return .served;
     return if (found == null) .absent else .unusable;
 }
 
@@ -162,7 +163,7 @@ pub fn serveHit(
         part = sliced_body.open(loop, exchange, request, site, object, sliced, first, end) orelse return false;
     };
     loop.slab.touch(object);
-    types.bump(&loop.stats.hits_native, 1);
+    types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
     var access = types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
@@ -197,7 +198,9 @@ pub fn serveHit(
         types.Outcome.stale => "X-Cache: STALE\r\n",
         else => "X-Cache: HIT\r\n",
     };
-    writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
+    if (!exchange.peer.is_node or !peer_requests.writeEntryHead(loop, exchange, object, access.status, length, false)) {
+        writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
+    }
     sendHitBody(loop, exchange, part, &access);
     return true;
 }

@@ -14,6 +14,7 @@ const client_identity = @import("client_identity.zig");
 const events = @import("request_events.zig");
 const hit = @import("hit.zig");
 const synthetic = @import("synthetic.zig");
+const peer_requests = @import("peer_requests.zig");
 const Decision = @import("../rules/rule_table.zig").Decision;
 const Disposition = @import("exchange_state.zig").Disposition;
 const Exchange = @import("exchange.zig").Exchange;
@@ -35,6 +36,8 @@ const rejected_client_limit = rate_limit.Limit{ .id = 0, .interval_ns = std.time
 /// Handle a valid request: respond by a site rule or from the cache, or dispatch it.
 pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request) void {
     // Classify: the client, the site and the cache key.
+    const is_from_peer = exchange.peer.is_node;
+    if (!identify(loop, exchange, request)) return;
     const host = classify(loop, exchange, request) orelse return synthetic.reject(loop, exchange, 414);
     const site = host.site;
     const serial = accounting.recordTexts(loop, exchange, request);
@@ -47,15 +50,15 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
     const limiter = limiterFor(loop, exchange, &host);
     evaluation.evaluate(
         if (request.is_object_api) &.{} else site.rules,
-        .{ .request = request, .key = key, .address = limiter.address, .limiter = &limiter, .now_s = loop.wall_s },
+        .{ .request = request, .key = key, .address = limiter.address, .limiter = if (is_from_peer) null else &limiter, .now_s = loop.wall_s, .skipped_tags = exchange.from_peer.skippedTags() },
         &loop.rule_scratch,
     ) catch return synthetic.reject(loop, exchange, 414);
-    if (response_headers.hasEffect(decision) or decision.body_limit != null) exchange.decision = decision;
+    if (!is_from_peer and (response_headers.hasEffect(decision) or decision.body_limit != null)) exchange.decision = decision;
     defer exchange.forgetBorrowedDecision();
 
     // Look up the cache, and apply the rules that count only misses.
-    const may_use_cache = decision.response == null and !decision.bypasses_cache;
     const fetch_settings = if (request.is_object_api) null else host.fetch_settings.load(.acquire);
+    const may_use_cache = decision.response == null and !decision.bypasses_cache and exchange.from_peer.mayHit(fetch_settings, key);
     const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null) else .absent;
     if (lookup == .served_stale) return revalidate(loop, exchange, request, key, hash, site, fetch_settings.?);
     if (lookup == .served) return;
@@ -69,17 +72,25 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
     dispatch(loop, exchange, request, key, hash, site, fetch_settings, lookup != .absent, serial);
 }
 
-/// Identify the client and the host, and normalize the target. Returns null if that is too long.
-fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_table.Host {
-    types.bump(&loop.stats.requests, 1);
+/// Identify the client. Returns false if the request is from a peer and has been refused.
+fn identify(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.is_head_method = request.method == .head;
     exchange.minor_version = request.head.minor_version;
     exchange.disposition = dispositionOf(loop, request);
     exchange.decoder = .{};
+    if (exchange.peer.is_node) return peer_requests.admit(loop, exchange, request);
+    types.bump(&loop.stats.requests, 1);
     client_identity.identify(loop.sites, loop.slab, exchange, request);
+    return true;
+}
+
+/// Find the host, and normalize the target. Returns null if that is too long.
+fn classify(loop: *LoopContext, exchange: *Exchange, request: *Request) ?site_table.Host {
     const host = loop.sites.findHost(request.authority.slice());
-    request.is_object_api = loop.sites.isObjectApi(host.site, request);
-    exchange.row = if (request.is_object_api) 0 else host.row;
+    if (!exchange.peer.is_node) {
+        request.is_object_api = loop.sites.isObjectApi(host.site, request);
+        exchange.row = if (request.is_object_api) 0 else host.row;
+    }
     // Object API keys are opaque. For a site, the key, the rules and the origin all use the
     // normalized path.
     if (!request.is_object_api) request.target = dot_segments.remove(request.target, &loop.target) orelse return null;

@@ -225,6 +225,7 @@ fn flagsOf(exchange: *const Exchange, request: *const Request, is_known: bool) u
     if (request.is_upgrade) flags |= Flag.upgrade;
     if (is_known) flags |= Flag.stale_hit;
     if (sys.isLoopback(exchange.peer.client.address.family, &exchange.peer.client.address.bytes)) flags |= Flag.peer_loopback;
+    if (exchange.peer.is_node) flags |= Flag.from_node;
     if (exchange.is_relayed) flags |= Flag.relayed;
     return flags;
 }

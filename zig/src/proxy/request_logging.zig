@@ -5,6 +5,7 @@
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const types = @import("../shared/abi_types.zig");
+const peer_requests = @import("peer_requests.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Account = @import("event_loop_context.zig").Account;
@@ -52,6 +53,7 @@ pub fn recordAbort(loop: *LoopContext, exchange: *Exchange) void {
 }
 
 fn record(loop: *LoopContext, account: *Account) void {
+    if (account.row == peer_requests.row) return;
     const stats = &loop.stats;
     const access = &account.access;
     const duration_us = loop.now_us -| account.started_us;
@@ -83,7 +85,7 @@ fn record(loop: *LoopContext, account: *Account) void {
 /// Write the request's text for the access log if it is sampled, and return its serial.
 pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *const Request) u64 {
     const every = loop.sites.text_every;
-    if (every == 0 or loop.text_ring.bytes.len == 0) return types.serial_unlogged;
+    if (every == 0 or exchange.peer.is_node or loop.text_ring.bytes.len == 0) return types.serial_unlogged;
     if (loop.text_countdown > 0) {
         loop.text_countdown -= 1;
         return types.serial_unlogged;

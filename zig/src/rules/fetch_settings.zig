@@ -14,6 +14,8 @@ pub const FetchSettings = struct {
     policy: Policy,
     /// Hash of the rules that affect stored responses.
     rules_digest: []const u8,
+    /// Whether the site prefers one origin request per cluster to low latency.
+    is_cluster_wide: bool,
     /// Lowercase request headers that the site's rules edit.
     edited_names: []const Pattern,
     /// How long a request waits for the fetch of another one.

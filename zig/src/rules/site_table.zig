@@ -77,8 +77,6 @@ pub const Host = struct {
     }
 };
 
-const Nodes = []const []const u8;
-
 /// The table as Python encodes it.
 const Encoded = struct {
     version: u32,
@@ -100,7 +98,6 @@ pub const Table = struct {
     default: ?*const Site = &plain,
     default_row: u16 = 0,
     default_fetch_settings: Atomic(?*FetchSettings) = .init(null),
-    sharing_nodes: Atomic(?*const Nodes) = .init(null),
     /// One in this many requests is sampled for the access log; 0 disables it.
     text_every: u32 = 0,
     /// Networks of trusted proxies.
@@ -170,23 +167,13 @@ pub const Table = struct {
         return wildcard.matchesAny(self.object_hosts, .exact, host);
     }
 
-    /// Let the engine fetch for some hosts. Only Python's thread may call this and `setSharingNodes`.
+    /// Let the engine fetch for some hosts. Only Python's thread may call this.
     pub fn setFetchSettings(self: *Table, bytes: []const u8) binary.Error!void {
         const decoded = try self.decode(struct { patterns: []const []const u8, settings: FetchSettings }, bytes);
         for (decoded.patterns) |pattern| {
             const slot = if (std.mem.eql(u8, pattern, "*")) &self.default_fetch_settings else (self.lookUp(nameOf(pattern)) orelse return error.Invalid).fetch_settings;
             @constCast(slot).store(&decoded.settings, .release);
         }
-    }
-
-    pub fn setSharingNodes(self: *Table, bytes: []const u8) binary.Error!void {
-        self.sharing_nodes.store(if (bytes.len == 0) null else try self.decode(Nodes, bytes), .release);
-    }
-
-    /// Return the IDs of the nodes that share their caches, this one first. The list is empty on a
-    /// single node, and null while the owners of keys are changing.
-    pub fn sharingNodes(self: *const Table) ?Nodes {
-        return (self.sharing_nodes.load(.acquire) orelse return null).*;
     }
 
     fn decode(self: *Table, comptime T: type, bytes: []const u8) binary.Error!*T {

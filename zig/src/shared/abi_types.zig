@@ -72,7 +72,13 @@ pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, write, end,
 pub const ControlOperation = enum(u32) {
     reply,
     set_fetch_settings,
-    set_sharing_nodes,
+    set_cluster,
+    set_known_position,
+    set_applied_position,
+    query_previous_owners,
+    listen_for_peers,
+    load_peer_credentials,
+    read_peer_counter,
     find_fill,
     count_fills,
     start_background,
@@ -118,6 +124,7 @@ pub const EventFlag = struct {
     pub const extra_bytes: u16 = 1 << 8;
     pub const remainder: u16 = 1 << 9;
     pub const refused: u16 = 1 << 10;
+    pub const from_node: u16 = 1 << 11;
 };
 
 pub const Remainder = extern struct { manifest: u64, offset: u64, length: u64 };

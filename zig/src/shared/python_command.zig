@@ -24,6 +24,8 @@ pub const Kind = enum(u8) {
     fetch,
     /// Reply to the query whose ID is in `request`.
     reply,
+    /// Accept connections of other nodes on the listening socket in `count`.
+    listen_for_peers,
     /// Start a background fetch, whose ID is in `request`.
     background,
 };

@@ -4,6 +4,7 @@
 
 const std = @import("std");
 const types = @import("abi_types.zig");
+const cluster = @import("cluster.zig");
 const Atomic = std.atomic.Value;
 const BufferBudget = @import("buffer_budget.zig").BufferBudget;
 const CacheGroups = @import("cache_groups.zig").CacheGroups;
@@ -33,6 +34,7 @@ pub const Shared = struct {
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     routing: Atomic(types.Routing) = .init(.{}),
+    cluster: cluster.State = .{},
     cache_locks: CacheLocks = .{},
     slice_locks: SliceLocks = .{},
     learned: LearnedValues = .{},

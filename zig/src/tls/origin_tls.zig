@@ -11,12 +11,13 @@ const SSL = openssl.SSL;
 const Session = opaque {};
 const Parameters = opaque {};
 
-extern fn TLS_client_method() *const openssl.SSL_METHOD;
+extern fn TLS_method() *const openssl.SSL_METHOD;
 extern fn SSL_CTX_load_verify_file(context: *openssl.SSL_CTX, path: [*:0]const u8) c_int;
 extern fn SSL_CTX_set_default_verify_paths(context: *openssl.SSL_CTX) c_int;
 extern fn SSL_CTX_use_certificate_chain_file(context: *openssl.SSL_CTX, path: [*:0]const u8) c_int;
 extern fn SSL_CTX_use_PrivateKey_file(context: *openssl.SSL_CTX, path: [*:0]const u8, form: c_int) c_int;
 extern fn SSL_CTX_set_default_passwd_cb_userdata(context: *openssl.SSL_CTX, password: [*:0]const u8) void;
+extern fn SSL_set_num_tickets(ssl: *SSL, count: usize) c_int;
 extern fn SSL_set_fd(ssl: *SSL, fd: c_int) c_int;
 extern fn SSL_set_connect_state(ssl: *SSL) void;
 extern fn SSL_set_alpn_protos(ssl: *SSL, list: [*]const u8, length: c_uint) c_int;
@@ -37,6 +38,10 @@ extern fn SSL_SESSION_free(session: ?*Session) void;
 
 const file_pem = 1;
 const ctrl_set_server_name = 55;
+const ctrl_clear_mode = 78;
+const ctrl_set_min_version = 123;
+const mode_enable_partial_write = 1;
+const version_tls13 = 0x0304;
 const no_partial_wildcards = 0x4;
 const protocols = "\x08http/1.1";
 /// Forward-secret ciphers, as in Python's `ssl`. The list is broader than for clients, because
@@ -44,6 +49,10 @@ const protocols = "\x08http/1.1";
 const ciphers = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM";
 
 const name_bytes_max = 255;
+pub const certificate_bytes_max = 16384;
+
+/// The SHA-256 digest of a certificate.
+pub const Fingerprint = [32]u8;
 
 /// The result of a handshake step. A failure carries its reason, as a static string.
 pub const HandshakeResult = union(enum) { done, pending, failed: []const u8, untrusted: []const u8 };
@@ -67,7 +76,7 @@ pub const Client = struct {
     /// caller must check it.
     pub fn load(self: *Client, files: Files, name: ?[]const u8) error{Invalid}!void {
         if (name) |text| if (text.len == 0 or text.len > name_bytes_max) return error.Invalid;
-        const context = openssl.SSL_CTX_new(TLS_client_method()) orelse return error.Invalid;
+        const context = openssl.SSL_CTX_new(TLS_method()) orelse return error.Invalid;
         errdefer openssl.SSL_CTX_free(context);
         defer openssl.ERR_clear_error();
         if (!openssl.harden(context) or openssl.SSL_CTX_set_cipher_list(context, ciphers) != 1) return error.Invalid;
@@ -120,6 +129,19 @@ pub const Client = struct {
         return ssl;
     }
 
+    /// Create the TLS state for the server side of a connection between nodes, or return null on
+    /// failure. Sessions are not resumed, so every connection presents a certificate.
+    pub fn accept(self: *Client) ?*SSL {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        const ssl = openssl.SSL_new(self.context orelse return null) orelse return null;
+        openssl.SSL_set_verify(ssl, openssl.verify_peer | openssl.verify_fail_if_none, null);
+        _ = openssl.SSL_ctrl(ssl, ctrl_set_min_version, version_tls13, null);
+        _ = openssl.SSL_ctrl(ssl, ctrl_clear_mode, mode_enable_partial_write, null);
+        _ = SSL_set_num_tickets(ssl, 0);
+        return ssl;
+    }
+
     /// Save a connection's session for resumption. Call this from any thread after data has
     /// arrived, since tickets follow the handshake.
     pub fn remember(self: *Client, ssl: *SSL) void {
@@ -143,12 +165,19 @@ fn expect(ssl: *SSL, wanted: ?[*:0]const u8) bool {
     return openssl.SSL_ctrl(ssl, ctrl_set_server_name, 0, @constCast(name)) == 1 and SSL_set1_host(ssl, name) == 1;
 }
 
-/// Return the server's certificate in DER, or an empty slice if it does not fit into `buffer`.
+/// Return the other side's certificate in DER, or an empty slice if it does not fit into `buffer`.
 pub fn copyCertificate(ssl: *SSL, buffer: []u8) []const u8 {
     const certificate = SSL_get0_peer_certificate(ssl) orelse return "";
     if (i2d_X509(certificate, null) > buffer.len) return "";
     var cursor = buffer.ptr;
     return buffer[0..@intCast(@max(0, i2d_X509(certificate, &cursor)))];
+}
+
+pub fn fingerprint(ssl: *SSL) Fingerprint {
+    var buffer: [certificate_bytes_max]u8 = undefined;
+    var digest: Fingerprint = undefined;
+    std.crypto.hash.sha2.Sha256.hash(copyCertificate(ssl, &buffer), &digest, .{});
+    return digest;
 }
 
 /// Advance the handshake without blocking.

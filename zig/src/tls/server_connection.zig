@@ -68,15 +68,13 @@ pub const Channel = struct {
     /// Whether the client requests an ACME TLS-ALPN challenge response instead of HTTP.
     is_challenge: bool = false,
 
-    /// Create a channel for a socket. Returns null if there is no certificate or no memory.
-    pub fn create(thread_state: *ThreadState, descriptor: *Descriptor) ?*Channel {
-        const context = thread_state.credentials.findFirstContext() orelse return null;
-        const raw = sys.malloc(@sizeOf(Channel)) orelse return null;
-        const self: *Channel = @ptrCast(@alignCast(raw));
-        const ssl = openssl.SSL_new(context) orelse {
-            sys.free(raw);
+    /// Create a channel for a socket, and take ownership of `ssl`. Returns null if out of memory.
+    pub fn create(thread_state: *ThreadState, descriptor: *Descriptor, ssl: *openssl.SSL) ?*Channel {
+        const raw = sys.malloc(@sizeOf(Channel)) orelse {
+            openssl.SSL_free(ssl);
             return null;
         };
+        const self: *Channel = @ptrCast(@alignCast(raw));
         self.* = .{ .ssl = ssl, .thread_state = thread_state, .descriptor = descriptor };
         return self;
     }

@@ -1,7 +1,7 @@
 //! Nonblocking connection setup for origins and peers: TCP, Unix sockets and TLS.
 //!
 //! Python resolves names and publishes the addresses (neuro/upstream/pool.py). A dial depends on
-//! Python only if no address is known yet, or to verify the identity of a peer.
+//! Python only if no address is known yet, or to check a peer's new certificate.
 //!
 //! Source: RFC 8305 (Happy Eyeballs), also applied to addresses of one family.
 
@@ -10,6 +10,7 @@ const sys = @import("../sys.zig");
 const events = @import("../proxy/request_events.zig");
 const origin_tls = @import("../tls/origin_tls.zig");
 const fetch_of = @import("fetch.zig");
+const OriginSet = @import("origin_set.zig").OriginSet;
 const Connection = @import("connection.zig").Connection;
 const Fetch = fetch_of.Fetch;
 const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
@@ -25,7 +26,6 @@ const refresh_wait_ms = 250;
 const backlog_retry_ms = 10;
 /// Unsent upload bytes that the kernel accepts. By default, a slow origin would tie up megabytes.
 const unsent_bytes_max = 131072;
-const certificate_bytes_max = 16384;
 
 /// A sockaddr_in, sockaddr_in6 or sockaddr_un, padded with zeros to NC_ADDRESS_BYTES.
 pub const Address = [110]u8;
@@ -232,12 +232,20 @@ pub const Dial = struct {
         self.winner = index;
         if (index > 0) origin.addresses.prefer(&self.addresses[index]);
         if (origin.options.is_peer == 0) return self.takeWinner();
-        var buffer: [certificate_bytes_max]u8 = undefined;
-        const ssl = self.attempts[index].connection.?.transport.ssl;
-        try self.notifyPython(.verify, if (ssl) |one| origin_tls.copyCertificate(one, &buffer) else "");
+        const ssl = self.attempts[index].connection.?.transport.ssl orelse return self.takeWinner();
+        if (self.isKnownPeer(origin_tls.fingerprint(ssl))) return self.takeWinner();
+        var buffer: [origin_tls.certificate_bytes_max]u8 = undefined;
+        try self.notifyPython(.verify, origin_tls.copyCertificate(ssl, &buffer));
         self.state = .verifying;
         self.resume_ms = never;
         return .{ .pending = never };
+    }
+
+    /// Whether Python has already accepted this certificate for the peer that is being dialed.
+    fn isKnownPeer(self: *const Dial, fingerprint: origin_tls.Fingerprint) bool {
+        const cluster = self.fetch.fetches.loop.cluster;
+        const set: *const OriginSet = @ptrFromInt(cluster.findPeer(cluster.identify(fingerprint) orelse return false) orelse return false);
+        return set.members[0].origin == self.fetch.origin;
     }
 
     fn takeWinner(self: *Dial) Result {

@@ -34,10 +34,17 @@ pub const Cause = struct {
         .text = "The response headers of the origin server are too large to process",
     };
 
+    pub const head_timeout = timeout("http_response_timeout", "waiting for response headers");
+
+    /// Whether this node could not reach the origin, so that another one may.
+    pub fn isUnreachable(self: Cause) bool {
+        return std.mem.eql(u8, self.code, "upstream_unreachable") or std.mem.eql(u8, self.proxy_error, "connection_timeout");
+    }
+
     /// Return the cause of a failed fetch.
     pub fn of(fetch: *const Fetch) Cause {
         return switch (fetch.failure) {
-            .connect_failed => connectError(switch (@as(std.os.linux.E, @enumFromInt(fetch.errno))) {
+            .connect_failed => connectError(switch (@as(std.os.linux.E, @fromBackingInt(@intCast(fetch.errno)))) {
                 .CONNREFUSED => "connection_refused",
                 .HOSTUNREACH, .NETUNREACH => "destination_ip_unroutable",
                 // Only an origin with a host name limits the lifetime of its connections.
@@ -48,7 +55,7 @@ pub const Cause = struct {
             .tls_untrusted => connectError("tls_certificate_error"),
             .connect_timeout, .unacknowledged => timeout("connection_timeout", "connecting"),
             .send_timeout => timeout("connection_write_timeout", "sending the request"),
-            .head_timeout => timeout("http_response_timeout", "waiting for response headers"),
+            .head_timeout => head_timeout,
             .body_timeout => timeout("connection_read_timeout", "reading the response body"),
             .total_timeout => timeout("http_response_timeout", "total time limit"),
             .closed => .{ .code = "upstream_closed", .proxy_error = "connection_terminated" },

@@ -281,6 +281,13 @@ pub const Attempts = struct {
         return self.beginRetry(self.admitRetry(outcome, status, now_ms) orelse return null, now_ms);
     }
 
+    /// End the attempt with a failure that is not retried.
+    pub fn fail(self: *Attempts, now_ms: u64) void {
+        self.set.mutex.lock();
+        defer self.set.mutex.unlock();
+        self.record(.invalid, 0, now_ms);
+    }
+
     /// End the attempt without a result. Idempotent.
     pub fn cancel(self: *Attempts) void {
         self.is_open = false;

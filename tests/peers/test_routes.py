@@ -1,0 +1,146 @@
+"""How the engine applies a `PeerRoute`: owners, far peers, and relaying to an unreachable origin."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from neuro.config.sites.rules import ResponseHeaderRule
+from neuro.peers.topology import PeerRoute
+from tests.nodes.peer_cluster import PeerCluster, run_cluster
+from tests.peers.test_failures import make_site
+
+pytestmark = pytest.mark.usefixtures("patient_peers")
+FRESH = b"Cache-Control: max-age=600"
+
+
+async def test_copy_from_a_far_peer_is_stored_at_once(start_edge: Any, origin: Any) -> None:
+    origin.gives(b"/a", b"hello", FRESH)
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        cluster[1].set_route(PeerRoute((2,), far=frozenset({2})))
+        assert (await cluster[1].edge.get(b"/a")).cache_status.endswith(b"; stored; detail=peer-2")
+        assert [cluster[node].edge.service.stats()["slow_path"] for node in (1, 2)] == [0, 0]
+        assert [cluster[node].edge.service.stats()["requests"] for node in (1, 2)] == [1, 0]
+
+
+async def test_holder_that_is_slower_than_the_origin_is_skipped(
+    start_edge: Any, origin: Any
+) -> None:
+    origin.gives(b"/a", b"hello", FRESH)
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        cluster[1].set_route(PeerRoute((1,), far=frozenset({2}), slow=frozenset({2})))
+        cluster[1].control.metadata.set_holders(
+            b"/a", 2, size=5, content_hash=b"", expires_at=2**32 - 1
+        )
+        assert (await cluster[1].edge.get(b"/a")).body == b"hello"
+        assert not any(cluster[2].received.values())
+
+
+async def test_nodes_that_each_take_the_other_for_the_owner_forward_once(
+    start_edge: Any, origin: Any
+) -> None:
+    origin.gives(b"/a", b"hello", FRESH)
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        cluster[1].set_route(PeerRoute((2,)))
+        cluster[2].set_route(PeerRoute((1,)))
+        assert (await cluster[1].edge.get(b"/a")).body == b"hello"
+        assert not any(cluster[2].sent.values())
+
+
+@pytest.mark.parametrize("lifetime", [FRESH, b"Cache-Control: no-store"])
+async def test_origin_sees_the_client_and_delivery_rules_apply_once(
+    start_edge: Any, origin: Any, lifetime: bytes
+) -> None:
+    @origin.on(b"/a")
+    async def respond(request: Any) -> None:
+        names = (b"x-forwarded-for", b"x-forwarded-proto", b"neurocache-peer")
+        seen = b" ".join(request.get(name) or b"-" for name in names)
+        await request.respond(seen, lifetime, b"NeuroCache-Peer: failed")
+
+    site = make_site(response_headers=(ResponseHeaderRule(set=(("X-Node", "2"),)),))
+    options: dict[int, Any] = {1: {"trusted_proxies": ("127.0.0.1/32",)}, 2: {"rules": site}}
+    async with run_cluster(start_edge, origin.url, count=2, own_options=options) as cluster:
+        cluster[1].set_route(PeerRoute((2,)))
+        forged = b"NeuroCache-Peer: control 1 0 0 http 0 10.0.0.1"
+        reply = await cluster[1].edge.get(
+            b"/a", b"X-Forwarded-For: 2001:db8::7", b"X-Forwarded-Proto: https", forged
+        )
+        assert (reply.body, reply.get(b"x-node")) == (b"2001:db8::7 https -", None)
+        assert reply.cache_status == b"NeuroCache; fwd=uri-miss; fwd-status=200; detail=peer-2"
+
+
+@pytest.fixture(params=["known", "unknown"])
+async def isolated(
+    start_edge: Any, origin: Any, request: pytest.FixtureRequest
+) -> AsyncIterator[PeerCluster]:
+    """A cluster whose node 1 cannot reach the origin, before or after it has found that out."""
+    urls = {1: "http://127.0.0.1:1", 2: origin.url, 3: origin.url}
+    async with run_cluster(start_edge, urls.__getitem__) as cluster:
+        is_known = request.param == "known"
+        cluster[1].set_route(
+            PeerRoute((2,) if is_known else (1,), (2, 3), is_origin_unreachable=is_known)
+        )
+        yield cluster
+
+
+async def test_unshareable_requests_are_relayed(isolated: PeerCluster, origin: Any) -> None:
+    origin.gives(b"/a", b"hello", FRESH)
+    origin.gives(b"/private", b"mine", b"Cache-Control: private")
+    edge = isolated[1].edge
+    for lines in ((), (), (b"Authorization: Basic eDp5",)):
+        assert (await edge.get(b"/private", *lines)).body == b"mine"
+    assert (await edge.get(b"/a", b"Range: bytes=1-2")).body == b"el"
+
+
+@pytest.mark.parametrize("size", [10, 2_000_000])
+async def test_relayed_post_invalidates_both_nodes(
+    isolated: PeerCluster, origin: Any, size: int
+) -> None:
+    content = b"old"
+
+    @origin.on(b"/a")
+    async def respond(request: Any) -> None:
+        nonlocal content
+        if request.method == b"POST":
+            content = b"%d" % len(await request.reader.readexactly(size))
+        await request.respond(content, FRESH)
+
+    edge = isolated[1].edge
+    for _ in range(2):
+        assert (await edge.get(b"/a")).body == b"old"
+    with contextlib.closing(await edge.connect()) as client:
+        client.send(b"POST", b"/a", b"Content-Length: %d" % size)
+        client.writer.write(bytes(size))
+        assert (await client.read()).status == 200
+    assert (await edge.get(b"/a")).body == b"%d" % size
+
+
+async def test_relayed_post_is_never_sent_twice(isolated: PeerCluster, origin: Any) -> None:
+    @origin.on(b"/pay")
+    async def respond(request: Any) -> None:
+        request.cut()
+
+    with contextlib.closing(await isolated[1].edge.connect()) as client:
+        client.send(b"POST", b"/pay", b"Content-Length: 0")
+        assert (await client.read()).status == 502
+    assert origin.counts[b"/pay"] == 1
+
+
+async def test_websocket_is_relayed(isolated: PeerCluster, origin: Any) -> None:
+    upgrade = (b"Connection: Upgrade", b"Upgrade: websocket")
+
+    @origin.on(b"/socket")
+    async def respond(request: Any) -> None:
+        await request.send(b"\r\n".join((b"HTTP/1.1 101 Switching Protocols", *upgrade, b"\r\n")))
+        await request.send((await request.reader.readexactly(4)).upper())
+
+    with contextlib.closing(await isolated[1].edge.connect()) as client:
+        client.send(b"GET", b"/socket", *upgrade)
+        async with asyncio.timeout(30):
+            assert (await client.reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
+            client.writer.write(b"ping")
+            assert await client.reader.readexactly(4) == b"PING"

@@ -1,0 +1,86 @@
+//! The exceptions that apply to a miss whose request comes from a peer. It continues
+//! proxy/peer_requests.zig.
+
+const std = @import("std");
+const sys = @import("../../sys.zig");
+const types = @import("../../shared/abi_types.zig");
+const protocol = @import("../../http/peer_protocol.zig");
+const peer_requests = @import("../../proxy/peer_requests.zig");
+const request = @import("request.zig");
+const Context = @import("../miss.zig").Context;
+const Miss = @import("../miss.zig").Miss;
+
+/// A request that waits this long gets a 102, so that its sender does not take this node for dead.
+const heartbeat_after_ms = 200;
+
+/// Set up a new miss for the request of its exchange.
+pub fn init(miss: *Miss) void {
+    miss.from_peer = (miss.exchange orelse return).from_peer;
+    const operation = miss.from_peer.operation orelse return;
+    // A sender that can reach the origin has a queue of its own. Any other one queues here.
+    miss.admission.is_from_peer = operation == .fetch;
+    if (operation != .fetch) miss.collapsing.result = .fetch_separately;
+}
+
+/// Whether the sender has other rules for the site, or has derived another cache key.
+pub fn disagrees(miss: *const Miss) bool {
+    return !miss.from_peer.mayHit(miss.snapshot.settings, miss.primaryKey());
+}
+
+/// Decline the request if this node must not fetch what its cache lacks, and return whether it did.
+pub fn declineIfCacheOnly(miss: *Miss) error{OutOfMemory}!bool {
+    const is_cache_only = (miss.from_peer.operation orelse return false) == .lookup or request.routeOf(miss).is_origin_unreachable;
+    if (is_cache_only) try decline(miss);
+    return is_cache_only;
+}
+
+/// Send the peer to its next source, and finish.
+pub fn decline(miss: *Miss) error{OutOfMemory}!void {
+    miss.finish();
+    try sendDeclined(miss);
+}
+
+fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
+    const command = try miss.command(.respond, "");
+    command.response = std.mem.zeroInit(types.Response, .{ .status = peer_requests.declined_status, .outcome = types.Outcome.err });
+    setResult(miss, .declined);
+    miss.execute(command);
+}
+
+/// Set the result that the response will state, if it goes to a peer.
+pub fn setResult(miss: *const Miss, result: protocol.Result) void {
+    if (miss.isForPeer() and miss.hasClient()) miss.exchange.?.from_peer.result = result;
+}
+
+/// Record that the response comes from the origin or from the cache.
+pub fn recordResponse(miss: *const Miss) void {
+    if (!miss.isForPeer()) return;
+    const is_uncacheable = miss.uses_cache and miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) > 0;
+    setResult(miss, if (is_uncacheable) .uncacheable else .plain);
+}
+
+/// Send the heartbeats that are due, and decline the requests for which this node cannot connect to the
+/// origin. Their fetches continue without a client, to find out whether the origin is down.
+pub fn checkWaiting(context: *Context) void {
+    const loop = &context.worker.loop;
+    var next = if (loop.cluster.own != 0) context.all.first else null;
+    while (next) |node| : (next = node.next) {
+        const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
+        if (!miss.isForPeer() or !miss.hasClient() or miss.exchange.?.state != .dispatched) continue;
+        if (miss.from_peer.operation != .relay and isStuckConnecting(miss)) {
+            sendDeclined(miss) catch {};
+        } else if (!miss.from_peer.has_sent_heartbeat and loop.now_us >= miss.exchange.?.account.started_us + heartbeat_after_ms * std.time.us_per_ms) {
+            const command = miss.command(.inform, "") catch continue;
+            command.status = 102;
+            miss.from_peer.has_sent_heartbeat = true;
+            miss.execute(command);
+        }
+    }
+}
+
+fn isStuckConnecting(miss: *const Miss) bool {
+    const fetch = miss.fetch orelse return false;
+    const loop = miss.loop();
+    if (miss.stage != .fetching or fetch.received_bytes > 0 or (loop.now_us -| fetch.started_us) / std.time.us_per_ms < loop.cluster.rules.connect_timeout_ms) return false;
+    return if (fetch.connection) |connection| sys.isRetransmitting(connection.transport.fd) else fetch.phase == .dialing;
+}

@@ -1,0 +1,130 @@
+//! Chooses the peers that a miss tries, in order, before or instead of the origin.
+//!
+//! Rendezvous hashing assigns each key to an owner, which fetches it for the other nodes. The object
+//! directory also lists holders of large and popular objects. A request is never forwarded twice: a
+//! holder serves only from its cache, and an owner queries only holders.
+
+const std = @import("std");
+const cluster = @import("../../shared/cluster.zig");
+const NodeId = cluster.NodeId;
+const Operation = @import("../../http/peer_protocol.zig").Operation;
+
+/// Each lookup adds a round trip before the origin is contacted.
+const lookups_max = 2;
+const fallbacks_max = 2;
+
+pub const Source = struct { node: NodeId, operation: Operation };
+
+/// A key's entry in the object directory, as neuro/peers/service.py sends it.
+pub const Listing = struct {
+    /// The peers that have a fresh copy.
+    holders: []const NodeId = &.{},
+    size_bytes: u64 = 0,
+    expires_s: u64 = 0,
+    sha256: []const u8 = "",
+};
+
+pub const Input = struct {
+    key: []const u8,
+    own: NodeId,
+    route: *const cluster.Route,
+    holders: []const NodeId = &.{},
+    /// The peer for which this node fetches, or 0.
+    requester: NodeId = 0,
+    may_fetch: bool = true,
+    /// Whether this node has joined so recently that its keys are still at the nodes next in rank.
+    is_new: bool = false,
+    /// Whether to query even the holders that are farther away than the origin.
+    accepts_slow: bool = false,
+};
+
+pub const Sources = struct {
+    items: [lookups_max + fallbacks_max]Source = undefined,
+    count: u8 = 0,
+    taken_count: u8 = 0,
+    is_owner: bool = false,
+    are_previous_owners: bool = false,
+
+    pub fn choose(input: *const Input) Sources {
+        const owner = findBest(input.key, input.route.owners, &.{}) orelse input.own;
+        var self = Sources{ .is_owner = owner == input.own or input.requester != 0 };
+        if (self.is_owner) {
+            self.addLookups(input, input.holders, 0, lookups_max);
+            self.are_previous_owners = self.count == 0 and input.is_new;
+            if (self.are_previous_owners) self.addLookups(input, input.route.owners, 0, lookups_max);
+            return self;
+        }
+        self.addLookups(input, input.holders, owner, 1);
+        self.add(owner, if (input.may_fetch) .fetch else .lookup);
+        if (contains(input.holders, owner)) std.mem.reverse(Source, self.items[0..self.count]);
+        return self;
+    }
+
+    pub fn addFallbacks(self: *Sources, route: *const cluster.Route, operation: Operation) void {
+        for (route.fallbacks[0..@min(route.fallbacks.len, fallbacks_max)]) |node| self.add(node, operation);
+    }
+
+    pub fn next(self: *Sources) ?Source {
+        if (self.taken_count == self.count) return null;
+        defer self.taken_count += 1;
+        return self.items[self.taken_count];
+    }
+
+    fn add(self: *Sources, node: NodeId, operation: Operation) void {
+        self.items[self.count] = .{ .node = node, .operation = operation };
+        self.count += 1;
+    }
+
+    /// Add the highest ranked candidates, the near ones first.
+    fn addLookups(self: *Sources, input: *const Input, candidates: []const NodeId, excluded: NodeId, count: usize) void {
+        var added: [lookups_max]NodeId = @splat(0);
+        const others = [_]NodeId{ input.own, input.requester, excluded };
+        for (added[0..count]) |*node| {
+            node.* = findBest(input.key, candidates, &.{ &others, &added, input.route.far }) orelse
+                findBest(input.key, candidates, &.{ &others, &added, if (input.accepts_slow) &.{} else input.route.slow }) orelse return;
+            self.add(node.*, .lookup);
+        }
+    }
+};
+
+pub fn contains(nodes: []const NodeId, node: NodeId) bool {
+    return std.mem.indexOfScalar(NodeId, nodes, node) != null;
+}
+
+/// Return the candidate with the highest score that is in none of the `excluded` lists.
+fn findBest(key: []const u8, candidates: []const NodeId, excluded: []const []const NodeId) ?NodeId {
+    var best: ?NodeId = null;
+    var best_score: u64 = 0;
+    candidates: for (candidates) |node| {
+        for (excluded) |nodes| if (contains(nodes, node)) continue :candidates;
+        const score = if (candidates.len == 1) 0 else scoreOf(node, key);
+        if (score >= best_score) best, best_score = .{ node, score };
+    }
+    return best;
+}
+
+/// Mirrors `rank_nodes` in neuro/cache/rendezvous_hash.py.
+fn scoreOf(node: NodeId, key: []const u8) u64 {
+    var name: ["65535".len]u8 = undefined;
+    var digest: [8]u8 = undefined;
+    std.crypto.hash.blake2.Blake2b(64).hash(key, &digest, .{ .key = std.fmt.bufPrint(&name, "{d}", .{node}) catch unreachable });
+    return std.mem.readInt(u64, &digest, .big);
+}
+
+fn expectSources(input: Input, expected: []const Source) !void {
+    const sources = Sources.choose(&input);
+    try std.testing.expectEqualSlices(Source, expected, sources.items[0..sources.count]);
+}
+
+test "peer sources are a holder and the owner, and a request is never forwarded twice" {
+    const route = cluster.Route{ .owners = &.{2}, .far = &.{ 4, 5 }, .slow = &.{5} };
+    const owner = Source{ .node = 2, .operation = .fetch };
+    const near = Source{ .node = 3, .operation = .lookup };
+    const far = Source{ .node = 4, .operation = .lookup };
+    try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 1, 5 } }, &.{owner});
+    try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 3, 4 } }, &.{ near, owner });
+    try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 2, 3 } }, &.{ owner, near });
+    try expectSources(.{ .key = "k", .own = 2, .route = &route, .holders = &.{ 3, 4, 5 } }, &.{ near, far });
+    try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 3, 4 }, .requester = 3 }, &.{far});
+    try expectSources(.{ .key = "k", .own = 1, .route = &.{} }, &.{});
+}

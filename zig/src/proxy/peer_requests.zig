@@ -1,0 +1,145 @@
+//! The differences between a peer's request and a client's, on the way in and out.
+//!
+//! The sender has already applied rate limits, logs the request and adds the site's delivery headers,
+//! so none of that happens here. fetch/peers/serving.zig continues for requests that miss.
+
+const std = @import("std");
+const types = @import("../shared/abi_types.zig");
+const scan = @import("../http/char_scan.zig");
+const protocol = @import("../http/peer_protocol.zig");
+const date_rebase = @import("date_rebase.zig");
+const head_writer = @import("head_writer.zig");
+const synthetic = @import("synthetic.zig");
+const Address = @import("../net/remote_address.zig").Address;
+const Exchange = @import("exchange.zig").Exchange;
+const FetchSettings = @import("../rules/fetch_settings.zig").FetchSettings;
+const LoopContext = @import("event_loop_context.zig").LoopContext;
+const Object = @import("../arena/object_layout.zig").Object;
+const Request = @import("../http/request_semantics.zig").Request;
+const SliceLayout = @import("../slab/slice_layout.zig").Layout;
+
+const base64 = std.base64.standard.Encoder;
+
+/// The status of a declined request, as for `only-if-cached` (RFC 9111 section 5.2.1.7).
+pub const declined_status = 504;
+/// The `Exchange.row` of a peer's request, which belongs in no statistics about clients.
+pub const row = std.math.maxInt(u16);
+/// An object with more bytes of headers and metadata is sent as a plain response.
+const entry_head_bytes_max = 32768;
+
+/// The state of an exchange on the peer port.
+pub const State = struct {
+    /// Null for a client's request.
+    operation: ?protocol.Operation = null,
+    result: protocol.Result = .declined,
+    has_sent_heartbeat: bool = false,
+    node: u16 = 0,
+    digest: u64 = 0,
+
+    /// Return the rules that do not apply; see `Tag` in neuro/rules/compiler.py. The sender has admitted
+    /// the client, and a cacheable request matched no client-specific rule there.
+    pub fn skippedTags(self: *const State) u8 {
+        const access, const client_specific = .{ 1, 2 };
+        return if ((self.operation orelse return 0) == .relay) access else access | client_specific;
+    }
+
+    /// Whether the request may be served from the cache under this key and these settings.
+    pub fn mayHit(self: *const State, settings: ?*const FetchSettings, key: []const u8) bool {
+        if ((self.operation orelse return true) == .object) return true;
+        return self.digest == protocol.digest((settings orelse return false).rules_digest, key);
+    }
+};
+
+/// Take the client's identity from the peer header. Returns false if the request has been rejected.
+pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
+    exchange.from_peer = .{};
+    exchange.row = row;
+    const header = readHeader(exchange, request) orelse return reject(loop, exchange);
+    exchange.client = .at(Address.parse(header.client_address) orelse return reject(loop, exchange), loop.slab);
+    exchange.is_relayed = header.is_relayed;
+    request.scheme = header.scheme;
+    // This node may still have a response that the sender has purged.
+    if (header.purge_position > loop.shared.cluster.applied_position.load(.seq_cst)) {
+        decline(loop, exchange, request);
+        return false;
+    }
+    request.is_object_api = header.operation == .object or header.operation == .control;
+    exchange.from_peer = .{ .operation = header.operation, .node = header.node, .digest = header.digest, .result = if (request.is_object_api) .plain else .declined };
+    return true;
+}
+
+fn readHeader(exchange: *const Exchange, request: *const Request) ?protocol.Request {
+    const head = &request.head;
+    const header = for (head.headers) |line| {
+        if (scan.equalsIgnoringCase(line.name(head.bytes), protocol.lowercase_name)) break protocol.parse(protocol.Request, line.value(head.bytes)) orelse return null;
+    } else return null;
+    if (header.node == 0 or (exchange.peer.node != 0 and exchange.peer.node != header.node)) return null;
+    const is_read = request.method == .get or (request.method == .head and header.operation == .object);
+    return if (header.operation == .relay or (is_read and !request.hasBody() and !request.is_upgrade)) header else null;
+}
+
+fn reject(loop: *LoopContext, exchange: *Exchange) bool {
+    synthetic.reject(loop, exchange, 400);
+    return false;
+}
+
+/// Respond that the sender must try another source.
+fn decline(loop: *LoopContext, exchange: *Exchange, request: *const Request) void {
+    synthetic.discardBody(exchange, request);
+    var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, head_writer.overhead_bytes_max) };
+    writer.statusLine(declined_status);
+    writer.contentLength(0);
+    writer.endHeadFor(loop, exchange);
+    loop.commit(writer.length);
+    loop.addToBatch(&.{ .status = declined_status }, .nothing, exchange.takeRow());
+}
+
+/// Write the peer header of a response other than an entry. It is the last header with its name, so
+/// an origin cannot forge it.
+pub fn writeResult(loop: *const LoopContext, exchange: *const Exchange, writer: *head_writer.Writer) void {
+    const state = &exchange.from_peer;
+    if (state.operation != .control) loop.shared.cluster.count(if (state.result == .declined) .received_miss else .received_plain, 1);
+    writer.text(protocol.header_name ++ ": ");
+    writer.text(@tagName(state.result));
+    writer.text("\r\n");
+}
+
+/// If a peer can store a copy of the object, write the response head that allows it, and return true.
+/// `status` and `length` are those of the response.
+pub fn writeEntryHead(loop: *LoopContext, exchange: *Exchange, object: *Object, status: u16, length: u64, is_chunked: bool) bool {
+    const operation = exchange.from_peer.operation orelse return false;
+    exchange.from_peer.result = .plain;
+    const headers = object.headers();
+    const head_bytes = headers.len + base64.calcSize(object.meta().len);
+    const is_whole = status == object.status() and status != 206 and object.born() != 0 and SliceLayout.of(object) == null;
+    if (!operation.wantsEntry() or !is_whole or head_bytes > entry_head_bytes_max) return false;
+
+    const is_complete = object.state() == .live;
+    var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, head_bytes + head_writer.overhead_bytes_max) };
+    writer.statusLine(status);
+    if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");
+    if (length != types.length_unknown and status != 204) writer.contentLength(length);
+    const start = writer.length;
+    writer.text(headers);
+    if (is_complete and object.bodyLength() > date_rebase.moved_body_bytes) date_rebase.move(writer.buffer[start..writer.length], object.born(), object.born());
+    writer.text(protocol.header_name ++ ": entry");
+    var words = std.Io.Writer.fixed(writer.buffer[writer.length..]);
+    protocol.write(protocol.Entry{
+        .now_s = std.math.lossyCast(u32, loop.wall_s),
+        .born_s = object.born(),
+        .expires_s = object.expires(),
+        .stale_while_revalidate_s = object.staleWhileRevalidate(),
+        .stale_if_error_s = object.staleIfError(),
+        .flags = object.flags(),
+        .checksum = if (is_complete) object.body_crc32c else null,
+        .metadata = "", // Encoded in place below.
+    }, &words) catch unreachable;
+    writer.length += words.end;
+    writer.length += base64.encode(writer.buffer[writer.length..], object.meta()).len;
+    writer.text("\r\n");
+    writer.endHead(exchange.disposition);
+    loop.commit(writer.length);
+    loop.shared.cluster.count(.received_entry, 1);
+    if (length != types.length_unknown) loop.shared.cluster.count(.received_entry_bytes, length);
+    return true;
+}

@@ -1,0 +1,195 @@
+//! What the engine knows about the other nodes: the table that neuro/peers/service.py publishes, and
+//! the state that all threads update.
+
+const std = @import("std");
+const Atomic = std.atomic.Value;
+const binary = @import("binary_reader.zig");
+const Credentials = @import("../tls/origin_tls.zig").Client;
+const Fingerprint = @import("../tls/origin_tls.zig").Fingerprint;
+
+pub const NodeId = u16;
+
+/// Mirrors `PeerRoute` in neuro/peers/topology.py, which documents the members.
+pub const Route = struct {
+    owners: []const NodeId = &.{},
+    fallbacks: []const NodeId = &.{},
+    far: []const NodeId = &.{},
+    slow: []const NodeId = &.{},
+    is_origin_unreachable: bool = false,
+};
+
+/// Mirrors `SharingRules` in neuro/peers/settings.py, which documents the members.
+pub const Rules = struct {
+    copy_bytes_max: u64,
+    popular_bytes_max: u64,
+    copy_after: u8,
+    popular_after: u8,
+    directory_timeout_ms: u32,
+    connect_timeout_ms: u32,
+    lookup_timeout_ms: u32,
+    silent_timeout_ms: u32,
+    fetch_timeout_ms: u32,
+};
+
+/// Routes for sites with the regional and with the cluster-wide peer scope.
+const Routes = [2]Route;
+const Exception = struct { origin_set: usize, routes: Routes };
+
+pub const View = struct {
+    own: NodeId = 0,
+    uses_tls: bool = false,
+    rules: Rules = std.mem.zeroes(Rules),
+    /// The live peers. Each has an `OriginSet` with one member, which lives as long as the engine.
+    peers: []const struct { node: NodeId, origin_set: usize } = &.{},
+    /// The certificates that Python has checked. Node 0 means rejected.
+    certificates: []const struct { fingerprint: Fingerprint, node: NodeId } = &.{},
+    routes: Routes = @splat(.{}),
+    /// The origins that have other routes, sorted.
+    exceptions: []const Exception = &.{},
+
+    pub fn findPeer(self: *const View, node: NodeId) ?usize {
+        for (self.peers) |peer| if (peer.node == node) return peer.origin_set;
+        return null;
+    }
+
+    /// Return the node of a certificate, 0 if it is rejected, or null if it has not been checked.
+    pub fn identify(self: *const View, fingerprint: Fingerprint) ?NodeId {
+        for (self.certificates) |*known| if (std.mem.eql(u8, &known.fingerprint, &fingerprint)) return known.node;
+        return null;
+    }
+
+    pub fn findRoute(self: *const View, origin_set: usize, is_cluster_wide: bool) *const Route {
+        const index = std.sort.binarySearch(Exception, self.exceptions, origin_set, compare);
+        const routes = if (index) |found| &self.exceptions[found].routes else &self.routes;
+        return &routes[@intFromBool(is_cluster_wide)];
+    }
+
+    fn compare(origin_set: usize, exception: Exception) std.math.Order {
+        return std.math.order(origin_set, exception.origin_set);
+    }
+};
+
+/// A `View` for shared/rcu.zig. It is valid for one event loop iteration.
+pub const Table = struct {
+    arena: std.heap.ArenaAllocator,
+    view: View = .{},
+    generation: u64 = 0,
+    next: ?*Table = null,
+
+    /// Deserialize a table. Empty `bytes` describe a standalone node.
+    pub fn create(bytes: []const u8) binary.Error!*Table {
+        const self = try std.heap.c_allocator.create(Table);
+        self.* = .{ .arena = .init(std.heap.c_allocator) };
+        errdefer self.destroy();
+        var reader = binary.Reader{ .bytes = bytes };
+        if (bytes.len > 0) self.view = try reader.value(View, self.arena.allocator());
+        return if (reader.isAtEnd()) self else error.Invalid;
+    }
+
+    pub fn destroy(self: *Table) void {
+        self.arena.deinit();
+        std.heap.c_allocator.destroy(self);
+    }
+};
+
+/// Python reads these by name. "Sent" and "received" refer to requests.
+pub const Counter = enum {
+    sent_entry,
+    sent_plain,
+    sent_miss,
+    sent_failed,
+    sent_wrong,
+    sent_skipped,
+    sent_entry_bytes,
+    received_entry,
+    received_plain,
+    received_miss,
+    received_entry_bytes,
+    connections_opened,
+    connections_closed,
+};
+
+/// The value of `State.known_position` while this node has not caught up with the purge log.
+pub const position_unknown = std.math.maxInt(u64);
+
+pub const State = struct {
+    /// The newest purge that this node has applied, and the newest that it knows of.
+    applied_position: Atomic(u64) = .init(0),
+    known_position: Atomic(u64) = .init(position_unknown),
+    credentials: Credentials = .{},
+    previous_owners: PreviousOwners = .{},
+    popularity: Popularity = .{},
+    counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),
+
+    pub fn read(self: *State, name: []const u8) ?u64 {
+        return self.counters.getPtr(std.meta.stringToEnum(Counter, name) orelse return null).load(.monotonic);
+    }
+
+    pub fn count(self: *State, counter: Counter, amount: u64) void {
+        _ = self.counters.getPtr(counter).fetchAdd(amount, .monotonic);
+    }
+};
+
+/// Decides how long a node that has joined looks for its keys at the nodes that owned them before.
+const PreviousOwners = struct {
+    /// After this many consecutive misses, fewer than 1 in 50 objects remain to be found.
+    const misses_max = 256;
+    const duration_ms_max = 600_000;
+
+    miss_count: Atomic(u32) = .init(0),
+    until_ms: Atomic(u64) = .init(0),
+
+    pub fn begin(self: *PreviousOwners, now_ms: u64) void {
+        self.miss_count.store(0, .monotonic);
+        self.until_ms.store(now_ms + duration_ms_max, .monotonic);
+    }
+
+    pub fn record(self: *PreviousOwners, is_found: bool) void {
+        if (is_found) self.miss_count.store(0, .monotonic) else _ = self.miss_count.fetchAdd(1, .monotonic);
+    }
+
+    pub fn areQueried(self: *const PreviousOwners, now_ms: u64) bool {
+        return now_ms < self.until_ms.load(.monotonic) and self.miss_count.load(.monotonic) < misses_max;
+    }
+};
+
+/// Count-min sketch of recent requests by key hash, with conservative updates. Each request also halves
+/// one column, so that the past fades. Concurrent updates may be lost.
+///
+/// Source: Einziger, Friedman and Manes, "TinyLFU", ACM TOS 13 (2017).
+const Popularity = struct {
+    rows: [4][1 << 16]Atomic(u8) = @splat(@splat(.init(0))),
+    next_aged: Atomic(u16) = .init(0),
+
+    /// Count a request, and return the estimate for its key.
+    pub fn increment(self: *Popularity, hash: u64) u8 {
+        const columns: [4]u16 = @bitCast(hash);
+        const aged = self.next_aged.fetchAdd(1, .monotonic);
+        var estimate: u8 = std.math.maxInt(u8);
+        for (&self.rows, columns) |*row, column| estimate = @min(estimate, row[column].load(.monotonic) +| 1);
+        for (&self.rows, columns) |*row, column| {
+            row[aged].store(row[aged].load(.monotonic) / 2, .monotonic);
+            row[column].store(@max(estimate, row[column].load(.monotonic)), .monotonic);
+        }
+        return estimate;
+    }
+};
+
+test "previous owners are queried while they help, for a limited time" {
+    var previous = PreviousOwners{};
+    try std.testing.expect(!previous.areQueried(0));
+    previous.begin(0);
+    for (1..PreviousOwners.misses_max) |_| previous.record(false);
+    previous.record(true);
+    for (1..PreviousOwners.misses_max) |_| previous.record(false);
+    try std.testing.expect(previous.areQueried(1) and !previous.areQueried(PreviousOwners.duration_ms_max));
+    previous.record(false);
+    try std.testing.expect(!previous.areQueried(1));
+}
+
+test "popularity counts saturate and fade" {
+    var popularity = Popularity{};
+    for (1..300) |count| try std.testing.expectEqual(@min(count, 255), popularity.increment(0x1111_2222_3333_4444));
+    for (0..1 << 16) |_| _ = popularity.increment(0);
+    try std.testing.expectEqual(128, popularity.increment(0x1111_2222_3333_4444));
+}
