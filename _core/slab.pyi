@@ -283,23 +283,6 @@ class Simulator:
     ) -> list[list[dict[str, int]]]:
         """Replay uint64 arrays of requests; return each cache's cumulative stats per window."""
 
-@final
-class Encoder:
-    """A streaming compressor for `gzip`, `br` or `zstd`. Each method releases the GIL.
-
-    Raises:
-        InvalidArgument: The coding is unknown.
-        WrongState: A method is called after `finish`, or during another call.
-    """
-
-    def __init__(self, coding: bytes, size_hint: int | None = None) -> None: ...
-    def encode(self, data: bytes) -> bytes:
-        """Compress `data`, and return the output that is ready."""
-    def flush(self) -> bytes:
-        """Return the output that a decoder needs to reproduce all input so far."""
-    def finish(self, data: bytes = b"") -> bytes:
-        """Compress the last input, return the remaining output and free the encoder's memory."""
-
 class CompiledSite:
     def __init__(self, encoded: bytes) -> None: ...
     @property

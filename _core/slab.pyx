@@ -416,7 +416,6 @@ cdef class Slab:
 
 
 include "parts/site_rules.pxi"
-include "parts/encoder.pxi"
 include "parts/slab_objects.pxi"
 include "parts/slab_eviction_policy.pxi"
 

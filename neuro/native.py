@@ -89,7 +89,6 @@ if TYPE_CHECKING:
         TIME_NEVER,
         VARIANTS,
         CompiledSite,
-        Encoder,
         Fill,
         Object,
         Simulator,
@@ -126,7 +125,6 @@ _MODULE_OF_NAME = {
     "neuro._core.slab": (
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NEEDS_PYTHON PAGE_BYTES PREFETCHED "
         "TIME_NEVER VARIANTS POLICIES Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
-        "Encoder "
         "CompiledSite remove_dot_segments "
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_length slice_nonce"

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from neuro.config.sites.bucket import BucketConfig
     from neuro.engine.cache_locks import CacheLocks
     from neuro.explain.cache_inspector import CacheInspector, LookupResult
+    from neuro.overload.admission_registry import AdmissionRegistry
     from neuro.proxy.cache_decision_log import Decision, DecisionLog
     from neuro.proxy.site import Site
     from neuro.proxy.site_table import SiteTable
@@ -68,6 +69,7 @@ class Explainer:
     def __init__(
         self,
         get_sites: Callable[[], SiteTable],
+        overload: AdmissionRegistry,
         cache: CacheInspector,
         decisions: DecisionLog,
         purges: PurgeHistory,
@@ -75,6 +77,7 @@ class Explainer:
         clock: Clock,
     ) -> None:
         self._get_sites = get_sites
+        self._overload = overload
         self._cache = cache
         self._decisions = decisions
         self._purges = purges
@@ -144,7 +147,13 @@ class Explainer:
             | {"variants": self._list_variants(request, found, now_s)}
             | {"freshness": _describe_freshness(site, found, now_s)}
             | {"decision": decision}
-            | {"overload": site.line.explain(info, query.headers, urls) if needs_origin else None}
+            | {
+                "overload": self._overload.get_classifier(site.rules).explain(
+                    info, query.headers, urls
+                )
+                if needs_origin
+                else None
+            }
             | {"request_headers": [[_text(name), _text(value)] for name, value in query.headers]}
             | {"advice": self._suggest(info, request, found)}
             | self._describe_state(request, found)

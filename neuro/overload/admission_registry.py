@@ -13,6 +13,7 @@ import math
 from dataclasses import asdict
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
 
 from neuro.overload.admission import AdmissionController
 from neuro.overload.client_history import ClientHistory
@@ -48,6 +49,7 @@ class AdmissionRegistry:
         self.clients = ClientHistory(hash_key, clock)
         self._bots = BotVerifier(clock)
         self._controllers: dict[str, AdmissionController] = {}
+        self._classifiers: WeakKeyDictionary[SiteRules, PriorityClassifier] = WeakKeyDictionary()
         self._modes: dict[str, str] = {}  # Only origins that a site currently uses.
         self._overloaded: set[str] = set()
         self._saved: dict[str, list[float]] = {}
@@ -69,13 +71,17 @@ class AdmissionRegistry:
         """Return the URLs of the origins that are overloaded."""
         return {url for url, each in self._controllers.items() if each.limiter.is_overloaded}
 
-    def make_site(self, rules: SiteRules, urls: Sequence[str]) -> PriorityClassifier:
+    def add_site(self, rules: SiteRules, urls: Sequence[str]) -> None:
         """Create the request classifier for a site, and register the site's origin URLs."""
         for url in urls:
             self._set_mode(url, _choose_mode(rules, self._modes.get(url)))
-        return PriorityClassifier(
+        self._classifiers[rules] = PriorityClassifier(
             rules, [self.get_controller(url) for url in urls], self.clients, self._bots
         )
+
+    def get_classifier(self, rules: SiteRules) -> PriorityClassifier:
+        """Return the request classifier of a site that has been added."""
+        return self._classifiers[rules]
 
     def install(self, sites: Iterable[tuple[SiteRules, Iterable[str]]]) -> None:
         """Update the origins' admission controllers to match a new configuration.

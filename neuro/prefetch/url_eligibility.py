@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cache.key import primary_of
 from neuro.cache.sensitive_urls import find_secret
 from neuro.http.headers import Headers
+from neuro.prefetch.content_decoding import decode_start
 from neuro.prefetch.predictors.online_predictor import CLIENTS_MIN
 from neuro.prefetch.predictors.sequential_prefetch import SequencePredictor, read_manifest
 from neuro.prefetch.predictors.subresource_extraction import (
@@ -22,7 +23,6 @@ from neuro.prefetch.predictors.subresource_extraction import (
     find_next,
     find_subresources,
 )
-from neuro.rules.compress import decode_start
 from neuro.storage.async_slab_io import is_resident
 
 if TYPE_CHECKING:

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from neuro.cache import SharedCachePolicy
     from neuro.engine.internal_request_info import AnyRequest
     from neuro.http.headers import Headers
-    from neuro.overload.priority_classifier import PriorityClassifier
     from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.proxy.site_origins import SiteOrigins
     from neuro.rules.site_rules import SiteRules
@@ -26,7 +25,6 @@ class Site:
     policy: SharedCachePolicy
     origins: SiteOrigins
     decisions: DecisionLog
-    line: PriorityClassifier
     has_staleness_budget: bool
     cdn_id: bytes
     """This node's name in Via and CDN-Loop."""

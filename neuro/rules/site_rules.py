@@ -1,33 +1,19 @@
-"""A site's compiled rules, and their application to the origin requests that Python makes.
+"""A site's compiled rules.
 
-The engine has already admitted these requests. The rules are implemented in zig/src/rules/origin;
-this module compiles their settings and wraps those functions.
+The rules are implemented in zig/src/rules. This module compiles their settings, and evaluates them
+for `ctl explain`, rollouts and prefetching.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, cast
 
-from neuro.cache import (
-    Freshen,
-    OriginResponse,
-    SlicePlan,
-    StorePlan,
-    StreamOnly,
-    Write,
-    plan_response,
-)
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.http.caching.vary import add_vary
 from neuro.http.proxying.cookie_header_wildcards import NamePatterns
 from neuro.http.proxying.ignored_cookies import IgnoredCookies
 from neuro.http.proxying.implicit_vary import GROUPS
-from neuro.record_decorator import record
 from neuro.rules.application_tags import make_all_tag, make_overflow_tag
 from neuro.rules.compiler import Tag, compile_rules
-from neuro.rules.compress import make_encoder
-from neuro.rules.response_transform import BodySource, EncodedResponse, ReplacedResponse
 from neuro.rules.rule_table import (
     Decision,
     OriginSettings,
@@ -37,19 +23,8 @@ from neuro.rules.rule_table import (
 )
 
 if TYPE_CHECKING:
-    from neuro.cache import (
-        CacheRequest,
-        Fetch,
-        PassThrough,
-        ResponsePlan,
-        Revalidate,
-        SharedCachePolicy,
-        StoredResponse,
-    )
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.internal_request_info import AnyRequest
-    from neuro.http.headers import Headers
-    from neuro.native import RequestEvent
 
 # The bits of `Flag` in zig/src/rules/site_table.zig.
 _X_CACHE: Final = 64
@@ -62,89 +37,8 @@ _NO_IMPLICIT_VARY: Final = {
 }
 
 
-class ResponseHeaders(NamedTuple):
-    """The headers of a response for its client, and those that the caching rules evaluate."""
-
-    for_client: Headers
-    evaluated: Headers
-
-
-@record(frozen=True, slots=True)
-class Shaped:
-    """An origin's response after the site's rules."""
-
-    response: BodySource
-    headers: ResponseHeaders
-    with_cookies: ResponseHeaders | None
-    """If `Set-Cookie` was stripped, the headers to use if the response is not shared after all."""
-
-    @property
-    def evaluated(self) -> Headers:
-        """The input of the caching rules, which includes the internal headers of TTL rules."""
-        return self.headers.evaluated
-
-    @property
-    def length(self) -> int | None:
-        """The length of the body in bytes, or None if it is not known in advance."""
-        head = self.response.head
-        return 0 if head.status in (204, 304) else head.content_length
-
-    def with_vary(self, name: bytes) -> Shaped:
-        """Return the response with one more name in Vary."""
-
-        def extend(versions: ResponseHeaders) -> ResponseHeaders:
-            return ResponseHeaders(*(add_vary(headers, name) for headers in versions))
-
-        return Shaped(
-            self.response, extend(self.headers), self.with_cookies and extend(self.with_cookies)
-        )
-
-    def plan(
-        self,
-        request: CacheRequest,
-        requested: Fetch | Revalidate | PassThrough,
-        times: tuple[int, int],
-        policy: SharedCachePolicy,
-        *,
-        marker: StoredResponse | None = None,
-        nonce: int,
-    ) -> tuple[ResponsePlan, Headers]:
-        """Return the plan for the response (see `plan_response`) and the headers for its client.
-
-        `Set-Cookie` stays stripped only if other clients can be served from the response.
-        """
-
-        def plan_for(fields: Headers) -> ResponsePlan:
-            response = OriginResponse(self.response.head.status, fields, self.length)
-            return plan_response(
-                request, response, requested, *times, policy, marker=marker, nonce=nonce
-            )
-
-        plan = plan_for(self.evaluated)
-        if self.with_cookies is None or _is_reusable(plan, times[1]):
-            return plan, self.headers.for_client
-        if not isinstance(plan, StreamOnly):
-            plan = plan_for(self.with_cookies.evaluated)
-        return plan, self.with_cookies.for_client
-
-
-def _is_reusable(plan: ResponsePlan, now_s: int) -> bool:
-    """Whether the plan stores a response that can be served without revalidation.
-
-    `stale-if-error` does not count: while the origin is up, every client gets its own response.
-    """
-    stored: StorePlan | StoredResponse
-    if isinstance(plan, StorePlan | SlicePlan):
-        stored = plan.manifest if isinstance(plan, SlicePlan) else plan
-    elif isinstance(plan, Freshen) and plan.write is not Write.NOTHING:
-        stored = plan.stored
-    else:
-        return False
-    return stored.expires_s + stored.stale_while_revalidate_s > now_s
-
-
 class SiteRules:
-    """A site's compiled rules, and the steps of a Python fetch that depend on them."""
+    """A site's compiled rules, and the properties that follow from them."""
 
     def __init__(
         self,
@@ -255,43 +149,3 @@ class SiteRules:
         """Return the target of the origin request. If it is cached, its query is the key's."""
         url = (info.target, info.key, info.authority)
         return cast("bytes", self.decide(info).call("origin_target", *url, is_cached))
-
-    def shape(
-        self,
-        info: RequestEvent,
-        request: CacheRequest,
-        response: BodySource,
-        headers: Headers,
-        now_s: int,
-        *,
-        method: bytes,
-        stored_status: int = 0,
-        stored: Headers | None = None,
-    ) -> Shaped:
-        """Apply header rules, error pages, compression and TTL rules to an origin's response.
-
-        Args:
-            headers: The response's end-to-end headers.
-            method: The method of the origin request.
-            stored_status, stored: The stored response that a 304 would update.
-        """
-        head, path = response.head, info.target.partition(b"?")[0]
-        revalidated = None if stored is None else (stored_status, stored)
-        transformed, with_cookies, (body_kind, content) = self.decide(info).call(
-            "transform_response",
-            request.native,
-            (method, path, head.status, headers, head.content_length, now_s, revalidated),
-        )
-        if body_kind == "replaced":
-            response = ReplacedResponse(
-                response, replace(head, content_length=len(content)), content
-            )
-        elif body_kind == "encoded" and method == b"HEAD":
-            # The compressed length is unknown without the body.
-            response = ReplacedResponse(response, replace(head, content_length=None), b"")
-        elif body_kind == "encoded":
-            encoder = make_encoder(content, response.head.content_length)
-            response = EncodedResponse(response, encoder)
-        return Shaped(
-            response, ResponseHeaders(*transformed), with_cookies and ResponseHeaders(*with_cookies)
-        )

@@ -143,13 +143,18 @@ class EdgeService:
         self._slot_queries = SlotQueries(
             self._engine_fetches.queries,
             lambda origin: self._exchanges.pools[origin].slots,
-            lambda authority: site.line if (site := self.sites.find(authority)) else None,
+            lambda authority: (
+                self.overload.get_classifier(site.rules)
+                if (site := self.sites.find(authority))
+                else None
+            ),
         )
         self.peers: PeerService | None = None
         self.topology: Topology | None = None
         self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
         self.explainer = Explainer(
             lambda: self.sites,
+            self.overload,
             CacheInspector(store.slab, self._engine),
             self.decisions,
             self.purge_history,
@@ -521,7 +526,7 @@ class EdgeService:
         return origins
 
     def _make_site(self, site: SiteSettings, rules: SiteRules, origins: SiteOrigins) -> Site:
-        admission = self.overload.make_site(rules, sorted(origins.urls))
+        self.overload.add_site(rules, sorted(origins.urls))
         cdn_id = self._settings.loop_token.encode("ascii")
         policy = make_policy(site, rules)
         if site.adaptive_ttl and self.prediction is not None:
@@ -538,7 +543,6 @@ class EdgeService:
             policy=policy,
             origins=origins,
             decisions=self.decisions,
-            line=admission,
             has_staleness_budget=staleness.is_active,
             cdn_id=cdn_id,
             trusts_forwarded_host=self._settings.trusts_forwarded_host,

@@ -6,7 +6,7 @@ import re
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from neuro.rules.compress import decode_start
+from neuro.prefetch.content_decoding import decode_start
 from tests.nodes.edge import run_edge
 from tests.rules.site_toml import read_site
 

@@ -41,7 +41,7 @@ class OverloadedSite:
 
     def __init__(self, edge: Edge, origin: Origin, clock: FrozenClock) -> None:
         self.edge, self.origin, self.clock = edge, origin, clock
-        self.line: AdmissionController = edge.service.overload.get_controller(origin.url)
+        self.controller: AdmissionController = edge.service.overload.get_controller(origin.url)
         self.tasks: list[asyncio.Task[Reply]] = []
         self.held: list[asyncio.Event] = []
         origin.gives(b"/page", b"page", b"Cache-Control: no-store")
@@ -75,7 +75,7 @@ class OverloadedSite:
 
     def overload(self) -> None:
         """Report a normal second and then a slow, busy one, as the engine would."""
-        limiter = self.line.limiter
+        limiter = self.controller.limiter
         limiter.baseline_latency_s = 0.2
         self.clock.pass_s(1)
         limiter.engine_in_flight = 50
@@ -93,12 +93,12 @@ class OverloadedSite:
     async def fill(self) -> None:
         """Overload the origin and occupy all its slots."""
         self.overload()
-        await self.hold(self.line.limiter.limit)
+        await self.hold(self.controller.limiter.limit)
 
     async def wait_until_queued(self, task: asyncio.Task[Reply]) -> asyncio.Task[Reply]:
         """Wait until the request that was just started is queued."""
-        count = self.line.limiter.waiting_count
-        await poll_until(lambda: self.line.limiter.waiting_count > count or task.done())
+        count = self.controller.limiter.waiting_count
+        await poll_until(lambda: self.controller.limiter.waiting_count > count or task.done())
         assert not task.done(), task.result()
         return task
 

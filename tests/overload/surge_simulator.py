@@ -121,8 +121,8 @@ class _Node:
         self.lines.clients.cookies.set_keys([b"of a cluster"])
         self.lines.install([(rules, ["origin"])])
         self.site = self.lines.make_site(rules, ["origin"])
-        self.line = self.lines.get_controller("origin")
-        self.shares = FairQueue(8_192, 8_192, self.line)
+        self.controller = self.lines.get_controller("origin")
+        self.shares = FairQueue(8_192, 8_192, self.controller)
 
 
 class Simulation:
@@ -282,5 +282,5 @@ if __name__ == "__main__":
             f"{title:44} {run.share('soon', 'people'):6.0%} {run.share('served', 'people'):7.0%}"
             f" {run.share('told', 'people'):13.0%} {run.share('regulars told', 'regulars'):13.0%}"
             f" {run.share('programs served', 'programs'):9.0%}"
-            f" {run.counts['crawlers served'] / seconds:11.1f} {run.nodes[0].line.limiter.limit:7}"
+            f" {run.counts['crawlers served'] / seconds:11.1f} {run.nodes[0].controller.limiter.limit:7}"
         )

@@ -40,7 +40,7 @@ async def learn_baseline(site: OverloadedSite) -> None:
     for _ in range(8):
         site.clock.pass_s(0.1)
         await site.browse(b"/page")
-    assert site.line.limiter.baseline_latency_s
+    assert site.controller.limiter.baseline_latency_s
 
 
 async def respond_slowly(site: OverloadedSite, count: int) -> None:
@@ -53,7 +53,7 @@ async def respond_slowly(site: OverloadedSite, count: int) -> None:
 async def test_surge_starts_overload_protection_which_ends_by_itself(
     site: OverloadedSite,
 ) -> None:
-    limiter, changes = site.line.limiter, []
+    limiter, changes = site.controller.limiter, []
     limiter.add_listener(lambda: changes.append(limiter.is_enforced))
     await learn_baseline(site)
     await site.hold(40)
@@ -107,7 +107,7 @@ async def test_new_client_gets_an_uncacheable_waiting_page(site: OverloadedSite)
     assert again.result().cache_status.endswith(b"stored; detail=overload-queued")
     assert site.origin.requests[-1].get(b"cookie") is None
     assert b"; hit" in (await site.browse(b"/cached")).cache_status
-    assert (site.line.counts.waiting_page, site.line.counts.retried) == (1, 1)
+    assert (site.controller.counts.waiting_page, site.controller.counts.retried) == (1, 1)
     for event in site.held:  # A request is counted when it ends.
         event.set()
     await asyncio.gather(*site.tasks)
@@ -137,7 +137,7 @@ async def test_queue_admits_by_priority(site: OverloadedSite) -> None:
     await site.response_after(site.browse(b"/page?back", client="192.0.2.2"), 1)
     site.clock.pass_s(3)
     site.held.clear()  # These requests have held their slots long enough.
-    await site.hold(site.line.limiter.limit)
+    await site.hold(site.controller.limiter.limit)
     pending = [
         await site.wait_until_queued(site.browse(b"/page?new")),
         await site.wait_until_queued(site.start_request(b"/page?program")),
@@ -158,7 +158,7 @@ async def test_hits_bypass_the_queue_and_stale_is_served_instead_of_shedding(
     await asyncio.gather(site.browse(b"/cached"), site.browse(b"/old"))
     await site.fill()
     assert (await site.browse(b"/cached")).body == b"cached"
-    assert site.line.counts.requests == site.line.limiter.limit
+    assert site.controller.counts.requests == site.controller.limiter.limit
     assert (await site.response_after(site.browse(b"/old"), 1)).body == b"old"
 
 
@@ -217,7 +217,7 @@ async def test_non_browser_clients_get_503_and_retries_are_prioritized(
     assert reply.cache_status.endswith(b"detail=overload-shed")
     site.clock.pass_s(3)
     site.held.clear()
-    await site.hold(site.line.limiter.limit)
+    await site.hold(site.controller.limiter.limit)
     other = await site.wait_until_queued(site.start_request(b"/page?other", *lines))
     again = await site.wait_until_queued(
         site.start_request(b"/page?again", *lines, client="192.0.2.1")
@@ -231,7 +231,7 @@ async def test_background_requests_go_last(site: OverloadedSite) -> None:
     await site.browse(b"/old?own")
     await site.fill()
     assert (await site.browse(b"/old?own")).body == b"old"
-    await poll_until(lambda: site.line.limiter.waiting_count == 1)
+    await poll_until(lambda: site.controller.limiter.waiting_count == 1)
     assert (await site.browse(b"/page", b"Sec-Purpose: prefetch")).status == 503
     await site.serve_all(await site.wait_until_queued(site.browse(b"/page?new")))
     await poll_until(lambda: site.origin.counts[b"/old?own"] == 2)
@@ -245,8 +245,8 @@ async def test_dry_run_and_off_modes_admit_every_request(
     async with open_overloaded_site(origin, tmp_path, overload={"mode": mode}) as site:
         await site.fill()
         assert (await site.browse(b"/page")).status == 200
-        assert not site.line.limiter.is_enforced
-        assert site.line.counts.would_shed == (mode == "dry-run")
+        assert not site.controller.limiter.is_enforced
+        assert site.controller.counts.would_shed == (mode == "dry-run")
 
 
 async def test_explain_reports_priority_without_side_effects(site: OverloadedSite) -> None:
@@ -274,13 +274,13 @@ async def test_explain_reports_priority_without_side_effects(site: OverloadedSit
 
 async def test_baseline_latency_survives_a_restart(origin: Origin, tmp_path: Path) -> None:
     async with open_overloaded_site(origin, tmp_path) as site:
-        site.line.limiter.baseline_latency_s = 0.25
+        site.controller.limiter.baseline_latency_s = 0.25
     async with open_overloaded_site(origin, tmp_path) as site:
-        assert site.line.limiter.baseline_latency_s == 0.25
+        assert site.controller.limiter.baseline_latency_s == 0.25
     for damaged in (b"[1]", b'{"%b": [NaN, 1]}' % origin.url.encode(), b'{"a": 1}', b"\xff"):
         (tmp_path / "quiet").write_bytes(damaged)
         async with open_overloaded_site(origin, tmp_path) as site:
-            assert site.line.limiter.baseline_latency_s == 0
+            assert site.controller.limiter.baseline_latency_s == 0
 
 
 @pytest.mark.usefixtures("patient_peers")
@@ -293,7 +293,7 @@ async def test_client_queues_on_its_own_node(start_edge: Any, origin: Origin) ->
             OverloadedSite(each.edge, origin, clock) for each in cluster.ranked(b"/cached")
         )
         owner.overload()
-        owner.line.limiter.limit = 0
+        owner.controller.limiter.limit = 0
         reply = await other.browse(b"/cached")
         assert (reply.body, b"peer" in reply.cache_status) == (b"cached", False)
         assert cluster.ranked(b"/cached")[1].sent["plain"] == 1

@@ -24,8 +24,8 @@ from tests.overload.overloaded_edge import BROWSER, OverloadedSite
 
 
 async def is_served_at_once(site: OverloadedSite) -> bool:
-    count, person = site.line.limiter.waiting_count, site.browse(b"/page")
-    await poll_until(lambda: site.line.limiter.waiting_count > count or person.done())
+    count, person = site.controller.limiter.waiting_count, site.browse(b"/page")
+    await poll_until(lambda: site.controller.limiter.waiting_count > count or person.done())
     return person.done() and person.result().status == 200
 
 
@@ -34,10 +34,10 @@ async def test_collapse_leader_cannot_get_others_shed(site: OverloadedSite) -> N
     await site.fill()
     crawler = await site.wait_until_queued(site.browse(b"/cached?same"))
     person = site.browse(b"/cached?same", client=regular)
-    await poll_until(lambda: site.line.counts.returning == 1)
+    await poll_until(lambda: site.controller.counts.returning == 1)
     site.clock.pass_s(1)
     assert (await crawler).body == PAGE
-    await poll_until(lambda: site.line.limiter.waiting_count == 1 or person.done())
+    await poll_until(lambda: site.controller.limiter.waiting_count == 1 or person.done())
     await site.serve_all(person)
     assert person.result().get(b"set-cookie") is None
 
@@ -50,7 +50,9 @@ async def test_collapse_leader_does_not_lower_the_priority_of_waiters(site: Over
     ]
     crawler = await site.wait_until_queued(site.start_request(b"/cached?same"))
     person = site.browse(b"/cached?same", client=regular)
-    await poll_until(lambda: site.line.counts.returning == 1 and not site.line._inherited)
+    await poll_until(
+        lambda: site.controller.counts.returning == 1 and not site.controller._inherited
+    )
     assert await site.serve_all(crawler, person, *others) == [b"same", b"0", b"1", b"2"]
 
 
@@ -83,7 +85,7 @@ async def test_flooding_returning_client_does_not_lock_out_new_clients(
             site.start_request(b"/hold?more%d" % index, client=clients[index % 8])
         )
     # Other clients, which need not wait for the flooder.
-    await site.hold(site.line.limiter.limit - 1)
+    await site.hold(site.controller.limiter.limit - 1)
     person = await site.wait_until_queued(site.browse(b"/page?person"))
     assert (await site.serve_all(person))[0] == b"person"
 
@@ -94,7 +96,7 @@ async def test_few_addresses_holding_all_slots_get_no_one_shed(
 ) -> None:
     """Their URLs are expensive, but the origin may still have capacity."""
     site.overload()
-    slots = site.line.limiter.limit
+    slots = site.controller.limiter.limit
     for index in range(slots):
         await site.hold(1, f"192.0.2.{index % count}")
     await site.wait_until_queued(site.start_request(b"/hold?more", client="192.0.2.0"))
@@ -117,14 +119,14 @@ async def test_client_that_triggers_overload_gets_no_one_shed(
     await site.hold(20, "192.0.2.1")
     site.overload()
     assert await is_served_at_once(site)
-    assert site.line.is_full
+    assert site.controller.is_full
 
 
 async def request_expensive_pages(
     site: OverloadedSite, target: str, client: str, first: int
 ) -> None:
     """Send 40 requests and wait until each is at the origin or queued."""
-    limiter = site.line.limiter
+    limiter = site.controller.limiter
     known = len(site.held) + limiter.waiting_count
     for index in range(first, first + 40):
         site.start_request(target.format(index).encode(), client=client.format(index % 40, index))
@@ -134,7 +136,7 @@ async def request_expensive_pages(
 async def trigger_overload(site: OverloadedSite, target: str, client: str) -> None:
     """Trigger overload protection with a URL that always takes 3 s, then repeat the requests."""
     site.queue_all_requests()
-    site.line.limiter.baseline_latency_s = 0.2
+    site.controller.limiter.baseline_latency_s = 0.2
     first = site.start_request(b"/hold")  # From here on, requests are not collapsed.
     await poll_until(lambda: bool(site.held))
     site.held[0].set()
@@ -156,7 +158,7 @@ async def test_burst_on_an_expensive_url_sheds_no_other_clients(
 ) -> None:
     await trigger_overload(site, target, client)
     assert await is_served_at_once(site)
-    await site.hold(site.line.limiter.limit)
+    await site.hold(site.controller.limiter.limit)
     assert (await site.browse(b"/page")).body == PAGE  # Other requests accumulate too.
 
 
@@ -165,7 +167,7 @@ async def test_limit_follows_the_latency_of_other_clients(
     site: OverloadedSite, took_s: float, has_grown: bool
 ) -> None:
     await trigger_overload(site, "/hold?{}", "192.0.2.{0}")
-    limiter = site.line.limiter
+    limiter = site.controller.limiter
     slots, known = limiter.limit, len(site.held)
     people = [site.browse(b"/hold?person%d" % index) for index in range(3)]
     await poll_until(lambda: len(site.held) == known + 3 and limiter._was_full)
@@ -188,16 +190,16 @@ async def test_cancelling_client_gets_no_other_client_or_url_shed(
         await poll_until(lambda: len(site.held) == known + slots)
 
     site.overload()
-    slots = site.line.limiter.limit
+    slots = site.controller.limiter.limit
     await take_all_slots()
     for task in site.tasks:
         task.cancel()
     site.clock.pass_s(1)
-    await poll_until(lambda: not site.line.limiter.in_flight)
+    await poll_until(lambda: not site.controller.limiter.in_flight)
     await take_all_slots()
     site.browse(b"/hold")
-    await poll_until(lambda: len(site.held) + site.line.limiter.waiting_count > 2 * slots)
-    assert not site.line.limiter.waiting_count
+    await poll_until(lambda: len(site.held) + site.controller.limiter.waiting_count > 2 * slots)
+    assert not site.controller.limiter.waiting_count
 
 
 async def test_one_client_cannot_fill_the_queue(
@@ -206,7 +208,7 @@ async def test_one_client_cannot_fill_the_queue(
     monkeypatch.setattr(fair_queue, "WAITING_MAX", 8)
     await site.fill()
     flood = [site.start_request(b"/page?%d" % index, client="192.0.2.1") for index in range(8)]
-    limiter = site.line.limiter
+    limiter = site.controller.limiter
     await poll_until(lambda: limiter.waiting_count + sum(task.done() for task in flood) == 8)
     limiter.responses_per_s = 100
     await site.serve_all(await site.wait_until_queued(site.browse(b"/page?person")))
@@ -248,9 +250,9 @@ async def test_cancelled_request_holds_its_slot_while_the_origin_works(
     site: OverloadedSite, method: bytes
 ) -> None:
     site.overload()
-    for index in range(site.line.limiter.limit):
+    for index in range(site.controller.limiter.limit):
         site.start_request(b"/hold?%d" % index, method=method)
-    await poll_until(lambda: len(site.held) == site.line.limiter.limit)
+    await poll_until(lambda: len(site.held) == site.controller.limiter.limit)
     for task in site.tasks:
         task.cancel()
     await poll_until(
@@ -262,14 +264,14 @@ async def test_cancelled_request_holds_its_slot_while_the_origin_works(
 async def test_request_that_left_the_queue_never_reaches_the_origin(site: OverloadedSite) -> None:
     await site.fill()
     (await site.wait_until_queued(site.start_request(b"/cached?left"))).cancel()
-    await poll_until(lambda: not site.line.limiter.waiting_count)
+    await poll_until(lambda: not site.controller.limiter.waiting_count)
     assert await site.serve_all(await site.wait_until_queued(site.browse(b"/page?new"))) == [b"new"]
 
 
 async def test_long_polls_release_their_slots(site: OverloadedSite) -> None:
     await site.fill()
     assert (
-        await site.response_after(site.start_request(b"/page"), site.line.limiter.lease_s)
+        await site.response_after(site.start_request(b"/page"), site.controller.limiter.lease_s)
     ).status == 200
 
 
@@ -278,7 +280,7 @@ async def test_slow_uploads_hold_no_slot_and_do_not_skew_latency(site: Overloade
     async def take(request: OriginRequest) -> None:
         await request.respond(b"%d" % len(await request.read_body()))
 
-    site.line.limiter.baseline_latency_s = 0.2
+    site.controller.limiter.baseline_latency_s = 0.2
     clients = [await site.edge.connect() for _ in range(30)]
     for client in clients:
         client.send(b"POST", b"/up", [b"Content-Length: 100001"])
@@ -288,7 +290,7 @@ async def test_slow_uploads_hold_no_slot_and_do_not_skew_latency(site: Overloade
     for client in clients[:10]:
         client.writer.write(b"x")
         assert (await client.read()).status == 200
-    assert not site.line.limiter.is_overloaded
+    assert not site.controller.limiter.is_overloaded
     site.overload()
     assert (await site.browse(b"/page")).status == 200
     for client in clients:
@@ -308,10 +310,11 @@ async def test_slow_readers_hold_no_slot_and_are_not_disconnected(site: Overload
 
     site.overload()
     readers = [
-        site.start_request(b"/long?%d" % index) for index in range(2 * site.line.limiter.limit)
+        site.start_request(b"/long?%d" % index)
+        for index in range(2 * site.controller.limiter.limit)
     ]
     await poll_until(lambda: len(site.origin.requests) == len(readers))
-    await site.hold(site.line.limiter.limit)
+    await site.hold(site.controller.limiter.limit)
     await site.wait_until_queued(site.start_request(b"/page"))
     (pool,) = site.edge.service._pools.values()
     assert not pool.slots.queue.is_scarce  # Otherwise, slow readers would be preempted.

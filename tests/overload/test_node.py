@@ -85,14 +85,14 @@ async def test_browser_retries_with_queue_and_js_cookies(site: OverloadedSite) -
         # With a fragment, the browser must reload and not merely scroll.
         url = f"http://127.0.0.1:{site.edge.service.port}/page#part"
         opening = asyncio.create_task(page.goto(url))
-        await poll_until(lambda: site.line.limiter.waiting_count == 1)
+        await poll_until(lambda: site.controller.limiter.waiting_count == 1)
         site.clock.pass_s(1)
-        await poll_until(lambda: site.line.counts.waiting_page == 1)
+        await poll_until(lambda: site.controller.counts.waiting_page == 1)
         site.clock.pass_s(3)
         await opening
-        await poll_until(lambda: site.line.limiter.waiting_count == 1)
+        await poll_until(lambda: site.controller.limiter.waiting_count == 1)
         (claim,) = [
-            each.holder.admission for queue in site.line._queues for each in queue._waiters()
+            each.holder.admission for queue in site.controller._queues for each in queue._waiters()
         ]
         assert claim is not None
         assert claim.priority is not None

@@ -30,20 +30,28 @@ def test_users_are_served_and_returning_clients_are_unaffected(
 
 
 def test_expensive_pages_under_normal_load_do_not_trigger_protection() -> None:
-    assert not simulate(SURGES["normal, with expensive pages"], 120).nodes[0].line.counts.requests
+    assert (
+        not simulate(SURGES["normal, with expensive pages"], 120)
+        .nodes[0]
+        .controller.counts.requests
+    )
 
 
 def test_a_burst_of_long_polls_does_not_trigger_protection() -> None:
-    assert not simulate(SURGES["no crawlers, sudden long polls"], 45).nodes[0].line.counts.requests
+    assert (
+        not simulate(SURGES["no crawlers, sudden long polls"], 45)
+        .nodes[0]
+        .controller.counts.requests
+    )
 
 
 def test_a_surge_of_non_browser_clients_is_not_taken_for_long_polls() -> None:
-    assert simulate(SURGES["100/s, as programs"], 2).nodes[0].line.counts.requests > 50
+    assert simulate(SURGES["100/s, as programs"], 2).nodes[0].controller.counts.requests > 50
 
 
 def test_an_origin_that_is_slow_by_itself_is_not_starved() -> None:
     world = simulate(SURGES["60/s, a large origin 10 times slower"], 70)
-    assert world.nodes[0].line.limiter.limit > 67 * 2  # All concurrent clients, at 2 s each.
+    assert world.nodes[0].controller.limiter.limit > 67 * 2  # All concurrent clients, at 2 s each.
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ import zstandard
 from neuro.cli.ctl.prefetch_stats_and_predictions import describe
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import KeyConfig
-from neuro.rules.compress import decode_start
+from neuro.prefetch.content_decoding import decode_start
 from tests.prefetch.test_prefetch import AGENT, GENEROUS
 from tests.rules.test_site_rules import FRESH, TEXT, site
 

@@ -476,8 +476,6 @@ async def test_who_may_have_signed_in_can_pass_the_cache_whatever_his_cookie_is_
             assert (await edge.get(path, VISITOR)).body == b"hello guest"
             assert b"; hit" in (await edge.get(path, VISITOR)).cache_status
             assert (await edge.get(path, VISITOR + b"; session=al")).body == b"hello al"
-        assert (
-            edge.service.stats()["hits_native"] == 3
-        )  # Analytics cookies do not take hits off the fast path.
+        assert edge.service.stats()["hits_native"] == 3  # Analytics cookies do not prevent hits.
         await edge.get(b"/static/a.css", BOB)
         assert b"; hit" in (await edge.get(b"/static/a.css", ALICE)).cache_status

@@ -1,61 +1,53 @@
-"""The native encoders, checked against independent decoders."""
+"""The engine's encoders, checked against independent decoders."""
 
 from __future__ import annotations
 
-import threading
+import asyncio
 import zlib
 from random import Random
 from typing import Any
-from unittest.mock import Mock
 
 import brotli
 import pytest
 import zstandard
 
-from neuro.errors import InvalidArgument, WrongState
-from neuro.http.headers import Headers
-from neuro.native import Encoder
-from neuro.rules.response_transform import STEP_BYTES_MAX, EncodedResponse, ReplacedResponse
-from neuro.upstream.response import ResponseHead
+from neuro.config.sites.rules import CompressionConfig
+from tests.rules.test_site_rules import TEXT, site
 
 DECODERS: dict[bytes, Any] = {
     b"gzip": lambda: zlib.decompressobj(31).decompress,
     b"br": lambda: brotli.Decompressor().process,
     b"zstd": lambda: zstandard.ZstdDecompressor().decompressobj().decompress,
 }
-PIECES = (b"", b"a", b"text " * 20_000, Random(1).randbytes(300_000), b"")
+PIECES = (b"a", b"text " * 20_000, Random(1).randbytes(300_000))
 
 
-@pytest.mark.parametrize("size_hint", [None, 0, 12_000, 1 << 40])
+@pytest.mark.parametrize("length", [None, 500_000, 1 << 40])
 @pytest.mark.parametrize("coding", DECODERS)
-def test_each_flush_can_be_decoded_whatever_the_hint(coding: bytes, size_hint: int | None) -> None:
-    encoder, decode = Encoder(coding, size_hint), DECODERS[coding]()
-    for piece in PIECES:
-        decoded = decode(encoder.encode(piece) + encoder.flush())
-        assert decoded + b"".join(iter(lambda: decode(b""), b"")) == piece
-    assert decode(encoder.finish(b"end")) == b"end"
-    with pytest.raises(WrongState):
-        encoder.flush()
+async def test_everything_before_a_pause_of_the_origin_can_be_decoded(
+    start_edge: Any, origin: Any, coding: bytes, length: int | None
+) -> None:
+    may_continue = asyncio.Semaphore(0)
 
+    @origin.on(b"/")
+    async def respond(request: Any) -> None:
+        framing = b"Connection: close" if length is None else b"Content-Length: %d" % length
+        lines = (b"HTTP/1.1 200 OK", TEXT, b"Cache-Control: no-store", framing)
+        await request.send(b"\r\n".join(lines) + b"\r\n\r\n")
+        for piece in PIECES:
+            await request.send(piece)
+            await may_continue.acquire()
 
-def test_unknown_coding_is_rejected() -> None:
-    with pytest.raises(InvalidArgument):
-        Encoder(b"deflate")
-
-
-async def test_large_body_is_compressed_in_steps_off_the_event_loop() -> None:
-    class CheckingEncoder:
-        def encode(self, data: bytes = b"") -> bytes:
-            assert threading.current_thread() is not threading.main_thread()
-            assert len(data) <= STEP_BYTES_MAX
-            return data
-
-        flush = finish = encode
-
-    body, head = b"".join(PIECES), ResponseHead(200, 1, Headers(), None)
-    encoder: Any = CheckingEncoder()
-    response = EncodedResponse(ReplacedResponse(Mock(), head, body), encoder)
-    received = b""
-    while data := await response.read():
-        received += data
-    assert received == body
+    rules = site(compression=CompressionConfig(encodings=(coding.decode(),)))
+    async with start_edge(origin.url, rules=rules) as edge, asyncio.timeout(60):
+        client, decode = await edge.connect(), DECODERS[coding]()
+        client.send(b"GET", b"/", [b"Accept-Encoding: " + coding])
+        await client.reader.readuntil(b"\r\n\r\n")
+        for piece in PIECES:
+            decoded = b""
+            while len(decoded) < len(piece):
+                chunk = await client.reader.readexactly(int(await client.reader.readline(), 16) + 2)
+                decoded += decode(chunk[:-2]) + b"".join(iter(lambda: decode(b""), b""))
+            assert decoded == piece
+            may_continue.release()
+        client.close()

@@ -109,8 +109,7 @@ async def test_a_refused_body_is_never_read_as_a_request(
     assert not origin.counts[b"/smuggled"]
 
 
-@pytest.mark.parametrize("fast_path", [True, False], ids=["engine", "python"])
-async def test_body_limits_are_exact_in_every_protocol(origin: Origin, fast_path: bool) -> None:
+async def test_body_limits_are_exact_in_every_protocol(origin: Origin) -> None:
     bodies = accept_uploads(origin)
     site = replace(read_site(BODY_LIMIT), hosts=("*",))
     cases = [("/small", 10, True), ("/small", 11, False), ("/big", 100, True), ("/big", 101, False)]
@@ -128,7 +127,7 @@ async def test_body_limits_are_exact_in_every_protocol(origin: Origin, fast_path
         http2.close()
         http3.close()
 
-    async with run_edge(origin.url, fast_path=fast_path, rules=site) as edge:
+    async with run_edge(origin.url, rules=site) as edge:
         for path, size, is_allowed in cases:
             declared = await edge.request(b"POST", path.encode(), body=b"a" * size)
             client = await edge.connect()

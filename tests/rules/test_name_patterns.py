@@ -13,7 +13,6 @@ from neuro.purge.request_parser import parse_document, parse_method
 from tests.rules.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=600"
-ENGINE_AND_PYTHON = pytest.mark.parametrize("fast_path", [True, False], ids=["engine", "python"])
 
 
 def echo(origin: Any, name: bytes, *lines: bytes) -> None:
@@ -54,13 +53,12 @@ async def test_bypass_pattern_skips_a_cached_response(
         assert b"hit" in (await edge.get(b"/", b"Cookie: other=1")).cache_status
 
 
-@ENGINE_AND_PYTHON
 async def test_ignored_cookie_and_header_patterns_keep_responses_shared(
-    start_edge: Any, origin: Any, fast_path: bool
+    start_edge: Any, origin: Any
 ) -> None:
     origin.gives(b"/", b"page", b"Content-Type: text/html")
     rules = read_site('key = { ignored_cookies = ["*_ab*x"], ignored_headers = ["X-*-Id"] }')
-    options = {"rules": rules, "fast_path": fast_path, "default_ttl_s": 600}
+    options = {"rules": rules, "default_ttl_s": 600}
     async with start_edge(origin.url, **options) as edge:
         await edge.get(b"/", b"Cookie: shop_ab_x=1", b"X-Install-Id: 1")
         assert b"hit" in (await edge.get(b"/", b"Cookie: _abx=2")).cache_status
@@ -82,13 +80,10 @@ async def test_request_header_pattern_is_removed(
     assert all(request.get(b"host") for request in origin.requests)
 
 
-@ENGINE_AND_PYTHON
-async def test_response_header_pattern_is_removed(
-    start_edge: Any, origin: Any, fast_path: bool
-) -> None:
+async def test_response_header_pattern_is_removed(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/", b"page", FRESH, b"X-Amz-Id: 1", b"X-Kept: 1")
     rules = read_site('[[site.response_headers]]\nremove = ["x-amz-*"]')
-    async with start_edge(origin.url, rules=rules, fast_path=fast_path) as edge:
+    async with start_edge(origin.url, rules=rules) as edge:
         for _ in range(2):
             response = await edge.get(b"/")
             assert (response.get(b"x-amz-id"), response.get(b"x-kept")) == (None, b"1")

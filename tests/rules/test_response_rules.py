@@ -29,10 +29,10 @@ X-Frame-Options = "DENY"
 STRIP = 'cache.set_cookie = "strip"\n'
 
 
-@pytest_asyncio.fixture(params=[True, False], ids=["engine", "python"])
-async def run(start_edge: Any, origin: Any, request: Any) -> AsyncIterator[Callable[[str], Any]]:
+@pytest_asyncio.fixture
+async def run(start_edge: Any, origin: Any) -> AsyncIterator[Callable[[str], Any]]:
     """Starts a node with the given site rules."""
-    yield lambda text: start_edge(origin.url, rules=read_site(text), fast_path=request.param)
+    yield lambda text: start_edge(origin.url, rules=read_site(text))
 
 
 async def test_ttl_is_not_set_on_errors_or_temporary_redirects(run: Any, origin: Any) -> None:

@@ -149,7 +149,7 @@ def test_first_matching_route_applies(
     setup: Setup, path: str, name: str, target: bytes, host: bytes
 ) -> None:
     origin: RecordingOrigin = getattr(setup, name)
-    for count in (1, 2, 3):  # On a site without routes, the fast path would take over.
+    for count in (1, 2, 3):
         assert setup.send(path)[0] == 200
         assert origin.count(target) == count
     assert origin.requests[-1].get(b"host") == host

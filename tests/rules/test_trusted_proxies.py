@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,9 +15,10 @@ from neuro.config.sites.rules import RedirectRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, Rate
 from neuro.proxy.explain_query_parser import parse_explain_query
-from neuro.upstream.client_concurrency import ClientConcurrency
 from neuro.upstream.client_networks import networks_of
 from neuro.upstream.fair_queue import FairQueue, SlotHolder
+from tests.nodes.edge import poll_until
+from tests.overload.overloaded_edge import open_overloaded_site
 
 LIVE = b"Cache-Control: no-store"
 FRESH = b"Cache-Control: max-age=60"
@@ -263,18 +265,25 @@ def test_names_of_one_client_are_the_same_and_those_of_others_differ() -> None:
     assert shared == [2, 1, 0, 0]
 
 
-@pytest.mark.parametrize(("step", "expected"), [(0x1, 4), (0x100, 16), (0x1_0000, 100)])
-def test_network_has_the_concurrency_of_a_few_clients(step: int, expected: int) -> None:
+@pytest.mark.parametrize(("step", "expected"), [(0x1, 4), (0x100, 16), (0x1_0000, 20)])
+async def test_network_has_the_concurrency_of_a_few_clients(
+    origin: Any, tmp_path: Path, step: int, expected: int
+) -> None:
     """Within a /56, within a /48, and anywhere."""
     clients = [
-        f"2001:db8:{step * index >> 16:x}:{step * index & 0xFFFF:x}::1" for index in range(100)
+        f"2001:db8:{step * index >> 16:x}:{step * index & 0xFFFF:x}::1" for index in range(20)
     ]
-    waiting = ClientConcurrency(3)
-    numbers = range(4 * len(clients))
-    entered = [number for number in numbers if waiting.enter(number, clients[number // 4])]
-    assert len(entered) == 3 * expected
-    waiting.leave(entered[-1])
-    assert waiting.enter(-1, clients[entered[-1] // 4])
+    async with open_overloaded_site(origin, tmp_path, limits={"client_in_flight_max": 3}) as site:
+        tasks = [
+            site.start_request(b"/hold?%d" % number, client=client)
+            for number, client in enumerate(clients * 4)
+        ]
+        await poll_until(lambda: len(site.held) + sum(task.done() for task in tasks) == len(tasks))
+        assert len(site.held) == 3 * expected
+        for event in site.held:
+            event.set()
+        assert {reply.status for reply in await asyncio.gather(*tasks)} == {200, 429}
+        assert (await site.start_request(b"/page", client=clients[0])).status == 200
 
 
 def send_all(shares: FairQueue, clients: list[str]) -> int:

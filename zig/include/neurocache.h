@@ -905,17 +905,6 @@ uint8_t nc_site_rule_applies(const nc_site *site, uint32_t match, uint16_t statu
 /* Remove dot segments from a request target into `out`, which holds `length` bytes. Returns the length. */
 uint64_t nc_remove_dot_segments(const uint8_t *target, uint64_t length, uint8_t *out);
 
-/*
- * A streaming compressor for the coding "gzip", "br" or "zstd". Its memory counts toward the buffer
- * budget. `size_hint` is the expected input length, or NC_LENGTH_UNKNOWN. One thread at a time may
- * use it. After NC_ENCODE_FINISH or an error, it can only be destroyed.
- */
-typedef struct nc_encoder nc_encoder;
-enum { NC_ENCODE_MORE, NC_ENCODE_FLUSH, NC_ENCODE_FINISH };
-nc_status nc_encoder_create(const char *coding, uint64_t size_hint, nc_encoder **out);
-nc_status nc_encoder_write(nc_encoder *encoder, const uint8_t *data, uint32_t length, uint32_t mode, nc_bytes *out);
-void nc_encoder_destroy(nc_encoder *encoder);
-
 /* Return NC_OK if every thread uses the newest site table, else NC_WRONG_STATE. */
 nc_status nc_engine_sites_settled(nc_engine *engine);
 /*
@@ -1020,10 +1009,11 @@ enum { NC_ADDRESS_BYTES = 110, NC_ADDRESSES_MAX = 8 };
  */
 void nc_origin_publish(nc_origin *origin, const char *addresses, uint64_t length, uint64_t ttl_ms);
 /*
- * Limit concurrent fast-path fetches to `count`, and return the number in progress. `is_scarce`
- * means that other requests are waiting for this origin. `slow_path_count` is for load balancing.
+ * Set the quota of direct connection slots to `count`, and return the number in use. `is_scarce`
+ * means that requests are waiting for a connection. `load` is 0 normally, 1 while overload
+ * protection limits the origin, and 2 while that limit is reached.
  */
-uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce, uint32_t slow_path_count);
+uint32_t nc_origin_allow(nc_origin *origin, uint32_t count, uint8_t is_scarce, uint32_t load);
 /* Close the origin's idle connections and stop pooling. */
 void nc_origin_close(nc_engine *engine, nc_origin *origin);
 /* Make the origin an S3 bucket, or update it. `lines` has the members of Bucket in upstream/s3.zig. */
@@ -1177,6 +1167,7 @@ enum {
     NC_CONTROL_SET_PRELOAD_LINKS,
     NC_CONTROL_SET_HIT_COUNT,
     NC_CONTROL_COUNT_EARLY_HINTS,    /* returns the 103 responses that the engine has generated */
+    NC_CONTROL_RELEASE_IMAGE_BYTES,  /* number: bytes of a converted image; returns the previous total */
     NC_CONTROL_COUNT_BACKGROUND,     /* returns the background revalidations and streaming fills */
     /* Purges, as fetches in flight see them (slab/purge_history.zig). */
     NC_CONTROL_BEGIN_PURGE,          /* key: selectors; returns the previous sequence number */

@@ -17,7 +17,6 @@ const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Thread = @import("event_loop.zig").Thread;
 const buffer_census = @import("buffer_budget_enforcement.zig");
-const encoder_abi = @import("../compression/encoder_abi.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const sites_of = @import("../rules/site_table.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
@@ -80,7 +79,6 @@ pub const Engine = struct {
             .cluster = undefined,
         };
         try self.shared.spill_space.configure(options);
-        encoder_abi.budget.bytes_max = options.buffer_bytes_max;
         self.shared.rate_limits.secret = std.mem.toBytes(slab.hashKey("rate limits"));
         self.shared.events.init() catch |err| {
             errno.* = sys.errno();

@@ -4,7 +4,6 @@
 
 const forwarding = @import("../http/proxying/forwarding.zig");
 const origin_request = @import("../rules/origin/request.zig");
-const origin_response = @import("../rules/origin/response.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const ttl = @import("../rules/origin/ttl.zig");
 const vary = @import("../http/caching/vary.zig");
@@ -75,30 +74,6 @@ pub fn origin_headers(scratch: *Scratch, rules: Evaluated, planned: Headers, opt
 }
 
 // -- Responses.
-
-pub fn receive_response(scratch: *Scratch, rules: Evaluated, headers: Headers, from: origin_response.Source) !Headers {
-    return origin_response.receive(scratch, siteAt(rules.site), &try rules.decision(), headers, from);
-}
-
-const ResponseHeaders = struct {
-    for_client: Headers,
-    evaluated: Headers,
-
-    fn of(scratch: *Scratch, transformed: origin_response.Transformed) !ResponseHeaders {
-        return .{ .for_client = try transformed.forClient(scratch), .evaluated = transformed.evaluated };
-    }
-};
-
-const Transformed = struct { headers: ResponseHeaders, with_cookies: ?ResponseHeaders, body: origin_response.Body };
-
-pub fn transform_response(scratch: *Scratch, rules: Evaluated, request: CacheRequest, response: origin_response.Response) !Transformed {
-    const result = try origin_response.transform(scratch, siteAt(rules.site), &try rules.decision(), request, response);
-    return .{
-        .headers = try .of(scratch, result),
-        .with_cookies = if (result.unstripped == null) null else try .of(scratch, try result.withCookies(scratch)),
-        .body = result.body,
-    };
-}
 
 /// Return the position in the rule table of the TTL rule that applies to a response.
 pub fn find_ttl_row(scratch: *Scratch, rules: Evaluated, path: []const u8, status: u16, headers: Headers) !?usize {

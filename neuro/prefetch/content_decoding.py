@@ -1,7 +1,4 @@
-"""Encoders and decoders for gzip, Brotli and Zstandard.
-
-zig/src/rules/origin/content_coding.zig chooses the coding and writes the headers that go with it.
-"""
+"""Decodes the start of a stored page, so that it can be searched for links."""
 
 from __future__ import annotations
 
@@ -11,19 +8,12 @@ from typing import Final
 import brotli
 import zstandard
 
-from neuro import native
-
-_ZSTD_WINDOW_LOG_MAX: Final = 23  # 8 MiB: all that RFC 9659 lets a browser be asked for
+_ZSTD_WINDOW_LOG_MAX: Final = 23  # 8 MiB: the limit of RFC 9659.
 _GZIP_WINDOW: Final = 31
 
 
-def make_encoder(coding: bytes, size_hint: int | None = None) -> native.Encoder:
-    """Create the engine's encoder for a content coding and a body of about `size_hint` bytes."""
-    return native.Encoder(coding, size_hint)
-
-
 def decode_start(data: bytes, coding: bytes | None, bytes_max: int) -> bytes:
-    """The first bytes of a body as they were before its coding; none where that cannot be read."""
+    """Return up to `bytes_max` decoded bytes; none if the coding is unknown or the data invalid."""
     try:
         if coding == b"gzip":
             return zlib.decompressobj(_GZIP_WINDOW).decompress(data, bytes_max)
