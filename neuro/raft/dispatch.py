@@ -11,7 +11,6 @@ from typing import Any, Final
 from neuro.raft import (
     election,
     leadership_transfer,
-    membership,
     non_member_message_filter,
     proposals,
     read_index,
@@ -77,7 +76,7 @@ def _reject_lower_term(core: Core, message: m.Message) -> None:
     leader would not step down until its next quorum check.
     """
     if isinstance(message, m.PreVote):
-        is_removed = membership.is_removed(core, message.sender)
+        is_removed = election.is_removal_committed(core, message.sender)
         core.send_after_persist(
             m.PreVoteReply(core.id, message.sender, core.term, False, is_removed)
         )

@@ -11,7 +11,7 @@ Source: dissertation sections 3.4, 3.6.1, 4.2.3, 6.2, 9.6.
 from __future__ import annotations
 
 from neuro.invariants import check
-from neuro.raft import membership, quorum, read_index, replication
+from neuro.raft import leader_actions, quorum, read_index
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import PreVote, PreVoteReply, RequestVote, VoteReply
 from neuro.raft.progress import Inflight, Progress
@@ -90,9 +90,20 @@ def on_pre_vote(core: Core, message: PreVote) -> None:
         and not core.has_fresh_leader()
         and core.log.is_up_to_date(message.last_index, message.last_term)
     )
-    is_removed = membership.is_removed(core, message.sender)
+    is_removed = is_removal_committed(core, message.sender)
     term = message.term if granted else core.term
     core.send_after_persist(PreVoteReply(core.id, message.sender, term, granted, is_removed))
+
+
+def is_removal_committed(core: Core, node: NodeId) -> bool:
+    """Whether the node's removal from the cluster is committed and complete."""
+    log = core.log
+    configuration = log.configuration
+    return (
+        log.configuration_index <= log.commit_index
+        and node in configuration.removed
+        and node not in configuration.members()
+    )
 
 
 def on_pre_vote_reply(core: Core, message: PreVoteReply) -> None:
@@ -213,7 +224,7 @@ def _become_leader(core: Core) -> None:
     core.progress.clear()
     sync_progress(core)
     core.term_start_index = core.log.last_index + 1
-    replication.append_as_leader(core, EntryKind.NO_OP, (b"",))
+    leader_actions.append_as_leader(core, EntryKind.NO_OP, (b"",))
 
 
 def sync_progress(core: Core) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from neuro.raft import election, leadership_transfer, replication
+from neuro.raft import election, leader_actions, leadership_transfer
 from neuro.raft.configuration import (
     Change,
     ChangeKind,
@@ -24,7 +24,7 @@ from neuro.raft.configuration import (
 from neuro.raft.errors import ChangePending, NotLeader, Transferring
 from neuro.raft.member_state import Core, Role
 from neuro.raft.progress import Progress
-from neuro.raft.types import NO_NODE, EntryKind, LogIndex, NodeId
+from neuro.raft.types import NO_NODE, EntryKind, LogIndex
 
 
 def propose_change(core: Core, changes: Sequence[Change]) -> LogIndex:
@@ -113,18 +113,9 @@ def _is_caught_up(core: Core, progress: Progress) -> bool:
     return progress.match_index >= progress.goal_index
 
 
-def is_removed(core: Core, node: NodeId) -> bool:
-    """Whether the node's removal from the cluster is committed and complete."""
-    log = core.log
-    configuration = log.configuration
-    return (
-        log.configuration_index <= log.commit_index
-        and node in configuration.removed
-        and node not in configuration.members()
-    )
-
-
 def _append(core: Core, configuration: Configuration) -> LogIndex:
-    index = replication.append_as_leader(core, EntryKind.CONFIGURATION, (configuration.to_bytes(),))
+    index = leader_actions.append_as_leader(
+        core, EntryKind.CONFIGURATION, (configuration.to_bytes(),)
+    )
     election.sync_progress(core)
     return index

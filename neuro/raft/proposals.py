@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from neuro.raft import replication
+from neuro.raft import leader_actions
 from neuro.raft.errors import Busy, Code, NotLeader, PayloadTooLarge, RaftError, Transferring
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import Propose, ProposeReply
@@ -95,7 +95,7 @@ def _append(core: Core, payloads: Sequence[bytes]) -> LogIndex:
     limit = core.options.uncommitted_bytes_max
     if tail_bytes and tail_bytes + new_bytes > limit:
         raise Busy(bound="uncommitted_bytes_max", limit=limit)
-    return replication.append_as_leader(core, EntryKind.COMMAND, payloads)
+    return leader_actions.append_as_leader(core, EntryKind.COMMAND, payloads)
 
 
 def _count_bytes(core: Core, payloads: Sequence[bytes]) -> int:

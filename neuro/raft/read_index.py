@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from neuro.invariants import check
-from neuro.raft import quorum, replication
+from neuro.raft import leader_actions, quorum
 from neuro.raft.errors import Busy, Code, NotLeader
 from neuro.raft.member_state import Core, PendingRead, Role
 from neuro.raft.messages import ReadReply, ReadRequest
@@ -51,7 +51,7 @@ def flush(core: Core) -> None:
     """Start a heartbeat round for new reads, or forward them to the leader as one batch."""
     if core.is_round_due:
         core.is_round_due = False
-        replication.start_round(core)
+        leader_actions.start_round(core)
         confirm(core)
     if core.reads_to_forward:
         batch = tuple(core.reads_to_forward)

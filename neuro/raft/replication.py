@@ -8,10 +8,8 @@ Source: dissertation sections 3.5, 3.6.2, 5.3, 10.2.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from neuro.invariants import check
-from neuro.raft import election, leadership_transfer, membership, quorum, read_index
+from neuro.raft import election, leader_actions, leadership_transfer, membership, quorum, read_index
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import (
     Append,
@@ -22,15 +20,6 @@ from neuro.raft.messages import (
 )
 from neuro.raft.progress import Progress, ProgressState
 from neuro.raft.types import NO_NODE, Entry, EntryKind, LogIndex, NodeId
-
-
-def append_as_leader(core: Core, kind: EntryKind, payloads: Sequence[bytes]) -> LogIndex:
-    """Append one entry per payload in the current term, and return the index of the first."""
-    check(core.role is Role.LEADER, "only a leader appends on its own")
-    first = core.log.last_index + 1
-    term = core.term
-    core.log.append(tuple([Entry(i, term, kind, data) for i, data in enumerate(payloads, first)]))
-    return first
 
 
 def flush(core: Core) -> None:
@@ -77,23 +66,10 @@ def _last_held(core: Core) -> LogIndex:
     return min(stable, max(match_indexes, default=0))
 
 
-def start_round(core: Core) -> None:
-    """Send a new round of heartbeats. A quorum of replies confirms leadership as of now.
-
-    Source: dissertation sections 6.4 step 3, and 3.4 for heartbeats.
-    """
-    core.round += 1
-    core.round_started_ms[core.round] = core.now
-    core.heartbeat_due_ms = core.now + core.options.heartbeat_ms
-    for peer, progress in core.progress.items():
-        commit = min(core.log.commit_index, progress.match_index)
-        core.send(Heartbeat(core.id, peer, core.term, commit, core.round))
-
-
 def on_tick(core: Core) -> None:
     """Send heartbeats if they are due, and retry snapshots that have timed out."""
     if core.now >= core.heartbeat_due_ms:
-        start_round(core)
+        leader_actions.start_round(core)
         timeout_ms = core.options.snapshot_timeout_ms
         for progress in core.progress.values():
             is_snapshot = progress.state is ProgressState.SNAPSHOT

@@ -220,7 +220,7 @@ ELECTIONS = (
     plant_core(
         26,
         "sending a heartbeat counts as a response",
-        "replication",
+        "leader_actions",
         "        commit = min(core.log.commit_index, progress.match_index)",
         "        progress.heard_ms = core.now\n"
         "        commit = min(core.log.commit_index, progress.match_index)",

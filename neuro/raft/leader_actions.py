@@ -1,0 +1,35 @@
+"""The two actions with which a leader starts work: appending entries and sending heartbeats.
+
+Elections, proposals, membership changes and reads all use them. `replication` handles the replies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from neuro.invariants import check
+from neuro.raft.member_state import Core, Role
+from neuro.raft.messages import Heartbeat
+from neuro.raft.types import Entry, EntryKind, LogIndex
+
+
+def append_as_leader(core: Core, kind: EntryKind, payloads: Sequence[bytes]) -> LogIndex:
+    """Append one entry per payload in the current term, and return the index of the first."""
+    check(core.role is Role.LEADER, "only a leader appends on its own")
+    first = core.log.last_index + 1
+    term = core.term
+    core.log.append(tuple([Entry(i, term, kind, data) for i, data in enumerate(payloads, first)]))
+    return first
+
+
+def start_round(core: Core) -> None:
+    """Send a new round of heartbeats. A quorum of replies confirms leadership as of now.
+
+    Source: dissertation sections 6.4 step 3, and 3.4 for heartbeats.
+    """
+    core.round += 1
+    core.round_started_ms[core.round] = core.now
+    core.heartbeat_due_ms = core.now + core.options.heartbeat_ms
+    for peer, progress in core.progress.items():
+        commit = min(core.log.commit_index, progress.match_index)
+        core.send(Heartbeat(core.id, peer, core.term, commit, core.round))
