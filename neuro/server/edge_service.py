@@ -212,7 +212,7 @@ class EdgeService:
             self.topology,
             self._exchanges,
             queries=self._engine_fetches.queries,
-            decisions=self._storage.decisions,
+            decisions=self.decisions,
             list_origins=self._origins.values,
             clock=self._clock,
         )
