@@ -320,7 +320,7 @@ pub const Transfer = struct {
                 left -= 1;
                 const gap = self.gapAt(number, part.span) orelse continue;
                 if (self.isComing(gap) or gap.at < covered_end) continue;
-                const lock = self.lockOf(number);
+                const lock = self.findLock(gap);
                 covered_end = lock.responseEnd().load(.seq_cst);
                 if (gap.at >= covered_end or !lock.wait()) return gap;
             }
@@ -374,15 +374,7 @@ pub const Transfer = struct {
         self.awaited = null;
         if (self.fill != null) return self.continueFill();
         if (self.stream) |*stream| if (stream.isExhausted(self.miss)) return self.endStream();
-        if (self.stream != null and self.isFollowed()) {
-            self.has_followers = true;
-            // Otherwise each of the other clients would need its own origin request.
-            self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
-            const number = self.miss.slices.lock.?.number;
-            const is_next = self.stream.?.at == self.file.spanOf(number).offset;
-            if (is_next and self.canStore(number)) try self.beginFill(scratch, number) else self.setLock(null);
-            return true;
-        }
+        if (self.stream != null and try self.supplyFollowers(scratch)) return true;
         const gap = self.findNextGap() orelse {
             if (self.stream == null) self.setLock(null);
             return false;
@@ -407,6 +399,19 @@ pub const Transfer = struct {
         stream.consume(bytes.len);
         if (stream.at == slice.end()) self.broken_count = 0;
         return true;
+    }
+
+    /// Begin the next slice of the open response if other requests need it. Returns whether it did.
+    fn supplyFollowers(self: *Transfer, scratch: *Scratch) error{OutOfMemory}!bool {
+        if (self.isFollowed()) {
+            self.has_followers = true;
+            // Otherwise each of the other clients would need its own origin request.
+            self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
+        } else if (!self.has_followers or self.miss.slices.lock != null) return false;
+        // Followers cannot wake a transfer that has no lock, so it reads on until it gets one.
+        const number = self.file.numberAt(self.stream.?.at);
+        if (self.canStore(number)) try self.beginFill(scratch, number) else self.setLock(null);
+        return self.fill != null;
     }
 
     /// Whether any other request could use a new slice.
@@ -438,9 +443,19 @@ pub const Transfer = struct {
         return .of(self.file.loop.shared, self.file.layout.nonce, number);
     }
 
+    /// Return the lock to wait for. A response that has the gap may be paused a few cached slices before it.
+    fn findLock(self: *const Transfer, gap: Gap) SliceLock {
+        for (0..@min(gap.number, self.file.numberAt(skip_bytes_max)) + 1) |distance| {
+            const lock = self.lockOf(gap.number - distance);
+            if (distance > 0 and self.find(lock.number) == null) break;
+            if (lock.responseEnd().load(.seq_cst) > gap.at) return lock;
+        }
+        return self.lockOf(gap.number);
+    }
+
     /// Wait for the request that has locked the slice of a gap. Returns false if there is none or it is late.
     fn awaitHolder(self: *Transfer, gap: Gap) bool {
-        const lock = self.lockOf(gap.number);
+        const lock = self.findLock(gap);
         const now_ms = self.file.loop.now_ms;
         if (std.meta.eql(self.miss.slices.lock, lock) or now_ms >= (self.stalled_since_ms orelse now_ms) + lock_timeout_ms or !lock.wait()) return false;
         if (self.stalled_since_ms == null and self.isStalledAt(gap.at)) self.stalled_since_ms = now_ms;
@@ -589,6 +604,7 @@ pub const Transfer = struct {
         const fill = &self.fill.?;
         const previous = self.miss.slices.lock;
         if (previous != null and previous.?.number == fill.number + 1) return fill.notifyReaders();
+        if (self.isFollowed()) self.has_followers = true;
         self.miss.slices.lock = null;
         if (self.file.spanOf(fill.number).end() < self.stream.?.end) self.setLock(fill.number + 1);
         fill.notifyReaders();
