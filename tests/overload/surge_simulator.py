@@ -117,11 +117,12 @@ def _hash(key: bytes) -> tuple[int, int]:
 class _Node:
     def __init__(self, clock: VirtualTimeLoop) -> None:
         rules = SiteRules(SiteConfig(hosts=("*",)))
-        self.lines = AdmissionRegistry(_hash, clock)
-        self.lines.clients.cookies.set_keys([b"of a cluster"])
-        self.lines.install([(rules, ["origin"])])
-        self.site = self.lines.make_site(rules, ["origin"])
-        self.controller = self.lines.get_controller("origin")
+        self.registry = AdmissionRegistry(_hash, clock)
+        self.registry.clients.cookies.set_keys([b"of a cluster"])
+        self.registry.install([(rules, ["origin"])])
+        self.registry.add_site(rules, ["origin"])
+        self.site = self.registry.get_classifier(rules)
+        self.controller = self.registry.get_controller("origin")
         self.shares = FairQueue(8_192, 8_192, self.controller)
 
 
