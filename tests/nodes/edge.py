@@ -255,7 +255,6 @@ class Edge:
 
     async def connect(self, **options: Any) -> Client:
         # Tests change the membership faster than a node polls it.
-        self.service._engine_fetches.update_cluster()
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
     async def request(
