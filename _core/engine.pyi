@@ -80,13 +80,9 @@ class FetchEvent:
     fetch: int
     number: int
     length: int | None
-    minor_version: int
     payload: bytes
     data: bytes
     is_last: bool
-    has_socket: bool
-    has_extra_bytes: bool
-    is_refused: bool
 
 Event = RequestEvent | BodyEvent | WritableEvent | ClosedEvent | FetchEvent
 
@@ -134,25 +130,6 @@ class OriginSet:
     def take_unreported(self, index: int, outcome: int) -> int: ...
 
 @final
-class Attempts:
-    """The attempts of one request. As a context manager, it cancels an unfinished attempt."""
-
-    def __new__(
-        cls,
-        origins: OriginSet,
-        key: bytes = b"",
-        is_retryable: bool = False,
-        has_passed_nodes: bool = False,
-        avoided: int = 0,
-    ) -> Attempts: ...
-    def __enter__(self) -> Attempts: ...
-    def __exit__(self, *details: object) -> None: ...
-    def first(self, now_ms: int, full: int = 0) -> int | None: ...
-    def adopt(
-        self, index: int, tried: int, retry_count: int, elapsed_ms: int, now_ms: int
-    ) -> None: ...
-    def finish(self, outcome: int, status: int, now_ms: int) -> int | None: ...
-
 class _Certificate(Protocol):
     """A certificate chain and private key in PEM, with the host names that they serve."""
 

@@ -27,13 +27,12 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     ├── HttpSyntaxError             http_syntax             section
     │   ├── InvalidHeaderError      invalid_field           name, value
     │   └── InvalidTargetError      invalid_target          target
-    ├── UpstreamError               upstream_error          origin, outcome
+    ├── UpstreamError               upstream_error          origin
     │   ├── UpstreamConnectError    upstream_unreachable
     │   ├── UpstreamTimeout         upstream_timeout        phase, timeout_ms
     │   ├── UpstreamProtocolError   upstream_protocol
     │   ├── UpstreamBucketError     upstream_bucket
     │   ├── UpstreamClosed          upstream_closed         received_bytes
-    │   │   └── UploadBroken        upload_broken           is_slow
     │   └── UpstreamBusy            upstream_busy           limit
     │       ├── UpstreamOpen        upstream_open
     │       └── RequestShed         overload_shed           claim
@@ -248,14 +247,10 @@ class InvalidTargetError(HttpSyntaxError):
 
 
 class UpstreamError(NeuroCacheError):
-    """A request to an origin failed.
-
-    `outcome` is the engine's `AttemptOutcome`, or None if the origin did not cause the failure.
-    """
+    """A request to an origin failed."""
 
     code = "upstream_error"
     origin: str = ""
-    outcome: int | None = None
 
 
 class UpstreamConnectError(UpstreamError):
@@ -309,16 +304,6 @@ class RequestShed(UpstreamBusy):
 
     code = "overload_shed"
     claim: object = None
-
-
-class UploadBroken(UpstreamClosed):
-    """The client's request body was cut short. This does not count as an origin failure.
-
-    `is_slow` means that the upload was too slow and its connection was needed for other requests.
-    """
-
-    code = "upload_broken"
-    is_slow: bool = False
 
 
 class FrameError(NeuroCacheError, ValueError):

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
         OUTCOME_REVALIDATED,
         OUTCOME_STALE,
         WRITE_HIGH_BYTES,
-        Attempts,
         BodyEvent,
         ClosedEvent,
         Engine,
@@ -135,7 +134,7 @@ _MODULE_OF_NAME = {
         "OUTCOME_MISS OUTCOME_OBJECT_API OUTCOME_PREFETCHED OUTCOME_REVALIDATED OUTCOME_STALE "
         "WRITE_HIGH_BYTES RequestCountTable BodyEvent ClosedEvent Engine RequestEvent "
         "WritableEvent "
-        "Attempts FetchEvent Origin OriginSet count_visits pick_visits"
+        "FetchEvent Origin OriginSet count_visits pick_visits"
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",

@@ -4,7 +4,7 @@
 cdef extern from "neurocache.h" nogil:
     enum:
         NC_EVENT_REQUEST, NC_EVENT_BODY, NC_EVENT_WRITABLE, NC_EVENT_CLOSED
-        NC_EVENT_FETCH, NC_EVENT_REPORT, NC_EVENT_REVALIDATE, NC_EVENT_EXTRA_BYTES
+        NC_EVENT_FETCH, NC_EVENT_REPORT, NC_EVENT_REVALIDATE
         NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY, NC_EVENT_EXPECTS_100
         NC_EVENT_STALE_HIT, NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
         NC_EVENT_FROM_NODE
@@ -114,9 +114,6 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_origin_set:
         pass
-    ctypedef struct nc_attempts:
-        pass
-
     ctypedef struct nc_origin_set_options:
         uint32_t retries_max, retry_budget_percent, breaker_failures, breaker_open_ms
         uint8_t method
@@ -187,15 +184,6 @@ cdef extern from "neurocache.h" nogil:
             nc_origin_set *, uint32_t, uint64_t, nc_member_state *) noexcept nogil
         uint32_t (*member_take_unreported)(
             nc_origin_set *, uint32_t, uint8_t) noexcept nogil
-        void (*attempts_init)(
-            nc_attempts *, nc_origin_set *, const char *, uint64_t, uint8_t, uint8_t, uint64_t
-        ) noexcept nogil
-        int32_t (*attempts_first)(
-            nc_attempts *, uint64_t, uint64_t) noexcept nogil
-        void (*attempts_adopt)(
-            nc_attempts *, uint32_t, uint64_t, uint32_t, uint64_t, uint64_t) noexcept nogil
-        int32_t (*attempts_finish)(
-            nc_attempts *, uint8_t, uint16_t, uint64_t) noexcept nogil
         void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t) noexcept nogil
         nc_status (*fetch_command)(
             nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t) noexcept nogil

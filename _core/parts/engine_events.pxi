@@ -94,13 +94,9 @@ cdef class FetchEvent:
     cdef readonly uint64_t fetch
     cdef readonly uint64_t number
     cdef readonly object length
-    cdef readonly int minor_version
     cdef readonly bytes payload
     cdef readonly bytes data
     cdef readonly bint is_last
-    cdef readonly bint has_socket
-    cdef readonly bint has_extra_bytes
-    cdef readonly bint is_refused
 
 
 cdef FetchEvent fetch_event(const nc_event *event):
@@ -109,13 +105,9 @@ cdef FetchEvent fetch_event(const nc_event *event):
     self.fetch = event.fetch
     self.number = event.serial
     self.length = None if event.content_length == NC_LENGTH_UNKNOWN else event.content_length
-    self.minor_version = event.minor_version
     self.payload = slice_of(event.payload, 0, event.payload_length)
     self.data = slice_of(event.data, 0, event.data_length)
     self.is_last = event.flags & NC_EVENT_LAST != 0
-    self.has_socket = event.flags & NC_EVENT_UPGRADE != 0
-    self.has_extra_bytes = event.flags & NC_EVENT_EXTRA_BYTES != 0
-    self.is_refused = event.flags & NC_EVENT_REFUSED != 0
     return self
 
 

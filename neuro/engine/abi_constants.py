@@ -7,21 +7,18 @@ zig/src/shared/binary_reader.zig.
 from __future__ import annotations
 
 import struct
-from enum import IntEnum, IntFlag
+from enum import IntEnum
 
 FetchEventKind = IntEnum(
     "FetchEventKind",
-    "RESOLVE VERIFY INTERIM HEAD BODY SENT BUFFERED FAILED BODY_ABORTED BACKGROUND_ENDED LOCK_RELEASED "
+    "RESOLVE VERIFY HEAD BODY FAILED BODY_ABORTED BACKGROUND_ENDED LOCK_RELEASED "
     "SLOT_FREED RETRIED",
     start=0,
 )
 FetchCommand = IntEnum(
     "FetchCommand",
-    "BEGIN PROCEED CONNECT_FAILED WRITE END READ SET_BODY_TIMEOUT SET_CLIENT CLOSE",
+    "BEGIN PROCEED CONNECT_FAILED READ CLOSE",
     start=0,
-)
-FetchFlag = IntFlag(
-    "FetchFlag", "HEAD RETRYABLE UPGRADE CONNECTION_AUTH BODY CONTENT STREAMING PROBE"
 )
 
 AttemptOutcome = IntEnum(
@@ -70,12 +67,9 @@ Control = IntEnum(
         "REMEMBER_UNCACHEABLE",
         "FORGET_UNCACHEABLE",
         "UNCACHEABLE_FOR",
-        "RESERVE_SPILL",
-        "RELEASE_SPILL",
     ],
     start=0,
 )
-SpillResource = IntEnum("SpillResource", "FILE BLOCK", start=0)
 
 
 def pack(*parts: int | bytes) -> bytes:

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from neuro.objects.cluster_read_write import ObjectCluster
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.storage import ObjectStore
-    from neuro.upstream.response import UpstreamResponse
+    from neuro.upstream.client import UpstreamResponse
 
 _log = logging.getLogger("neuro.edge")
 
@@ -179,7 +179,7 @@ class ObjectApi:
             return None
         _, response = found
         response.close()
-        return response.head.fields.get_single(b"etag")
+        return response.headers.get_single(b"etag")
 
     async def _purge_everywhere(self, exchange: ClientExchange) -> bool:
         """Purge the key on all nodes. On failure, send an error response and return False."""
@@ -425,10 +425,10 @@ async def _relay(exchange: ClientExchange, response: UpstreamResponse) -> None:
     Raises:
         UpstreamError: The body is incomplete or wrong.
     """
-    status, headers = response.head.status, response.head.fields.without(*_PEER_HOP_HEADERS)
+    status, headers = response.status, response.headers.without(*_PEER_HOP_HEADERS)
     cache_status = b"NeuroCache; fwd=uri-miss; detail=" + exchange.reason.encode("ascii")
     headers = headers.append(b"Cache-Status", cache_status)
-    length = response.head.content_length
+    length = response.content_length
     if exchange.request.method == b"HEAD" or not length:
         exchange.send_headers(status, headers, length=length, outcome=Outcome.OBJECT_API)
         return

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from neuro.http.headers import Header
     from neuro.peers.service import PeerService
     from neuro.purge.purger import Purger
-    from neuro.upstream.response import UpstreamResponse
+    from neuro.upstream.client import UpstreamResponse
 
 HOLDERS_MAX: Final = 2
 _ACTOR: Final = "object api"
@@ -43,7 +43,7 @@ class ObjectCluster:
         for node in nodes:
             if (response := await peers.request(node, "object", target, headers, method)) is None:
                 continue
-            status = response.head.status
+            status = response.status
             if status != HTTPStatus.NOT_FOUND and status < HTTPStatus.INTERNAL_SERVER_ERROR:
                 return node, response
             response.close()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from neuro.upstream.engine_request_bridge import Exchanges
+    from neuro.upstream.pool import Upstreams
 
 _log = logging.getLogger("neuro.edge")
 
@@ -117,7 +117,7 @@ class PeerPool(OriginPool):
         self,
         node: int,
         address: str,
-        exchanges: Exchanges,
+        exchanges: Upstreams,
         tls_files: Sequence[Path] | None,
         certificates: PeerCertificates,
     ) -> None:

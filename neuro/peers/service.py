@@ -29,7 +29,6 @@ from neuro.peers.node_requests import (
 )
 from neuro.peers.settings import SharingRules
 from neuro.tasks import keep_running
-from neuro.upstream.request import UpstreamRequest
 
 if TYPE_CHECKING:
     import socket
@@ -45,9 +44,9 @@ if TYPE_CHECKING:
     from neuro.peers.topology import Topology
     from neuro.proxy.cache_decision_log import DecisionLog
     from neuro.proxy.client_exchange import ClientExchange
-    from neuro.upstream.engine_request_bridge import Exchanges
+    from neuro.upstream.client import UpstreamResponse
     from neuro.upstream.origin_set import OriginSet
-    from neuro.upstream.response import UpstreamResponse
+    from neuro.upstream.pool import Upstreams
 
 _log = logging.getLogger("neuro.edge")
 
@@ -83,7 +82,7 @@ class PeerService:
         self,
         parts: PeerServiceParts,
         topology: Topology,
-        exchanges: Exchanges,
+        exchanges: Upstreams,
         *,
         queries: Queries,
         decisions: DecisionLog,
@@ -342,13 +341,13 @@ class PeerService:
         try:
             async with asyncio.timeout(self._parts.rules.silent_timeout_ms / 1_000):
                 pool = self._get_pool(node, address)
-                response = await pool.fetch(UpstreamRequest(method, target, lines))
+                response = await pool.open(method, target, lines)
         except (UpstreamError, TimeoutError) as error:
             _log.info(
                 "peer request failed", extra={"peer": node, "reason": str(error) or "timeout"}
             )
             return None
-        if response.head.fields.get_single(PEER_HEADER.lower()) == b"plain":
+        if response.headers.get_single(PEER_HEADER.lower()) == b"plain":
             return response
         response.close()
         return None

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from neuro.proxy.router import Router
     from neuro.proxy.site import Site
     from neuro.proxy.url_origin_stats import OriginCosts
-    from neuro.upstream.engine_request_bridge import Exchanges
+    from neuro.upstream.pool import Upstreams
 
 _log = logging.getLogger("neuro.edge")
 _SERVER_ERRORS: Final = 500
@@ -72,7 +72,7 @@ class EngineFetches:
 
     def __init__(
         self,
-        exchanges: Exchanges,
+        exchanges: Upstreams,
         router: Router,
         *,
         decisions: DecisionLog,

@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     from neuro.engine.queries import Query
     from neuro.native import RequestEvent
     from neuro.telemetry.spans import Attributes
-    from neuro.upstream.engine_request_bridge import Exchanges
+    from neuro.upstream.pool import Upstreams
 
 _SERVER_ERROR: Final = 500
 _NS_PER_US: Final = 1_000
 
 
-def record_span(exchanges: Exchanges, query: Query) -> None:
+def record_span(exchanges: Upstreams, query: Query) -> None:
     """Export a finished span from zig/src/fetch/tracing.zig."""
     if (recorder := get_recorder()) is None:
         return

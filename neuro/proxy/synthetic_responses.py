@@ -5,27 +5,12 @@ This module also maps origin failures to HTTP statuses and `Proxy-Status` error 
 
 from __future__ import annotations
 
-import errno
-import socket
-import ssl
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome
-from neuro.errors import (
-    UploadBroken,
-    UpstreamBusy,
-    UpstreamClosed,
-    UpstreamConnectError,
-    UpstreamError,
-    UpstreamOpen,
-    UpstreamTimeout,
-)
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
-from neuro.http.proxying import proxy_status as proxy
-from neuro.http.proxying.proxy_status import PROXY_STATUS, proxy_status
-from neuro.upstream.engine_request_bridge import describe_phase
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -34,28 +19,6 @@ if TYPE_CHECKING:
     from neuro.proxy.client_exchange import ClientExchange
     from neuro.rules.rule_table import SyntheticResponse
 
-_TIMEOUTS: Final = {
-    "connect": proxy.CONNECTION_TIMEOUT,
-    "send": proxy.CONNECTION_WRITE_TIMEOUT,
-    "head": proxy.HTTP_RESPONSE_TIMEOUT,
-    "body": proxy.CONNECTION_READ_TIMEOUT,
-    "total": proxy.HTTP_RESPONSE_TIMEOUT,
-}
-_ERROR_TYPES: Final = {
-    UpstreamOpen: proxy.DESTINATION_UNAVAILABLE,
-    UploadBroken: proxy.HTTP_REQUEST_ERROR,
-    UpstreamBusy: proxy.CONNECTION_LIMIT_REACHED,
-    UpstreamConnectError: proxy.DESTINATION_UNAVAILABLE,
-    UpstreamClosed: proxy.CONNECTION_TERMINATED,
-}
-# Causes of a failed connection, with subclasses before their base classes.
-_CAUSES: Final[tuple[tuple[type[BaseException], bytes], ...]] = (
-    (ConnectionRefusedError, proxy.CONNECTION_REFUSED),
-    (socket.gaierror, proxy.DNS_ERROR),
-    (ssl.SSLCertVerificationError, proxy.TLS_CERTIFICATE_ERROR),
-    (ssl.SSLError, proxy.TLS_PROTOCOL_ERROR),
-)
-_UNROUTABLE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH)
 _REJECTION_TEXTS: Final = {
     "only-if-cached": (
         "The request has `Cache-Control: only-if-cached`, and no cached response can be used"
@@ -117,62 +80,6 @@ def send_rejection(exchange: ClientExchange, status: int, reason: str, *, now_s:
         now_s=now_s,
         cache_status=CacheStatus(detail=reason.encode("ascii")),
         extra_headers=[(b"Retry-After", b"1")] if status == 429 else [],
-    )
-
-
-def status_of_failure(error: UpstreamError) -> int:
-    """Map an origin failure to an HTTP status. Source: RFC 9110 sections 15.6.3 to 15.6.5."""
-    if isinstance(error, UpstreamTimeout):
-        return 504
-    if isinstance(error, UpstreamBusy):
-        return 503
-    if isinstance(error, UploadBroken):
-        return 408 if error.is_slow else 400
-    return 502
-
-
-def error_type_of(error: UpstreamError) -> bytes:
-    """Map an origin failure to a Proxy-Status error type. Source: RFC 9209 section 2.3."""
-    if isinstance(error, UpstreamTimeout):
-        return _TIMEOUTS.get(error.phase, proxy.HTTP_RESPONSE_TIMEOUT)
-    cause = error.__cause__
-    for kind, name in _CAUSES:
-        if isinstance(cause, kind):
-            return name
-    if isinstance(cause, OSError) and cause.errno in _UNROUTABLE:
-        return proxy.DESTINATION_IP_UNROUTABLE
-    for kind, name in _ERROR_TYPES.items():
-        if isinstance(error, kind):
-            return name
-    return proxy.HTTP_PROTOCOL_ERROR
-
-
-def send_origin_error(
-    exchange: ClientExchange, error: UpstreamError, *, now_s: int, status: int | None = None
-) -> None:
-    """Send the error response for a failed origin request, hiding the origin's address."""
-    if isinstance(error, UpstreamTimeout):
-        text = f"The request to the origin server timed out ({describe_phase(error.phase)})"
-    elif isinstance(error, UpstreamConnectError):
-        text = "The origin server is unreachable"
-    elif isinstance(error, UploadBroken):
-        text = "The request body was incomplete or arrived too slowly"
-    elif isinstance(error, UpstreamOpen):
-        text = "The origin server is unavailable after repeated failures; try again later"
-    elif isinstance(error, UpstreamBusy):
-        text = "All connections to the origin server are in use; try again later"
-    else:
-        text = "The origin server did not return a valid response"
-    extra_headers = [(PROXY_STATUS, proxy_status(error_type_of(error)))]
-    if isinstance(error, UpstreamBusy):
-        extra_headers.append((b"Retry-After", b"1"))
-    send_text(
-        exchange,
-        status or status_of_failure(error),
-        text,
-        now_s=now_s,
-        extra_headers=extra_headers,
-        cache_status=CacheStatus(forward=b"miss", detail=error.code.encode("ascii")),
     )
 
 

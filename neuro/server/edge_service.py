@@ -48,9 +48,8 @@ from neuro.purge.purger import Purger
 from neuro.rules.site_policy_builder import make_policy
 from neuro.stale.serve_stale import SiteStaleness, StaleRegistry
 from neuro.telemetry.site_rollups import SiteCounts
-from neuro.upstream.engine_request_bridge import Exchanges
 from neuro.upstream.origin_set import OriginSet
-from neuro.upstream.pool import OriginPool
+from neuro.upstream.pool import OriginPool, Upstreams
 from neuro.upstream.stats_summary import collect_origin_stats
 
 if TYPE_CHECKING:
@@ -120,7 +119,7 @@ class EdgeService:
         self.decisions = DecisionLog(clock)
         self.purge_history = PurgeHistory(self._engine)
         self._collapser = CacheLocks(self._engine)
-        self._exchanges = Exchanges(self._engine, settings.listen)
+        self._exchanges = Upstreams(self._engine)
         self.overload = AdmissionRegistry(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, OriginSet] = {}

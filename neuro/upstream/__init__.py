@@ -1,7 +1,6 @@
-"""The HTTP client for origins: load balancing, connection limits, retries and health checks.
+"""The control plane's part of origin handling. The engine owns the connections and fetches.
 
-`origin_set` sends a request to the origins that the engine chooses, and runs each one's
-`health_check`. `pool` limits the connections to each origin, `fair_queue` shares them among
-clients, and `resolver` finds the addresses. `engine_request_bridge` runs one `request` and
-`response` through the engine, which opens and owns the connections.
+`origin_set` creates a site's origins in the engine and runs each one's `health_check`. `pool` holds
+the settings of one origin, `resolver` finds its addresses, and `fair_queue` shares its connections
+among clients when they are scarce. `client` sends the control plane's own requests.
 """

@@ -1,34 +1,28 @@
-"""The origins of a site or route, for requests that Python sends.
+"""The origins of a site or route.
 
-The engine chooses the origin and decides on retries (zig/src/upstream/origin_set.zig), so both
-request paths share the circuit breakers and the retry budget. This module sends the attempts,
-publishes the results of health checks and logs failures.
+The engine chooses the origin and decides on retries (zig/src/upstream/origin_set.zig). This module
+runs the health checks and logs failures.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.engine.abi_constants import AttemptOutcome, Balance, Breaker, Failure, Health
 from neuro.errors import (
-    RequestShed,
-    UploadBroken,
     UpstreamBusy,
     UpstreamError,
     UpstreamOpen,
     UpstreamTimeout,
 )
-from neuro.http.content.ranges import is_mislabeled_part
-from neuro.proxy.passthrough import discard
 from neuro.upstream.clock_skew import ClockSkewMonitor
-from neuro.upstream.engine_request_bridge import make_error
 from neuro.upstream.failure_log import FailureLog
+from neuro.upstream.fetch_errors import make_error
 from neuro.upstream.health_check import HealthState
-from neuro.upstream.request import UpstreamRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -38,12 +32,15 @@ if TYPE_CHECKING:
     from neuro.config.sites.origins import HealthConfig
     from neuro.engine.settings import OriginMember, OriginsSettings
     from neuro.http.headers import Headers
-    from neuro.native import Attempts, FetchEvent
-    from neuro.upstream.engine_request_bridge import Exchanges
-    from neuro.upstream.pool import OriginPool
-    from neuro.upstream.response import UpstreamResponse
+    from neuro.native import FetchEvent
+    from neuro.upstream.client import UpstreamResponse
+    from neuro.upstream.pool import OriginPool, Upstreams
 
 _log = logging.getLogger("neuro.edge")
+
+DISCARD_BYTES_MAX: Final = 65_536
+DISCARD_S_MAX: Final = 1.0
+"""Limits on reading the body of a health check. Beyond them, a new connection is cheaper."""
 
 _BREAKER_STATES: Final[dict[int, str]] = {Breaker.OPEN: "open", Breaker.HALF_OPEN: "half-open"}
 
@@ -54,26 +51,9 @@ class Member:
     def __init__(self, settings: OriginMember, pool: OriginPool, site: OriginsSettings) -> None:
         self.settings = settings
         self.pool = pool
-        self._host = pool.settings.authority
         self.clock = ClockSkewMonitor(pool.settings.url)
         self.logged_trips = 0  # Of the circuit breaker.
         self.probes = HealthState(site.probe_failures, site.probe_successes)
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the origin is overloaded, so that a request would be queued."""
-        return self.pool.controller is not None and self.pool.controller.is_full
-
-    def adapt(self, request: UpstreamRequest) -> UpstreamRequest:
-        """Return the request with the `Host` header that this origin expects."""
-        if self.settings.keeps_host and request.fields[0] != (b"Host", b""):  # HTTP/1.0 has none
-            return request
-        host = (b"Host", self._host)
-        if request.fields[0][0] == b"Host":  # Forwarded requests have it first.
-            return request.with_fields([host, *request.fields[1:]])
-        return request.with_fields(
-            [host if line[0].lower() == b"host" else line for line in request.fields]
-        )
 
 
 class OriginSet:
@@ -83,7 +63,7 @@ class OriginSet:
         self,
         settings: OriginsSettings,
         pools: Sequence[OriginPool],
-        exchanges: Exchanges,
+        exchanges: Upstreams,
         *,
         clock: Clock,
     ) -> None:
@@ -114,12 +94,6 @@ class OriginSet:
         """The URLs of all origins."""
         return frozenset(member.origin.url for member in self.settings.members)
 
-    def find_rivals(self, url: str) -> frozenset[str]:
-        """Return the other origins in the same tier as `url` or in a later one."""
-        tiers = {member.origin.url: member.tier for member in self.settings.members}
-        own = tiers.get(url, 0)
-        return frozenset(other for other, tier in tiers.items() if other != url and tier >= own)
-
     @property
     def url(self) -> str:
         """The first origin, for messages; empty if there is none."""
@@ -135,25 +109,6 @@ class OriginSet:
         for member in self.members:
             if member.pool is pool:
                 member.clock.record_response(headers, self._clock.wall_s())
-
-    async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
-        """Send a request, with retries, and return the response with its body still unread.
-
-        Raises:
-            UpstreamOpen: The circuit breakers allow no attempt.
-            UpstreamError: Every attempt failed. This is the last failure.
-        """
-        if request.body is not None:
-            await self._exchanges.request_buffering.buffer(request)
-        try:
-            response = await self._fetch(request)
-        except (UploadBroken, RequestShed):
-            raise  # no failure of the origin
-        except UpstreamError as error:
-            self._failures.record(error)
-            raise
-        _correct_partial_status(request, response)
-        return response
 
     def start_probes(
         self, spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
@@ -180,55 +135,6 @@ class OriginSet:
             state = _BREAKER_STATES.get(breaker, "up" if member.probes.is_up else "down")
             rows.append((member.settings.origin.url, state, member.settings.weight))
         return rows
-
-    async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
-        avoided = self._select(lambda member: member.settings.origin.url in request.avoids)
-        key = request.balance_key or request.target
-        with native.Attempts(
-            self.native, key, request.is_retryable, request.has_passed_nodes, avoided
-        ) as attempts:
-            index = self._begin(attempts, request)
-            while index is not None:
-                member = self.members[index]
-                try:
-                    response = await member.pool.fetch(member.adapt(request))
-                except UpstreamError as error:
-                    if error.outcome is None:
-                        raise
-                    index = self._finish(attempts, index, error.outcome)
-                    if index is None:
-                        raise
-                    self._failures.record(error)
-                else:
-                    head = response.head
-                    if head.is_refused:
-                        return response
-                    member.clock.record_response(head.fields, self._clock.wall_s())
-                    index = self._finish(attempts, index, AttemptOutcome.RESPONSE, head.status)
-                    if index is None:
-                        return response
-                    await discard(response)
-        raise UpstreamOpen("no origin is available: all circuit breakers are open", origin=self.url)
-
-    def _select(self, predicate: Callable[[Member], bool]) -> int:
-        """Return the matching members as a bit mask."""
-        return sum(1 << index for index, member in enumerate(self.members) if predicate(member))
-
-    def _begin(self, attempts: Attempts, request: UpstreamRequest) -> int | None:
-        """Continue the engine's attempt or begin the first, and return the index of its member."""
-        now_ms = self._clock.monotonic_ms()
-        if (begun := self._exchanges.find_begun(request.fetch)) is not None:
-            for index, member in enumerate(self.members):
-                if member.pool is begun.exchange.pool:
-                    attempts.adopt(index, begun.tried, begun.retry_count, begun.elapsed_ms, now_ms)
-                    return index
-        return attempts.first(now_ms, self._select(lambda member: member.is_full))
-
-    def _finish(self, attempts: Attempts, index: int, outcome: int, status: int = 0) -> int | None:
-        """End the attempt on member `index`, and return the member for a retry, if any."""
-        following = attempts.finish(outcome, status, self._clock.monotonic_ms())
-        self._log_breaker(index)
-        return following
 
     def _record_engine_retries(self, event: FetchEvent) -> None:
         """Count and log the failed attempts that the fast path has retried."""
@@ -282,28 +188,25 @@ class OriginSet:
 async def _check_health(pool: OriginPool, config: HealthConfig, host: bytes) -> Health | None:
     """Send one health check. Returns None if this node had no free connection for it."""
     headers = [(b"Host", host), (b"User-Agent", b"NeuroCache-health"), (b"Accept", b"*/*")]
-    request = UpstreamRequest(b"GET", (config.path or "/").encode("ascii"), headers)
+    path = (config.path or "/").encode("ascii")
     try:
         async with asyncio.timeout(config.timeout_ms / 1_000):
-            response = await pool.fetch(request)
-            await discard(response)
+            with await pool.open(b"GET", path, headers) as response:
+                await _discard_body(response)
     except UpstreamBusy:
         return None
     except (UpstreamTimeout, TimeoutError):
         return Health.HUNG
     except UpstreamError:
         return Health.DOWN
-    is_ok = any(low <= response.head.status <= high for low, high in config.statuses)
+    is_ok = any(low <= response.status <= high for low, high in config.statuses)
     return Health.UP if is_ok else Health.DOWN
 
 
-def _correct_partial_status(request: UpstreamRequest, response: UpstreamResponse) -> None:
-    """Change a 200 that carries only a part to 206, so that nothing takes it for the whole."""
-    head = response.head
-    if head.status != 200 or request.method != b"GET":
-        return
-    if (content_range := head.fields.get(b"content-range")) is None:
-        return
-    has_range = any(name.lower() == b"range" for name, _ in request.fields)
-    if is_mislabeled_part(content_range, head.content_length, has_range=has_range):
-        response.head = replace(head, status=206)
+async def _discard_body(response: UpstreamResponse) -> None:
+    """Read a short body to its end, so that the connection can be reused."""
+    read_bytes = 0
+    with contextlib.suppress(UpstreamError, TimeoutError):
+        async with asyncio.timeout(DISCARD_S_MAX):
+            while read_bytes <= DISCARD_BYTES_MAX and (data := await response.read()):
+                read_bytes += len(data)

@@ -1,7 +1,7 @@
 """The connection pool of one origin: connection limits, queuing and addresses.
 
-The engine opens and reuses the connections (zig/src/upstream). The origin's address always comes from the
-configuration, never from a request (RFC 9110 section 7.7).
+The engine opens and reuses the connections (zig/src/upstream). The origin's address always comes
+from the configuration, never from a request (RFC 9110 section 7.7).
 """
 
 from __future__ import annotations
@@ -9,24 +9,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from itertools import count
 from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
 
 from neuro import native
-from neuro.engine.abi_constants import FetchCommand
+from neuro.engine.abi_constants import FetchCommand, FetchEventKind
 from neuro.errors import UpstreamError
-from neuro.telemetry.spans import CURRENT
+from neuro.upstream.bucket import CredentialsWatcher
+from neuro.upstream.client import UpstreamResponse, serialize_request
 from neuro.upstream.connection_slots import ConnectionSlots
 from neuro.upstream.fair_queue import SlotHolder
 from neuro.upstream.resolver import Resolver, is_ip_address, look_up, pack_socket_path
 from neuro.upstream.stats import UpstreamStats
-from neuro.upstream.tracing import trace_fetch
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
     from neuro.engine.settings import OriginSettings
+    from neuro.http.headers import Header
+    from neuro.native import Engine, FetchEvent
     from neuro.upstream.admission_interfaces import AdmissionControl
-    from neuro.upstream.engine_request_bridge import Begun, Exchanges
-    from neuro.upstream.request import UpstreamRequest
-    from neuro.upstream.response import UpstreamResponse
 
 FRESH_IDLE_S = 1.0
 """A non-idempotent request reuses a connection only if it was idle for less than this, so that the
@@ -40,6 +43,44 @@ ADDRESS_TTL_MS = 5_000
 """How long new connections use the addresses of a name. `getaddrinfo` does not report the TTL."""
 
 
+class Upstreams:
+    """The origins and peers of one engine. Routes the engine's fetch events to them."""
+
+    def __init__(self, engine: Engine) -> None:
+        self.engine = engine
+        self.pools: dict[int, OriginPool] = {}  # By origin.
+        self.verifiers: dict[int, Callable[[int, bytes], None]] = {}  # By a peer's origin.
+        self.retry_listeners: dict[int, Callable[[FetchEvent], None]] = {}  # By origin set.
+        self._responses: dict[int, UpstreamResponse] = {}  # Incomplete ones, by fetch ID.
+        self.resolvers: WeakValueDictionary[tuple[str, int], Resolver] = WeakValueDictionary()
+        self.bucket_credentials = CredentialsWatcher()
+        self._fetch_ids = count(1)  # The top byte is 0, which selects the engine's first thread.
+
+    def send(self, pool: OriginPool, request: bytes) -> UpstreamResponse:
+        """Start a serialized request. An empty one only opens and closes a connection."""
+        fetch = next(self._fetch_ids)
+        response = self._responses[fetch] = UpstreamResponse(
+            self.engine, self._responses, pool, fetch
+        )
+        self.engine.command(fetch, FetchCommand.BEGIN, 0, request, pool.origin)
+        return response
+
+    def handle_event(self, event: FetchEvent) -> None:
+        """Route an event to its pool, origin set or response."""
+        if event.kind == FetchEventKind.RESOLVE:
+            if pool := self.pools.get(event.number):  # The pool of a cancelled probe is gone.
+                pool.resolve(event.fetch)
+        elif event.kind == FetchEventKind.VERIFY:
+            self.verifiers[event.number](event.fetch, event.payload)
+        elif event.kind == FetchEventKind.SLOT_FREED:
+            self.pools[event.number].slots.synchronize()
+        elif event.kind == FetchEventKind.RETRIED:
+            if listener := self.retry_listeners.get(event.number):
+                listener(event)
+        elif (response := self._responses.get(event.fetch)) is not None:
+            response.handle_event(event)
+
+
 class OriginPool:
     """The connection pool of one origin, with fair queuing and optional overload protection."""
 
@@ -48,7 +89,7 @@ class OriginPool:
     def __init__(
         self,
         settings: OriginSettings,
-        exchanges: Exchanges,
+        exchanges: Upstreams,
         controller: AdmissionControl | None = None,
     ) -> None:
         self.settings, self.controller = settings, controller
@@ -89,19 +130,23 @@ class OriginPool:
         exchanges.bucket_credentials.add(self.origin, settings)
         self.slots = ConnectionSlots(self.origin, settings, controller)
 
-    async def fetch(self, request: UpstreamRequest) -> UpstreamResponse:
-        """Send a request to the origin, and return the response with its body still unread.
-
-        If a reused connection fails before any response byte, an idempotent request is resent up to
-        `retries_max` times. `neuro.upstream.origin_set` handles all other retries.
+    async def open(
+        self, method: bytes, target: bytes, headers: Iterable[Header]
+    ) -> UpstreamResponse:
+        """Send a GET or HEAD request, and return the response with its body still unread.
 
         Raises:
             UpstreamError: The request failed.
         """
-        parent = CURRENT.get()
-        if parent is None:
-            return await self._fetch(request)
-        return await trace_fetch(parent.begin(self.title), request, self._fetch)
+        self.stats.requests += 1
+        try:
+            async with self.slots.hold(SlotHolder("", is_upload=False)):
+                response = self._exchanges.send(self, serialize_request(method, target, headers))
+                await response.wait_for_headers()
+        except UpstreamError as error:
+            self.stats.count_error(error.code)
+            raise
+        return response
 
     @property
     def title(self) -> str:
@@ -127,7 +172,7 @@ class OriginPool:
     async def probe(self) -> str:
         """Open and close one connection, including TLS. Return the error, or an empty string."""
         try:
-            await self._exchanges.create(self).probe()
+            await self._exchanges.send(self, b"").read()
         except UpstreamError as error:
             return error.message
         return ""
@@ -146,34 +191,6 @@ class OriginPool:
         self._is_closed, self._is_secured = True, False
         self.origin.close()
         self._exchanges.bucket_credentials.remove(self.origin)
-
-    # ----------------------------------------------------------- exchanges
-
-    async def _fetch(self, request: UpstreamRequest) -> UpstreamResponse:
-        self.stats.requests += 1
-        try:
-            head = request.write_head()
-            begun = self._adopt_fetch(request, head)
-            exchange = self._exchanges.create(self) if begun is None else begun.exchange
-            async with self.slots.hold(SlotHolder(request.client, request.body is not None)):
-                if begun is None:
-                    exchange.begin(request, head)
-                response = await exchange.wait_for_head(request)
-        except UpstreamError as error:
-            self.stats.count_error(error.code)
-            raise
-        response.begun = begun
-        return response
-
-    def _adopt_fetch(self, request: UpstreamRequest, head: bytes) -> Begun | None:
-        """Adopt the fetch that the engine started, if it matches or cannot be resent."""
-        begun = self._exchanges.take_begun(request.fetch)
-        if begun is None or request.method != b"GET":
-            return begun
-        if begun.head == head and begun.exchange.pool is self:
-            return begun
-        begun.exchange.close()
-        return None
 
     # ---------------------------------------------------- connection setup
 

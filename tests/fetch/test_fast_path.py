@@ -157,7 +157,6 @@ async def test_dialing_stops_when_the_client_leaves() -> None:
     [
         ("FetchEventKind", "NC_FETCH_EVENT"),
         ("FetchCommand", "NC_FETCH_COMMAND"),
-        ("FetchFlag", "NC_FETCH_FLAG"),
         ("Failure", "NC_FAILURE"),
         ("AttemptOutcome", "NC_ATTEMPT"),
         ("Balance", "NC_BALANCE"),

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
 
 import pytest_asyncio
 
-from tests.upstream.upstream_fixtures import run_engine
+from neuro.engine.settings import OriginSettings
+from tests.nodes.edge import Edge, run_edge
+from tests.upstream.proxy_fixtures import StartProxy
+from tests.upstream.upstream_fixtures import CALM, run_engine
 
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -75,3 +80,15 @@ async def origin(engine: None) -> AsyncIterator[ScriptedOrigin]:
     await server.start()
     yield server
     await server.stop()
+
+
+@pytest_asyncio.fixture
+async def start_proxy(origin: ScriptedOrigin) -> AsyncIterator[StartProxy]:
+    """Return a function that starts a node in front of `origin`, given any origin settings."""
+    async with contextlib.AsyncExitStack() as stack:
+
+        async def start(url: str = origin.url, **options: Any) -> Edge:
+            settings = OriginSettings(url, **{"timeouts": CALM, **options})
+            return await stack.enter_async_context(run_edge(url, origins=settings))
+
+        yield start

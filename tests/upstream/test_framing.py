@@ -12,11 +12,12 @@ from typing import Any
 import h11
 import pytest
 
-from neuro.errors import UpstreamError, UpstreamProtocolError
-from neuro.upstream.request import UpstreamRequest
-from tests.upstream.upstream_fixtures import OK, fetch, get, make_pool, pieces
+from neuro.errors import UpstreamProtocolError
+from neuro.upstream.client import serialize_request
+from tests.upstream.proxy_fixtures import StartProxy, fetch, fetch_error, origin_stats
+from tests.upstream.upstream_fixtures import OK
 
-OVERLONG = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabcdef"
+OVERLONG = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 3\r\n\r\nabcdef"
 UNKNOWN = b"HTTP/1.1 200 OK\r\nA: 1\r\nTransfer-Encoding: odd\r\nB: 2\r\n\r\nabc"
 RESPONSES = (
     OK,
@@ -29,21 +30,14 @@ RESPONSES = (
 either = pytest.mark.parametrize("is_lenient", [False, True])
 
 
-async def test_head_response_has_no_body_whatever_it_announces(origin: Any) -> None:
+async def test_head_response_has_no_body_whatever_it_announces(
+    origin: Any, start_proxy: StartProxy
+) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n", OK)
-    pool = make_pool(origin)
-    response = await pool.fetch(UpstreamRequest(b"HEAD", b"/", [(b"Host", b"o")]))
-    assert (response.head.content_length, await response.read()) == (500, b"")
-    assert await fetch(pool) == (200, b"hello", True)
+    edge = await start_proxy()
+    assert (await edge.request(b"HEAD", b"/")).get(b"content-length") == b"500"
+    assert await fetch(edge) == (200, b"hello")
     assert origin.connection_count == 1
-
-
-@pytest.mark.parametrize("body", [b"four", b"2"])
-async def test_request_body_must_keep_its_announced_length(origin: Any, body: bytes) -> None:
-    origin.says(b"")
-    lines = [(b"Host", b"o"), (b"Content-Length", b"3")]
-    with pytest.raises(UpstreamProtocolError):
-        await fetch(make_pool(origin), UpstreamRequest(b"POST", b"/", lines, pieces(body)))
 
 
 @pytest.mark.parametrize(
@@ -62,7 +56,7 @@ def test_a_written_request_has_exactly_its_own_lines(
     method: bytes, target: bytes, line: tuple[bytes, bytes]
 ) -> None:
     with pytest.raises(UpstreamProtocolError):
-        UpstreamRequest(method, target, [(b"Host", b"o"), line]).write_head()
+        serialize_request(method, target, [(b"Host", b"o"), line])
 
 
 def read_by_h11(response: bytes) -> tuple[int, bytes] | None:
@@ -81,8 +75,10 @@ def read_by_h11(response: bytes) -> tuple[int, bytes] | None:
     return status, body
 
 
-async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(origin: Any) -> None:
-    dice, pool, agreed = random.Random(9110), make_pool(origin, idle_connections_max=0), 0
+async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(
+    origin: Any, start_proxy: StartProxy
+) -> None:
+    dice, edge, agreed = random.Random(9110), await start_proxy(idle_connections_max=0), 0
     alphabet = b"\r\n :;0123456789abcdefHTTP/.\x00\xff"
     for _ in range(600):
         response = bytearray(dice.choice(RESPONSES))
@@ -91,41 +87,53 @@ async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(origin: 
         origin.scripts.clear()
         origin.says(bytes(response), close=True)
         try:
-            status, body, _ = await fetch(pool)
-        except UpstreamError:
+            reply = await edge.get(b"/")
+        except (EOFError, ConnectionError):
+            continue
+        assert reply.status != 503 or b" 503" in response
+        if not reply.is_whole or reply.get(b"proxy-status"):
             continue
         if (expected := read_by_h11(bytes(response))) is not None:  # it knows no other coding
-            assert (status, body) == expected, response
+            assert (reply.status, reply.body) == expected, response
             agreed += 1
     assert agreed > 200
 
 
 @either
 async def test_bytes_beyond_the_length_are_dropped_with_the_connection(
-    origin: Any, is_lenient: bool
+    origin: Any, start_proxy: StartProxy, is_lenient: bool
 ) -> None:
     origin.says(OVERLONG)
-    pool = make_pool(origin, tolerates_loose_framing=is_lenient)
+    edge = await start_proxy(tolerates_loose_framing=is_lenient)
     for _ in range(2):
-        assert await fetch(pool) == (200, b"abc", is_lenient)
-    assert origin.connection_count == 2
+        assert await fetch(edge) == (200, b"abc")
+        assert origin_stats(edge)["connections_open"] == 0
+    assert origin.connection_count == (1 if is_lenient else 2)  # Only a lenient node caches it.
 
 
 @either
 async def test_9112_6_3_an_unknown_coding_is_read_to_the_end_of_the_connection(
-    origin: Any, is_lenient: bool
+    origin: Any, start_proxy: StartProxy, is_lenient: bool
 ) -> None:
     origin.says(UNKNOWN + b"\r\nTransfer-Encoding: chunked\r\n", close=True)
-    pool = make_pool(origin, tolerates_loose_framing=is_lenient)
-    assert [name for name, _ in (await pool.fetch(get())).head.fields] == [b"A", b"B"]
-    assert await fetch(pool) == (200, b"abc\r\nTransfer-Encoding: chunked\r\n", True)
+    edge = await start_proxy(tolerates_loose_framing=is_lenient)
+    reply = await edge.get(b"/")
+    assert [reply.get(name) for name in (b"A", b"Transfer-Encoding", b"B")] == [
+        b"1",
+        b"chunked",
+        b"2",
+    ]
+    assert await fetch(edge) == (200, b"abc\r\nTransfer-Encoding: chunked\r\n")
 
 
 @pytest.mark.parametrize("name", [b"gzip", b"x-gzip", b"deflate", b"odd, GZIP", b"chunked, odd"])
-async def test_a_coding_that_would_have_to_be_undone_is_rejected(origin: Any, name: bytes) -> None:
+async def test_a_coding_that_would_have_to_be_undone_is_rejected(
+    origin: Any, start_proxy: StartProxy, name: bytes
+) -> None:
     origin.says(UNKNOWN.replace(b"odd", name), close=True)
-    with pytest.raises(UpstreamProtocolError):
-        await fetch(make_pool(origin, tolerates_loose_framing=False))
+    assert (
+        await fetch_error(await start_proxy(tolerates_loose_framing=False)) == "http_protocol_error"
+    )
 
 
 @either
@@ -141,8 +149,10 @@ async def test_a_coding_that_would_have_to_be_undone_is_rejected(origin: Any, na
     ],
 )
 async def test_other_faults_are_rejected_all_the_same(
-    origin: Any, lines: bytes, is_lenient: bool
+    origin: Any, start_proxy: StartProxy, lines: bytes, is_lenient: bool
 ) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\n" + lines + b"\r\n\r\nabc", close=True)
-    with pytest.raises(UpstreamProtocolError):
-        await fetch(make_pool(origin, tolerates_loose_framing=is_lenient))
+    assert (
+        await fetch_error(await start_proxy(tolerates_loose_framing=is_lenient))
+        == "http_protocol_error"
+    )

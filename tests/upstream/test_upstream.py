@@ -1,4 +1,4 @@
-"""Tests of the upstream client: connection reuse, retries and rejected responses."""
+"""Origin connections of a node: connection reuse, retries and rejected responses."""
 
 from __future__ import annotations
 
@@ -8,33 +8,20 @@ from typing import Any
 
 import pytest
 
-from neuro.errors import (
-    UpstreamBusy,
-    UpstreamClosed,
-    UpstreamProtocolError,
-    UpstreamTimeout,
-)
-from neuro.upstream.request import UpstreamRequest
-from tests.upstream.upstream_fixtures import (
-    CALM,
-    OK,
-    fetch,
-    get,
-    make_pool,
-    read_counts,
-)
+from tests.upstream.proxy_fixtures import StartProxy, fetch, fetch_error, origin_stats
+from tests.upstream.upstream_fixtures import CALM, OK
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.asyncio
 
 
-async def test_clean_connection_is_reused(origin: Any) -> None:
+async def test_clean_connection_is_reused(origin: Any, start_proxy: StartProxy) -> None:
     origin.says(OK, OK, OK)
-    pool = make_pool(origin)
+    edge = await start_proxy()
     for _ in range(3):
-        assert await fetch(pool) == (200, b"hello", True)
+        assert await fetch(edge) == (200, b"hello")
     assert origin.connection_count == 1
-    assert read_counts(pool, "connects", "reused", "connections_idle") == (1, 2, 1)
-    pool.close()
+    assert origin_stats(edge).items() >= {"connects": 1, "reused": 2, "connections_idle": 1}.items()
 
 
 @pytest.mark.parametrize(
@@ -58,17 +45,18 @@ async def test_clean_connection_is_reused(origin: Any) -> None:
     ],
 )
 async def test_valid_responses_leave_the_connection_usable(
-    origin: Any, response: bytes, status: int, body: bytes
+    origin: Any, start_proxy: StartProxy, response: bytes, status: int, body: bytes
 ) -> None:
     origin.says(response, OK)
-    pool = make_pool(origin)
-    assert await fetch(pool) == (status, body, True)
-    assert await fetch(pool) == (200, b"hello", True)
+    edge = await start_proxy()
+    assert await fetch(edge) == (status, body)
+    assert await fetch(edge) == (200, b"hello")
     assert origin.connection_count == 1
-    pool.close()
 
 
-async def test_response_split_at_every_byte_reads_the_same(origin: Any) -> None:
+async def test_response_split_at_every_byte_reads_the_same(
+    origin: Any, start_proxy: StartProxy
+) -> None:
     response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
 
     async def dribble(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -80,11 +68,10 @@ async def test_response_split_at_every_byte_reads_the_same(origin: Any) -> None:
                 await asyncio.sleep(0)
 
     origin.scripts.append(dribble)
-    pool = make_pool(origin)
-    assert await fetch(pool) == (200, b"abc", True)
-    assert await fetch(pool) == (200, b"abc", True)
+    edge = await start_proxy()
+    assert await fetch(edge) == (200, b"abc")
+    assert await fetch(edge) == (200, b"abc")
     assert origin.connection_count == 1
-    pool.close()
 
 
 @pytest.mark.parametrize(
@@ -98,34 +85,34 @@ async def test_response_split_at_every_byte_reads_the_same(origin: Any) -> None:
     ],
 )
 async def test_what_has_no_body_ends_at_its_head_whatever_it_announces(
-    origin: Any, method: bytes, response: bytes, status: int
+    origin: Any, start_proxy: StartProxy, method: bytes, response: bytes, status: int
 ) -> None:
     """RFC 9112 section 6.3, rule 1. An origin that announces a body may send one, so do not reuse."""
     origin.says(response)
     origin.says(OK)
-    pool = make_pool(origin)
-    got, body, _ = await fetch(pool, UpstreamRequest(method, b"/", [(b"Host", b"o")]))
-    assert (got, body) == (status, b"")
-    assert await fetch(pool) == (200, b"hello", True)
+    edge = await start_proxy()
+    assert await fetch(edge, method) == (status, b"")
+    assert await fetch(edge) == (200, b"hello")
     assert origin.connection_count == 2
-    pool.close()
 
 
 @pytest.mark.parametrize("end", [b"\n", b"\r\n"])
-async def test_lines_may_end_with_lf_alone(origin: Any, end: bytes) -> None:
+async def test_lines_may_end_with_lf_alone(
+    origin: Any, start_proxy: StartProxy, end: bytes
+) -> None:
     body = b"a\r\n\r\nb"  # looks like the end of a head
     origin.says(b"HTTP/1.1 200 OK\nX: y" + end + b"Content-Length: 6\n" + end + body)
-    pool = make_pool(origin)
-    assert await fetch(pool) == (200, body, True)
-    pool.close()
+    edge = await start_proxy()
+    assert await fetch(edge) == (200, body)
 
 
-async def test_body_until_close_is_complete_at_close_and_not_reused(origin: Any) -> None:
+async def test_body_until_close_is_complete_at_close_and_not_reused(
+    origin: Any, start_proxy: StartProxy
+) -> None:
     origin.says(b"HTTP/1.0 200 OK\r\n\r\nuntil the end", close=True)
-    pool = make_pool(origin)
-    assert await fetch(pool) == (200, b"until the end", True)
-    assert pool.read_stats()["connections_idle"] == 0
-    pool.close()
+    edge = await start_proxy()
+    assert await fetch(edge) == (200, b"until the end")
+    assert origin_stats(edge)["connections_idle"] == 0
 
 
 @pytest.mark.parametrize(
@@ -153,16 +140,14 @@ async def test_body_until_close_is_complete_at_close_and_not_reused(origin: Any)
     ],
 )
 async def test_broken_response_is_an_error_and_drops_the_connection(
-    origin: Any, response: bytes
+    origin: Any, start_proxy: StartProxy, response: bytes
 ) -> None:
     origin.says(response)
-    pool = make_pool(origin)
-    with pytest.raises(UpstreamProtocolError):
-        await fetch(pool)
+    edge = await start_proxy()
+    assert await fetch_error(edge) == "http_protocol_error"
     assert origin.connection_count == 1
-    assert pool.stats.errors == {"upstream_protocol": 1}
-    assert pool.read_stats()["connections_idle"] == 0
-    pool.close()
+    await wait_for(lambda: origin_stats(edge)["errors"] == {"upstream_protocol": 1})
+    assert origin_stats(edge)["connections_idle"] == 0
 
 
 @pytest.mark.parametrize(
@@ -173,12 +158,12 @@ async def test_broken_response_is_an_error_and_drops_the_connection(
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"f" * 21 + b"\r\n",
     ],
 )
-async def test_broken_chunks_fail_the_body(origin: Any, response: bytes) -> None:
+async def test_broken_chunks_fail_the_body(
+    origin: Any, start_proxy: StartProxy, response: bytes
+) -> None:
     origin.says(response)
-    pool = make_pool(origin)
-    with pytest.raises(UpstreamProtocolError):
-        await fetch(pool)
-    pool.close()
+    edge = await start_proxy()
+    assert await fetch_error(edge) == "http_protocol_error"
 
 
 @pytest.mark.parametrize(
@@ -189,13 +174,13 @@ async def test_broken_chunks_fail_the_body(origin: Any, response: bytes) -> None
         b"HTTP/1.1 200 OK\r\nContent-Le",
     ],
 )
-async def test_premature_close_is_seen(origin: Any, response: bytes) -> None:
+async def test_premature_close_is_seen(
+    origin: Any, start_proxy: StartProxy, response: bytes
+) -> None:
     origin.says(response, close=True)
-    pool = make_pool(origin)
-    with pytest.raises((UpstreamClosed, UpstreamProtocolError)):
-        await fetch(pool)
+    edge = await start_proxy()
+    assert await fetch_error(edge) in ("aborted", "connection_terminated")
     assert origin.connection_count == 1
-    pool.close()
 
 
 @pytest.mark.parametrize(
@@ -210,21 +195,22 @@ async def test_premature_close_is_seen(origin: Any, response: bytes) -> None:
         ),
     ],
 )
-async def test_extra_bytes_make_the_response_unclean_and_drop_the_connection(
-    origin: Any, response: bytes, status: int
+async def test_extra_bytes_prevent_caching_and_drop_the_connection(
+    origin: Any, start_proxy: StartProxy, response: bytes, status: int
 ) -> None:
-    origin.says(response)
+    origin.says(response.replace(b"\r\n", b"\r\nCache-Control: max-age=600\r\n", 1))
     origin.says(OK)
-    pool = make_pool(origin)
-    got, body, is_clean = await fetch(pool)
-    assert (got, is_clean) == (status, False)
+    edge = await start_proxy()
+    got, body = await fetch(edge)
+    assert got == status
     assert b"poison" not in body
-    assert await fetch(pool) == (200, b"hello", True)
+    assert await fetch(edge) == (200, b"hello")
     assert origin.connection_count == 2
-    pool.close()
 
 
-async def test_idle_connection_on_which_the_origin_speaks_is_dropped(origin: Any) -> None:
+async def test_idle_connection_on_which_the_origin_speaks_is_dropped(
+    origin: Any, start_proxy: StartProxy
+) -> None:
     release = asyncio.Event()
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -236,18 +222,19 @@ async def test_idle_connection_on_which_the_origin_speaks_is_dropped(origin: Any
 
     origin.scripts.append(script)
     origin.says(OK)
-    pool = make_pool(origin)
-    assert await fetch(pool) == (200, b"hello", True)
+    edge = await start_proxy()
+    assert await fetch(edge) == (200, b"hello")
     release.set()
     async with asyncio.timeout(30):
-        while pool.read_stats()["unsolicited"] == 0:
+        while origin_stats(edge)["unsolicited"] == 0:
             await asyncio.sleep(0.005)
-    assert await fetch(pool) == (200, b"hello", True)
+    assert await fetch(edge) == (200, b"hello")
     assert origin.connection_count == 2
-    pool.close()
 
 
-async def test_reused_connection_that_died_is_retried_for_get(origin: Any) -> None:
+async def test_reused_connection_that_died_is_retried_for_get(
+    origin: Any, start_proxy: StartProxy
+) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
         writer.write(OK)
@@ -255,55 +242,52 @@ async def test_reused_connection_that_died_is_retried_for_get(origin: Any) -> No
 
     origin.scripts.append(script)
     origin.says(OK)
-    pool = make_pool(origin)
-    assert await fetch(pool) == (200, b"hello", True)
-    assert await fetch(pool) == (200, b"hello", True)
-    assert (origin.connection_count, pool.read_stats()["retries"]) == (2, 1)
-    pool.close()
+    edge = await start_proxy()
+    assert await fetch(edge) == (200, b"hello")
+    assert await fetch(edge) == (200, b"hello")
+    assert (origin.connection_count, origin_stats(edge)["retries"]) == (2, 1)
 
 
-async def test_post_is_never_sent_twice(origin: Any) -> None:
+@pytest.mark.parametrize("method", [b"POST", b"PATCH", b"MOVE", b"LOCK"])
+async def test_non_idempotent_request_is_never_sent_twice(
+    origin: Any, start_proxy: StartProxy, method: bytes
+) -> None:
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await origin.read_head(reader)
 
     origin.scripts.append(script)
-    pool = make_pool(origin)
-    with pytest.raises(UpstreamClosed):
-        await fetch(pool, UpstreamRequest(b"POST", b"/", [(b"Host", b"o")]))
+    edge = await start_proxy()
+    assert await fetch_error(edge, method) == "connection_terminated"
     assert origin.connection_count == 1
-    pool.close()
 
 
-async def test_silent_origin_runs_into_the_head_deadline(origin: Any) -> None:
+async def test_silent_origin_runs_into_the_head_deadline(
+    origin: Any, start_proxy: StartProxy
+) -> None:
     origin.says(b"")
-    pool = make_pool(origin, timeouts=replace(CALM, first_byte_ms=300))
-    with pytest.raises(UpstreamTimeout) as caught:
-        await fetch(pool)
-    assert caught.value.phase == "head"
-    pool.close()
+    edge = await start_proxy(timeouts=replace(CALM, first_byte_ms=300))
+    assert await fetch_error(edge) == "http_response_timeout"
 
 
-async def test_stalled_body_runs_into_the_body_deadline(origin: Any) -> None:
+async def test_stalled_body_runs_into_the_body_deadline(
+    origin: Any, start_proxy: StartProxy
+) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello")
-    pool = make_pool(origin, timeouts=replace(CALM, between_bytes_ms=300))
-    with pytest.raises(UpstreamTimeout) as caught:
-        await fetch(pool)
-    assert caught.value.phase == "body"
-    pool.close()
+    edge = await start_proxy(timeouts=replace(CALM, between_bytes_ms=300))
+    assert await edge.assert_cut(b"/") == b"hello"
 
 
-async def test_connection_limit_queues_then_rejects(origin: Any) -> None:
+async def test_connection_limit_queues_then_rejects(origin: Any, start_proxy: StartProxy) -> None:
     origin.says(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello")
     origin.says(OK)
-    pool = make_pool(origin, connections_max=1, timeouts=replace(CALM, connect_ms=1_000))
-    first = await pool.fetch(get())
-    with pytest.raises(UpstreamBusy) as caught:
-        await pool.fetch(get())
-    assert caught.value.limit == 1
-    waiting = asyncio.create_task(fetch(pool))
+    edge = await start_proxy(connections_max=1, timeouts=replace(CALM, connect_ms=1_000))
+    first = await edge.connect()
+    first.send(b"GET", b"/first")
+    await first.read_head()
+    assert await fetch_error(edge) == "connection_limit_reached"
+    waiting = asyncio.create_task(fetch(edge))
     await asyncio.sleep(0)
-    assert pool.read_stats()["connections_open"] == 1
+    assert origin_stats(edge)["connections_open"] == 1
     first.close()
-    assert await waiting == (200, b"hello", True)
+    assert await waiting == (200, b"hello")
     assert origin.connection_count == 2
-    pool.close()

@@ -17,10 +17,10 @@ import pytest
 import uvloop
 
 from neuro.engine.settings import OriginSettings
-from neuro.errors import UpstreamConnectError, UpstreamError, UpstreamTimeout
-from neuro.proxy.synthetic_responses import error_type_of
+from neuro.errors import UpstreamError, UpstreamTimeout
 from neuro.upstream.fair_queue import FairQueue, SlotHolder
 from neuro.upstream.pool import OriginPool
+from tests.upstream.proxy_fixtures import StartProxy, fetch_error
 from tests.upstream.upstream_fixtures import (
     CALM,
     OK,
@@ -94,15 +94,13 @@ async def test_refused_addresses_are_skipped(origin: Any, dns: FakeDns) -> None:
 
 @pytest.mark.parametrize(
     ("addresses", "error_type"),
-    [(["127.0.0.2", "127.0.0.3"], b"connection_refused"), ([], b"dns_error")],
+    [(["127.0.0.2", "127.0.0.3"], "connection_refused"), ([], "dns_error")],
 )
 async def test_the_cause_of_a_failed_connection_is_reported(
-    origin: Any, dns: FakeDns, addresses: list[str], error_type: bytes
+    origin: Any, dns: FakeDns, addresses: list[str], error_type: str, start_proxy: StartProxy
 ) -> None:
     dns.names["app.test"] = addresses
-    with pytest.raises(UpstreamConnectError) as caught:
-        await fetch(open_named("app.test", origin.port))
-    assert error_type_of(caught.value) == error_type
+    assert await fetch_error(await start_proxy(f"http://app.test:{origin.port}")) == error_type
 
 
 @pytest.mark.parametrize("host", ["127.0.0.2", "hangs.test"])
@@ -258,7 +256,7 @@ async def test_an_origin_is_not_blamed_while_the_node_itself_is_busy(origin: Any
     pool = make_pool(origin, timeouts=replace(CALM, connect_ms=100))
     pending = asyncio.create_task(fetch(pool))
     asyncio.get_running_loop().call_soon(time.sleep, 0.15)  # thousands who came at the same time
-    assert await pending == (200, b"hello", True)
+    assert await pending == (200, b"hello")
     pool.close()
 
 
@@ -276,7 +274,7 @@ def test_a_socket_whose_queue_is_full_is_waited_for() -> None:
                 lambda: pool.read_stats()["connects"] > 0
             )  # all have tried, one was taken
             async with await asyncio.start_unix_server(respond, sock=listener):
-                assert await pending == [(200, b"hello", True)] * 5
+                assert await pending == [(200, b"hello")] * 5
             pool.close()
 
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as listener:

@@ -17,9 +17,8 @@ import pytest_asyncio
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamClosed, UpstreamConnectError
 from neuro.peers.pool import PeerPool
-from neuro.proxy.synthetic_responses import error_type_of
 from neuro.upstream.pool import OriginPool
-from neuro.upstream.request import UpstreamRequest
+from tests.upstream.proxy_fixtures import StartProxy, fetch_error, origin_stats
 from tests.upstream.upstream_fixtures import get_exchanges, open_pool, read_counts
 from tests.waiting import wait_for
 
@@ -71,7 +70,7 @@ async def port(certificate: tuple[Path, Path]) -> AsyncIterator[int]:
 
 
 async def fetch(pool: OriginPool) -> bytes:
-    response = await pool.fetch(UpstreamRequest(b"GET", b"/", [(b"Host", b"o")]))
+    response = await pool.open(b"GET", b"/", [(b"Host", b"o")])
     body = b""
     while data := await response.read():
         body += data
@@ -120,14 +119,12 @@ async def test_a_retired_pool_can_still_connect(certificate: tuple[Path, Path], 
     assert await fetch(pool) == b"secret"
 
 
-async def test_unknown_ca_is_rejected_and_nothing_is_sent(port: int) -> None:
-    pool = open_pool(OriginSettings(f"https://127.0.0.1:{port}", timeouts=CALM, retries_max=0))
-    with pytest.raises(UpstreamConnectError, match="certificate") as caught:
-        await fetch(pool)
-    assert error_type_of(caught.value) == b"tls_certificate_error"
-    assert pool.read_stats()["bytes_sent"] == 0
-    assert pool.read_stats()["connections_open"] == 0
-    pool.close()
+async def test_unknown_ca_is_rejected_and_nothing_is_sent(
+    port: int, start_proxy: StartProxy
+) -> None:
+    edge = await start_proxy(f"https://127.0.0.1:{port}")
+    assert await fetch_error(edge) == "tls_certificate_error"
+    assert origin_stats(edge)["bytes_sent"] == origin_stats(edge)["connections_open"] == 0
 
 
 async def test_name_that_the_certificate_does_not_hold_is_rejected(
@@ -187,7 +184,7 @@ async def test_a_reset_behind_the_last_bytes_is_no_end_of_a_body(
         serving = asyncio.create_task(asyncio.to_thread(serve, listener))
         url = f"https://127.0.0.1:{listener.getsockname()[1]}"
         pool = open_pool(OriginSettings(url, None, str(certificate[0]), timeouts=CALM))
-        response = await pool.fetch(UpstreamRequest(b"GET", b"/", [(b"Host", b"o")]))
+        response = await pool.open(b"GET", b"/", [(b"Host", b"o")])
         await wait_for(lambda: pool.read_stats()["bytes_received"] > 65_600)
         is_held.set()
         await serving

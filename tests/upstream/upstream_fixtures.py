@@ -1,4 +1,4 @@
-"""Shared helpers that send requests to an origin the way the edge does."""
+"""Shared helpers that send requests to an origin the way health checks do."""
 
 from __future__ import annotations
 
@@ -8,20 +8,18 @@ from typing import TYPE_CHECKING, Any
 
 from neuro import native
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
-from neuro.upstream.engine_request_bridge import Exchanges
-from neuro.upstream.pool import OriginPool
-from neuro.upstream.request import UpstreamRequest
+from neuro.upstream.pool import OriginPool, Upstreams
 from tests.engine.engine_driver import listen_settings
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import Iterator
 
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, idle_ms=5_000)
 """Long timeouts, because both ends share an event loop that may stall. Deadline tests shorten one.
 """
 
 
-_running: list[Exchanges] = []
+_running: list[Upstreams] = []
 
 
 @contextlib.contextmanager
@@ -29,7 +27,7 @@ def run_engine() -> Iterator[None]:
     """Run an engine without clients that serves this event loop's origin pools."""
     slab, loop = native.Slab(16 << 20, object_bytes_max=1 << 20), asyncio.get_running_loop()
     engine = native.Engine(slab, listen_settings(port=0))
-    exchanges = Exchanges(engine, listen_settings())
+    exchanges = Upstreams(engine)
 
     def handle_events() -> None:
         for event in engine.poll(256):
@@ -48,7 +46,7 @@ def run_engine() -> Iterator[None]:
         slab.close()
 
 
-def get_exchanges() -> Exchanges:
+def get_exchanges() -> Upstreams:
     return _running[-1]
 
 
@@ -66,23 +64,12 @@ def read_counts(pool: OriginPool, *names: str) -> tuple[int, ...]:
     return tuple(stats[name] for name in names)
 
 
-def get(target: bytes = b"/", **options: Any) -> UpstreamRequest:
-    return UpstreamRequest(b"GET", target, [(b"Host", b"o")], **options)
-
-
-async def fetch(
-    pool: OriginPool, request: UpstreamRequest | None = None
-) -> tuple[int, bytes, bool]:
-    response = await pool.fetch(request or get())
-    body = b""
-    while data := await response.read():
-        body += data
-    return response.head.status, body, response.is_clean
-
-
-async def pieces(*parts: bytes) -> AsyncIterator[bytes]:
-    for part in parts:
-        yield part
+async def fetch(pool: OriginPool) -> tuple[int, bytes]:
+    with await pool.open(b"GET", b"/", [(b"Host", b"o")]) as response:
+        body = b""
+        while data := await response.read():
+            body += data
+        return response.status, body
 
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"

@@ -680,7 +680,6 @@ enum { /* nc_event.flags */
     NC_EVENT_UPGRADE = 1u << 6,       /* WebSocket upgrade; the connection's last request */
     NC_EVENT_RELAYED = 1u << 7,       /* the peer is a trusted proxy */
     NC_EVENT_FROM_NODE = 1u << 11,    /* the request arrived on the peer port */
-    NC_EVENT_EXTRA_BYTES = 1u << 8,   /* FETCH: the origin sent more bytes than it declared */
     /*
      * REQUEST: the engine has sent the head (see `status`) and part of the body of a sliced object,
      * and the next slice is missing. The payload is an nc_remainder. Write those bytes and finish,
@@ -1022,8 +1021,6 @@ void nc_origin_read_stats(const nc_origin *origin, nc_origin_stats *out);
 
 /* The origins of a site or route (upstream/origin_set.zig); freed with its engine. */
 typedef struct nc_origin_set nc_origin_set;
-/* The attempts of one request. */
-typedef struct nc_attempts { uint64_t opaque[10]; } nc_attempts;
 
 enum { NC_MEMBERS_MAX = 64 };
 enum { NC_BALANCE_ROUND_ROBIN, NC_BALANCE_LEAST_CONNECTIONS, NC_BALANCE_CONSISTENT_HASH };
@@ -1068,51 +1065,23 @@ void nc_member_set_health(nc_origin_set *set, uint32_t index, uint8_t health, ui
 void nc_member_read_state(nc_origin_set *set, uint32_t index, uint64_t now_ms, nc_member_state *out);
 /* Return the number of failures that a RETRIED event stands for, and enable the next event. */
 uint32_t nc_member_take_unreported(nc_origin_set *set, uint32_t index, uint8_t outcome);
-/* `key` must outlive `attempts`. `avoided`, `full` and `tried` have one bit for each member. */
-void nc_attempts_init(nc_attempts *attempts, nc_origin_set *set, const char *key, uint64_t key_length, uint8_t is_retryable, uint8_t has_passed_nodes, uint64_t avoided);
-/* Begin the first attempt. Returns the index of its member, or -1 if none may be tried. */
-int32_t nc_attempts_first(nc_attempts *attempts, uint64_t full, uint64_t now_ms);
-/* Continue an attempt of the fast path, instead of beginning the first. */
-void nc_attempts_adopt(nc_attempts *attempts, uint32_t index, uint64_t tried, uint32_t retry_count, uint64_t elapsed_ms, uint64_t now_ms);
-/* End an attempt. Returns the index of the member for the next one, or -1 if there is none. */
-int32_t nc_attempts_finish(nc_attempts *attempts, uint8_t outcome, uint16_t status, uint64_t now_ms);
 
 enum { /* commands for nc_fetch_command; a finished fetch ignores them */
-    /* pointer: the origin; data: the request; number: flags | (connect timeout in ms << 32) */
+    /* pointer: the origin; data: a GET or HEAD request, or nothing to only connect */
     NC_FETCH_COMMAND_BEGIN,
     NC_FETCH_COMMAND_PROCEED,          /* positive reply; number 0: to RESOLVE, 1: to VERIFY */
     NC_FETCH_COMMAND_CONNECT_FAILED,   /* negative reply to either; number 1: timeout */
-    NC_FETCH_COMMAND_WRITE, /* data: more request bytes; number 1: request a SENT event */
-    NC_FETCH_COMMAND_END,              /* end of the request; number 1: it is truncated */
     NC_FETCH_COMMAND_READ,             /* number: body bytes consumed, at least 64 per event */
-    NC_FETCH_COMMAND_SET_BODY_TIMEOUT, /* number: timeout between body bytes, in ms */
-    NC_FETCH_COMMAND_SET_CLIENT,       /* data: the client whose disk buffer quota applies */
     NC_FETCH_COMMAND_CLOSE,
-};
-enum {
-    NC_FETCH_FLAG_HEAD = 1,       /* the method is HEAD */
-    NC_FETCH_FLAG_RETRYABLE = 2,  /* the request may be sent twice */
-    NC_FETCH_FLAG_UPGRADE = 4,    /* a 101 response is allowed */
-    NC_FETCH_FLAG_CONNECTION_AUTH = 8, /* it authenticates the connection, which must not be shared */
-    NC_FETCH_FLAG_BODY = 16,      /* it has a body */
-    NC_FETCH_FLAG_CONTENT = 32,   /* origins read the body of this method */
-    NC_FETCH_FLAG_STREAMING = 64, /* more of the request follows in WRITE commands */
-    NC_FETCH_FLAG_PROBE = 128,    /* only connect, and end with an empty BODY event */
 };
 nc_status nc_fetch_command(nc_engine *engine, nc_fetch fetch, uint32_t command, uint64_t number, void *pointer, const uint8_t *data, uint64_t length);
 
 enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
     NC_FETCH_EVENT_RESOLVE,    /* number: an origin whose addresses are missing or expired */
     NC_FETCH_EVENT_VERIFY,     /* number: a peer; payload: its certificate in DER, if any */
-    NC_FETCH_EVENT_INTERIM,    /* number: the 1xx status; payload: the header lines */
-    /*
-     * Like INTERIM, plus minor_version, content_length and the members of BODY. After a plaintext
-     * 101, NC_EVENT_UPGRADE is set and content_length is the socket, which the consumer now owns.
-     */
+    /* number: the status; payload: the header lines; content_length; and the members of BODY. */
     NC_FETCH_EVENT_HEAD,
     NC_FETCH_EVENT_BODY,       /* data: body bytes; NC_EVENT_LAST ends the fetch */
-    NC_FETCH_EVENT_SENT,       /* all request bytes written so far have been sent */
-    NC_FETCH_EVENT_BUFFERED,   /* the connection is released; the rest of the body is on disk */
     /*
      * Ends the fetch. number: NC_FAILURE_*; payload: the parse or TLS error; content_length: bytes
      * received; data: one byte each for NC_ATTEMPT_* and the errno of a failed connect.
@@ -1193,10 +1162,7 @@ enum {
     NC_CONTROL_IS_FETCHING,          /* returns 1 if a thread may be fetching the URL */
     /* Set, clear or query hit-for-miss. The query returns the remaining milliseconds. */
     NC_CONTROL_REMEMBER_UNCACHEABLE, NC_CONTROL_FORGET_UNCACHEABLE, NC_CONTROL_UNCACHEABLE_FOR,
-    /* The key is a client, and the number an NC_SPILL_*. Reserving returns 1 if the quota allows it. */
-    NC_CONTROL_RESERVE_SPILL, NC_CONTROL_RELEASE_SPILL,
 };
-enum { NC_SPILL_FILE, NC_SPILL_BLOCK };
 /* Run a control operation. Also returns -1 if the engine has stopped. */
 int64_t nc_engine_control(nc_engine *engine, uint32_t operation, uint64_t number, const uint8_t *key, uint64_t length);
 
@@ -1247,10 +1213,6 @@ typedef struct nc_engine_api {
     void (*member_set_health)(nc_origin_set *, uint32_t, uint8_t, uint64_t);
     void (*member_read_state)(nc_origin_set *, uint32_t, uint64_t, nc_member_state *);
     uint32_t (*member_take_unreported)(nc_origin_set *, uint32_t, uint8_t);
-    void (*attempts_init)(nc_attempts *, nc_origin_set *, const char *, uint64_t, uint8_t, uint8_t, uint64_t);
-    int32_t (*attempts_first)(nc_attempts *, uint64_t, uint64_t);
-    void (*attempts_adopt)(nc_attempts *, uint32_t, uint64_t, uint32_t, uint64_t, uint64_t);
-    int32_t (*attempts_finish)(nc_attempts *, uint8_t, uint16_t, uint64_t);
     void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t);
     nc_status (*fetch_command)(nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t);
     int64_t (*control)(nc_engine *, uint32_t, uint64_t, const uint8_t *, uint64_t);

@@ -19,7 +19,6 @@ const LockKey = @import("../shared/cache_lock.zig").Key;
 const Load = @import("../upstream/connection_slots.zig").Load;
 const Origin = origin_of.Origin;
 const OriginSet = origin_set.OriginSet;
-const SpillResource = @import("../shared/spill_space.zig").Resource;
 const Status = types.Status;
 
 const Text = ?[*:0]const u8;
@@ -82,32 +81,6 @@ pub export fn nc_member_read_state(set: *OriginSet, index: u32, now_ms: u64, out
 
 pub export fn nc_member_take_unreported(set: *OriginSet, index: u32, outcome: origin_set.Outcome) u32 {
     return set.takeUnreported(index, outcome);
-}
-
-pub export fn nc_attempts_init(attempts: *origin_set.Attempts, set: *OriginSet, key: [*]const u8, key_length: u64, is_retryable: u8, has_passed_nodes: u8, avoided: u64) void {
-    attempts.* = .{
-        .set = set,
-        .key = key[0..@intCast(key_length)],
-        .is_retryable = is_retryable != 0,
-        .has_passed_nodes = has_passed_nodes != 0,
-        .is_slow_path = true,
-        .avoided = avoided,
-    };
-}
-
-pub export fn nc_attempts_first(attempts: *origin_set.Attempts, full: u64, now_ms: u64) i32 {
-    attempts.full = full;
-    return if (attempts.first(now_ms) == null) -1 else attempts.index;
-}
-
-pub export fn nc_attempts_adopt(attempts: *origin_set.Attempts, index: u32, tried: u64, retry_count: u32, elapsed_ms: u64, now_ms: u64) void {
-    attempts.tried = tried;
-    attempts.retry_count = retry_count;
-    attempts.adopt(@intCast(index), now_ms -| elapsed_ms, now_ms);
-}
-
-pub export fn nc_attempts_finish(attempts: *origin_set.Attempts, outcome: origin_set.Outcome, status: u16, now_ms: u64) i32 {
-    return if (attempts.finish(outcome, status, now_ms) == null) -1 else attempts.index;
 }
 
 pub export fn nc_fetch_command(engine: *Engine, fetch: u64, fetch_command: u32, number: u64, pointer: ?*anyopaque, data: ?[*]const u8, length: u64) Status {
@@ -181,8 +154,6 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .remember_uncacheable => cache_locks.rememberUncacheable(key, now_ms),
         .forget_uncacheable => cache_locks.forgetUncacheable(key, now_ms),
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
-        .reserve_spill => return @intFromBool(shared.spill_space.reserve(std.enums.fromInt(SpillResource, number) orelse return -1, engine.slab.hashKey(text).lo)),
-        .release_spill => shared.spill_space.release(std.enums.fromInt(SpillResource, number) orelse return -1, engine.slab.hashKey(text).lo),
     }
     return 0;
 }

@@ -318,7 +318,6 @@ pub const FetchEvent = struct {
     number: u64 = 0,
     length: u64 = 0,
     flags: u16 = 0,
-    minor_version: u8 = 1,
     payload: []const u8 = "",
     data: []const u8 = "",
 };
@@ -335,7 +334,6 @@ pub fn pushFetchEvent(loop: *LoopContext, fetch_event: FetchEvent) error{OutOfMe
         .serial = fetch_event.number,
         .content_length = fetch_event.length,
         .flags = fetch_event.flags,
-        .minor_version = fetch_event.minor_version,
         .payload = tail.ptr,
         .payload_length = fetch_event.payload.len,
         .data = tail.ptr + fetch_event.payload.len,

@@ -63,10 +63,10 @@ pub const EventKind = struct {
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { resolve, verify, interim, head, body, sent, buffered, failed, body_aborted, background_ended, lock_released, slot_freed, retried };
+pub const FetchEvent = enum(i16) { resolve, verify, head, body, failed, body_aborted, background_ended, lock_released, slot_freed, retried };
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
-pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, write, end, read, set_body_timeout, set_client, close };
+pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, read, close };
 
 /// NC_CONTROL_* in neurocache.h.
 pub const ControlOperation = enum(u32) {
@@ -99,8 +99,6 @@ pub const ControlOperation = enum(u32) {
     remember_uncacheable,
     forget_uncacheable,
     uncacheable_for,
-    reserve_spill,
-    release_spill,
 };
 
 /// What the control plane handles; the argument of `set_routing`.
@@ -121,7 +119,6 @@ pub const EventFlag = struct {
     pub const peer_loopback: u16 = 1 << 5;
     pub const upgrade: u16 = 1 << 6;
     pub const relayed: u16 = 1 << 7;
-    pub const extra_bytes: u16 = 1 << 8;
     pub const remainder: u16 = 1 << 9;
     pub const refused: u16 = 1 << 10;
     pub const from_node: u16 = 1 << 11;

@@ -1,7 +1,7 @@
 //! The disk space for bodies that are buffered for slow clients: its directory, quotas and threads.
 //!
-//! Responses (upstream/spill.zig) and uploads (neuro/upstream/request_buffering.py) share the
-//! quotas. They are divided like request slots, so one client gets at most 4/5 of either.
+//! Responses and uploads (upstream/spill.zig) share the quotas.
+//! They are divided like request slots, so one client gets at most 4/5 of either.
 
 const std = @import("std");
 const types = @import("abi_types.zig");
@@ -9,10 +9,9 @@ const request_quota = @import("in_flight_request_limit.zig");
 const RequestQuota = request_quota.RequestQuota;
 const ThreadPool = @import("thread_pool.zig").ThreadPool;
 
-/// The unit in which space is reserved and freed. Mirrored in request_buffering.py.
+/// The unit in which space is reserved and freed.
 pub const block_bytes = 1 << 20;
 
-/// Mirrors NC_SPILL_* in neurocache.h.
 pub const Resource = enum { file, block };
 
 pub const SpillSpace = struct {

@@ -5,8 +5,7 @@
 //! says nothing about the origin's health. A connection is reused only after a completely clean
 //! exchange.
 //!
-//! The response goes to a listener, either Python (python_fetch.zig) or the fast path (fetch/).
-//! The listener can change at any time.
+//! The response goes to a listener, either a miss (fetch/) or the control plane (python_fetch.zig).
 //!
 //! If the listener of a streamed body leaves the window full, the fetch continues into a temporary
 //! file (spill.zig), so that a slow client does not occupy a worker of the origin. The listener
@@ -41,9 +40,8 @@ const spill_delay_ms = 100;
 /// The interval of further attempts while the quota for files is used up.
 const spill_retry_ms = 1000;
 
-/// Properties of a request that affect retries and connection reuse. Mirrors the flags in
-/// neurocache.h.
-pub const FetchFlags = packed struct(u8) {
+/// Properties of a request that affect retries and connection reuse.
+pub const FetchFlags = struct {
     is_head_method: bool = false,
     /// Whether the request is safe to send twice.
     is_repeatable: bool = false,
@@ -109,7 +107,6 @@ pub const Fetch = struct {
     spilling: enum { forbidden, allowed, active } = .forbidden,
     spill_at_ms: u64 = never,
     phase_after_draining: Phase = .done,
-    is_draining_reported: bool = false,
 
     started_us: u64 = 0,
     first_byte_us: u64 = 0,
@@ -120,10 +117,8 @@ pub const Fetch = struct {
     alarm_ms: u64 = never,
     /// When to step without an event: to continue a dial, or to check for an acknowledgment.
     step_ms: u64 = never,
-    /// Whether Python has received the headers, and whether it awaits the event that the request
-    /// was sent.
+    /// Whether Python has received the headers.
     is_head_reported: bool = false,
-    is_sending_awaited: bool = false,
 
     in_all: std.DoublyLinkedList.Node = .{},
     in_due: std.DoublyLinkedList.Node = .{},

@@ -110,9 +110,8 @@ pub const Member = struct {
     is_reachable: bool = true,
     responded_ms: u64 = 0,
     hung_until_ms: u64 = 0,
-    /// Round-robin state of the fast path and the slow path. A request that falls back is balanced
-    /// twice, so with one rotation every second origin would be skipped.
-    credits: [2]i64 = .{ 0, 0 },
+    /// Round-robin state.
+    credit: i64 = 0,
     /// Failures that the engine retried and Python has yet to count.
     unreported: std.EnumArray(Outcome, u32) = .initFill(0),
 
@@ -210,7 +209,6 @@ pub const Attempts = struct {
     is_retryable: bool,
     /// Whether the request came through another CDN node, so that a shield may detect a loop.
     has_passed_nodes: bool,
-    is_slow_path: bool = false,
     /// Members to use only if all others have been tried.
     avoided: Mask = 0,
     /// Overloaded members, which are used only if their tier has no other.
@@ -233,14 +231,6 @@ pub const Attempts = struct {
         self.set.budget.recordRequest(now_ms);
         const candidates = self.findCandidates(self.tried, now_ms);
         return if (candidates == 0) null else self.begin(self.balance(candidates), now_ms);
-    }
-
-    /// Continue an attempt that the fast path began and cancelled.
-    pub fn adopt(self: *Attempts, index: u6, started_ms: u64, now_ms: u64) void {
-        self.set.mutex.lock();
-        defer self.set.mutex.unlock();
-        _ = self.begin(index, now_ms);
-        self.started_ms = started_ms;
     }
 
     /// Whether a response with this status may cause a failover.
@@ -425,7 +415,7 @@ pub const Attempts = struct {
                 .name = member.url,
                 .weight = member.weight,
                 .in_flight = member.origin.countInFlight(),
-                .credit = &member.credits[@intFromBool(self.is_slow_path)],
+                .credit = &member.credit,
             });
         }
         return load_balancer.choose(self.set.options.method, list.items, self.key);
@@ -446,7 +436,4 @@ comptime {
     std.debug.assert(@sizeOf(Options) == 620);
     std.debug.assert(@sizeOf(MemberOptions) == 32);
     std.debug.assert(@sizeOf(MemberState) == 8);
-    std.debug.assert(@sizeOf(Attempts) <= 80);
-    _ = &Attempts.retry;
-    _ = &Attempts.succeed;
 }
