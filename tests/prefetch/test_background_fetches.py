@@ -27,7 +27,7 @@ async def prefetch(edge: Edge, key: bytes = KEY) -> FetchResult:
 
 
 def read_times(edge: Edge) -> tuple[int, int]:
-    pinned = edge.service._store.slab.acquire(KEY)
+    pinned = edge.slab.acquire(KEY)
     assert pinned is not None
     times = pinned.born, pinned.expires
     pinned.release()
@@ -50,7 +50,7 @@ async def test_prefetch_reports_the_size_of_a_chunked_body(origin: Origin, size_
     assert origin.counts[b"/a"] == 1
 
 
-@pytest.mark.parametrize("status", [404, 429, 503])
+@pytest.mark.parametrize("status", [206, 404, 429, 503])
 async def test_rejected_prefetch_is_reported_and_not_repeated(origin: Origin, status: int) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
@@ -60,7 +60,7 @@ async def test_rejected_prefetch_is_reported_and_not_repeated(origin: Origin, st
         fetcher = edge.service.make_background_fetcher(())
         assert fetcher.needs_prefetch(KEY)
         assert (await prefetch(edge))[:3] == (FetchOutcome.FAILED, status, 7)
-        assert edge.service._store.slab.acquire(KEY) is None
+        assert edge.slab.acquire(KEY) is None
         assert not fetcher.needs_prefetch(KEY)
 
 

@@ -337,8 +337,8 @@ async def test_url_denied_to_clients_is_not_prefetched(
         assert fetcher.needs_prefetch(KEY)
         await edge.get(b"/a")
         edge.slab.delete(KEY)
-        edge.service._collapser.forget_uncacheable(KEY)  # Hit-for-miss would last 2 minutes.
-        assert not fetcher.needs_prefetch(KEY)
+        fetcher._would_fetch = lambda *_: True  # As after hit-for-miss has expired.
+        await until(lambda: not fetcher.needs_prefetch(KEY))
 
 
 @pytest.mark.parametrize(

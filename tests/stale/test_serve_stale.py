@@ -300,7 +300,7 @@ async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Orig
         page.gate.clear()
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, path)
-        copy = edge.service._store.slab.acquire(b"http://site.test" + path)
+        copy = edge.slab.acquire(b"http://site.test" + path)
         assert copy is not None
         copy.refresh(copy.born, copy.expires, 0, copy.stale_if_error_s)
         copy.release()

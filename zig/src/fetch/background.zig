@@ -194,7 +194,8 @@ pub fn isAnonymous(miss: *const Miss) bool {
 /// Whether a response with this status may change the cache.
 pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
     const stored = if (miss.stale) |stale| stale.status() else 200;
-    return status == (if (stored == 206) 200 else stored) or status == 206 or status == 304 or !isAnonymous(miss);
+    if (status == (if (stored == 206) 200 else stored) or status == 304 or !isAnonymous(miss)) return true;
+    return status == 206 and response_parser.Lines.find(miss.origin_request.headers, "range") != null;
 }
 
 /// Whether a status describes the URL, as opposed to a busy or failing origin.
@@ -209,7 +210,7 @@ pub fn reject(miss: *Miss) void {
     // The page may be gone or private now, so the next client must wait for the origin.
     const ends_stale_window = miss.background.kind == .revalidation and isSpecificToUrl(status) and miss.store_refusal == null;
     if (ends_stale_window) if (miss.stale) |stale| if (stale.expires() <= miss.loop().wall_s) {
-        _ = catalog.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeSince(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
+        _ = catalog.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeOfStale(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
     };
     control_plane.notify(miss, "background-rejected", std.mem.asBytes(&[_]u64{ status, @intFromPtr(miss.fetch.?.origin) }));
     miss.finish();
