@@ -84,7 +84,6 @@ class EngineFetches:
         self.queries.register("invalidation-failed", _log_failed_invalidation)
         self.queries.register("digest-mismatch", _log_digest_mismatch)
         self.queries.register("slices-interrupted", _log_interrupted_slices)
-        self.queries.register("background-rejected", self._record_rejection)
         self.background = BackgroundFetches(exchanges.engine)
         self._router = router
         self._decisions = decisions
@@ -131,12 +130,6 @@ class EngineFetches:
                 _log.info("origin response interrupted", extra={"reason": event.data.decode()})
         else:
             self._exchanges.handle_event(event)
-
-    def _record_rejection(self, query: Query) -> None:
-        status, origin = PackedReader(query.payload).read_integers(2)
-        reason = "background_fetch_rejected" if status < _SERVER_ERRORS else "origin_error"
-        url = self._exchanges.pools[origin].settings.url
-        self._decisions.record(query.request.key, "FAILED", reason, 0, url)
 
     def record_report(self, event: RequestEvent, payload: bytes) -> str:
         """Record a fetch of the engine, and return its reason code for the access log."""

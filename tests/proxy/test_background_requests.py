@@ -329,7 +329,7 @@ async def test_no_prefetch_if_anonymous_clients_are_denied(start_edge: Any, orig
     ],
 )
 async def test_url_denied_to_clients_is_not_prefetched(
-    start_edge: Any, origin: Any, status: bytes, line: bytes
+    start_edge: Any, origin: Any, until: Any, status: bytes, line: bytes
 ) -> None:
     origin.gives(b"/a", b"no", line, status=status)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:

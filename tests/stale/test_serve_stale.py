@@ -312,4 +312,4 @@ async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Orig
 def find_own(edge: Edge, path: bytes) -> bytes:
     peers, targets = edge.service.peers, (path + b"?%d" % number for number in range(99))
     assert peers is not None
-    return next(each for each in targets if peers.sources.is_owner(b"http://site.test" + each))
+    return next(each for each in targets if peers.is_owner(b"http://site.test" + each))

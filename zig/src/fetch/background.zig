@@ -18,7 +18,7 @@ const purge = @import("../slab/purge.zig");
 const request_rules = @import("../rules/origin/request.zig");
 const events = @import("../proxy/request_events.zig");
 const cache_fill = @import("cache_fill.zig");
-const control_plane = @import("control_plane.zig");
+const report = @import("report.zig");
 const collapsing = @import("collapsing.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Context = @import("miss.zig").Context;
@@ -206,13 +206,12 @@ pub fn isSpecificToUrl(status: u16) bool {
 /// Discard a response that is not accepted, and finish. The stored response stays in the cache.
 pub fn reject(miss: *Miss) void {
     const status = miss.fetch.?.reading.head.status;
-    if (miss.attempts) |*attempts| if (!miss.fetch.?.isRefused()) attempts.succeed(miss.loop().now_ms);
+    report.recordFailure(miss, if (status < 500) rejected_reason else "origin_error", 0);
     // The page may be gone or private now, so the next client must wait for the origin.
     const ends_stale_window = miss.background.kind == .revalidation and isSpecificToUrl(status) and miss.store_refusal == null;
     if (ends_stale_window) if (miss.stale) |stale| if (stale.expires() <= miss.loop().wall_s) {
         _ = catalog.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeOfStale(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
     };
-    control_plane.notify(miss, "background-rejected", std.mem.asBytes(&[_]u64{ status, @intFromPtr(miss.fetch.?.origin) }));
     miss.finish();
 }
 
