@@ -267,7 +267,6 @@ _RESPONSE: Final = (
         "the Content-Type does not match the file extension of the path",
     ),
     Rule("too-large", "cache.object_bytes_max", "the response exceeds the maximum object size"),
-    Rule("too-old", "NeuroCache", "the age of the response reaches back before 1970"),
     Rule("live-stream", "NeuroCache", "the response is a live stream, such as server-sent events"),
     Rule("slab-full", "node.cache_size", "no cache space could be freed for the response"),
     Rule(

@@ -238,14 +238,8 @@ class Edge:
 
     @property
     def begun_count(self) -> int:
-        """Number of requests in progress, excluding slow-path requests that are still queued."""
-        exchanges = self.service._bridge._exchanges.values()  # type: ignore[union-attr]
-        alone = 0
-        for pool in self.service._pools.values():
-            pool.slots.synchronize()
-            queue = pool.slots.queue
-            alone += pool.settings.connections_max - queue.limit + queue.count + queue.waiting_count
-        return alone + sum(each is not None and each.task is not None for each in exchanges)
+        """Number of requests that are waiting for their response."""
+        return self.count("requests_in_flight")
 
     def count(self, name: str) -> int:
         """Return a counter, including everything that the engine has reported so far."""

@@ -14,15 +14,9 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.peers.settings import SharingRules
 from tests.nodes.peer_cluster import run_cluster
 
-SIZE = 1 << 20
+SIZE = 8 << 20
 SLICE = 65_536
 FRESH = b"Cache-Control: max-age=600"
-
-
-@pytest.fixture(autouse=True)
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep unread fills alive long enough for a slow host to observe them."""
-    monkeypatch.setattr("neuro.proxy.origin_fetch.UNREAD_IDLE_S_MAX", 30.0)
 
 
 def site(in_flight_max: int, counts: str = "all") -> SiteConfig:
@@ -52,6 +46,11 @@ class Slow:
         respond = head + bytes(SIZE)
         begun = len(head) + 1_000 if self.begins else 0
         await request.send(respond[:begun])
+        # A fill without readers is aborted after 2 s unless it gets 64 KiB/s.
+        while self.begins and not self.go_on.is_set() and begun + SLICE < SIZE:
+            await request.send(respond[begun : begun + SLICE])
+            begun += SLICE
+            await asyncio.sleep(0.2)
         await self.go_on.wait()
         await request.send(respond[begun:])
 

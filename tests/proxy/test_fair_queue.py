@@ -94,14 +94,6 @@ async def test_full_pool_is_a_503(start_edge: Any, origin: Any, until: Any) -> N
         assert (await first).status == 200
 
 
-@pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten the timeout of unread fills from 2 s to 0.2 s."""
-    monkeypatch.setattr("neuro.proxy.cache_fill.WATCH_S", 0.1)
-    monkeypatch.setattr("neuro.proxy.origin_fetch.UNREAD_IDLE_S_MAX", 0.2)
-
-
-@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize(
     "lines",
     [
@@ -129,7 +121,6 @@ async def test_unread_streams_end(start_edge: Any, origin: Any, lines: list[byte
         assert (await edge.get(b"/miss")).status == 200
 
 
-@pytest.mark.usefixtures("impatient")
 async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -> None:
 
     @origin.on(b"/drip")
@@ -138,7 +129,7 @@ async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -
             b"HTTP/1.1 200 OK\r\nCache-Control: max-age=9\r\nContent-Length: 9\r\n\r\n"
         )
         for _ in range(9):
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.4)  # In total, longer than a fill without readers may take.
             await request.send(b"x")
 
     async with start_edge(origin.url) as edge:
@@ -147,11 +138,8 @@ async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -
         assert origin.counts[b"/drip"] == 1
 
 
-async def test_waiters_on_an_unshareable_response_do_not_serialize(
-    edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_waiters_on_an_unshareable_response_do_not_serialize(edge: Any, origin: Any) -> None:
     """The origin responds only after all three requests have arrived."""
-    monkeypatch.setattr("neuro.cache.request_collapsing.COLD_WAIT_MS", 300)
     all_arrived = asyncio.Barrier(3)
 
     @origin.on(b"/slow")

@@ -118,7 +118,7 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
 ) -> None:
     origin.gives(b"/page", b"here", b"Cache-Control: no-store")
     trusted = ("127.0.0.1",) if is_behind_proxy else ()
-    async with start_edge(origin.url, trusted_proxies=trusted, fast_path=False) as edge:
+    async with start_edge(origin.url, trusted_proxies=trusted, connections_max=1) as edge:
         clients = []
         for number in range(CROWD_COUNT):
             # An IPv6 network counts as one client, however many addresses it uses.
@@ -152,10 +152,7 @@ async def test_a_request_whose_client_has_left_is_never_begun(
     clients[0].close()
 
 
-async def test_collapsed_requests_resume_in_turns(
-    start_edge: Any, origin: Any, until: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("neuro.cache.request_collapsing.COLD_WAIT_MS", 60_000)
+async def test_collapsed_requests_resume_in_turns(start_edge: Any, origin: Any, until: Any) -> None:
     all_wait = asyncio.Event()
 
     @origin.on(b"/page")
@@ -165,7 +162,7 @@ async def test_collapsed_requests_resume_in_turns(
         await request.respond(b"here", b"Cache-Control: no-store")
 
     limits = EdgeLimits(collapse_wait_ms=60_000)
-    async with start_edge(origin.url, limits=limits, fast_path=False) as edge:
+    async with start_edge(origin.url, limits=limits, connections_max=1) as edge:
         clients = [send_request(edge, b"/page") for _ in range(CROWD_COUNT)]
         await until(lambda: edge.begun_count == CROWD_COUNT)
         clients.append(send_request(edge, b"/page", address="127.0.0.2"))

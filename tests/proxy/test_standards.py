@@ -67,10 +67,11 @@ async def test_9111_5_1_age_from_before_1970_is_never_reduced(
     edge: Any, origin: Any, lifetime: int, age: int
 ) -> None:
     origin.gives(b"/old", b"x", b"Cache-Control: max-age=%d" % lifetime, b"Age: %d" % age)
-    assert (await edge.get(b"/old")).cache_status.endswith(b"detail=too-old")
+    await edge.get(b"/old")
     for method in (b"GET", b"HEAD"):
         reply = await edge.request(method, b"/old")
         assert age <= int(reply.get(b"age") or b"0") < age + 60
+    assert origin.counts[b"/old"] == 1
 
 
 async def test_9110_12_5_4_the_stored_language_that_a_request_likes_best_is_served(

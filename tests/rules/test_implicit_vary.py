@@ -240,8 +240,7 @@ async def test_refresh_ahead_uses_the_variants_request_type(start_edge: Any, ori
     echo_request_headers(origin)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         await edge.get(b"/", *SCRIPT)
-        found = edge.service._storage.acquire(b"http://site.test/#", None)
-        found.release()
+        found = edge.service.explainer._cache._read(b"http://site.test/#")
         meta = found.stored.meta
         key = variant_key(found.stored.key, meta.nonce, meta.variants[0])
         assert key is not None

@@ -154,8 +154,6 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
 /// Complete `objects.response`, except for its body length.
 pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, entry: *const Entry, meta: *const Metadata) Handover!void {
     const freshness = &entry.freshness;
-    // The slab has no times before 1970, and a hit must not understate the age.
-    if (freshness.born_s <= 0) objects.rejection = "too-old";
     var headers = entry.headers;
     // The slab has no times before 1970. Such an age is stored as a header; see http/caching/reply.zig.
     if (freshness.born_s <= 0) headers = try headers.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s}) }});

@@ -153,7 +153,7 @@ pub const CacheFill = struct {
         miss.stage = .buffering;
         miss.store_refusal = refusal;
         miss.store_attempts +|= 1;
-        if (!miss.hasClient() and !miss.is_background and refusal != null) return miss.finish();
+        if (!miss.hasClient() and !miss.is_background) return miss.finish();
         var scratch = miss.context.scratch();
         return self.objects.restart(miss, &scratch);
     }
