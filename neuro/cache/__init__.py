@@ -40,9 +40,9 @@ from neuro.cache.http_messages import (
     StoredResponse,
 )
 from neuro.cache.key import object_key, site_key, target_uri_keys, variant_key
+from neuro.cache.outcome import WORDS
 from neuro.cache.request_decision import on_origin_failure, plan_request, variant_keys_for
 from neuro.cache.request_outcome_types import (
-    WORDS,
     Fetch,
     Freshen,
     MarkerPlan,

@@ -5,37 +5,16 @@ Owns the types and nothing else. A plan is complete: whoever carries it out deci
 
 from __future__ import annotations
 
-from enum import Enum, IntEnum
-from typing import Final
+from enum import Enum
 
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import StoredResponse
+from neuro.cache.outcome import Outcome
 from neuro.cache.slices.partial_content import JoinPlan
 from neuro.http.content.ranges import Span
 from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 from neuro.record_decorator import record
-
-
-class Outcome(IntEnum):
-    """How an answer came about; the values of NC_OUTCOME_* in neurocache.h."""
-
-    HIT = 0
-    MISS = 1
-    REVALIDATED = 2
-    STALE = 3
-    COLLAPSED = 4
-    BYPASS = 5
-    ERROR = 6
-    OBJECT_API = 7
-    PREFETCHED = 8
-
-
-WORDS: Final = (
-    *(b"HIT", b"MISS", b"REVALIDATED", b"STALE", b"COLLAPSED", b"BYPASS", b"ERROR", b"OBJECT"),
-    b"PREFETCHED",
-)
-"""How an answer came about, in one word, by Outcome: for X-Cache and the access log."""
 
 
 @record(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.request_outcome_types import WORDS, Outcome
+from neuro.cache.outcome import WORDS, Outcome
 from neuro.explain.reason_codes import REASONS
 from neuro.http.caching.cache_status import FORWARD_REASONS
 

@@ -9,8 +9,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.cache.cookie_sharing_rules import RULE_FIELD
-from neuro.http.caching.cache_control import response_directives
+from neuro.http.caching.cache_control import RULE_FIELD, response_directives
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.cache.cookie_sharing_rules import RULE_FIELD
+from neuro.http.caching.cache_control import RULE_FIELD
 from neuro.http.caching.freshness import BY_REQUESTS, single_date_s
 
 if TYPE_CHECKING:

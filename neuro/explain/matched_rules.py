@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
-from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS
 from neuro.engine.internal_request_info import make_anonymous_request
+from neuro.http.caching.cache_control import RULE_FIELD
 from neuro.images.image_queries import RESULT_HEADER, parse_variant
 from neuro.rules.compiler import Row
 from neuro.rules.condition_encoding import PathMode

@@ -10,25 +10,13 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.cache import Freshen, Refetch, Serve, SlicePlan, StorePlan, StreamOnly
-
 if TYPE_CHECKING:
-    from neuro.cache import ResponsePlan
     from neuro.clock import Clock
-    from neuro.errors import UpstreamError
 
 KEYS_MAX: Final = 4_096
 """Maximum keys, evicted in LRU order: about 6 MiB if all have the maximum number of events."""
 EVENTS_PER_KEY_MAX: Final = 8
-_PLAN_STATUSES: Final[dict[type[object], str]] = {
-    StorePlan: "STORED",
-    StreamOnly: "NOT-STORED",
-    Freshen: "FRESHENED",
-    Refetch: "REFETCHED",
-    Serve: "FELL-BACK",
-    SlicePlan: "STORED",
-}
-
+_RESPONSE_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "REFETCHED", "FELL-BACK")
 _ERROR_STATUS_MIN: Final = 400
 
 
@@ -70,20 +58,6 @@ class DecisionLog:
         if len(self._events) > self._keys_max:
             self._events.popitem(last=False)
 
-    def record_response(self, key: bytes, plan: ResponsePlan, status: int, origin: str) -> None:
-        """Record whether an origin response was stored, and why."""
-        if isinstance(plan, StorePlan):
-            reason = plan.reason
-        elif isinstance(plan, Refetch):
-            reason = plan.plan.reason
-        else:
-            reason = plan.manifest.reason if isinstance(plan, SlicePlan) else plan.reason
-        self.record(key, _PLAN_STATUSES[type(plan)], reason, status, origin)
-
-    def record_failure(self, key: bytes, error: UpstreamError, origin: str) -> None:
-        """Record that the origin fetch for `key` failed without a response."""
-        self.record(key, "FAILED", error.code, 0, origin)
-
     def may_be_shared(self, key: bytes) -> bool:
         """Whether a prefetch of `key` is likely to be cacheable, based on recent decisions.
 
@@ -99,7 +73,7 @@ class DecisionLog:
         statuses = {
             event.cache_status for event in events if event.reason != "cookie-without-freshness"
         }
-        statuses.intersection_update(_PLAN_STATUSES.values())
+        statuses.intersection_update(_RESPONSE_STATUSES)
         return statuses != {"NOT-STORED"}
 
     def get(self, key: bytes) -> list[Decision]:

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import SharedCachePolicy
-from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.http.caching.cache_control import RULE_FIELD
 from neuro.http.caching.freshness import HeuristicRule
 from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.rules.cache_rules_hash import digest_rules

@@ -7,8 +7,8 @@ import pytest
 from neuro.cache import (
     SharedCachePolicy,
 )
-from neuro.cache.cookie_sharing_rules import RULE_FIELD
 from neuro.cache.http_messages import ANY_COOKIE
+from neuro.http.caching.cache_control import RULE_FIELD
 from tests.cache.decisions import store
 
 POLICY = SharedCachePolicy(default_ttl_s=60, targets=(RULE_FIELD, *SharedCachePolicy().targets))

@@ -1,4 +1,4 @@
-"""Variants, stale hits and conditionals in the engine give the same responses as Python.
+"""Variants, stale hits and conditionals in proxy/hit.zig agree with the full caching rules.
 
 A response counts as native if Python received no event.
 """
@@ -16,19 +16,18 @@ from neuro._core.slab import NEEDS_PYTHON, VARIANTS
 from neuro.cache import (
     CacheRequest,
     EntryMeta,
-    MarkerPlan,
     StoredResponse,
-    build_reply,
     variant_key,
 )
 from neuro.cache.key import variant_suffix
+from neuro.cache.reply import build_reply
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
+from neuro.native import call_caching_rule
 from neuro.rules.host_routing import encode_sites
 from neuro.rules.site_rules import SiteRules
 from neuro.storage import ObjectHead
@@ -72,9 +71,8 @@ NAMES = st.lists(
 
 
 def put_marker(driver: EngineDriver, path: str, names: tuple[bytes, ...], nonce: int) -> None:
-    meta = EntryMeta(is_marker=True, nonce=nonce, vary_names=names)
-    plan = MarkerPlan(f"http://{HOST}{path}".encode(), NEEDS_PYTHON | VARIANTS, 0, meta)
-    driver.put(key=plan.key, body=plan.body, flags=plan.flags, headers=b"")
+    body = call_caching_rule("marker_body", nonce, names, True)
+    driver.put(path, body, flags=NEEDS_PYTHON | VARIANTS, headers=b"")
 
 
 def make_rules(codings: list[str]) -> SiteRules:
@@ -227,10 +225,7 @@ def test_request_directives_go_to_python_if_enabled() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_native_responses_match_python(seed: int) -> None:
-    """For statuses, conditionals, ranges and HEAD, headers and body match the Python
-    implementation.
-    """
+def test_hits_match_the_general_reply_builder(seed: int) -> None:
     chance = random.Random(seed)
     with EngineDriver() as driver:
         client = driver.client()
@@ -320,11 +315,11 @@ def check_reply(
     age = response.get(b"Age")
     assert age is not None
     now = stored.born_s + int(age)  # The time at which the engine responded.
-    status = CacheStatus(is_hit=True, ttl_s=stored.ttl_s(now))
+    status = b"hit; ttl=%d" % stored.ttl_s(now)
     reply = build_reply(request, stored, now, status)
     told = sorted((name.lower(), value) for name, value in response.fields)
     expected = [(name.lower(), value) for name, value in reply.fields]
-    if reply.length is not None:
+    if reply.length is not None and reply.status != 304:
         expected.append((b"content-length", b"%d" % reply.length))
     if reply.status == 416:  # A synthetic response, so its Date is the current time.
         told = [line for line in told if line[0] != b"date"]

@@ -5,25 +5,10 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.cache import (
-    CacheRequest,
-    EntryMalformed,
-    EntryMeta,
-    Fetch,
-    Freshen,
-    OriginResponse,
-    PassThrough,
-    Reject,
-    Revalidate,
-    Serve,
-    SharedCachePolicy,
-    StoredResponse,
-    StorePlan,
-    on_origin_failure,
-    plan_request,
-    plan_response,
-)
+from neuro.cache import CacheRequest, EntryMalformed, EntryMeta, SharedCachePolicy
 from neuro.cache.key import variant_suffix
+from neuro.cache.reply import build_reply
+from neuro.cache.request_plan import Action
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.cache_control import parse_delta_seconds, response_directives
 from neuro.http.caching.cache_status import CacheStatus
@@ -35,12 +20,11 @@ from neuro.http.dates import format_date, parse_date_s
 from neuro.http.headers import Headers, is_token, split_list
 from neuro.http.proxying.forwarding_headers import Hop, is_loop
 from neuro.http.structured_fields import serialize_string
+from neuro.native import call_caching_rule
+from tests.cache.decisions import KEY, NOW_S, decide, decide_on_failure, evaluate
 from tests.http.caching_rules import compute_freshness, origin_request_fields
 from tests.http.structured_values import Item, parse_dictionary, parse_list
 from tests.ranges import parse_range
-
-NOW_S = 1_700_000_000
-KEY = b"http://h/x"
 
 values = st.one_of(
     st.binary(max_size=40),
@@ -70,12 +54,7 @@ requests = st.builds(
     fields_of,
     st.sampled_from([False, False, False, True]),
 )
-responses = st.builds(
-    OriginResponse,
-    st.sampled_from([200, 200, 200, 204, 206, 301, 304, 404, 410, 500, 503, 599]),
-    fields_of,
-    st.one_of(st.none(), st.integers(0, 1000)),
-)
+statuses = st.sampled_from([200, 200, 200, 204, 206, 301, 304, 404, 410, 500, 503, 599])
 policies = st.builds(
     SharedCachePolicy,
     default_ttl_s=st.sampled_from([0, 60]),
@@ -202,67 +181,44 @@ def test_arbitrary_meta_is_rejected_or_read(data: bytes) -> None:
     assert EntryMeta.from_bytes(meta.to_bytes()) == meta
 
 
-def _must_not_be_stored(method: bytes, response: OriginResponse) -> bool:
+def _must_not_be_stored(response: Headers) -> bool:
     """Naive, stricter reference for a few absolute rules. It handles only plain syntax."""
-    if b"cdn-cache-control" in response.fields:
+    if b"cdn-cache-control" in response:
         return False
     args = {
-        value.strip()
-        for line in response.fields.get_all(b"cache-control")
-        for value in line.split(b",")
+        value.strip() for line in response.get_all(b"cache-control") for value in line.split(b",")
     }
-    return bool(args & {b"no-store", b"private"}) or method != b"GET"
+    return bool(args & {b"no-store", b"private"})
 
 
-@given(requests, responses, requests, responses, policies, st.integers(0, 200))
-def test_any_life_of_a_request_keeps_the_absolute_rules(
+@given(requests, statuses, fields_of, requests, fields_of, policies, st.integers(0, 200))
+def test_any_sequence_of_decisions_keeps_the_absolute_rules(
     first: CacheRequest,
-    stored_response: OriginResponse,
+    status: int,
+    response: Headers,
     second: CacheRequest,
-    answer: OriginResponse,
+    update: Headers,
     policy: SharedCachePolicy,
     later_s: int,
 ) -> None:
-    plan = plan_request(first, None, NOW_S, policy)
-    if isinstance(plan, Reject | Serve):
-        assert isinstance(plan, Reject)
+    assert not decide(first, None, 0, policy).serves
+    stored = evaluate(*response, request=first, status=status, policy=policy)
+    if isinstance(stored, str):
         return
-    result = plan_response(first, stored_response, plan, NOW_S, NOW_S, policy, nonce=1)
-    if not isinstance(result, StorePlan):
-        return
-    assert isinstance(plan, Fetch)
-    assert not _must_not_be_stored(plan.method, stored_response)
-    assert b"set-cookie" not in result.fields
-    stored = result.as_stored()
-    assert EntryMeta.from_bytes(result.meta.to_bytes()) == result.meta
-    now_s = NOW_S + later_s
-    _check_reuse(second, stored, answer, now_s, policy)
-
-
-def _check_reuse(
-    request: CacheRequest,
-    stored: StoredResponse,
-    response: OriginResponse,
-    now_s: int,
-    policy: SharedCachePolicy,
-) -> None:
-    plan = plan_request(request, stored, now_s, policy)
-    if isinstance(plan, Serve):
-        assert request.method in (b"GET", b"HEAD")
+    assert not _must_not_be_stored(response)
+    assert b"set-cookie" not in stored.fields
+    now_s, action = NOW_S + later_s, decide(second, stored, later_s, policy)
+    if action.serves or decide_on_failure(stored, later_s, policy)[0]:
         assert stored.is_fresh(now_s) or stored.meta.may_serve_stale
-        assert plan.reply.fields.get_all(b"age") == [b"%d" % stored.age_s(now_s)]
+    if action.serves:
+        assert second.method in (b"GET", b"HEAD")
         assert not stored.meta.must_validate
-        return
-    failed = on_origin_failure(request, stored, now_s, policy)
-    if isinstance(failed, Serve) and not stored.is_fresh(now_s):
-        assert stored.meta.may_serve_stale
-    if isinstance(plan, Reject):
-        return
-    assert isinstance(plan, Fetch | Revalidate | PassThrough)
-    result = plan_response(request, response, plan, now_s, now_s, policy, nonce=2)
-    if isinstance(result, Freshen):
-        assert result.stored.key == stored.key
-        assert result.stored.fields.get_all(b"etag") == stored.fields.get_all(b"etag")
+        ages = build_reply(second, stored, now_s).fields.get_all(b"age")
+        assert ages == [b"%d" % stored.age_s(now_s)]
+    elif action is Action.REVALIDATE:
+        old, new = (status, stored.fields, b"", ()), (304, update, None, now_s, now_s)
+        _, entry = call_caching_rule("evaluate_update", second.message, old, new, policy.native)
+        assert entry[0].get_all(b"etag") == stored.fields.get_all(b"etag")
 
 
 def test_names_used_here_are_tokens() -> None:

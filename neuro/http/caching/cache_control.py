@@ -11,6 +11,8 @@ from neuro.record_decorator import record
 
 DEFAULT_TARGETS: Final = (b"cdn-cache-control", SURROGATE_CONTROL)
 """Targeted headers (RFC 9213), in order of precedence."""
+RULE_FIELD: Final = b"neurocache-control"
+"""The internal header in which a TTL rule states a lifetime (zig/src/rules/origin/ttl.zig)."""
 
 
 @record(frozen=True, slots=True)

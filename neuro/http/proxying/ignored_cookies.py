@@ -2,7 +2,7 @@
 
 Analytics scripts, consent banners and load balancers set cookies in every browser, but responses do
 not depend on them. Any other cookie is treated as a session cookie, because a list of session
-cookie names would never be complete. `neuro.cache.cookie_sharing_rules` decides what that means for
+cookie names would never be complete. zig/src/http/caching/sharing.zig decides what that means for
 caching.
 
 zig/src/rules/ignored_cookies.zig matches cookies against this list.

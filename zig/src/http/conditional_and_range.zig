@@ -1,7 +1,7 @@
 //! Decides whether a hit becomes a 200, 206, 304 or 416, by applying caching/validation.zig and
 //! caching/range.zig to a parsed request and a stored object.
 //!
-//! If-Match and If-Unmodified-Since go to Python, because RFC 9111 section 4.3.2 leaves them to the origin.
+//! If-Match and If-Unmodified-Since bypass the cache, because RFC 9111 section 4.3.2 leaves them to the origin.
 
 const std = @import("std");
 const scan = @import("char_scan.zig");
@@ -95,7 +95,7 @@ fn dateOf(stored: Stored, now_s: i64) ?i64 {
     return date.parseSigned(found orelse return null, now_s);
 }
 
-/// Evaluate Range. Several parts, which only Python serves, yield `full`.
+/// Evaluate Range. Several parts, which only caching/reply.zig builds, yield `full`.
 fn decideRange(value: []const u8, length: u64) Decision {
     var buffer: [byte_range.ranges_max]byte_range.Span = undefined;
     return switch (byte_range.select(value, length, &buffer)) {

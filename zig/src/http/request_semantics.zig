@@ -20,7 +20,7 @@ pub const Method = enum { get, head, options, other };
 /// `NC_SCHEME_*`.
 pub const Scheme = enum(u8) { http = 0, https = 1 };
 
-/// Headers that the engine inspects. All others are left to Python.
+/// Headers that are indexed, so that a hit need not search for them.
 pub const Known = enum(u8) {
     host,
     content_length,

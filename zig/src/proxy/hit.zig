@@ -1,4 +1,4 @@
-//! Serves cache hits.
+//! Serves the common cache hits without allocating. fetch/lookup.zig serves all others.
 //!
 //! Freshness rules (RFC 9111) were applied when the object was stored, so a hit only compares its
 //! expiry time. Request directives such as `Cache-Control: no-cache` do not bypass a response with
@@ -37,7 +37,7 @@ const peer_requests = @import("peer_requests.zig");
 
 /// Bodies up to this size are copied after their headers, so that pipelined hits need one send.
 const copied_body_bytes_max = 16384;
-/// A request with more headers, including those derived for the cache key, goes to Python.
+/// A request with more headers, including those derived for the cache key, is not served here.
 const derived_header_count_max = 128;
 
 /// What the cache can do for a request.
@@ -45,20 +45,20 @@ pub const Lookup = enum {
     served,
     /// A stale response has been served, and the caller must start its revalidation.
     served_stale,
-    /// A stale response may be served, and Python does so while it revalidates.
+    /// A stale response may be served, but its revalidation must wait until the site is open.
     stale,
-    /// Something is stored under the key, but the engine cannot use it.
+    /// Something is stored under the key, but it cannot be served here.
     unusable,
     absent,
 };
 
-/// Serve the request from the cache if the engine can. `can_fetch` says whether it can also revalidate.
+/// Serve the request from the cache if it is a common hit. `can_fetch` says whether the site is open.
 pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: *const Site, key: []const u8, hash: Hash, serial: u64, can_fetch: bool) Lookup {
     const found = loop.slab.find(hash, key);
-    if (!isNative(loop, site, request)) return if (found == null) .absent else .unusable;
+    if (!isSimple(loop, site, request)) return if (found == null) .absent else .unusable;
     if (!exchange.peer.is_node and browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return .served;
     if (found) |primary| if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
-        .python => {},
+        .undecided => {},
         .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return .served,
         .stale => {
             if (!can_fetch and mayRevalidate(loop, exchange, request, site, object)) return .stale;
@@ -72,19 +72,19 @@ pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: 
     return if (found == null) .absent else .unusable;
 }
 
-/// Whether the request is subject to a setting that only Python implements.
+/// Whether the request is for an unknown host, or for the object API without a required certificate.
 pub fn needsPython(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.is_object_api) return request.scheme == .http and loop.requires_certificate;
     return site.flags & SiteFlag.python != 0;
 }
 
-/// Whether the engine may serve this kind of request from the cache.
-fn isNative(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
+/// Whether this kind of request can be served here.
+fn isSimple(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.method != .get and request.method != .head) return false;
     if (request.hasBody() or request.is_upgrade or !request.head.is_encoded) return false;
     // Only an origin can evaluate these preconditions (RFC 9111 section 4.3.2).
     if (request.has(.if_match) or request.has(.if_unmodified_since)) return false;
-    // Multiple ranges need a multipart body, which Python frames around the stored bytes.
+    // Multiple ranges need a multipart body.
     if (request.has(.range) and std.mem.indexOfScalar(u8, request.value(.range), ',') != null) return false;
     if (site.flags & SiteFlag.respects_directives != 0 and !request.is_object_api and (request.has(.cache_control) or request.has(.pragma))) return false;
     return !needsPython(loop, site, request);
@@ -107,19 +107,19 @@ pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, pr
     return variant.find(loop.slab, &selecting, site, primary, key, &loop.variant_key);
 }
 
-const Reuse = enum { python, fresh, stale };
+const Reuse = enum { undecided, fresh, stale };
 
 pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Object) Reuse {
-    // Manifests always have the flag. With `born` at 0, only Python can compute the age.
-    if (object.flags() & object_of.flag_needs_python != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .python;
-    if (!shareability.includes(request, object)) return .python;
-    if (object.state() != .live) return .python;
-    if (loop.slab.needsRevalidation(object) and !request.is_object_api) return .python;
-    if (request.method != .head and !quarantine.isServable(loop.slab, object, loop.stats.requests)) return .python;
+    // Manifests always have the flag. With `born` at 0, the age is in the stored headers.
+    if (object.flags() & object_of.flag_needs_python != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .undecided;
+    if (!shareability.includes(request, object)) return .undecided;
+    if (object.state() != .live) return .undecided;
+    if (loop.slab.needsRevalidation(object) and !request.is_object_api) return .undecided;
+    if (request.method != .head and !quarantine.isServable(loop.slab, object, loop.stats.requests)) return .undecided;
     const expires: u64 = object.expires();
-    if (loop.wall_s < expires) return if (mayForceRevalidation(request, object)) .python else .fresh;
+    if (loop.wall_s < expires) return if (mayForceRevalidation(request, object)) .undecided else .fresh;
     // The window is 0 if the origin forbids stale responses (RFC 5861 section 3).
-    return if (loop.wall_s < expires + object.staleWhileRevalidate()) .stale else .python;
+    return if (loop.wall_s < expires + object.staleWhileRevalidate()) .stale else .undecided;
 }
 
 /// Whether request directives may force revalidation of a heuristically fresh response.
@@ -128,8 +128,7 @@ fn mayForceRevalidation(request: *const Request, object: *const Object) bool {
     return !request.is_object_api and reuse.isHeuristic(metadata.readFreshnessSource(object.meta()) catch "");
 }
 
-/// Whether this stale hit goes to Python, which also serves it immediately and revalidates in the
-/// background.
+/// Whether this stale hit is dispatched, so that it opens the site and starts the revalidation.
 fn mayRevalidate(loop: *LoopContext, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
     const waiting = &loop.shared.waiting;
     if (waiting.isScarce() and !waiting.hasSlotFor(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site))) return false;

@@ -18,7 +18,7 @@ const Hash = object_of.Hash;
 const head_overhead_bytes_max = 512;
 
 /// Serve the request from an active fill of `key`, and return whether it did. Conditional, range
-/// and HEAD requests are rare during a fill and go to Python.
+/// and HEAD requests are rare during a fill and are left to fetch/lookup.zig.
 pub fn tryJoin(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, serial: u64) bool {
     if (request.method != .get or request.has(.range) or request.has(.if_none_match)) return false;
     if (request.has(.if_modified_since) or request.has(.authorization)) return false;

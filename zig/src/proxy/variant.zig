@@ -3,8 +3,8 @@
 //! A variant's key combines the Vary marker stored at the primary key with the request's normalized
 //! selecting headers (http/caching/vary.zig). The key format is that of http/caching/variant_placement.zig.
 //!
-//! Very long values fall back to Python. So do headers that are rewritten before they reach the origin:
-//! their marker has no recipe (`markerBody`).
+//! Very long values are left to fetch/lookup.zig. So are headers that are rewritten before they reach the
+//! origin: their marker has no recipe (`markerBody`).
 
 const std = @import("std");
 const content_coding = @import("../rules/origin/content_coding.zig");
@@ -31,7 +31,7 @@ pub const value_bytes_max = 1024;
 const scratch_bytes = 4096;
 const encoding_name = vary.accept_encoding;
 
-/// Return the LIVE variant that the request selects, or null to leave the lookup to Python.
+/// Return the LIVE variant that the request selects, or null if it is missing or needs the full lookup.
 pub fn find(slab: *Slab, request: *const Request, site: *const Site, marker: *Object, primary: []const u8, out: []u8) ?*Object {
     if (hidesHeaders(request)) return null;
     const length = marker.bodyLength();
@@ -113,7 +113,7 @@ pub fn normalValue(request: *const Request, codings: []const []const u8, name: [
     var scratch = Scratch.init(&buffer);
     const headers = linesNamed(&scratch, request, name) catch return error.Unsupported;
     if (codings.len > 0 and std.mem.eql(u8, name, encoding_name)) {
-        // Python handles no-transform (RFC 9111 section 5.2.1.6).
+        // no-transform disables the negotiation (RFC 9111 section 5.2.1.6).
         var directives = request.values(.cache_control);
         while (directives.next()) |line| if (std.ascii.findIgnoreCase(line, "no-transform") != null) return error.Unsupported;
         // The site's chosen coding replaces the client's value.

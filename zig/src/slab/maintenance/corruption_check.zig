@@ -55,7 +55,7 @@ pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     return .servable;
 }
 
-/// Whether the engine may serve this hit. If not, the request falls back to Python.
+/// Whether the engine may serve this hit. If not, fetch/lookup.zig loads or removes the object.
 pub fn isServable(slab: *Slab, object: *Object, hit_count: u64) bool {
     return classify(slab, object, hit_count) == .servable;
 }
