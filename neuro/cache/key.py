@@ -101,14 +101,6 @@ def object_key(path: bytes) -> bytes:
     return OBJECT_PREFIX + path.partition(b"?")[0]
 
 
-def target_uri_keys(uri: bytes) -> tuple[bytes, ...]:
-    """Return all primary cache keys of an absolute HTTP or HTTPS URI; empty for other schemes."""
-    scheme, separator, rest = uri.partition(b"://")
-    if not separator or scheme.lower() not in (b"http", b"https") or not rest:
-        return ()
-    return all_keys(SITE_PREFIX + rest)
-
-
 def primary_of(key: bytes) -> bytes:
     """Extract the primary cache key from a variant key; return any other key unchanged.
 

@@ -6,7 +6,6 @@ unconfigured cache does not leak private responses.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 
 from neuro.http.caching.cache_control import DEFAULT_TARGETS
@@ -26,10 +25,8 @@ class SharedCachePolicy:
     # applies to requests with a session cookie, because personalized responses also carry that
     # header.
     heuristic: HeuristicRule | None = DEFAULT_HEURISTIC
-    # Returns a key's requests per second, or 0 if unknown, to adapt the heuristic TTL.
+    # Whether heuristic TTLs depend on the request rate of each object.
     has_adaptive_ttl: bool = False
-    """Whether heuristic TTLs depend on the request rate of each object."""
-    find_rate: Callable[[bytes], float] | None = None
     # Larger bodies are streamed, not stored.
     object_bytes_max: int = 100 * 2**20
     # Slice size for larger bodies and for those first requested by range; 0 disables slicing.
@@ -50,9 +47,6 @@ class SharedCachePolicy:
     # Whether to combine fresh partial responses that lack the strong validator required by RFC 9110
     # section 15.3.7.3.
     combines_without_validator: bool = False
-    # Whether to serve a variant whose Content-Language is the request's preferred language, even if
-    # it was stored for a different Accept-Language value (RFC 9110 section 12.5.4).
-    selects_language: bool = True
     # Whether to skip storing a response whose Content-Type contradicts the path's extension (web
     # cache deception).
     rejects_deceptive_types: bool = False
@@ -70,8 +64,6 @@ class SharedCachePolicy:
     handled_vary: frozenset[bytes] = frozenset()
     # Lowercase request headers that mark XHR, JSON or prefetch requests (implicit Vary).
     implicit_vary_names: frozenset[bytes] = IMPLICIT_VARY_NAMES
-    # Lowercase request headers that the site's rules modify before forwarding to the origin.
-    edited_names: Container[bytes] = frozenset()
     # Hash of the site rules that affect stored responses, compared between nodes; empty if none.
     rules_digest: bytes = b""
     # Targeted cache control headers (RFC 9213). The first one present is used.

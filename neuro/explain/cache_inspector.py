@@ -5,10 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.cache import EntryMalformed, StoredResponse, variant_key, variant_keys_for
+from neuro.cache import EntryMalformed, StoredResponse, variant_key
+from neuro.cache.key import KEY_BYTES_MAX
 from neuro.engine.abi_constants import Control
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.vary import best_language, is_language_match
+from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -50,7 +52,9 @@ class CacheInspector:
         if found is None or not found.stored.meta.is_marker:
             return found
         marker = found.stored
-        variants = filter(None, map(self._read, variant_keys_for(request, marker)))
+        selector = (marker.meta.nonce, marker.meta.vary_names, ())
+        keys = call_caching_rule("acceptable_keys", selector, request.key, request.fields)
+        variants = filter(None, (self._read(key) for key in keys if len(key) <= KEY_BYTES_MAX))
         selected = next(variants, None) or self._find_by_language(request, marker) or found
         return selected._replace(marker=marker)
 

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cache.outcome import WORDS, Outcome
 from neuro.explain.reason_codes import REASONS
-from neuro.http.caching.cache_status import FORWARD_REASONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -127,7 +126,7 @@ def render_page() -> str:
     """Render the Cache-Status reference page as Markdown."""
     details = [(code, text, "") for code, text in OTHER_DETAILS.items() if code not in REASONS]
     details += [(code, rule.text, _link_pages(rule.source)) for code, rule in REASONS.items()]
-    forward = sorted((value.decode(), FORWARD_VALUES[value]) for value in FORWARD_REASONS)
+    forward = sorted((value.decode(), text) for value, text in FORWARD_VALUES.items())
     statuses = [(WORDS[outcome].decode(), CACHE_STATUSES[outcome]) for outcome in Outcome]
     return _PAGE.format(
         forward=_render_table(("Value", "Meaning"), forward),

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Final
 
-from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 
 # Methods that a stored GET response can satisfy (RFC 9110 section 9.2.3).
@@ -17,10 +16,3 @@ _CLASSES: Final = {
 HEURISTIC_STATUSES: Final = frozenset(status for status, flags in _CLASSES.items() if flags[0])
 # A URL's regular content or its permanent location: not an error, and not a temporary redirect.
 CONTENT_STATUSES: Final = frozenset(status for status in HEURISTIC_STATUSES if status < 400)
-# Statuses that stale-if-error covers (RFC 5861 section 4).
-SERVER_ERROR_STATUSES: Final = frozenset(status for status, flags in _CLASSES.items() if flags[1])
-
-
-def is_live_stream(headers: Headers) -> bool:
-    """Whether a response's Content-Type marks an endless stream, such as server-sent events."""
-    return cast("bool", call_caching_rule("is_live_stream", headers))

@@ -9,7 +9,7 @@ _TOKEN: Final = re.compile(rb"[A-Za-z*][!#$%&'*+\-.^_`|~0-9A-Za-z:/]*")
 
 
 def serialize_string(text: str) -> bytes:
-    """An sf-string; bytes outside printable ASCII become "?" because the form cannot hold them.
+    """Serialize an sf-string. Characters outside printable ASCII become "?".
 
     Source: RFC 9651 section 4.1.6.
     """
@@ -18,5 +18,5 @@ def serialize_string(text: str) -> bytes:
 
 
 def is_structured_token(value: bytes) -> bool:
-    """Whether the bytes may stand as an sf-token. Source: RFC 9651 section 3.3.4."""
+    """Whether the bytes are a valid sf-token. Source: RFC 9651 section 3.3.4."""
     return _TOKEN.fullmatch(value) is not None

@@ -15,10 +15,10 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache import Outcome
-from neuro.cache.cached_reply_builder import build_reply
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.http_messages import AUTHORIZED_OK, TIME_MAX_S, CacheRequest, StoredResponse
 from neuro.cache.purge_rule import PurgeInvalid
+from neuro.cache.reply import Reply, build_reply
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.errors import ObjectTooLarge, SlabFull, UpstreamError
 from neuro.http.bearer_auth import Tokens
@@ -30,7 +30,6 @@ from neuro.http.dates import format_date
 from neuro.http.headers import Headers, split_list
 from neuro.http.hostname_classification import is_direct
 from neuro.http.proxying.forwarding_headers import is_client_claim
-from neuro.proxy.cached_response_sender import send_reply
 from neuro.proxy.synthetic_responses import send_text, text_headers
 from neuro.storage import ObjectHead
 from neuro.storage.object_head import SECONDS_MAX as TIME_NEVER
@@ -138,8 +137,8 @@ class ObjectApi:
                 return
             stored = StoredResponse.from_object(found)
             request = CacheRequest(exchange.request.method, stored.key, exchange.headers)
-            reply = build_reply(request, stored, self._clock.wall_s(), CacheStatus(is_hit=True))
-            send_reply(exchange, reply, found.handle, outcome=Outcome.OBJECT_API)
+            reply = build_reply(request, stored, self._clock.wall_s())
+            _send_reply(exchange, reply, found.handle)
         finally:
             found.release()
 
@@ -568,3 +567,20 @@ class Upload:
             expires=0,
             may_wait=may_wait,
         )
+
+
+def _send_reply(exchange: ClientExchange, reply: Reply, handle: int) -> None:
+    """Send a response whose body is in the pinned object `handle`."""
+    status, headers, offset, length, parts = reply
+    outcome = Outcome.OBJECT_API
+    if length == 0:
+        exchange.send_headers(status, headers, length=length, outcome=outcome)
+    elif not parts:
+        exchange.send_object(handle, status, headers, length=length, offset=offset, outcome=outcome)
+    else:
+        exchange.start(status, headers, length=length, outcome=outcome)
+        for framing, (offset, length) in parts:
+            exchange.put(framing)
+            if length:
+                exchange.put_object(handle, offset, length)
+        exchange.finish()

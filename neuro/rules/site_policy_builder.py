@@ -61,12 +61,10 @@ def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
         stores_bad_request=is_permissive,
         revalidates_on_other_etag=is_permissive,
         combines_without_validator=is_permissive,
-        selects_language=True,
         variants_max=cache.variants_max,
         selecting_names=rules.selecting_names,
         handled_vary=rules.handled_vary,
         implicit_vary_names=frozenset(name for group in rules.vary_names for name in GROUPS[group]),
-        edited_names=rules.edited_names,
         rules_digest=digest_rules(site, rules.config),
         targets=(RULE_FIELD, *SharedCachePolicy().targets),
     )

@@ -93,7 +93,6 @@ class SiteRules:
             for rule in config.request_headers
             for name in (*rule.remove, *dict(rule.set), *["cookie"] * bool(rule.remove_cookies))
         ]
-        self.edited_names = NamePatterns(self.edited_patterns)
         ignored = NamePatterns(name.lower() for name in config.key.ignored_headers)
         self.vary_names = [
             group

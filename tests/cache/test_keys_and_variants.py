@@ -10,7 +10,6 @@ import pytest
 from neuro import native
 from neuro.cache import (
     AUTHORIZED_OK,
-    BODILESS,
     NEEDS_PYTHON,
     VARIANTS,
     EntryMalformed,
@@ -19,11 +18,10 @@ from neuro.cache import (
     SharedCachePolicy,
     object_key,
     site_key,
-    target_uri_keys,
     variant_key,
 )
 from neuro.cache.http_messages import PREFETCHED, TIME_MAX_S
-from neuro.cache.key import KEY_BYTES_MAX, variant_suffix
+from neuro.cache.key import KEY_BYTES_MAX, all_keys, variant_suffix
 
 KEY = b"http://h/x"
 
@@ -66,8 +64,8 @@ def test_keys_have_the_forms_that_the_engine_makes() -> None:
     assert site_key(b"h", b"/x", scheme=b"https") == b"https://h/x"
     assert site_key(b"h", b"/x", has_implicit_vary=True) == b"http://h/x#"
     both = (b"http://h/x", b"https://h/x")
-    assert target_uri_keys(b"https://h/x") == (*both, *(key + b"#" for key in both))
-    assert target_uri_keys(b"cache:/cache/a") == target_uri_keys(b"ftp://h/x") == ()
+    assert all_keys(b"https://h/x") == (*both, *(key + b"#" for key in both))
+    assert all_keys(b"cache:/cache/a") == (b"cache:/cache/a",)
 
 
 def test_no_value_can_imitate_another_variant_or_a_primary_key() -> None:
@@ -200,7 +198,6 @@ def test_object_flags_and_bounds_are_those_of_the_slab() -> None:
     assert native.NEEDS_PYTHON == NEEDS_PYTHON
     assert native.VARIANTS == VARIANTS
     assert native.AUTHORIZED_OK == AUTHORIZED_OK
-    assert native.BODILESS == BODILESS
     assert native.PREFETCHED == PREFETCHED
     assert native.KEY_BYTES_MAX == KEY_BYTES_MAX
     assert native.TIME_NEVER == TIME_MAX_S + 1

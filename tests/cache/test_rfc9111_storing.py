@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.headers import Headers
-from neuro.http.proxying.hop_by_hop import remove_hop_by_hop
 from tests.cache.decisions import store
-from tests.http.caching_rules import Storability, evaluate_storability
+from tests.http.caching_rules import Storability, evaluate_storability, remove_hop_by_hop
 
 
 def check(

@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.cache_control import response_directives
-from neuro.http.caching.freshness import Freshness
 from neuro.http.headers import Headers
 from neuro.rules.rule_table import Decision, RuleTable
-from tests.http.caching_rules import compute_freshness, evaluate_storability
+from tests.http.caching_rules import Freshness, compute_freshness, evaluate_storability
 
 NOW_S = 1_700_000_000
 

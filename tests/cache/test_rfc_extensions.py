@@ -3,29 +3,17 @@
 from __future__ import annotations
 
 import base64
-import errno
 import hashlib
-import socket
-import ssl
 
 import pytest
 
 from neuro.cache.request_plan import Action
-from neuro.errors import (
-    UpstreamBusy,
-    UpstreamClosed,
-    UpstreamConnectError,
-    UpstreamError,
-    UpstreamProtocolError,
-    UpstreamTimeout,
-)
-from neuro.http.content.digest import stated_digest
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding_headers import Hop, is_loop
+from neuro.http.proxying.forwarding_headers import Hop
 from neuro.http.proxying.proxy_status import proxy_status
-from neuro.proxy.synthetic_responses import error_type_of
+from neuro.native import call_caching_rule
 from tests.cache.decisions import decide, get, make, store
-from tests.http.caching_rules import origin_request_fields
+from tests.http.caching_rules import is_loop, origin_request_fields
 from tests.http.structured_values import Item, Token, parse_list
 
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")
@@ -74,42 +62,6 @@ def test_8246_2_immutable_does_not_prolong_freshness_and_stays_in_the_response()
     assert decide(get(), stored, 9) is Action.REVALIDATE
 
 
-@pytest.mark.parametrize(
-    ("error", "expected"),
-    [
-        (UpstreamTimeout("x", phase="connect"), b"connection_timeout"),
-        (UpstreamTimeout("x", phase="head"), b"http_response_timeout"),
-        (UpstreamTimeout("x", phase="body"), b"connection_read_timeout"),
-        (UpstreamTimeout("x", phase="send"), b"connection_write_timeout"),
-        (UpstreamConnectError("x"), b"destination_unavailable"),
-        (UpstreamClosed("x"), b"connection_terminated"),
-        (UpstreamBusy("x"), b"connection_limit_reached"),
-        (UpstreamProtocolError("x"), b"http_protocol_error"),
-    ],
-)
-def test_9209_2_3_each_failure_has_its_registered_type(
-    error: UpstreamError, expected: bytes
-) -> None:
-    assert error_type_of(error) == expected
-
-
-@pytest.mark.parametrize(
-    ("cause", "expected"),
-    [
-        (ConnectionRefusedError(), b"connection_refused"),
-        (socket.gaierror(-2, "unknown"), b"dns_error"),
-        (ssl.SSLCertVerificationError(), b"tls_certificate_error"),
-        (ssl.SSLError(), b"tls_protocol_error"),
-        (OSError(errno.ENETUNREACH, "no way"), b"destination_ip_unroutable"),
-        (OSError(errno.EMFILE, "too many"), b"destination_unavailable"),
-    ],
-)
-def test_9209_2_3_a_connection_that_was_not_made_says_why(cause: OSError, expected: bytes) -> None:
-    error = UpstreamConnectError("x")
-    error.__cause__ = cause
-    assert error_type_of(error) == expected
-
-
 def test_9209_2_the_header_is_a_list_whose_members_name_the_proxy() -> None:
     (member,) = parse_list(proxy_status(b"connection_timeout", 'took "too" long')) or ()
     assert isinstance(member, Item)
@@ -123,12 +75,11 @@ def digest(body: bytes, algorithm: str = "sha-256") -> str:
 
 
 def holds(status: int, body: bytes, *lines: tuple[str, str]) -> bool | None:
-    check = stated_digest(status, make(*lines))
-    if check is None:
+    found = call_caching_rule("find_digest", status, make(*lines))
+    if found is None:
         return None
-    check.update(body[:1])
-    check.update(body[1:])
-    return check.holds
+    algorithm, stated = found
+    return hashlib.new(algorithm.replace("-", ""), body).digest() == bytes(stated)
 
 
 def test_9530_2_content_digest_covers_the_message_content() -> None:

@@ -15,12 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from neuro.http.content.ranges import Span
 from tests.engine.engine_driver import Client
 from tests.nodes.attack_target import FRESH, HOST, Target, is_hit
 from tests.nodes.node_process import DEADLINE_S, wait_until
 from tests.nodes.recording_origin import RecordedRequest, build_response
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_range
 
 Start = Callable[..., contextlib.AbstractContextManager[Target]]
 MIB = 1 << 20

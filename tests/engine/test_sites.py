@@ -20,12 +20,13 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import InvalidArgument
 from neuro.http.headers import Headers
-from neuro.http.proxying.implicit_vary import GROUPS, needs_implicit_vary
+from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.native import ANY_COOKIE
 from neuro.rules.host_routing import HostTable, encode_sites
 from neuro.rules.site_rules import SiteRules
 from neuro.telemetry.access_log_format import AccessJoiner
 from tests.engine.engine_driver import HOST, Client, EngineDriver
+from tests.http.caching_rules import needs_implicit_vary
 
 LABEL = st.sampled_from(["a", "b", "c", "example", "org"])
 NAMES = st.lists(LABEL, min_size=1, max_size=4).map(".".join)

@@ -5,17 +5,14 @@ from __future__ import annotations
 import pytest
 
 from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.caching.freshness import with_date
 from neuro.http.headers import Headers
-from neuro.http.proxying.forwarding_headers import (
-    Hop,
-    is_client_claim,
-    is_loop,
-)
+from neuro.http.proxying.forwarding_headers import Hop, is_client_claim
 from tests.http.caching_rules import (
     client_response_fields,
+    is_loop,
     origin_request_fields,
     rewrite_locations,
+    with_date,
 )
 
 HOPS_MAX = 64

@@ -9,12 +9,8 @@ import pytest
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import is_client_claim
 from neuro.http.proxying.ignored_cookies import IgnoredCookies, parse_cookies
-from neuro.http.proxying.request_header_classification import (
-    is_ignored_header,
-    is_internal,
-    is_proxy_header,
-)
-from tests.http.caching_rules import unkeyed_names
+from neuro.http.proxying.request_header_classification import is_proxy_header
+from tests.http.caching_rules import is_ignored_header, is_internal, unkeyed_names
 
 CLIENTS = {
     "Chrome, navigation": "Host Connection Cache-Control sec-ch-ua sec-ch-ua-mobile "

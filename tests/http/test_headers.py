@@ -9,11 +9,10 @@ from hypothesis import strategies as st
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.cache_control import response_directives
 from neuro.http.caching.vary import best_language
-from neuro.http.content.digest import stated_digest
-from neuro.http.content.ranges import Span, parse_content_range
 from neuro.http.headers import Headers, is_header_value, is_token, split_list
+from neuro.native import call_caching_rule
 from tests.http.caching_rules import GROUP_BYTES_MAX, GROUPS_MAX, is_deceptive, parse_groups
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_content_range, parse_range
 
 # Near-valid input. Purely random bytes would never get past the first grammar.
 _PIECES = st.sampled_from(
@@ -109,10 +108,9 @@ def test_cache_groups_stay_within_their_limits(values: list[bytes]) -> None:
 
 @given(VALUES, st.sampled_from([200, 206]))
 def test_a_digest_header_is_read_or_skipped(value: bytes, status: int) -> None:
-    digest = stated_digest(status, Headers([(b"Content-Digest", value), (b"Repr-Digest", value)]))
-    if digest is not None:
-        digest.update(b"x")
-        assert digest.holds in (True, False)
+    lines = [(b"Content-Digest", value), (b"Repr-Digest", value)]
+    found = call_caching_rule("find_digest", status, lines)
+    assert found is None or found[0] in ("sha-256", "sha-512")
 
 
 @given(VALUES)

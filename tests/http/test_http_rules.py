@@ -10,21 +10,27 @@ from neuro.cache.key import variant_suffix
 from neuro.cache.reply import build_reply
 from neuro.cache.request_plan import Action
 from neuro.errors import InvalidHeaderError
-from neuro.http.caching.cache_control import parse_delta_seconds, response_directives
+from neuro.http.caching.cache_control import response_directives
 from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.freshness import HeuristicRule
-from neuro.http.caching.invalidation import same_origin_uri
-from neuro.http.caching.vary import is_match, parse_vary, selecting_values
-from neuro.http.content.ranges import Span, parse_content_range
+from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date, parse_date_s
 from neuro.http.headers import Headers, is_token, split_list
-from neuro.http.proxying.forwarding_headers import Hop, is_loop
+from neuro.http.proxying.forwarding_headers import Hop
 from neuro.http.structured_fields import serialize_string
 from neuro.native import call_caching_rule
 from tests.cache.decisions import KEY, NOW_S, decide, decide_on_failure, evaluate
-from tests.http.caching_rules import compute_freshness, origin_request_fields
+from tests.http.caching_rules import (
+    compute_freshness,
+    is_loop,
+    is_match,
+    origin_request_fields,
+    parse_delta_seconds,
+    parse_vary,
+    same_origin_uri,
+)
 from tests.http.structured_values import Item, parse_dictionary, parse_list
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_content_range, parse_range
 
 values = st.one_of(
     st.binary(max_size=40),
@@ -129,11 +135,10 @@ def test_a_serialised_string_parses(text: str) -> None:
         assert item.value == text
 
 
-@given(st.binary(max_size=20), st.integers(-(2**31), 2**31))
-def test_cache_status_is_always_a_valid_structured_field(key: bytes, ttl_s: int) -> None:
-    written = CacheStatus(is_hit=True, ttl_s=ttl_s, key=key, detail=key).to_bytes()
-    (item,) = parse_list(written) or ()
-    assert item.parameters["ttl"] == ttl_s
+@given(st.binary(max_size=20))
+def test_cache_status_is_always_a_valid_structured_field(detail: bytes) -> None:
+    (item,) = parse_list(CacheStatus(detail).to_bytes()) or ()
+    assert list(item.parameters) == ["detail"]
 
 
 @given(st.binary(max_size=20), st.integers(1, 1000))

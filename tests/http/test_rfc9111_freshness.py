@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from neuro.cache import EntryMeta, StoredResponse
-from neuro.http.caching.freshness import Freshness, HeuristicRule, parse_age_s
+from neuro.http.caching.freshness import HeuristicRule, parse_age_s
 from neuro.http.dates import format_date
 from neuro.http.headers import Headers
-from tests.http.caching_rules import compute_freshness
+from tests.http.caching_rules import Freshness, compute_freshness
 
 NOW_S = 1_700_000_000
 

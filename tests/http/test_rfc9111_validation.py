@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.conditional_requests import (
+from neuro.http.caching.conditional_requests import not_modified_fields
+from neuro.http.caching.vary import selecting_values
+from neuro.http.dates import format_date
+from neuro.http.headers import Headers
+from tests.http.caching_rules import (
+    find_invalidation,
+    is_match,
     is_not_modified,
     matches_head,
     may_update,
     merge_fields,
-    not_modified_fields,
+    parse_vary,
+    same_origin_uri,
     validators_of,
 )
-from neuro.http.caching.invalidation import find_invalidation, same_origin_uri
-from neuro.http.caching.vary import is_match, parse_vary, selecting_values
-from neuro.http.content.ranges import Span, Unsatisfiable, select_span
-from neuro.http.dates import format_date
-from neuro.http.headers import Headers
-from tests.ranges import parse_range
+from tests.ranges import Span, Unsatisfiable, parse_range, select_span
 
 NOW_S = 1_700_000_000
 

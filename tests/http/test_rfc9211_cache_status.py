@@ -4,54 +4,40 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.cache_status import FORWARD_REASONS, CacheStatus
+from neuro.http.caching.cache_status import CacheStatus
 from tests.http.structured_values import Item, Token, parse_list
+from tests.nodes.edge import Edge, Origin
 
 
-def read(status: CacheStatus) -> dict[str, object]:
-    (member,) = parse_list(status.to_bytes()) or ()
+def read(status: bytes) -> dict[str, object]:
+    (member,) = parse_list(status) or ()
     assert isinstance(member, Item)
     assert member.value == Token("NeuroCache")
     return dict(member.parameters)
 
 
-def test_2_each_member_is_a_token_or_string_that_names_the_cache() -> None:
-    assert CacheStatus().to_bytes() == b"NeuroCache"
-    assert CacheStatus(is_hit=True).to_bytes(b"two words") == b'"two words"; hit'
+def test_2_each_member_is_a_token_that_names_the_cache() -> None:
+    assert read(CacheStatus().to_bytes()) == {}
 
 
-def test_2_1_hit_is_a_boolean() -> None:
-    assert read(CacheStatus(is_hit=True)) == {"hit": True}
+async def test_2_2_a_miss_has_fwd_with_fwd_status_and_stored(edge: Edge, origin: Origin) -> None:
+    origin.gives(b"/x", b"body", b"Cache-Control: max-age=600")
+    miss = read((await edge.get(b"/x")).cache_status)
+    assert miss == {"fwd": Token("uri-miss"), "fwd-status": 200, "stored": True}
 
 
-def test_2_1_hit_and_fwd_are_exclusive() -> None:
-    assert "fwd" not in read(CacheStatus(is_hit=True, forward=b"stale"))
-
-
-@pytest.mark.parametrize("reason", sorted(FORWARD_REASONS))
-def test_2_2_fwd_is_one_of_the_registered_tokens(reason: bytes) -> None:
-    assert read(CacheStatus(forward=reason)) == {"fwd": Token(reason.decode())}
-
-
-def test_2_3_fwd_status_is_an_integer_and_only_alongside_fwd() -> None:
-    assert read(CacheStatus(forward=b"miss", forward_status=304))["fwd-status"] == 304
-    assert "fwd-status" not in read(CacheStatus(is_hit=True, forward_status=304))
-
-
-@pytest.mark.parametrize("ttl_s", [60, 0, -412])
-def test_2_4_ttl_is_an_integer_and_negative_when_stale(ttl_s: int) -> None:
-    assert read(CacheStatus(is_hit=True, ttl_s=ttl_s))["ttl"] == ttl_s
-
-
-def test_2_5_and_2_6_stored_and_collapsed_only_mean_something_alongside_fwd() -> None:
-    forwarded = read(CacheStatus(forward=b"miss", is_stored=True, is_collapsed=True))
-    assert (forwarded["stored"], forwarded["collapsed"]) == (True, True)
-    assert read(CacheStatus(is_hit=True, is_stored=True, is_collapsed=True)) == {"hit": True}
-
-
-def test_2_7_key_is_a_string_whatever_bytes_it_has() -> None:
-    status = CacheStatus(is_hit=True, key=b'http://h/"\\\xff')
-    assert read(status)["key"] == 'http://h/"\\?'
+@pytest.mark.parametrize("lines", [[], [b"Range: bytes=0-0,2-2"]])
+@pytest.mark.parametrize("age_s", [0, 1_000])
+async def test_2_1_a_hit_has_no_fwd_and_a_ttl_that_is_negative_when_stale(
+    edge: Edge, origin: Origin, age_s: int, lines: list[bytes]
+) -> None:
+    control = b"Cache-Control: max-age=600, stale-while-revalidate=9000"
+    origin.gives(b"/x", b"body", control, b"Age: %d" % age_s)
+    await edge.get(b"/x")
+    reply = await edge.get(b"/x", *lines)
+    detail = {"detail": Token("stale-while-revalidate")} if age_s else {}
+    ttl_s = 600 - int(reply.get(b"age") or b"")
+    assert read(reply.cache_status) == {"hit": True, "ttl": ttl_s, **detail}
 
 
 @pytest.mark.parametrize(
@@ -59,4 +45,4 @@ def test_2_7_key_is_a_string_whatever_bytes_it_has() -> None:
     [(b"soft-purged", Token("soft-purged")), (b"two words", "two words"), (b"4xx", "4xx")],
 )
 def test_2_8_detail_is_a_token_or_a_string(detail: bytes, expected: object) -> None:
-    assert read(CacheStatus(detail=detail))["detail"] == expected
+    assert read(CacheStatus(detail=detail).to_bytes())["detail"] == expected

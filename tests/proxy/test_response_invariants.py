@@ -22,9 +22,8 @@ import zstandard
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.http.content.ranges import Span
 from tests.nodes.peer_cluster import run_cluster
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_range
 
 BODY = b"".join(b"%d bottles of beer on the wall\n" % number for number in range(6_000))
 SLICE = 65_536

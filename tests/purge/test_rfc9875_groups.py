@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.invalidation import find_invalidation
 from neuro.http.headers import Headers
-from tests.http.caching_rules import GROUPS_MAX, parse_groups
+from tests.http.caching_rules import GROUPS_MAX, find_invalidation, parse_groups
 from tests.nodes.edge import Edge, Origin
 
 

@@ -6,11 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.http.content.ranges import Span
 from tests.nodes.node_process import ServedNode, served
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
 from tests.purge.test_node import TOKEN, curl, purge
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_range
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

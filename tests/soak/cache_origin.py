@@ -14,8 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from neuro.http.content.ranges import Span
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_range
 
 BODY_BYTES_MAX: Final = 300_000
 STALL_S: Final = 3.0

@@ -12,8 +12,8 @@ import threading
 from dataclasses import dataclass, field
 from typing import Final
 
-from neuro.http.content.ranges import Span
 from tests.nodes.recording_origin import RecordedRequest
+from tests.ranges import Span
 from tests.soak.range_files import find_span
 
 KIB, MIB = 1 << 10, 1 << 20

@@ -27,8 +27,8 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
-from neuro.http.content.ranges import Unsatisfiable, parse_ranges
 from tests.nodes.edge import CALM, Edge, Origin, run_edge
+from tests.ranges import Unsatisfiable, parse_ranges
 from tests.soak.range_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL
 from neuro.http.headers import Headers
@@ -45,13 +45,3 @@ def response_directives(
 ) -> Directives:
     """Return the directives of the first valid header in `targets`, or else of Cache-Control."""
     return _to_directives(call_caching_rule("response_directives", fields, targets))
-
-
-def request_directives(fields: Headers) -> Directives:
-    """Return the directives of a request, from Cache-Control or else from Pragma."""
-    return _to_directives(call_caching_rule("request_directives", fields))
-
-
-def parse_delta_seconds(value: bytes) -> int | None:
-    """Parse one or more digits, saturating at 2**32 - 1. Returns None for anything else."""
-    return cast("int | None", call_caching_rule("parse_delta_seconds", value))

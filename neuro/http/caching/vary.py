@@ -14,31 +14,9 @@ AS_BROWSERS: Final = b"gzip, deflate, br, zstd"
 SelectingValues = tuple[bytes | None, ...]
 
 
-def parse_vary(fields: Headers) -> tuple[bytes, ...] | None:
-    """Return the sorted, lowercase names in Vary, or None if it has `*` or a malformed name."""
-    return cast("tuple[bytes, ...] | None", call_caching_rule("parse_vary", fields))
-
-
-def add_vary(fields: Headers, name: bytes) -> Headers:
-    """Return response headers with `name` added to Vary, unless it already covers that."""
-    return cast("Headers", call_caching_rule("add_vary", fields, (name,)))
-
-
 def selecting_values(names: tuple[bytes, ...], request: Headers) -> SelectingValues:
     """Return the request's normalized value for each name, or None if that header is absent."""
     return cast("SelectingValues", call_caching_rule("selecting_values", names, request))
-
-
-def fitting_values(names: tuple[bytes, ...], request: Headers) -> tuple[SelectingValues, ...]:
-    """Return the values of all variants that can serve the request, best first."""
-    return cast(
-        "tuple[SelectingValues, ...]", call_caching_rule("acceptable_values", names, request)
-    )
-
-
-def is_match(names: tuple[bytes, ...], stored: SelectingValues, request: Headers) -> bool:
-    """Whether the request selects the variant that is stored under `stored`."""
-    return cast("bool", call_caching_rule("matches_variant", names, stored, request))
 
 
 def is_language_match(

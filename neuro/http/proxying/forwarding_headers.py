@@ -1,10 +1,9 @@
-"""Forwarding headers and loop detection. Wraps the functions in zig/src/http/proxying."""
+"""Forwarding headers. Wraps the functions in zig/src/http/proxying."""
 
 from __future__ import annotations
 
 from typing import NamedTuple, cast
 
-from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
 
 
@@ -24,23 +23,3 @@ class Hop(NamedTuple):
 def is_client_claim(name: bytes) -> bool:
     """Whether a client must not send this header, so that it is never forwarded from one."""
     return cast("bool", call_caching_rule("is_client_claim", name))
-
-
-def is_rewritten(name: bytes) -> bool:
-    """Whether the origin gets a different value of this header than the client sent, or none."""
-    return cast("bool", call_caching_rule("is_rewritten", name))
-
-
-def is_loop(request: Headers, cdn_id: bytes) -> bool:
-    """Whether the request has already passed this proxy, or too many others."""
-    return cast("bool", call_caching_rule("is_loop", request, cdn_id))
-
-
-def max_forwards(request: Headers) -> int | None:
-    """Return how many more proxies may forward the request, or None for any number."""
-    return cast("int | None", call_caching_rule("max_forwards", request))
-
-
-def remove_own_hop(response: Headers) -> Headers:
-    """Return the end-to-end headers of an origin's response, without Alt-Svc."""
-    return cast("Headers", call_caching_rule("without_origin_hop", response))

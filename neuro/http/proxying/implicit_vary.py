@@ -20,15 +20,6 @@ GROUPS: Final = {
 IMPLICIT_VARY_NAMES: Final = frozenset(chain.from_iterable(GROUPS.values()))
 
 
-def needs_implicit_vary(fields: Headers, groups: Container[bytes] = GROUPS) -> bool:
-    """Whether the response may differ from that to a normal request for the URL.
-
-    Args:
-        groups: The keys of `GROUPS` that the site's responses may depend on.
-    """
-    return cast("bool", call_caching_rule("has_implicit_vary", fields, _exemptions(groups)))
-
-
 def is_browser_prefetch(fields: Headers, groups: Container[bytes] = GROUPS) -> bool:
     """Whether this is a browser prefetch that the response to a normal request would satisfy."""
     return cast("bool", call_caching_rule("is_browser_prefetch", fields, _exemptions(groups)))

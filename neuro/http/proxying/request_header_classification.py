@@ -7,11 +7,6 @@ from typing import cast
 from neuro.native import call_caching_rule
 
 
-def is_internal(name: bytes) -> bool:
-    """Whether a request header is internal to gateways or frameworks, and not sent by clients."""
-    return cast("bool", call_caching_rule("is_internal_header", name))
-
-
 def is_proxy_header(name: bytes) -> bool:
     """Whether a request header may only be set by a trusted proxy, such as `X-Forwarded-For`."""
     return cast("bool", call_caching_rule("is_proxy_header", name))
@@ -20,8 +15,3 @@ def is_proxy_header(name: bytes) -> bool:
 def identifies_client(name: bytes) -> bool:
     """Whether a request header identifies the client by address, user name or credentials."""
     return cast("bool", call_caching_rule("identifies_client", name))
-
-
-def is_ignored_header(name: bytes) -> bool:
-    """Whether a request header is known not to affect the response, which can then be shared."""
-    return cast("bool", call_caching_rule("is_ignored_header", name))

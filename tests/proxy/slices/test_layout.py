@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.cache.key import primary_of
-from neuro.http.content.ranges import Unsatisfiable, parse_ranges
 from neuro.native import KEY_BYTES_MAX, slice_key, slice_nonce
+from tests.ranges import Unsatisfiable, parse_ranges
 
 
 @given(st.binary(max_size=40), st.integers(0, 2**62), st.integers(0, 10**6), st.integers(0, 10**6))

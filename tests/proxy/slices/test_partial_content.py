@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from neuro.http.content.ranges import Span
 from tests.nodes.edge import Edge, Origin, poll_until, run_edge
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_range
 
 SLICE = 4_096
 WHOLE = bytes(range(256)) * 64

@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from neuro.http.content.ranges import Span
-from tests.ranges import parse_range
+from tests.ranges import Span, parse_range
 
 SLICE = 65_536
 MIB = 1 << 20

@@ -25,7 +25,6 @@ const request_plan = @import("../http/caching/request_plan.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const s3 = @import("../upstream/s3.zig");
 const sensitive_urls = @import("../rules/sensitive_urls.zig");
-const sharing = @import("../http/caching/sharing.zig");
 const staleness_budget = @import("../fetch/staleness_budget.zig");
 const statuses = @import("../http/methods_and_statuses.zig");
 const storability = @import("../http/caching/storability.zig");
@@ -47,25 +46,19 @@ const rules = struct {
     // -- Decisions.
     pub const evaluate = evaluation.evaluate;
     pub const evaluate_update = evaluation.evaluateUpdate;
-    pub const describes_resource = evaluation.describesResource;
     pub const find_bypass_reason = reuse.findBypassReason;
     pub const plan_request = request_plan.decide;
     pub const may_send_validators = request_plan.maySendValidators;
     pub const build_reply = @import("../http/caching/reply.zig").build;
-    pub const decide_reuse = reuse.decide;
     pub const find_trace_parent = trace_context.findParent;
     pub const decide_on_failure = reuse.decideOnFailure;
     pub const find_invalidation = invalidation.find;
-    pub const current_entity_tag = invalidation.currentEntityTag;
     pub const resolve_same_origin = invalidation.resolveSameOrigin;
-    pub const allows_any_cookie = sharing.allowsAnyCookie;
-    pub const audience_includes = sharing.Audience.includes;
     pub const find_url_secret = sensitive_urls.find;
     pub const find_parameter_secret = sensitive_urls.findInParameter;
     pub const may_use_staleness_budget = staleness_budget.coversRequest;
     pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
     pub const is_deceptive = content_type.isDeceptive;
-    pub const is_live_stream = content_type.isLiveStream;
 
     pub fn decide_storability(scratch: *Scratch, context: storability.Context, status: u16, headers: Headers, targets: Names) !types.Decision {
         return storability.decide(context, status, headers, &try cache_control.ofResponse(scratch, headers, targets));
@@ -96,7 +89,6 @@ const rules = struct {
     pub const preconditions = validation.preconditions;
     pub const matches_head = validation.matchesHead;
     pub const merge = validation.merge;
-    pub const first_range = range.firstSpec;
     pub const parse_content_range = range.ContentRange.parse;
 
     pub fn may_update(stored: Headers, response: Headers, now_s: i64) types.Decision {
@@ -117,10 +109,6 @@ const rules = struct {
         return range.select(value, total, (try scratch.alloc(range.Span, range.ranges_max))[0..range.ranges_max]);
     }
 
-    pub fn is_mislabeled_part(value: []const u8, body_length: ?u64, has_range: bool) bool {
-        return (range.ContentRange.parse(value) orelse return false).isMislabeledPart(body_length, has_range);
-    }
-
     pub fn rebase_dates(scratch: *Scratch, head: []const u8, body_length: u64, born_s: u32) ![]const u8 {
         if (body_length <= date_rebase.moved_body_bytes) return head;
         const copy = try scratch.concat(&.{head});
@@ -128,20 +116,13 @@ const rules = struct {
         return copy;
     }
 
-    pub fn may_keep_head(scratch: *Scratch, stored: []const u8, updated: []const u8, body_length: u64, born_s: u32) !bool {
-        return date_rebase.mayKeepHead(try scratch.concat(&.{stored}), updated, body_length, born_s);
-    }
-
     // -- Vary.
     pub const place_variant = variant_placement.place;
+    pub const acceptable_keys = variant_placement.Marker.acceptableKeys;
     pub const variant_suffix = variant_placement.suffixOf;
     pub const marker_body = @import("../proxy/variant.zig").markerBody;
-    pub const add_vary = vary.add;
     pub const parse_vary = vary.parse;
-    pub const selecting_names = vary.selectingNames;
     pub const selecting_values = vary.selectingValues;
-    pub const acceptable_values = vary.acceptableValues;
-    pub const storage_values = vary.storageValues;
     pub const matches_variant = vary.matches;
     pub const matches_by_language = vary.matchesByLanguage;
     pub const preferred_language = vary.preferredLanguage;
@@ -157,12 +138,9 @@ const rules = struct {
     // -- Forwarding.
     pub const forward_request = forwarding.requestHeaders;
     pub const forward_response = forwarding.responseHeaders;
-    pub const without_origin_hop = forwarding.withoutOriginHop;
     pub const rewrite_locations = location_rewrite.apply;
     pub const is_loop = forwarding.isLoop;
-    pub const max_forwards = forwarding.maxForwards;
     pub const is_client_claim = forwarding.isClientClaim;
-    pub const is_rewritten = forwarding.isRewritten;
     pub const is_internal_header = header_classes.isInternal;
     pub const is_proxy_header = header_classes.isProxyHeader;
     pub const is_ignored_header = header_classes.isIgnored;
@@ -189,10 +167,6 @@ const rules = struct {
 
     pub fn response_directives(scratch: *Scratch, headers: Headers, targets: Names) !DirectiveList {
         return .of(scratch, try cache_control.ofResponse(scratch, headers, targets));
-    }
-
-    pub fn request_directives(scratch: *Scratch, headers: Headers) !DirectiveList {
-        return .of(scratch, try cache_control.ofRequest(scratch, headers));
     }
 
     // -- Constants.

@@ -42,7 +42,6 @@ pub fn matches_wildcard(scratch: *Scratch, text: []const u8, patterns: []const [
 
 // -- Requests.
 
-pub const anonymize_request = origin_request.anonymize;
 pub const collapse_key = origin_request.collapseKey;
 
 pub fn are_cookies_ignored(scratch: *Scratch, patterns: []const []const u8, request: Headers) !bool {

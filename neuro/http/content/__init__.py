@@ -1,1 +1,0 @@
-"""Response content: byte ranges and multipart responses (`ranges`), and digests (`digest`)."""
