@@ -1,4 +1,4 @@
-"""Differential test: the engine and Python agree on requests and responses with odd headers."""
+"""Requests and responses with odd headers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.fetch.comparison import Case, compare_paths
+from tests.fetch.invariants import Case, check_cases
 from tests.nodes.edge import run_edge
 
 if TYPE_CHECKING:
@@ -84,11 +84,11 @@ def draw_case(rng: random.Random) -> Case:
 
 
 @pytest.mark.slow
-async def test_both_paths_treat_odd_header_values_alike(origin: Origin) -> None:
-    await compare_paths(origin, [draw_case(random.Random(seed)) for seed in range(CASE_COUNT)])
+async def test_odd_header_values_are_served_intact(origin: Origin) -> None:
+    await check_cases(origin, [draw_case(random.Random(seed)) for seed in range(CASE_COUNT)])
 
 
-async def test_hits_and_misses_evaluate_odd_conditionals_like_python(origin: Origin) -> None:
+async def test_hits_and_misses_evaluate_odd_conditionals_alike(origin: Origin) -> None:
     headers = (b"Cache-Control: max-age=600", b'ETag: "abc"', b"Last-Modified: " + MODIFIED)
     origin.gives(b"/a", b"body", *headers)
     cases = {
@@ -100,8 +100,7 @@ async def test_hits_and_misses_evaluate_odd_conditionals_like_python(origin: Ori
         b'If-None-Match: "x\r\nIf-None-Match: "abc"': 200,
         b"If-Modified-Since: " + MODIFIED.lower(): 304,
     }
-    for fast_path in (False, True):
-        async with run_edge(origin.url, fast_path=fast_path) as edge:
-            for number, (line, status) in enumerate(cases.items()):
-                replies = [await edge.get(b"/a?%d" % number, line) for _ in range(2)]
-                assert [reply.status for reply in replies] == [status, status], line
+    async with run_edge(origin.url) as edge:
+        for number, (line, status) in enumerate(cases.items()):
+            replies = [await edge.get(b"/a?%d" % number, line) for _ in range(2)]
+            assert [reply.status for reply in replies] == [status, status], line

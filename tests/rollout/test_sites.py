@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 from neuro.config import LoadedConfig, load_config
 from neuro.config.revision import Revision
+from neuro.engine.queries import Query
 from neuro.engine.settings import EdgeSettings
 from neuro.proxy.site_table import EAGER_SITES_MAX
 from neuro.rollout import canary_cache_isolation
@@ -55,6 +57,20 @@ async def test_only_requested_or_changed_sites_are_compiled(
         await edge.service.reload(second)
         assert (await edge.get(b"/a?3")).body == b"/a?3"
         assert other is not None and edge.service._handler.sites.find(b"s4000.test") is other
+
+
+async def test_request_that_waits_for_its_site_survives_a_reload(origin: PathOrigin) -> None:
+    many = "".join(origin.site(host=f"s{number}.test") for number in range(EAGER_SITES_MAX))
+    async with run_edge(None) as edge:
+        await edge.service.reload(make(many + origin.site(host=HOST)))
+        queries, held = edge.service._engine_fetches.queries, asyncio.Queue[Query]()
+        queries.register("open-site", held.put_nowait)
+        reply = asyncio.ensure_future(edge.get(b"/a"))
+        query = await held.get()
+        await edge.service.reload(make(many + origin.site("x_cache = true\n", HOST)))
+        edge.service._handler.register(queries)
+        query.reply()
+        assert ((await reply).body, (await reply).get(b"x-cache")) == (b"/a", b"MISS")
 
 
 async def test_fetch_under_rolled_back_rules_is_not_stored(

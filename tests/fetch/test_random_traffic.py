@@ -1,7 +1,4 @@
-"""Differential test of the fast and slow paths with random requests and responses.
-
-Clients and the origin must see the same traffic on both paths, including on repeated requests.
-"""
+"""Random requests and responses under several sets of site rules."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ import pytest
 
 from neuro.cli.local.site_config_templates import RECIPES
 from neuro.http.dates import format_date
-from tests.fetch.comparison import Case, compare_paths
+from tests.fetch.invariants import Case, check_cases
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -92,6 +89,6 @@ def draw_case(dice: random.Random) -> Case:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("site", SITES)
-async def test_fast_and_slow_path_are_indistinguishable(origin: Origin, site: str) -> None:
+async def test_random_traffic_is_served_intact(origin: Origin, site: str) -> None:
     cases = [draw_case(random.Random(f"{site} {seed}")) for seed in range(CASE_COUNT)]
-    await compare_paths(origin, cases, SITES[site])
+    await check_cases(origin, cases, SITES[site])

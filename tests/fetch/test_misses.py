@@ -1,4 +1,4 @@
-"""Misses that the engine fetches itself."""
+"""Ordinary misses, on several engine threads."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_plain_misses_do_not_reach_python(
         assert (await client.read()).body == target + body
     client.close()
     assert len(origin.requests) == request_count
-    assert (edge.count("fast_path_fetches"), edge.count("handed_over")) == (request_count, 0)
+    assert edge.count("handed_over") == 0
 
 
 @pytest.mark.parametrize("count", [1, 4_000, 20_000])  # A long body has its Date rebased on read.
@@ -75,37 +75,10 @@ async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, 
     assert {(reply.status, reply.body) for reply in replies} == {(200, body)}
     assert b"fwd-status=304" in replies[-1].cache_status
     assert (await edge.get(b"/a", b'If-None-Match: "1"')).status == 304
-    assert edge.count("fast_path_fetches") == 11
+    assert origin.counts[b"/a"] == 11
 
 
-async def test_burst_on_all_threads_is_one_origin_request(
-    origin: Origin, edge: Edge, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # After this wait, some waiters fetch on their own.
-    monkeypatch.setattr("neuro.cache.request_collapsing.COLD_WAIT_MS", 60_000)
-    go = asyncio.Event()
-
-    @origin.on(b"/a")
-    async def respond(request: OriginRequest) -> None:
-        await go.wait()
-        await request.respond(b"hello", FRESH)
-
-    # Requests that have waited for 500 ms continue in Python, so repeat until a burst was faster.
-    rounds_without_python = 0
-    for number in range(200):
-        go.clear()
-        before, handed_over = edge.count("requests"), edge.count("handed_over")
-        crowd = asyncio.gather(*(edge.get(b"/a?%d" % number) for _ in range(24)))
-        await poll_until(lambda: edge.count("requests") == before + 24)  # noqa: B023
-        go.set()
-        assert {reply.body for reply in await crowd} == {b"hello"}
-        rounds_without_python += edge.count("handed_over") == handed_over
-        if rounds_without_python == 5:
-            break
-    assert (set(origin.counts.values()), rounds_without_python) == ({1}, 5)
-
-
-async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: Origin) -> None:
+async def test_the_limit_of_an_origin_holds_over_all_threads(origin: Origin) -> None:
     inside = most = 0
 
     @origin.on(b"/a")
@@ -121,7 +94,6 @@ async def test_the_limit_of_an_origin_holds_over_all_threads_and_python(origin: 
         replies = await asyncio.gather(*(edge.get(b"/a?%d" % number) for number in range(120)))
         assert {reply.status for reply in replies} == {200}
         assert most <= 6
-        assert 0 < edge.count("fast_path_fetches") < 120
 
 
 async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, edge: Edge) -> None:
@@ -137,7 +109,7 @@ async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, ed
         client.send(b"POST", b"/pay", (), body)
         assert (await client.read()).status == status
     client.close()
-    assert (origin.counts[b"/pay"], edge.count("fast_path_fetches")) == (3, 2)
+    assert origin.counts[b"/pay"] == 3
 
 
 async def test_dialing_stops_when_the_client_leaves() -> None:
@@ -177,3 +149,20 @@ async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(origin:
         for _ in range(3):
             assert (await edge.get(b"/a", b"Cache-Control: max-age=0")).body == b"hello"
         assert (origin.counts[b"/a"], edge.count("handed_over")) == (1, 0)
+
+
+async def test_unusual_requests_do_not_reach_python(origin: Origin, edge: Edge) -> None:
+    for target in (b"/a", b"*", b"/.env", b"/.well-known/acme-challenge/unknown"):
+        origin.gives(target, b"origin")
+    many = [b"X-%d: %b" % (number, b"x" * 100) for number in range(90)]
+    for request, status in (
+        ((b"GET", b"/a", *many), 200),
+        ((b"GET", b"/.env"), 200),
+        ((b"GET", b"/.well-known/acme-challenge/unknown"), 200),
+        ((b"OPTIONS", b"*"), 200),
+        ((b"OPTIONS", b"/a", b"Max-Forwards: 0"), 204),
+        ((b"TRACE", b"/a"), 405),
+        ((b"GET", b"/a", b"CDN-Loop: neurocache-1"), 508),
+    ):
+        assert (await edge.request(*request)).status == status, request[:2]
+    assert (len(origin.requests), edge.count("handed_over")) == (4, 0)
