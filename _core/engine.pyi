@@ -52,8 +52,6 @@ class RequestEvent:
     is_revalidation: bool
     fetch: int
     payload: bytes
-    remainder: tuple[int, int, int, int] | None
-    """For NC_EVENT_REMAINDER: the status sent, the manifest's handle, an offset and a length."""
 
 @final
 class BodyEvent:

@@ -24,9 +24,6 @@ def slice_key(manifest_key: bytes, nonce: int, number: int) -> bytes | None:
 def slice_nonce(key: bytes) -> int | None:
     """Return the manifest's nonce from a slice key, or None for any other key."""
 
-def slice_length(number: int, slice_bytes: int, total_bytes: int) -> int:
-    """Return the length of slice `number`, which is 0 beyond the last slice."""
-
 def crc32c(data: bytes | bytearray | memoryview, value: int = 0) -> int:
     """Return the CRC-32C of `data`, continuing from the checksum `value`."""
 

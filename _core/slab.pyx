@@ -72,7 +72,6 @@ cdef extern from "neurocache.h" nogil:
     uint64_t nc_slab_reclaim(nc_slab *) noexcept
     uint64_t nc_slice_key(const uint8_t *, uint64_t, uint64_t, uint64_t, uint8_t *) noexcept
     uint32_t nc_slice_nonce(const uint8_t *, uint64_t, uint64_t *) noexcept
-    uint64_t nc_slice_length(uint64_t, uint64_t, uint64_t) noexcept
     void nc_slab_read_stats(nc_slab *, nc_slab_stats *) noexcept
     uint32_t nc_slab_read_pages(nc_slab *, uint32_t, uint32_t, nc_page_info *) noexcept
     nc_status nc_policy_defaults(uint32_t, nc_policy *) noexcept
@@ -543,11 +542,6 @@ def slice_nonce(bytes key not None):
     """Return the manifest's nonce from a slice key, or None for any other key."""
     cdef uint64_t nonce = 0
     return nonce if nc_slice_nonce(bytes_of(key), len(key), &nonce) else None
-
-
-def slice_length(uint64_t number, uint64_t slice_bytes, uint64_t total_bytes):
-    """Return the length of slice `number`, which is 0 beyond the last slice."""
-    return nc_slice_length(number, slice_bytes, total_bytes)
 
 
 def crc32c(data, uint32_t value=0):

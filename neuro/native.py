@@ -99,7 +99,6 @@ if TYPE_CHECKING:
         purge_sweep,
         remove_dot_segments,
         slice_key,
-        slice_length,
         slice_nonce,
         watch_changes,
     )
@@ -126,7 +125,7 @@ _MODULE_OF_NAME = {
         "TIME_NEVER VARIANTS POLICIES Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
         "CompiledSite remove_dot_segments "
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
-        "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_length slice_nonce"
+        "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_nonce"
     ),
     "neuro._core.wal_fsync_thread": "SyncThread",
     "neuro._core.engine": (

@@ -8,7 +8,7 @@ cdef extern from "neurocache.h" nogil:
         NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY, NC_EVENT_EXPECTS_100
         NC_EVENT_STALE_HIT, NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
         NC_EVENT_FROM_NODE
-        NC_EVENT_REMAINDER, NC_EVENT_REFUSED
+        NC_EVENT_REFUSED
         NC_SCHEME_HTTPS
         NC_OUTCOME_HIT, NC_OUTCOME_MISS, NC_OUTCOME_REVALIDATED, NC_OUTCOME_STALE
         NC_OUTCOME_COLLAPSED, NC_OUTCOME_BYPASS, NC_OUTCOME_ERROR, NC_OUTCOME_OBJECT_API
@@ -29,9 +29,6 @@ cdef extern from "neurocache.h" nogil:
         uint64_t buffer_bytes_max
         const char *spill_directory
         uint64_t spill_bytes_max, spill_body_bytes_max, spill_files_max, spill_free_bytes_min
-
-    ctypedef struct nc_remainder:
-        uint64_t manifest, offset, length
 
     ctypedef struct nc_header:
         uint32_t name_offset, name_length, value_offset, value_length

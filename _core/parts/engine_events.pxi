@@ -37,7 +37,6 @@ cdef class RequestEvent:
     cdef readonly bint is_revalidation
     cdef readonly uint64_t fetch
     cdef readonly bytes payload
-    cdef readonly tuple remainder
     cdef readonly bint is_refused
     cdef public object decision
     cdef uint8_t families[2]
@@ -115,7 +114,6 @@ cdef RequestEvent request_event(const nc_event *event):
     cdef RequestEvent self = RequestEvent.__new__(RequestEvent)
     cdef const uint8_t *data = event.data
     cdef const nc_header *header
-    cdef const nc_remainder *remainder
     cdef uint32_t i
     self.request = event.request
     self.method = slice_of(data, event.method_offset, event.method_length)
@@ -151,9 +149,6 @@ cdef RequestEvent request_event(const nc_event *event):
     self.fetch = event.fetch
     self.payload = slice_of(event.payload, 0, event.payload_length)
     self.is_refused = event.flags & NC_EVENT_REFUSED != 0
-    if event.flags & NC_EVENT_REMAINDER:
-        remainder = <const nc_remainder *>event.payload
-        self.remainder = (event.status, remainder.manifest, remainder.offset, remainder.length)
     self.families[0] = event.peer_family
     self.families[1] = event.client_family
     memcpy(self.peer, event.peer_address, 16)

@@ -22,7 +22,9 @@ _UNCACHEABLE: Final = (
     Rule("method", "RFC 9111 section 3", "responses to this method are not cacheable"),
     Rule("status-not-final", "RFC 9111 section 3", "an interim (1xx) response is not cacheable"),
     Rule(
-        "partial-content", "RFC 9111 section 3.3", "a 206 response is cached only as a byte range"
+        "partial-content",
+        "RFC 9111 section 3.3",
+        "a 206 response is cached only if it can be sliced",
     ),
     Rule(
         "not-modified",
@@ -202,11 +204,6 @@ _RESPONSE: Final = (
         "range-malformed",
         "RFC 9110 section 14.4",
         "the response has an invalid or inconsistent Content-Range",
-    ),
-    Rule(
-        "range-redundant",
-        "RFC 9111 section 3.4",
-        "the range is not cached because the complete response already is",
     ),
     Rule(
         "client-precondition",

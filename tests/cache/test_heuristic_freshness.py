@@ -47,3 +47,9 @@ def test_explicit_freshness_disables_the_heuristic() -> None:
 
 def test_request_with_a_cookie_disables_the_heuristic() -> None:
     assert guess(unchanged_s=10_000, rate=1, cookie=True) == (0, "cookie-without-freshness")
+
+
+def test_pragma_in_a_response_disables_only_the_heuristic() -> None:
+    pragma = (b"Pragma", b"No-Cache")
+    assert guess(pragma, unchanged_s=1_000, rate=0)[0] == 0
+    assert guess(pragma, (b"Cache-Control", b"max-age=60"), unchanged_s=1_000, rate=0)[0] == 60

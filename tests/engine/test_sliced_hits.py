@@ -1,4 +1,4 @@
-"""The engine serves hits on sliced objects, and passes a missing remainder to Python."""
+"""The engine serves hits on sliced objects."""
 
 from __future__ import annotations
 
@@ -9,10 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from neuro._core.engine import OUTCOME_MISS, ClosedEvent
 from neuro._core.slab import NEEDS_PYTHON, slice_key
 from neuro.cache.entry_meta import EntryMeta
-from neuro.errors import WrongState
 from tests.disk import kernel
 from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
 from tests.engine.engine_driver import HOST, EngineDriver
@@ -73,7 +71,7 @@ def test_pipelined_ranges_around_every_slice_boundary(driver: EngineDriver) -> N
 
 @pytest.mark.parametrize("is_truncated", [False, True])
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_request_that_needs_a_missing_slice_goes_to_python(
+def test_request_that_needs_a_missing_slice_is_not_a_hit(
     driver: EngineDriver, number: int, is_truncated: bool
 ) -> None:
     body, client = put_sliced(driver, 4 * SLICE), driver.client()
@@ -84,33 +82,9 @@ def test_request_that_needs_a_missing_slice_goes_to_python(
     assert client.read_response().body == body[: number * SLICE]
     client.get("/a", f"Range: bytes={SLICE}-")
     event = driver.next_request()
-    assert event.remainder is None
     driver.respond_in_full(event.request)
     assert client.read_response().body == b"from python"
     assert driver.engine.stats()["hits_native"] == 1
-
-
-def test_gap_beyond_the_checked_slices_is_requested_when_it_is_due(driver: EngineDriver) -> None:
-    body, client = put_sliced(driver, 30_000, size=100), driver.client()
-    driver.slab.delete(key_of(290))
-    client.get("/a", "Range: bytes=50-29949", "X-Own: kept")
-    client.get("/a", "Range: bytes=99-100")
-    event = driver.next_request()
-    assert event.remainder is not None
-    status, handle, *span = event.remainder
-    assert (status, span) == (206, [29_000, 950])
-    assert (b"X-Own", b"kept") in event.headers
-    manifest = driver.slab.pin(handle)
-    assert manifest is not None
-    assert manifest.key == event.key
-    manifest.release()
-    with pytest.raises(WrongState):
-        driver.engine.respond(event.request, 500, b"", length=1, outcome=OUTCOME_MISS)
-    driver.engine.write(event.request, body[29_000:29_950])
-    driver.engine.finish(event.request)
-    assert client.read_response().body == body[50:29_950]
-    assert client.read_response().body == body[99:101]
-    assert driver.next_event(ClosedEvent, event.request).is_complete
 
 
 def test_corrupt_slice_is_never_sent(tmp_path: Path) -> None:
@@ -120,13 +94,11 @@ def test_corrupt_slice_is_never_sent(tmp_path: Path) -> None:
         client, stream = begin_unread(driver)
         change_in_memory(path, body[1_500:1_532])
         open_windows(client, stream, len(body))
-        event = driver.next_request()
-        assert event.remainder is not None
-        assert event.remainder[2:] == (1_000, 2_000)
-        driver.engine.abort(event.request)
-        response = client.read_stream(stream)
-        assert not response.is_whole
-        assert body[:1_000].startswith(response.body)
+        # The response continues as a miss, which first needs the settings of its site.
+        assert b"open-site" in driver.next_request().payload
+        while len(client.responses[stream].body) < 1_000:
+            client.read_frame()
+        assert client.responses[stream].body == body[:1_000]
 
 
 def test_unread_response_pins_only_the_slice_that_is_being_sent(driver: EngineDriver) -> None:

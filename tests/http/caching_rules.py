@@ -40,7 +40,7 @@ def evaluate_storability(
     request_no_store: bool = False,
 ) -> Storability:
     has_authorization = b"authorization" in request
-    context = (method, has_authorization, request_no_store, allow_set_cookie, False, False)
+    context = (method, has_authorization, request_no_store, allow_set_cookie, False)
     return Storability(
         *call_caching_rule("decide_storability", context, status, response, DEFAULT_TARGETS)
     )

@@ -427,8 +427,6 @@ uint64_t nc_slice_key(const uint8_t *manifest_key, uint64_t key_length, uint64_t
                       uint8_t out[NC_KEY_BYTES_MAX]);
 /* Read the manifest's nonce from a slice key and return 1. Returns 0 for any other key. */
 uint32_t nc_slice_nonce(const uint8_t *key, uint64_t key_length, uint64_t *out);
-/* Return the length of slice `number`: less than slice_bytes for the last slice, and 0 beyond it. */
-uint64_t nc_slice_length(uint64_t number, uint64_t slice_bytes, uint64_t total_bytes);
 
 #define NC_SIZE_CLASS_COUNT_MAX 48
 
@@ -681,21 +679,11 @@ enum { /* nc_event.flags */
     NC_EVENT_RELAYED = 1u << 7,       /* the peer is a trusted proxy */
     NC_EVENT_FROM_NODE = 1u << 11,    /* the request arrived on the peer port */
     /*
-     * REQUEST: the engine has sent the head (see `status`) and part of the body of a sliced object,
-     * and the next slice is missing. The payload is an nc_remainder. Write those bytes and finish,
-     * or abort; nc_request_respond fails.
-     */
-    NC_EVENT_REMAINDER = 1u << 9,
-    /*
      * REQUEST: a site rule responds, unless the request is for the node itself. The payload is that
      * response (format: `describe` in proxy/synthetic.zig). FETCH: the origin got no request.
      */
     NC_EVENT_REFUSED = 1u << 10,
 };
-typedef struct nc_remainder {
-    nc_object manifest;      /* pinned until the request ends */
-    uint64_t offset, length; /* position in the complete body */
-} nc_remainder;
 enum { NC_SCHEME_HTTP = 0, NC_SCHEME_HTTPS = 1 }; /* nc_event.scheme */
 #define NC_WRITE_HIGH_BYTES 262144u
 #define NC_WRITE_LOW_BYTES 65536u

@@ -227,7 +227,7 @@ class SiteCacheConfig:
     slice_bytes: int = option(
         SIZE,
         "Slice size for responses that exceed `object_bytes_max` or are first requested with a "
-        "range request. Each slice is one origin request, and a seek in a video fetches two. The "
+        "range request. The origin gets ranges that are rounded to whole slices. The "
         "minimum is `64KiB`; 0 disables slicing",
         default=1 << 20,
         minimum=0,

@@ -23,6 +23,14 @@ CERTIFICATE = make_certificate(HOST)
 Finish = Callable[[], tuple[int, bytes]]
 
 
+def read_nonce(edge: Edge, key: bytes) -> int:
+    manifest = edge.slab.acquire(key)
+    assert manifest is not None
+    nonce = EntryMeta.from_bytes(manifest.meta).slice_nonce
+    manifest.release()
+    return nonce
+
+
 class Player:
     """A blocking client of one HTTP version. It reads a body only when it is told to."""
 
@@ -71,10 +79,7 @@ class Player:
     async def fill(self, video: Video) -> list[bytes]:
         """Cache the file as a player does, and return the keys of its slices."""
         assert await self.get({"range": "bytes=0-"}) == (206, video.body)
-        manifest = self.edge.slab.acquire(self.key)
-        assert manifest is not None
-        nonce = EntryMeta.from_bytes(manifest.meta).slice_nonce
-        manifest.release()
+        nonce = read_nonce(self.edge, self.key)
         slice_count = -(-video.length // SLICE)
         await poll_until(lambda: self.edge.slab.stats()["objects_live"] == 1 + slice_count)
         return [slice_key(self.key, nonce, number) or b"" for number in range(slice_count)]
@@ -201,3 +206,19 @@ async def test_stale_file_is_served_while_one_request_revalidates(
     await poll_until(lambda: len(video.ranges) == 2)
     assert edge.count("hits_native") >= 1
     video.gate.set()
+
+
+async def test_gap_beyond_the_checked_slices_is_fetched_when_it_is_due(origin: Origin) -> None:
+    video = Video(origin, 30_000)
+    async with run_edge(origin.url, slice_bytes=100) as edge:
+        await edge.get(b"/clip", b"Range: bytes=0-")
+        await poll_until(lambda: edge.slab.stats()["objects_live"] == 301)
+        key = b"http://%b/clip" % (origin.requests[0].get(b"x-forwarded-host") or b"")
+        assert edge.slab.delete(slice_key(key, read_nonce(edge, key), 290) or b"")
+        client = await edge.connect()
+        for value in (b"50-29949", b"99-100"):
+            client.send(b"GET", b"/clip", [b"Range: bytes=" + value])
+        assert (await client.read(b"GET")).body == video.body[50:29_950]
+        assert (await client.read(b"GET")).body == video.body[99:101]
+        client.close()
+    assert video.ranges == [b"bytes=0-", b"bytes=29000-"]

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from tests.nodes.edge import poll_until
 from tests.ranges import Span, parse_range
 
 SLICE = 65_536
@@ -340,3 +341,42 @@ async def test_one_response_does_not_store_more_than_one_object_may(
         # The rest arrived as one response that bypassed the slab.
         assert len(video.ranges) < 15
         assert edge.slab.stats()["objects_live"] < 15
+
+
+async def test_concurrent_downloads_share_the_response_of_a_stalled_client(
+    origin: Any, start_edge: Callable[..., Any]
+) -> None:
+    video = Video(origin, 400 * SLICE)
+    async with start_edge(origin.url, slice_bytes=SLICE, object_bytes_max=32 * MIB) as edge:
+        stalled = await edge.connect(limit=4_096)
+        stalled.send(b"GET", b"/clip", [b"Range: bytes=0-"])
+        first = await stalled.read_head()
+        others = await asyncio.gather(*(edge.get(b"/clip") for _ in range(3)))
+        await stalled.read_body(first)
+        stalled.close()
+    assert all(reply.body == video.body for reply in (first, *others))
+    assert len(video.ranges) == 1
+
+
+@pytest.mark.parametrize("break_count", [1, 99])
+async def test_broken_response_is_resumed_unless_it_makes_no_progress(
+    origin: Any, edge: Any, break_count: int
+) -> None:
+    video = Video(origin, 4 * SLICE)
+    await edge.get(b"/clip", b"Range: bytes=0-%d" % (SLICE - 1))
+
+    @origin.on(b"/clip")
+    async def respond(request: Any) -> None:
+        if origin.counts[b"/clip"] > 1 + break_count:
+            await video.respond(request)
+            return
+        span = Span(SLICE, 3 * SLICE)
+        head = b"HTTP/1.1 206 \r\nETag: %b\r\nContent-Length: %d\r\nContent-Range: %b\r\n\r\n"
+        head %= (video.etag, span.length, span.content_range(video.length))
+        await request.send(head + video.body[SLICE : SLICE + 999])
+        request.writer.close()
+
+    reply = await edge.get(b"/clip")
+    assert video.body.startswith(reply.body)
+    assert (reply.is_whole, origin.counts[b"/clip"]) == (break_count == 1, 3)
+    await poll_until(lambda: edge.slab.stats()["objects_filling"] == 0)

@@ -275,8 +275,6 @@ pub const Engine = struct {
                 break :node self.shared.events.pop() orelse break;
             };
             const blob: *events.Blob = @fieldParentPtr("node", node);
-            // The engine has already sent the head of this response.
-            if (blob.event.flags & types.EventFlag.remainder != 0) blob.exchange.?.seen.responded_request = blob.event.request;
             out[count] = &blob.event;
             count += 1;
         }

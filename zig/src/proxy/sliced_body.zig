@@ -45,7 +45,7 @@ pub fn open(
     if (!cursor.areLaterSlicesStored(loop.slab)) return null;
     var part = cursor.take(loop.slab) orelse return null;
     if (cursor.isDone()) return part;
-    const settings = loop.sites.findHost(request.authority.slice()).fetch_settings.load(.acquire) orelse return null;
+    const settings = loop.sites.findHost(request.authority.slice()).fetch_settings.load(.acquire);
     const key = purge.primaryOf(manifest.key());
     const event = events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key), true) orelse return null;
     defer if (part.walk == null) event.destroy();

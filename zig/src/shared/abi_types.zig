@@ -119,12 +119,9 @@ pub const EventFlag = struct {
     pub const peer_loopback: u16 = 1 << 5;
     pub const upgrade: u16 = 1 << 6;
     pub const relayed: u16 = 1 << 7;
-    pub const remainder: u16 = 1 << 9;
     pub const refused: u16 = 1 << 10;
     pub const from_node: u16 = 1 << 11;
 };
-
-pub const Remainder = extern struct { manifest: u64, offset: u64, length: u64 };
 
 pub const Event = extern struct {
     request: u64 = 0,

@@ -85,10 +85,6 @@ export fn nc_slice_nonce(key: [*]const u8, key_length: u64, out: *u64) u32 {
     return 1;
 }
 
-export fn nc_slice_length(number: u64, slice_bytes: u64, total_bytes: u64) u64 {
-    return lengthOf(number, slice_bytes, total_bytes);
-}
-
 test "a slice layout is read from complete metadata only" {
     const meta = "\xdc\x00\x14\x04\xce\x00\x00\x00\x01\xff\xa4none\xc2\xc3\xc2\xc2\x00" ++
         "\x91\xc4\x01a\x91\xc0\x90\xc4\x00\xc5\x00\x01b\x00" ++ "\xcd\x01\x00\xcc\x80\x07";

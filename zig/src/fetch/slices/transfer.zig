@@ -261,6 +261,9 @@ pub const Transfer = struct {
         // Only written bytes of the own fill are queued, so the response survives if that fill fails.
         const count = @min(span.length, (if (is_own) slice.filled() else slice.bodyLength()) -| offset);
         if (count == 0) return false;
+        // The body source reads ahead from disk only within what is queued.
+        const ahead_bytes = @min(span.length - count, self.miss.exchange.?.source.read_ahead.window_bytes);
+        if (ahead_bytes > 0 and !is_own) if (self.find(number + 1)) |next| bodies.request(slab, next, 0, @min(ahead_bytes, next.filled()));
         const command = try self.miss.command(.write, "");
         slab.pin(slice);
         command.object, command.handle, command.offset, command.length = .{ slice, slab.handleOf(slice), offset, count };
@@ -553,6 +556,7 @@ pub const Transfer = struct {
         self.setLock(null);
         self.miss.body.deinit();
         self.miss.endFetch();
+        if (self.miss.attempts) |*attempts| attempts.cancel();
     }
 
     // ------------------------------------------------------------ storing slices

@@ -17,14 +17,13 @@ pub const Context = struct {
     has_request_no_store: bool = false,
     stores_set_cookie: bool = false,
     stores_bad_request: bool = false,
-    /// Whether the caller stores a 206 as a byte range (section 3.3).
-    stores_partial_content: bool = false,
 };
 
 pub fn decide(context: Context, status: u16, headers: Headers, directives: *const Directives) Decision {
     if (!std.mem.eql(u8, context.method, "GET")) return .deny(.method);
     if (status < 200 or status > 599) return .deny(.status_not_final);
-    if (status == 206 and !context.stores_partial_content) return .deny(.partial_content);
+    // A range that becomes slices is evaluated as the 200 of its file (section 3.3).
+    if (status == 206) return .deny(.partial_content);
     if (status == 304) return .deny(.not_modified);
     if (statuses.isClientSpecific(status) and !(status == 400 and context.stores_bad_request)) return .deny(.status_never_stored);
 
