@@ -1,4 +1,4 @@
-"""Metadata of requests that the engine did not parse: peer, background and explain requests.
+"""Metadata of requests that the engine did not parse: background and explain requests.
 
 `RequestInfo` has the same attribute names as the engine's `RequestEvent`, so that site rules and
 forwarding work with either.
@@ -35,8 +35,6 @@ class RequestInfo:
     minor_version: int = 1
     fetch: int = 0
     """ID of the origin fetch that the engine has already started for this request; 0 if none."""
-    peer_node: int = 0
-    """ID of the peer node that sent or triggered this request; 0 if none."""
     decision: object = field(default=None, compare=False, repr=False)
     """Kept for `neuro.rules.site_rules.SiteRules.decide`."""
 
@@ -58,11 +56,6 @@ def make_anonymous_request(key: bytes) -> RequestInfo:
 def is_background_request(info: AnyRequest) -> bool:
     """Whether this is an anonymous background request of this node or a peer, not a client's."""
     return info.client_address == ANONYMOUS_ADDRESS
-
-
-def peer_node_of(info: object) -> int:
-    """Return the ID of the peer node that sent or triggered a request; 0 for a direct client."""
-    return info.peer_node if isinstance(info, RequestInfo) else 0
 
 
 if TYPE_CHECKING:

@@ -14,12 +14,10 @@ import textwrap
 import zlib
 from base64 import b64decode, b64encode
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, Final
 
 import msgpack
 
-from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
@@ -27,7 +25,6 @@ from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.transport import codec, frames
 from neuro.cluster.transport_interfaces import SnapshotOffer
-from neuro.peers import protocol
 from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from neuro.raft import messages as kinds
@@ -40,7 +37,6 @@ PURGE: Final = Purge(
     1, 1_800_000_000, True, "somebody", (Selector(SelectorKind.URL, b"http://a/"),)
 )  # dialect: ok
 NOW_S: Final = 1_800_000_000
-META_BYTES: Final = EntryMeta(NOW_S, NOW_S, "max-age", True, tags=(b"tag",)).to_bytes()
 
 
 def make_commands() -> list[bytes]:
@@ -155,14 +151,6 @@ def make_log() -> list[wal_format.Record]:
     ]
 
 
-def make_entry() -> Any:
-    """A stored response, as the slab shows it."""
-    return SimpleNamespace(
-        key=b"http://a/", status=200, headers=b"A: b\r\n", meta=META_BYTES, body_length=3, born=NOW_S,
-        expires=NOW_S + 60, stale_while_revalidate_s=5, stale_if_error_s=6, flags=0,
-    )  # fmt: skip
-
-
 def write_samples(sealer: frames.FrameWriter) -> dict[str, bytes]:
     """Return the samples whose bytes are deterministic."""
     offer = SnapshotOffer(kinds.InstallSnapshot(1, 2, 3, META, 9), 100, b"digest")
@@ -178,7 +166,6 @@ def write_samples(sealer: frames.FrameWriter) -> dict[str, bytes]:
         "welcome": frames.encode_welcome(MEMBER),
         "messages": sealer.messages([codec.encode_message(each) for each in make_messages()]),
         "offer": sealer.offer(offer),
-        "entry": protocol.pack_entry(make_entry(), 0, NOW_S),
         "purge": PURGE.to_bytes(),
     }
 

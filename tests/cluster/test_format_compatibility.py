@@ -7,7 +7,6 @@ the old one until the cluster version allows the new one (`neuro.cluster.feature
 from __future__ import annotations
 
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -26,8 +25,6 @@ from neuro.cluster.metadata import commands as metadata_commands
 from neuro.cluster.transport import frames
 from neuro.cluster.transport.channel import MessageMalformed
 from neuro.framing import FrameDecoder
-from neuro.peers import protocol
-from neuro.peers import protocol as peer_wire
 from neuro.purge.log import LocalPurgeLog
 from neuro.raft import Configuration, HardState
 from neuro.raft.types import SnapshotMeta
@@ -89,8 +86,6 @@ def test_a_member_and_an_object_of_the_last_release_are_understood() -> None:
     assert frames.read_version(messages) == FIRST_VERSION
     assert frames.decode_messages(messages, former.MEMBER, 2) == former.make_messages()
     assert frames.decode_offer(offer, former.MEMBER, 2).message.snapshot == former.META
-    entry = protocol.unpack_entry(FORMER["entry"][protocol.PREFIX_BYTES :], former.NOW_S)
-    assert entry.stored.meta.to_bytes() == former.META_BYTES
 
 
 # -- Whatever is written or sent says of which version it is, and another version is refused by
@@ -162,16 +157,3 @@ def test_a_member_of_another_protocol_is_rejected() -> None:
     assert frames.decode_hello(words).version == later
     with pytest.raises(MessageMalformed, match="version"):
         frames.decode_welcome({"welcome": [later, "cluster", 1, 1]})
-
-
-def test_an_entry_of_another_version_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    view: Any = SimpleNamespace(
-        key=b"k", status=200, headers=b"", meta=b"", body_length=0, born=1, expires=2,
-        stale_while_revalidate_s=0, stale_if_error_s=0, flags=0,
-    )  # fmt: skip
-    monkeypatch.setattr(peer_wire, "FORM_VERSION", NEXT)
-    head = peer_wire.pack_entry(view, 0, 1)[peer_wire.PREFIX_BYTES :]
-    monkeypatch.undo()
-    assert msgpack.unpackb(head)[0] == NEXT
-    with pytest.raises(peer_wire.PeerFormError, match="expected format version"):
-        peer_wire.unpack_entry(head, 1)

@@ -20,7 +20,7 @@ import pytest
 
 from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.feature_versions import FIRST_VERSION, VARIABLE, VERSION
-from neuro.peers.client import LOOKUP_TIMEOUT_MS
+from neuro.peers.settings import SharingRules
 from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.detached_processes import program_command
@@ -182,7 +182,10 @@ def check_inherited(node: NodeState, pages: list[str]) -> None:
     for page in pages:
         began_s = time.monotonic()
         status = fetch(node.edge, page, headers={"Host": HOST}).headers["cache-status"]
-        if "detail=peer-" in status or time.monotonic() - began_s < LOOKUP_TIMEOUT_MS / 1_000:
+        if (
+            "detail=peer-" in status
+            or time.monotonic() - began_s < SharingRules().lookup_timeout_ms / 1_000
+        ):
             told.append(status)
     assert len(told) >= RARE_COUNT and all("detail=peer-" in status for status in told), told
 

@@ -26,7 +26,6 @@ from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.log.member_identity_file import Identity
 from neuro.config import load_config
 from neuro.config.sites.rules import CorsConfig
-from neuro.peers import protocol
 from neuro.prefetch.model_sync import KnownModel
 from neuro.prefetch.predictors.model_card import ModelCard, write_card
 from neuro.rollout import state_machine
@@ -37,15 +36,9 @@ from tests.lint.repository import ROOT
 
 CONSTANTS = {
     # Headers between peers
-    "peers.protocol:OPERATION_HEADER": b"NeuroCache-Question",
-    "peers.protocol:REQUESTER_HEADER": b"NeuroCache-Asker",  # dialect: ok
-    "peers.protocol:CLIENT": b"NeuroCache-Client",
-    "peers.protocol:SCHEME": b"NeuroCache-Scheme",
-    "peers.protocol:OTHERWISE": b"NeuroCache-Otherwise",
-    "peers.protocol:POSITION": b"NeuroCache-Position",
-    "peers.protocol:RULES": b"NeuroCache-Rules",
-    "peers.protocol:RESPONSE_KIND_HEADER": b"NeuroCache-Answer",  # dialect: ok
-    "peers.protocol:HASH": b"NeuroCache-Hash",
+    "peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
+    "peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
+    "peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
     "cache.cookie_sharing_rules:RULE_FIELD": b"neurocache-control",
     # Join protocol
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache answer\x00",  # dialect: ok
@@ -198,15 +191,6 @@ def test_model_record_keys_are_unchanged() -> None:
     assert KnownModel._fields == ("name", "made_s", "size_bytes", "url_count", "report")
     card = write_card(ModelCard(("/a",), 2, {}))
     assert card == '{"format":1,"urls":["/a"],"context":2,"report":{}}'
-
-
-def test_peer_header_values_are_unchanged() -> None:
-    assert {member.value for member in protocol.ResponseKind} >= {
-        b"entry",
-        b"plain",
-        b"pass",
-        b"miss",
-    }
 
 
 def test_join_request_is_unchanged() -> None:

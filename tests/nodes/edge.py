@@ -248,7 +248,6 @@ class Edge:
         return int(self.service.stats()[name])
 
     async def connect(self, **options: Any) -> Client:
-        # Tests change the membership faster than a node polls it.
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))
 
     async def request(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -23,7 +24,6 @@ async def test_copy_from_a_far_peer_is_stored_at_once(start_edge: Any, origin: A
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         cluster[1].set_route(PeerRoute((2,), far=frozenset({2})))
         assert (await cluster[1].edge.get(b"/a")).cache_status.endswith(b"; stored; detail=peer-2")
-        assert [cluster[node].edge.service.stats()["slow_path"] for node in (1, 2)] == [0, 0]
         assert [cluster[node].edge.service.stats()["requests"] for node in (1, 2)] == [1, 0]
 
 
@@ -73,6 +73,33 @@ async def test_origin_sees_the_client_and_delivery_rules_apply_once(
         assert reply.cache_status == b"NeuroCache; fwd=uri-miss; fwd-status=200; detail=peer-2"
 
 
+async def test_sliced_file_is_served_by_its_owner_but_not_for_a_lookup(
+    start_edge: Any, origin: Any
+) -> None:
+    body = random.Random(1).randbytes(5 << 20)
+
+    @origin.on(b"/video")
+    async def respond(request: Any) -> None:
+        lines = (FRESH, b'ETag: "1"', b"Accept-Ranges: bytes")
+        if (wanted := request.get(b"range")) is None:
+            await request.respond(body, *lines)
+            return
+        first, last = wanted.removeprefix(b"bytes=").split(b"-")
+        start, end = int(first), min(int(last or len(body)) + 1, len(body))
+        span = b"Content-Range: bytes %d-%d/%d" % (start, end - 1, len(body))
+        await request.respond(body[start:end], span, *lines, status=b"206 Partial Content")
+
+    async with run_cluster(start_edge, origin.url, object_bytes_max=4 << 20) as cluster:
+        owner, second, third = cluster.ranked(b"/video")
+        for _ in range(3):
+            reply = await second.edge.get(b"/video")
+            assert reply.body == body
+            assert reply.cache_status.endswith(b"fwd-status=200; detail=peer-%d" % owner.node)
+        assert origin.counts[b"/video"] == 1
+        assert (await third.edge.get(b"/video", b"Range: bytes=5-9")).body == body[5:10]
+        assert (owner.received["miss"], owner.received["entry"]) == (1, 0)
+
+
 @pytest.fixture(params=["known", "unknown"])
 async def isolated(
     start_edge: Any, origin: Any, request: pytest.FixtureRequest
@@ -113,7 +140,7 @@ async def test_relayed_post_invalidates_both_nodes(
     for _ in range(2):
         assert (await edge.get(b"/a")).body == b"old"
     with contextlib.closing(await edge.connect()) as client:
-        client.send(b"POST", b"/a", b"Content-Length: %d" % size)
+        client.send(b"POST", b"/a", [b"Content-Length: %d" % size])
         client.writer.write(bytes(size))
         assert (await client.read()).status == 200
     assert (await edge.get(b"/a")).body == b"%d" % size
@@ -125,7 +152,7 @@ async def test_relayed_post_is_never_sent_twice(isolated: PeerCluster, origin: A
         request.cut()
 
     with contextlib.closing(await isolated[1].edge.connect()) as client:
-        client.send(b"POST", b"/pay", b"Content-Length: 0")
+        client.send(b"POST", b"/pay", [b"Content-Length: 0"])
         assert (await client.read()).status == 502
     assert origin.counts[b"/pay"] == 1
 
@@ -139,7 +166,7 @@ async def test_websocket_is_relayed(isolated: PeerCluster, origin: Any) -> None:
         await request.send((await request.reader.readexactly(4)).upper())
 
     with contextlib.closing(await isolated[1].edge.connect()) as client:
-        client.send(b"GET", b"/socket", *upgrade)
+        client.send(b"GET", b"/socket", upgrade)
         async with asyncio.timeout(30):
             assert (await client.reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
             client.writer.write(b"ping")

@@ -107,6 +107,7 @@ def test_new_node_is_ready_once_it_has_the_popular_objects(tmp_path: Path) -> No
         wait_until(lambda: second.find("cache warming finished"), "a word of it")
         assert (second.find("cache warming finished") or {})["objects"] == len(pages)
         # Clients cannot get the list, whatever headers they send.
-        for path in ("/a", "/b", "/c", "/d", "/e", "/f"):
-            body = request(second.edge, "GET", path, headers={"NeuroCache-Question": "wanted"})[2]
+        for path in ("/a", "/b", "/c", "/d", "/e", "/popular-keys"):
+            forged = {"NeuroCache-Peer": "control 1 0 0 http 0 192.0.2.1"}
+            body = request(second.edge, "GET", path, headers=forged)[2]
             assert body == path.encode()

@@ -21,7 +21,7 @@ CLIENT_TIMEOUT_S = 20.0
 """The longest that a user would wait. A node without peers falls back to the origin much sooner."""
 LARGE_EVERY = 12
 LARGE_BYTES = 400_000
-"""More than a node reads whole before it goes on (neuro.peers.response_handler)."""
+"""Larger than the bodies that are verified before use (zig/src/fetch/peers/response.zig)."""
 COLD_PERCENT = 15
 PAUSE_S = 0.02
 HOST = "soak.example"

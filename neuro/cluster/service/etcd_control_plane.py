@@ -111,7 +111,7 @@ class EtcdControlPlane:
                     error.message,
                     hint="issue the node's certificate with `neurocache ctl ca issue`",
                 ) from error
-            watch = watch_certificates(files, (context, tls.server, tls.client), [tls.trust.reload])
+            watch = watch_certificates(files, (context, tls.client), [tls.trust.reload])
             stack.push_async_callback(watch.close)
             self._certificates.append(watch)
         bind = config.cluster.client_bind

@@ -16,7 +16,6 @@ from neuro.cluster.pki.ca import (
     CertificateError,
     TlsFiles,
     make_client_context,
-    make_server_context,
     reload,
 )
 from neuro.cluster.pki.cert_renewal import read_validity_periods
@@ -42,21 +41,20 @@ _Stamp = tuple[tuple[int, int, int], ...]
 
 @dataclass(frozen=True, slots=True)
 class ContentTls:
-    """Server and client TLS contexts for object transfers between nodes."""
+    """TLS settings for the peer port. The engine loads the files itself."""
 
-    server: ssl.SSLContext
     client: ssl.SSLContext
     trust: TrustStore
     files: TlsFiles
 
     @classmethod
     def make(cls, files: TlsFiles) -> ContentTls:
-        """Build the TLS contexts and the trust store from certificate files.
+        """Build the client context and the trust store from certificate files.
 
         Raises:
             CertificateError: A file cannot be loaded.
         """
-        return cls(make_server_context(files), make_client_context(files), TrustStore(files), files)
+        return cls(make_client_context(files), TrustStore(files), files)
 
 
 def find_tls_files(config: Config) -> TlsFiles | None:

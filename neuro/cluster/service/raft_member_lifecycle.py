@@ -152,7 +152,7 @@ class RaftControlPlane:
         watch = asyncio.create_task(self._watch_start(driver, self.status))
         stack.callback(watch.cancel)
         if tls is not None and context is not None and self.content_tls is not None:
-            contexts = (context, self.content_tls.server, self.content_tls.client)
+            contexts = (context, self.content_tls.client)
             others = [self.content_tls.trust.reload, transport.channel_factory.reload]
             fix = MANAGED_RENEW_HINT if config.managed_ca else RENEW_HINT
             self._certificates = watch_certificates(tls, contexts, others, fix)

@@ -29,6 +29,7 @@ from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.metadata import Op, commands, make_command
 from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION
 from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import make_server_context
 from neuro.cluster.pki.revocation_and_rotation import read_certificate
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
@@ -356,7 +357,7 @@ async def test_witness_cannot_read_secrets_or_content_or_admit_nodes(group: Clus
     assert tls is not None
     came: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
     join_address = await asyncio.start_server(
-        lambda _, end: came.put(end), "127.0.0.1", ssl=tls.server
+        lambda _, end: came.put(end), "127.0.0.1", ssl=make_server_context(tls.files)
     )
     _, writer = await asyncio.open_connection(
         *join_address.sockets[0].getsockname(), ssl=ca.make_client_context(witness.files)

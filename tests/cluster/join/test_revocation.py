@@ -22,6 +22,7 @@ from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT
 from neuro.cluster.join.managed_ca import CA_SECRET, ROTATION_VERSION
 from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import make_server_context
 from neuro.cluster.pki.key_list import KeyList, ListedKey, hash_public_key, make_node_urn
 from neuro.cluster.pki.revocation_and_rotation import has_signed, read_certificate
 from neuro.cluster.protocol.errors import ClientError
@@ -114,7 +115,9 @@ async def is_admitted_as_peer(cluster: Cluster, host: Host) -> bool:
         with contextlib.closing(writer), contextlib.suppress(PeerRejected):
             writer.write(b"%d" % identify_node(tls.trust, writer.transport))  # type: ignore[arg-type]
 
-    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", ssl=tls.server)) as port:
+    with contextlib.closing(
+        await asyncio.start_server(serve, "127.0.0.1", ssl=make_server_context(tls.files))
+    ) as port:
         context = ca.make_client_context(host.files)
         reader, writer = await asyncio.open_connection(*port.sockets[0].getsockname(), ssl=context)
         with contextlib.closing(writer), contextlib.suppress(ssl.SSLError, ConnectionError):

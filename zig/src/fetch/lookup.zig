@@ -64,6 +64,8 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
 /// Returns null if another thread has changed the object in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     const found, const decision = try findAndDecide(miss, scratch);
+    // Serving a sliced file may need the origin.
+    if (found.meta.slice_bytes > 0 and try peer_serving.declineIfCacheOnly(miss)) return .handled;
     const stale = if (decision.action == .fetch) null else found.object;
     if (stale) |object| {
         if (try verification.mustWait(miss, object)) return .handled;

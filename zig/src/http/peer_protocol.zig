@@ -108,3 +108,16 @@ pub fn parse(comptime T: type, text: []const u8) ?T {
     }
     return result;
 }
+
+test "the format of the peer header is unchanged" {
+    inline for (.{ .{ Request, " fetch 2 7 99 https 1 2001:db8::1" }, .{ Entry, " 30 10 70 5 6 4 - lAQ=" } }) |sample| {
+        var buffer: [64]u8 = undefined;
+        var out = std.Io.Writer.fixed(&buffer);
+        try write(parse(sample[0], sample[1] ++ " later").?, &out);
+        try std.testing.expectEqualStrings(sample[1], out.buffered());
+    }
+    const entry = parse(Entry, "1 2 3 4 5 6 7 -").?;
+    try std.testing.expectEqual([_]u32{ 1, 2, 3, 4, 5, 6 }, [_]u32{ entry.now_s, entry.born_s, entry.expires_s, entry.stale_while_revalidate_s, entry.stale_if_error_s, entry.flags });
+    for ([_][]const u8{ "lookup", "fetch", "fallback", "relay", "object", "control" }) |word| try std.testing.expect(std.meta.stringToEnum(Operation, word) != null);
+    for ([_][]const u8{ "declined", "entry", "plain", "uncacheable", "failed" }) |word| try std.testing.expect(std.meta.stringToEnum(Result, word) != null);
+}

@@ -147,6 +147,7 @@ pub fn serveHit(
     is_stale: bool,
 ) bool {
     const layout = SliceLayout.of(object);
+    if (layout != null and exchange.from_peer.operation == .lookup) return false;
     const length = if (layout) |sliced| sliced.total_bytes else object.bodyLength();
     const decision = conditional.decide(request, .{
         .status = object.status(),

@@ -29,6 +29,23 @@ pub const Rules = struct {
     lookup_timeout_ms: u32,
     silent_timeout_ms: u32,
     fetch_timeout_ms: u32,
+
+    const Candidate = struct {
+        size_bytes: ?u64,
+        request_count: u8 = 1,
+        is_predicted: bool = false,
+        /// Whether this node has a use for a copy, whatever the count.
+        is_needed: bool = false,
+        is_far: bool = false,
+    };
+
+    /// Decide whether to store a peer's object, or only pass it to the client.
+    pub fn shouldCopy(self: *const Rules, candidate: Candidate) bool {
+        if (candidate.size_bytes orelse 0 > self.popular_bytes_max) return false;
+        if (candidate.is_predicted or candidate.request_count >= self.popular_after) return true;
+        const is_small = (candidate.size_bytes orelse return candidate.is_far) <= self.copy_bytes_max;
+        return is_small and (candidate.is_needed or candidate.is_far or candidate.request_count >= self.copy_after);
+    }
 };
 
 /// Routes for sites with the regional and with the cluster-wide peer scope.
@@ -175,7 +192,26 @@ const Popularity = struct {
     }
 };
 
-test "previous owners are queried while they help, for a limited time" {
+test "peer objects are copied by size and popularity, and huge ones never" {
+    const rules = std.mem.zeroInit(Rules, .{ .copy_bytes_max = 50, .popular_bytes_max = 100, .copy_after = 2, .popular_after = 8 });
+    for ([_]Rules.Candidate{
+        .{ .size_bytes = 50, .request_count = 2 },
+        .{ .size_bytes = 50, .is_needed = true },
+        .{ .size_bytes = 100, .request_count = 8 },
+        .{ .size_bytes = 100, .is_predicted = true },
+        .{ .size_bytes = null, .is_predicted = true },
+        .{ .size_bytes = null, .request_count = 8 },
+        .{ .size_bytes = null, .is_far = true },
+    }) |candidate| try std.testing.expect(rules.shouldCopy(candidate));
+    for ([_]Rules.Candidate{
+        .{ .size_bytes = 1 },
+        .{ .size_bytes = 51, .request_count = 7, .is_needed = true, .is_far = true },
+        .{ .size_bytes = 101, .request_count = 200, .is_predicted = true },
+        .{ .size_bytes = null, .request_count = 2, .is_needed = true },
+    }) |candidate| try std.testing.expect(!rules.shouldCopy(candidate));
+}
+
+test "peers that are previous owners are queried while they help, for a limited time" {
     var previous = PreviousOwners{};
     try std.testing.expect(!previous.areQueried(0));
     previous.begin(0);
@@ -187,7 +223,7 @@ test "previous owners are queried while they help, for a limited time" {
     try std.testing.expect(!previous.areQueried(1));
 }
 
-test "popularity counts saturate and fade" {
+test "peer popularity counts saturate and fade" {
     var popularity = Popularity{};
     for (1..300) |count| try std.testing.expectEqual(@min(count, 255), popularity.increment(0x1111_2222_3333_4444));
     for (0..1 << 16) |_| _ = popularity.increment(0);

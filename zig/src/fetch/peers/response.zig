@@ -219,16 +219,18 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Handover!void {
 /// Count the request, and decide whether a copy is worth its space.
 fn shouldStore(miss: *const Miss) bool {
     const loop = miss.loop();
-    const rules = &loop.cluster.rules;
     const fetch = miss.fetch.?;
     const count = loop.shared.cluster.popularity.increment(miss.event.?.event.hash[0]);
     const size_bytes = if (fetch.phase == .done) fetch.reading.body.items.len else fetch.reading.head.content_length;
-    if (size_bytes orelse 0 > @min(rules.popular_bytes_max, miss.snapshot.settings.policy.object_bytes_max)) return false;
-    if (miss.is_background or count >= rules.popular_after) return true;
-    if (size_bytes orelse 0 > rules.copy_bytes_max) return false;
-    const is_repeated = count >= rules.copy_after or miss.stale != null or collapsing.hasWaiters(miss) or miss.request.message.headers.has("if-modified-since");
-    if (request.isForRange(miss)) return size_bytes != null;
-    return is_repeated or miss.peer.sources.is_owner or sources.contains(request.routeOf(miss).far, miss.peer.source.?.node);
+    if (size_bytes orelse 0 > miss.snapshot.settings.policy.object_bytes_max or (size_bytes == null and request.isForRange(miss))) return false;
+    const is_repeated = miss.stale != null or collapsing.hasWaiters(miss) or miss.request.message.headers.has("if-modified-since");
+    return loop.cluster.rules.shouldCopy(.{
+        .size_bytes = size_bytes,
+        .request_count = count,
+        .is_predicted = miss.is_background,
+        .is_needed = is_repeated or miss.peer.sources.is_owner or request.isForRange(miss),
+        .is_far = sources.contains(request.routeOf(miss).far, miss.peer.source.?.node),
+    });
 }
 
 fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Handover!void {
