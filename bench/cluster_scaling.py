@@ -39,7 +39,6 @@ from neuro.peers.object_announcement_policy import (
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.peers.selection import FALLBACK_MISSES_MAX
 from neuro.testbed.cluster import running_cluster
 
 if TYPE_CHECKING:
@@ -56,6 +55,7 @@ ZIPF_EXPONENT: Final = 0.8
 NEVER: Final = 2**32 - 1
 CpuUsage = tuple[list[int], float]
 """CPU microseconds used by each node, and the elapsed seconds."""
+FALLBACK_MISSES_MAX = 256  # `PreviousOwners` in zig/src/shared/cluster.zig.
 
 
 @dataclass(frozen=True)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.engine.abi_constants import FetchCommand
 from neuro.engine.settings import OriginMember, OriginSettings, UpstreamTimeouts
+from neuro.fd_limits import cap_connections
 from neuro.upstream.clock_skew import ClockSkewMonitor
 from neuro.upstream.pool import OriginPool
 
@@ -39,6 +40,7 @@ TIMEOUTS: Final = UpstreamTimeouts(
     connect_ms=1_000, first_byte_ms=600_000, between_bytes_ms=10_000, idle_ms=50_000
 )
 """`SharingRules` limits the wait for response headers, except for a relayed request."""
+_FILE_LIMIT_DIVISOR: Final = 16
 _HEADER_COUNT_MAX: Final = 1_024
 
 
@@ -123,7 +125,7 @@ class PeerPool(OriginPool):
     ) -> None:
         settings = OriginSettings(
             f"{'http' if tls_files is None else 'https'}://{address}",
-            connections_max=CONNECTIONS_MAX,
+            connections_max=cap_connections(CONNECTIONS_MAX, _FILE_LIMIT_DIVISOR),
             idle_connections_max=IDLE_CONNECTIONS_MAX,
             response_header_count_max=_HEADER_COUNT_MAX,
             timeouts=TIMEOUTS,
@@ -136,11 +138,16 @@ class PeerPool(OriginPool):
             breaker_failures=FAILURES_MAX,
             breaker_open_ms=OPEN_MS,
         )
-        self.clock = ClockSkewMonitor(f"node {node}")
+        self.clock = ClockSkewMonitor(self.title)
         self._tls_files = tls_files
         self._certificates = certificates
         self._stamp: object = None
         exchanges.verifiers[self.origin.number] = self._verify
+
+    @property
+    def title(self) -> str:
+        """The name of the peer in logs and traces."""
+        return f"node {self.node}"
 
     def _verify(self, fetch: int, certificate: bytes) -> None:
         """Let a fetch use its new connection only if the certificate identifies the right node."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections import deque
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from neuro import native
 from neuro.cache import WORDS
@@ -22,7 +22,7 @@ from neuro.http.headers import Headers
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from neuro.native import RequestEvent
+    from neuro.native import Engine, RequestEvent
     from neuro.rules.rule_table import Decision
 
 BODY_WINDOW_BYTES = 262_144
@@ -30,33 +30,6 @@ BODY_WINDOW_BYTES = 262_144
 
 WRITE_HIGH_BYTES = 262_144
 """High-water mark of queued response bytes (NC_WRITE_HIGH_BYTES), above which a writer waits."""
-
-
-class ResponseSink(Protocol):
-    """The transport that sends a response: the native engine, or a connection to a peer.
-
-    Each method returns False if the client has already disconnected.
-    """
-
-    def inform(self, request: int, status: int, headers: bytes) -> bool: ...
-    def read(self, request: int, count: int) -> bool: ...
-    def respond(
-        self,
-        request: int,
-        status: int,
-        headers: bytes,
-        *,
-        length: int | None,
-        outcome: int,
-        object_handle: int = 0,
-        offset: int = 0,
-        close: bool = False,
-        more: bool = False,
-    ) -> bool: ...
-    def write(self, request: int, data: bytes | bytearray | memoryview) -> bool: ...
-    def write_object(self, request: int, object_handle: int, offset: int, length: int) -> bool: ...
-    def finish(self, request: int) -> bool: ...
-    def abort(self, request: int) -> bool: ...
 
 
 class ClientGone(NeuroCacheError):
@@ -127,7 +100,7 @@ class ClientExchange:
         "task",
     )
 
-    def __init__(self, engine: ResponseSink, request: RequestEvent) -> None:
+    def __init__(self, engine: Engine, request: RequestEvent) -> None:
         self._engine = engine
         self._stage = _Stage.WAITING
         self._body: deque[bytes] = deque()

@@ -89,7 +89,9 @@ async def test_sliced_file_is_served_by_its_owner_but_not_for_a_lookup(
         span = b"Content-Range: bytes %d-%d/%d" % (start, end - 1, len(body))
         await request.respond(body[start:end], span, *lines, status=b"206 Partial Content")
 
-    async with run_cluster(start_edge, origin.url, object_bytes_max=4 << 20) as cluster:
+    async with run_cluster(
+        start_edge, origin.url, object_bytes_max=4 << 20, slice_bytes=1 << 20
+    ) as cluster:
         owner, second, third = cluster.ranked(b"/video")
         for _ in range(3):
             reply = await second.edge.get(b"/video")
