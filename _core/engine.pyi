@@ -49,8 +49,6 @@ class RequestEvent:
     received_ms: int
     serial: int
     is_report: bool
-    is_revalidation: bool
-    fetch: int
     payload: bytes
 
 @final

@@ -4,7 +4,7 @@
 cdef extern from "neurocache.h" nogil:
     enum:
         NC_EVENT_REQUEST, NC_EVENT_BODY, NC_EVENT_WRITABLE, NC_EVENT_CLOSED
-        NC_EVENT_FETCH, NC_EVENT_REPORT, NC_EVENT_REVALIDATE
+        NC_EVENT_FETCH, NC_EVENT_REPORT
         NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY, NC_EVENT_EXPECTS_100
         NC_EVENT_STALE_HIT, NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
         NC_EVENT_FROM_NODE
@@ -100,7 +100,7 @@ cdef extern from "neurocache.h" nogil:
         uint64_t bytes_sent, bytes_received
         # The Cython names become dictionary keys.
         uint64_t taken_from_clients "connections_preempted"
-        uint64_t alone "fast_path_responses"
+        uint64_t miss_requests
         uint64_t first_byte_sum_us
         uint64_t status_class[6]
         uint64_t first_byte[27]

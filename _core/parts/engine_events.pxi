@@ -34,8 +34,6 @@ cdef class RequestEvent:
     cdef readonly uint64_t received_ms
     cdef readonly uint64_t serial
     cdef readonly bint is_report
-    cdef readonly bint is_revalidation
-    cdef readonly uint64_t fetch
     cdef readonly bytes payload
     cdef readonly bint is_refused
     cdef public object decision
@@ -145,8 +143,6 @@ cdef RequestEvent request_event(const nc_event *event):
     self.received_ms = event.received_ms
     self.serial = event.serial
     self.is_report = event.kind == NC_EVENT_REPORT
-    self.is_revalidation = event.kind == NC_EVENT_REVALIDATE
-    self.fetch = event.fetch
     self.payload = slice_of(event.payload, 0, event.payload_length)
     self.is_refused = event.flags & NC_EVENT_REFUSED != 0
     self.families[0] = event.peer_family
@@ -160,7 +156,7 @@ cdef object event_object(const nc_event *event):
     cdef BodyEvent body
     cdef WritableEvent writable
     cdef ClosedEvent closed
-    if event.kind in (NC_EVENT_REQUEST, NC_EVENT_REPORT, NC_EVENT_REVALIDATE):
+    if event.kind in (NC_EVENT_REQUEST, NC_EVENT_REPORT):
         return request_event(event)
     if event.kind == NC_EVENT_FETCH:
         return fetch_event(event)

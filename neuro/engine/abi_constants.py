@@ -11,8 +11,7 @@ from enum import IntEnum
 
 FetchEventKind = IntEnum(
     "FetchEventKind",
-    "RESOLVE VERIFY HEAD BODY FAILED BODY_ABORTED BACKGROUND_ENDED LOCK_RELEASED "
-    "SLOT_FREED RETRIED",
+    "RESOLVE VERIFY HEAD BODY FAILED BODY_ABORTED BACKGROUND_ENDED SLOT_FREED RETRIED",
     start=0,
 )
 FetchCommand = IntEnum(
@@ -59,13 +58,8 @@ Control = IntEnum(
         "SET_PENDING_PURGES",
         "BLOCK_RULES",
         "SET_DIRECTORY",
-        "HOLD",
-        "RELEASE_HOLD",
-        "COUNT_WAITERS",
         "SET_ROUTING",
-        "IS_FETCHING",
-        "REMEMBER_UNCACHEABLE",
-        "FORGET_UNCACHEABLE",
+        "COUNT_WAITERS",
         "UNCACHEABLE_FOR",
     ],
     start=0,

@@ -33,8 +33,6 @@ class RequestInfo:
     scheme: bytes = b"http"
     is_relayed: bool = False
     minor_version: int = 1
-    fetch: int = 0
-    """ID of the origin fetch that the engine has already started for this request; 0 if none."""
     decision: object = field(default=None, compare=False, repr=False)
     """Kept for `neuro.rules.site_rules.SiteRules.decide`."""
 

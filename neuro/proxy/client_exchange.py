@@ -1,4 +1,4 @@
-"""The state of one slow-path request and its response.
+"""The state of one request that Python serves, and of its response.
 
 `ClientExchange` provides flow control for the request body and backpressure for the response. The
 engine has already parsed the request.
@@ -14,7 +14,6 @@ import enum
 from collections import deque
 from typing import TYPE_CHECKING
 
-from neuro import native
 from neuro.cache import WORDS
 from neuro.errors import NeuroCacheError
 from neuro.http.headers import Headers
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from neuro.native import Engine, RequestEvent
-    from neuro.rules.rule_table import Decision
 
 BODY_WINDOW_BYTES = 262_144
 """Flow control window for the request body: four of the engine's largest chunks."""
@@ -36,12 +34,6 @@ class ClientGone(NeuroCacheError):
     """The client disconnected or timed out before its response was complete."""
 
     code = "client_gone"
-
-
-class BodyWithheld(NeuroCacheError):
-    """No request body will arrive: the client expected 100 Continue but got a final response."""
-
-    code = "body_withheld"
 
 
 class Signal:
@@ -74,11 +66,7 @@ class _Stage(enum.Enum):
 
 
 class ClientExchange:
-    """One client request and the means to send its response.
-
-    One task sends the response. Another may read the request body concurrently, because an origin
-    can respond before it has received the whole body.
-    """
+    """One client request and the means to send its response."""
 
     __slots__ = (
         "_body",
@@ -86,11 +74,9 @@ class ClientExchange:
         "_body_ended",
         "_engine",
         "_granted_bytes",
-        "_is_withheld",
         "_queued_bytes",
         "_stage",
         "_writable",
-        "decision",
         "headers",
         "log_reasons",
         "reason",
@@ -107,14 +93,12 @@ class ClientExchange:
         self._body_ended = not request.has_body
         self._granted_bytes = 0
         self._queued_bytes = 0
-        self._is_withheld = request.expects_continue  # Until the first read of the body.
         self._body_arrival = Signal()
         self._writable = Signal()
         self.request = request
         self.headers = Headers(request.headers)
         self.task: asyncio.Task[None] | None = None
         self.shows_outcome = False  # Whether to add X-Cache.
-        self.decision: Decision | None = None  # Set if the site has error pages.
         self.reason = ""  # The reason shown in the access log.
         self.sent = (0, 0)  # Status and outcome, once they are sent.
         self.log_reasons: dict[int, str] | None = None
@@ -136,28 +120,14 @@ class ClientExchange:
         """Whether the response is complete or the client has disconnected."""
         return self._stage in (_Stage.FINISHED, _Stage.GONE)
 
-    @property
-    def is_congested(self) -> bool:
-        """Whether more than `WRITE_HIGH_BYTES` of the response may be unsent."""
-        return self._queued_bytes > WRITE_HIGH_BYTES
-
-    @property
-    def accepts_objects(self) -> bool:
-        """Whether `put_object` is supported. It is not for a request from a peer."""
-        return isinstance(self._engine, native.Engine)
-
     # ------------------------------------------------------- request body
 
     async def read_body(self) -> AsyncIterator[bytes]:
         """Yield the request body in chunks. The first read sends 100 Continue if the client expects
         it.
 
-        Reading can continue while the response is being sent, but not after it is complete.
-
         Raises:
             ClientGone: The client disconnected, or the response is complete.
-            BodyWithheld: The client expected 100 Continue, but the response started before the
-                first read.
         """
         while True:
             while self._body:
@@ -168,9 +138,6 @@ class ClientExchange:
             if self._body_ended:
                 return
             self._require_present()
-            if self._is_withheld and self.is_started:
-                raise BodyWithheld
-            self._is_withheld = False
             if self._granted_bytes <= BODY_WINDOW_BYTES // 2:
                 count = BODY_WINDOW_BYTES - self._granted_bytes
                 self._granted_bytes += count
@@ -220,7 +187,9 @@ class ClientExchange:
             ClientGone: The client has disconnected.
         """
         self.put(data)
-        await self.wait_writable()
+        while self._queued_bytes > WRITE_HIGH_BYTES:
+            await self._writable.wait()
+            self._require_present()
 
     def put(self, data: bytes) -> None:
         """Queue a small amount of response body without waiting for backpressure."""
@@ -236,16 +205,6 @@ class ClientExchange:
         self._require_present()
         self._queued_bytes += length
         self._check(self._engine.write_object(self.request.request, handle, offset, length))
-
-    async def wait_writable(self, lag_bytes_max: int = 0) -> None:
-        """Wait until the unsent bytes are within `WRITE_HIGH_BYTES`, or `lag_bytes_max` if larger.
-
-        Raises:
-            ClientGone: The client has disconnected.
-        """
-        while self._queued_bytes > max(WRITE_HIGH_BYTES, lag_bytes_max):
-            await self._writable.wait()
-            self._require_present()
 
     def finish(self) -> None:
         """Mark the response body as complete."""

@@ -13,13 +13,14 @@ from neuro.cache import WORDS, Outcome
 from neuro.engine.abi_constants import Control, FetchEventKind, PackedReader, encode
 from neuro.engine.background_fetches import BackgroundFetches
 from neuro.engine.queries import Queries, Query
-from neuro.errors import UpstreamOpen
+from neuro.errors import UpstreamBusy, UpstreamOpen
 from neuro.http.headers import Headers
-from neuro.proxy.client_exchange import ClientExchange
 from neuro.proxy.request_spans import record_span
 from neuro.telemetry.spans import get_recorder
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.engine.settings import EdgeSettings
     from neuro.native import FetchEvent, RequestEvent
     from neuro.proxy.cache_decision_log import DecisionLog
@@ -68,7 +69,7 @@ class Report(NamedTuple):
 
 
 class EngineFetches:
-    """Coordinates one engine's fetches with those of Python."""
+    """The settings and reports of one engine's fetches."""
 
     def __init__(
         self,
@@ -88,14 +89,15 @@ class EngineFetches:
         self._router = router
         self._decisions = decisions
         self._costs = costs
+        self.on_response: Callable[[RequestEvent, int], None] | None = None
         router.register(self.queries)
         self.queries.register("span", functools.partial(record_span, exchanges))
         self.queries.register("fetch-failed", self._record_failure)
         self.queries.register("step-failed", self._log_failed_step)
 
     def count_served(self) -> int:
-        """Return the number of client requests that the engine has fetched without Python."""
-        return sum(pool.origin.stats()["alone"] for pool in self._exchanges.pools.values())
+        """Return the number of the engine's requests to origins and peers."""
+        return sum(pool.origin.stats()["miss_requests"] for pool in self._exchanges.pools.values())
 
     def count_background(self) -> int:
         """Return the number of background revalidations and streaming fills in the engine."""
@@ -152,7 +154,7 @@ class EngineFetches:
         self._costs.record(key, latency_ms, is_cacheable=is_stored, count=report.weight)
         headers = Headers.from_bytes(report.header_lines)
         for origins in site.origins.sets:
-            origins.record_fast_path(pool, headers)
+            origins.check_clock(pool, headers)
         if status < _SERVER_ERRORS and not (event.has_body or report.is_granted):
             pool.slots.record_direct(event, latency_ms / 1_000, report.weight)
 
@@ -167,10 +169,8 @@ class EngineFetches:
 
     def _record_response(self, event: RequestEvent, status: int, outcome: int, reason: str) -> None:
         self._decisions.record(event.key, WORDS[outcome].decode("ascii"), reason, status)
-        if self._router.on_response is not None:
-            exchange = ClientExchange(self._engine, event)
-            exchange.sent, exchange.reason = (status, outcome), reason
-            self._router.on_response(exchange)
+        if self.on_response is not None:
+            self.on_response(event, outcome)
 
     def _record_failure(self, query: Query) -> None:
         reader, event = PackedReader(query.payload), query.request
@@ -183,16 +183,20 @@ class EngineFetches:
                 self._decisions.record(event.key, action, reason, status, url)
                 if reason == UpstreamOpen.code:
                     origins.record_unavailable(weight)
+                elif reason == UpstreamBusy.code:
+                    origins.record_busy(index, weight)
                 return
 
     def _log_failed_step(self, query: Query) -> None:
-        request, error = query.request, query.payload.decode("ascii")
-        fields = {"method": request.method, "target": request.target}
-        if error == "OutOfMemory":
-            _log.info("headers too large to process", extra=fields)
+        method, target = query.request.method, query.request.target
+        if query.payload == b"OutOfMemory":
+            _log.info("headers too large to process", extra={"method": method, "target": target})
         else:
             self.queries.failures += 1
-            _log.error("request failed", extra=fields | {"error": error})
+            reason = query.payload.decode("ascii")
+            _log.error(
+                "request failed", extra={"method": method, "target": target, "reason": reason}
+            )
 
 
 def _log_failed_invalidation(query: Query) -> None:

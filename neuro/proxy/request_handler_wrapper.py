@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from neuro.cache import Outcome
 from neuro.proxy.client_exchange import ClientExchange, ClientGone
 from neuro.proxy.request_spans import end_request_span
-from neuro.telemetry.spans import CURRENT, begin_request
+from neuro.telemetry.spans import begin_request
 
 if TYPE_CHECKING:
     from neuro.http.headers import Headers
@@ -30,8 +30,6 @@ async def run_handler(handler: Handler, exchange: ClientExchange, error_headers:
         False if the handler raised an unexpected exception, which is logged.
     """
     span = begin_request(exchange.request.method.decode("latin-1"), exchange.request.headers)
-    if span is not None:
-        CURRENT.set(span)
     try:
         await handler(exchange)
         if not exchange.is_finished:
@@ -51,7 +49,6 @@ async def run_handler(handler: Handler, exchange: ClientExchange, error_headers:
         return False
     finally:
         if span is not None:
-            CURRENT.set(None)
             end_request_span(span, exchange.request, *exchange.sent, exchange.reason)
     return True
 

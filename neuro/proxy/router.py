@@ -82,7 +82,6 @@ class Router:
         self.serve_speculation_rules: Callable[[ClientExchange, int], None] = lambda *_: None
         self.handle_peer_request: Callable[[ClientExchange], Awaitable[None]] | None = None
         self.get_unready_reasons: Callable[[], Sequence[str]] | None = None
-        self.on_response: Callable[[ClientExchange], None] | None = None
 
     @property
     def purge_methods(self) -> tuple[bytes, ...]:
@@ -154,7 +153,7 @@ class Router:
             exchange.shows_outcome = site.rules.x_cache
             self.serve_speculation_rules(exchange, self._clock.wall_s())
         else:
-            # A reload has overtaken the request, or the engine was short of memory.
+            # A reload has overtaken the request.
             exchange.reason = "failure"
             send_text(exchange, 503, "Please try again", now_s=self._clock.wall_s())
 

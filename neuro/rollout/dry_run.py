@@ -20,6 +20,7 @@ from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
 from neuro.config.rule_sources import RuleLocator
 from neuro.engine.internal_request_info import RequestInfo
+from neuro.http.headers import Headers
 from neuro.http.methods_and_statuses import CACHEABLE_METHODS
 from neuro.http.proxying.ignored_cookies import parse_cookies
 from neuro.rules.host_routing import HostTable
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.settings import EdgeSettings, SiteSettings
-    from neuro.proxy.client_exchange import ClientExchange
+    from neuro.native import RequestEvent
     from neuro.rules.compiler import Row
     from neuro.rules.site_rules import SiteRules
 
@@ -112,11 +113,11 @@ class RecentRequests:
         self._records = (self._records + block[-size:])[-size:]
         return b""
 
-    def record(self, exchange: ClientExchange) -> None:
-        """Record an anonymized summary of a request that Python served, unless it was a hit."""
-        (status, outcome), request, headers = exchange.sent, exchange.request, exchange.headers
-        if not status or outcome in _HITS:
+    def record(self, request: RequestEvent, outcome: int) -> None:
+        """Record an anonymized summary of a request, unless it was a hit."""
+        if outcome in _HITS:
             return
+        headers = Headers(request.headers)
         target, _, query = request.target.partition(b"?")
         if query:
             parts = (part.partition(b"=") for part in query.split(b"&"))

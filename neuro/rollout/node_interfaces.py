@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from neuro.config.revision import SharedText
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.settings import EdgeSettings, OriginSettings
-    from neuro.proxy.client_exchange import ClientExchange
+    from neuro.native import RequestEvent
 
 
 class ConfigReloader(Protocol):
@@ -53,6 +53,6 @@ class RolloutEdge(SiteCountSource, Protocol):
 
     async def probe_origin(self, settings: OriginSettings) -> str: ...
 
-    def watch_responses(self, listener: Callable[[ClientExchange], None]) -> None: ...
+    def watch_responses(self, listener: Callable[[RequestEvent, int], None]) -> None: ...
 
     def stats(self) -> dict[str, Any]: ...

@@ -118,10 +118,6 @@ class Decision:
             return min(denying, key=lambda row: row.is_for_misses)
         return self.table.rows[self.matches[-1] & _INDEX_MASK]
 
-    def find_error_page(self, status: int, content_type: bytes | None) -> Row | None:
-        """Return the row of the error page for a response. Its action ends in type and body."""
-        return next(self.find("error_page", status, content_type), None)
-
 
 class RuleTable:
     """An immutable table of rules, together with the settings of the site's cache key."""

@@ -67,8 +67,8 @@ if TYPE_CHECKING:
         SiteSettings,
         TlsEngine,
     )
+    from neuro.native import RequestEvent
     from neuro.peers.service import PeerServiceParts
-    from neuro.proxy.client_exchange import ClientExchange
     from neuro.purge.log import LocalPurgeLog
     from neuro.rules.site_rules import SiteRules
     from neuro.storage import ObjectStore
@@ -197,9 +197,9 @@ class EdgeService:
         """Serve readiness checks on the edge port, using a callback that lists unready reasons."""
         self._handler.get_unready_reasons = find_unready_reasons
 
-    def watch_responses(self, listener: Callable[[ClientExchange], None]) -> None:
-        """Register a callback for each site response that Python, not the engine, serves."""
-        self._handler.on_response = listener
+    def watch_responses(self, listener: Callable[[RequestEvent, int], None]) -> None:
+        """Register a callback for the request and outcome of each miss that the engine samples."""
+        self._engine_fetches.on_response = listener
 
     def enable_peer_sharing(self, parts: PeerServiceParts) -> None:
         """Enable fetching misses from peers and serving objects to them. Call before `start`."""

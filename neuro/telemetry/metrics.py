@@ -78,7 +78,7 @@ _ENGINE_COUNTERS = (
     (
         "fast_path_fetches",
         "native_misses",
-        "Requests fetched from an origin on the fast path, without Python",
+        "Requests that the engine has sent to an origin or fetched from a peer",
     ),
     (
         "handler_failures",

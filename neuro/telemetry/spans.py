@@ -11,7 +11,6 @@ import contextlib
 import random
 import secrets
 import time
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.native import call_caching_rule
@@ -19,7 +18,6 @@ from neuro.native import call_caching_rule
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-PARENT: Final = b"traceparent"
 TEXT_LENGTH_MAX: Final = 1_024
 """Maximum length of an attribute value. Thousands of spans can be queued, and URLs can be long."""
 
@@ -58,10 +56,6 @@ class Span:
         self.started_ns = time.time_ns()
         self.ended_ns = 0
 
-    def begin(self, name: str) -> Span:
-        """Start a child span of this span."""
-        return Span(self._recorder, name, self.trace, self.id)
-
     def end(self, attributes: Attributes, failure: str = "", *, at_ns: int = 0) -> None:
         """Finish the span with these attributes, and pass it on for export. Later calls do nothing.
 
@@ -75,15 +69,6 @@ class Span:
             }
             self.failure = failure
             self._recorder.record(self)
-
-    def inject(self, headers: Iterable[Header]) -> list[Header]:
-        """Return the headers of an outgoing request with `traceparent` set to this span."""
-        value = f"00-{self.trace}-{self.id}-01".encode("ascii")
-        return [*(header for header in headers if header[0].lower() != PARENT), (PARENT, value)]
-
-
-CURRENT: Final[ContextVar[Span | None]] = ContextVar("span", default=None)
-"""The current task's span; None if its request is not traced."""
 
 
 _recorders: Final[list[Recorder]] = []

@@ -104,7 +104,7 @@ class OriginSet:
         """Whether a request would probably wait for a timeout, because the origins hang."""
         return self.native.is_unresponsive(self._clock.monotonic_ms())
 
-    def record_fast_path(self, pool: object, headers: Headers) -> None:
+    def check_clock(self, pool: object, headers: Headers) -> None:
         """Check the clock of the origin behind `pool` against a fast-path response."""
         for member in self.members:
             if member.pool is pool:
@@ -137,10 +137,9 @@ class OriginSet:
         return rows
 
     def _record_engine_retries(self, event: FetchEvent) -> None:
-        """Count and log the failed attempts that the fast path has retried."""
+        """Count and log the failed attempts that the engine reports."""
         outcome, _, failure, index = event.data
         pool, count = self.members[index].pool, self.native.take_unreported(index, outcome)
-        pool.stats.requests += count
         if outcome != AttemptOutcome.RESPONSE:
             error = make_error(pool, Failure(failure), event)
             pool.stats.count_error(error.code, count)
@@ -151,6 +150,15 @@ class OriginSet:
         """Log requests that failed because no origin could be tried."""
         text = "no origin is available: all circuit breakers are open"
         self._failures.record(UpstreamOpen(text, origin=self.url), count)
+
+    def record_busy(self, index: int, count: int) -> None:
+        """Count and log requests that got no connection to a member."""
+        pool = self.members[index].pool
+        url, limit = pool.settings.url, pool.settings.connections_max
+        error = UpstreamBusy(f"all {limit} connections to {url} are in use", origin=url)
+        pool.stats.requests += count
+        pool.stats.count_error(error.code, count)
+        self._failures.record(error, count)
 
     def _log_breaker(self, index: int) -> None:
         member = self.members[index]

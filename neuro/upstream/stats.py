@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from neuro.errors import RequestShed
-
 
 @dataclass(slots=True)
 class UpstreamStats:
@@ -17,23 +15,16 @@ class UpstreamStats:
     probe_failures: int = 0
     taken_from_clients: int = 0  # Connections preempted from slow clients.
     errors: dict[str, int] = field(default_factory=dict)  # By error code (neuro.errors).
-    shed: int = 0  # Counted in `requests`, but shed before they were sent.
-    reported_requests: int = 0  # Highest reported count of sent requests, so that it never falls.
 
     def count_error(self, code: str, count: int = 1) -> None:
-        """Count failed origin requests by error code. Shed requests are counted separately."""
-        if code == RequestShed.code:
-            self.shed += count
-        else:
-            self.errors[code] = self.errors.get(code, 0) + count
+        """Count failed origin requests by error code."""
+        self.errors[code] = self.errors.get(code, 0) + count
 
     def add_to(self, engine_stats: dict[str, Any]) -> dict[str, Any]:
         """Merge these counters with the engine's `nc_origin_stats`, and return the result for
         metrics.
         """
         stats = engine_stats | asdict(self)
-        del stats["reported_requests"], stats["shed"]
-        self.reported_requests = max(self.reported_requests, self.requests - self.shed)
-        stats["requests"] = self.reported_requests + engine_stats["alone"]
+        stats["requests"] += engine_stats["miss_requests"]
         stats["taken_from_clients"] += engine_stats["taken_from_clients"]
         return stats

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
-from neuro.rules.compress import decode_start
+from neuro.prefetch.content_decoding import decode_start
 from tests.nodes.edge import run_edge
 from tests.rules.site_toml import read_site
 

@@ -69,17 +69,14 @@ def test_unsampled_request_is_not_traced() -> None:
     assert begin(VALUE[:-2] + b"00", every=1) is None
 
 
-def test_child_span_is_propagated_and_ends_once() -> None:
+def test_span_ends_once() -> None:
     collector = SpanCollector()
     with tracing(collector):
         span = begin_request("GET", [(b"traceparent", VALUE)])
     assert span is not None
-    part = span.begin("origin a")
-    lines = part.inject([(b"Host", b"a"), (b"traceparent", VALUE)])
-    assert lines == [(b"Host", b"a"), (b"traceparent", f"00-{TRACE}-{part.id}-01".encode())]
-    part.end({"kept": True})
-    part.end({}, failure="late")
-    assert [(each.parent, each.failure) for each in collector.spans] == [(span.id, "")]
+    span.end({"kept": True})
+    span.end({}, failure="late")
+    assert [(each.parent, each.failure) for each in collector.spans] == [(PARENT, "")]
     assert begin_request("GET", [(b"traceparent", VALUE)]) is None  # Tracing is off again.
 
 
@@ -90,12 +87,11 @@ def test_a_span_that_waits_for_its_collector_is_small() -> None:
     assert span.attributes == {"url.path": "/" + "a" * 1_023, "http.response.status_code": 200}
 
 
-# -- A miss as a collector of OpenTelemetry sees it: the request, the origin's part, and the
-# store's.
+# -- The spans of a miss, as an OpenTelemetry collector receives them.
 
 
 def read_spans(collector: RecordingOrigin) -> dict[str, dict[str, Any]]:
-    """By name; what each was told stands in `facts`."""
+    """Return the spans by name, each with its attributes in `facts`."""
     found = {}
     for recorded in collector.requests:
         for resource in json.loads(recorded.body)["resourceSpans"]:

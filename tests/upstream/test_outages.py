@@ -85,7 +85,6 @@ async def test_a_transient_4xx_keeps_the_stale_response(origin: Origin, status: 
 async def test_each_failed_attempt_is_counted_once_and_logged(
     origin: Origin, caplog: pytest.LogCaptureFixture, attempts_max: int, status: int
 ) -> None:
-    """The engine retries the first failure. With one retry, Python takes over the second."""
     origin.gives(b"/a", b"hello")
     dead = ["http://127.0.0.1:1", "http://127.0.0.2:1"]
     members = tuple(
@@ -95,8 +94,29 @@ async def test_each_failed_attempt_is_counted_once_and_logged(
     settings = OriginsSettings(members, retry=RetryConfig(attempts_max=attempts_max))
     async with run_edge(origin.url, origins=settings) as edge:
         assert [(await edge.get(b"/a?%d" % number)).status for number in range(20)] == [status] * 20
-        assert edge.count("fast_path_fetches") == (20 if status == 200 else 0)
+        assert edge.count("fast_path_fetches") == 20 * (1 + attempts_max)
         for url in dead:
             stats = edge.service.upstream_stats()[url]
             assert (stats["requests"], stats["errors"]) == (20, {"upstream_unreachable": 20})
     assert 1 <= caplog.messages.count("origin request failed") <= 5
+
+
+async def test_request_that_gets_no_connection_is_counted_and_logged(
+    origin: Origin, caplog: pytest.LogCaptureFixture
+) -> None:
+    resume = asyncio.Event()
+
+    @origin.on(b"/slow")
+    async def respond(request: OriginRequest) -> None:
+        await resume.wait()
+        await request.respond()
+
+    async with run_edge(origin.url, connections_max=1, timeouts=replace(CALM, queue_ms=50)) as edge:
+        first = asyncio.ensure_future(edge.get(b"/slow"))
+        await wait_for(lambda: origin.requests)
+        reply = await edge.get(b"/other")
+        assert (reply.status, reply.get(b"retry-after")) == (503, b"1")
+        await wait_for(lambda: "origin request failed" in caplog.messages)
+        assert edge.service.upstream_stats()[origin.url]["errors"] == {"upstream_busy": 1}
+        resume.set()
+        await first

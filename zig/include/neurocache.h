@@ -660,13 +660,7 @@ enum { /* nc_event.kind */
     NC_EVENT_WRITABLE = 3, /* the write queue has drained to NC_WRITE_LOW_BYTES */
     NC_EVENT_CLOSED = 4,   /* request ended: status 0 finished, -1 disconnected or timed out */
     NC_EVENT_FETCH = 5,    /* origin-side event; status is an NC_FETCH_EVENT_* */
-    /*
-     * Like REQUEST, but reports a miss that the fast path has already served
-     * (fetch/report.zig).
-     */
-    NC_EVENT_REPORT = 6,
-    /* Like REQUEST, for a stale hit that has been served and that Python must revalidate. */
-    NC_EVENT_REVALIDATE = 7,
+    NC_EVENT_REPORT = 6,   /* a message about a request, with its copy (fetch/control_plane.zig) */
 };
 enum { /* nc_event.flags */
     NC_EVENT_LAST = 1u << 0,
@@ -722,12 +716,9 @@ typedef struct nc_event {
      */
     uint8_t client_family;
     uint8_t client_address[16];
-    /* FETCH: its nc_fetch. REQUEST: the fetch that the fast path already started, or 0. */
+    /* FETCH: its nc_fetch. */
     uint64_t fetch;
-    /*
-     * Payload of FETCH and REPORT events, and of a REQUEST with a fetch (see `attachFetch` in
-     * fetch/miss.zig).
-     */
+    /* Payload of FETCH and REPORT events, and of a refused REQUEST. */
     const uint8_t *payload;
     uint64_t payload_length;
 } nc_event;
@@ -977,7 +968,7 @@ typedef struct nc_origin_stats {
     uint64_t unsolicited;         /* idle connections on which the origin sent data */
     uint64_t connections_preempted; /* connections preempted from slow clients while others waited */
     uint64_t bytes_sent, bytes_received;
-    uint64_t fast_path_responses; /* responses handled entirely on the fast path */
+    uint64_t miss_requests; /* requests sent for misses and background fetches */
     uint64_t first_byte_sum_us, status_class[6], first_byte[27]; /* bucket i: below 2^i microseconds */
 } nc_origin_stats;
 
@@ -1082,11 +1073,6 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
     NC_FETCH_EVENT_BODY_ABORTED,
     /* The result of NC_CONTROL_START_BACKGROUND. number: its ID; payload: see fetch/background.zig. */
     NC_FETCH_EVENT_BACKGROUND_ENDED,
-    /*
-     * A cache lock that Python waits for was released. payload: its key; number 0: repeat the
-     * lookup, 1: each waiter fetches for itself.
-     */
-    NC_FETCH_EVENT_LOCK_RELEASED,
     NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fast-path fetch ended */
     /*
      * The fast path retried a failure. number: the origin set; payload: as for FAILED; data: one
@@ -1135,21 +1121,10 @@ enum {
      * must outlive the engine (shared/shared_state.zig).
      */
     NC_CONTROL_SET_DIRECTORY,
+    NC_CONTROL_SET_ROUTING,          /* number: a Routing of shared/abi_types.zig */
     /* The following operations take a request collapsing key. */
-    /*
-     * Block and unblock fast-path fetches of the key's URL. Holds are counted, so the calls must be
-     * paired.
-     */
-    NC_CONTROL_HOLD, NC_CONTROL_RELEASE_HOLD,
-    /*
-     * Wait for the thread that holds the lock: returns its purge sequence number, and LOCK_RELEASED
-     * follows. Returns -1 if no thread holds it.
-     */
-    NC_CONTROL_SUBSCRIBE,
-    NC_CONTROL_TAKE_OVER,            /* take over the lock that came with a REQUEST */
-    NC_CONTROL_IS_FETCHING,          /* returns 1 if a thread may be fetching the URL */
-    /* Set, clear or query hit-for-miss. The query returns the remaining milliseconds. */
-    NC_CONTROL_REMEMBER_UNCACHEABLE, NC_CONTROL_FORGET_UNCACHEABLE, NC_CONTROL_UNCACHEABLE_FOR,
+    NC_CONTROL_COUNT_WAITERS,        /* returns the requests that wait for its fetch; -1 without one */
+    NC_CONTROL_UNCACHEABLE_FOR,      /* returns the remaining milliseconds of hit-for-miss */
 };
 /* Run a control operation. Also returns -1 if the engine has stopped. */
 int64_t nc_engine_control(nc_engine *engine, uint32_t operation, uint64_t number, const uint8_t *key, uint64_t length);

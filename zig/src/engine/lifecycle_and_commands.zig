@@ -285,10 +285,9 @@ pub const Engine = struct {
 
     pub fn freeEvent(self: *Engine, event: *types.Event) void {
         const blob: *events.Blob = @fieldParentPtr("event", event);
-        if (event.kind == types.EventKind.revalidate) _ = self.shared.background_count.fetchSub(1, .seq_cst);
         switch (event.kind) {
             types.EventKind.closed => blob.slot.release(),
-            types.EventKind.report, types.EventKind.revalidate => _ = self.shared.unread_events.fetchSub(1, .monotonic),
+            types.EventKind.report => _ = self.shared.unread_events.fetchSub(1, .monotonic),
             types.EventKind.body => if (blob.exchange) |exchange| {
                 const before = exchange.seen.bodies_out.fetchSub(1, .seq_cst);
                 if (before == exchange_of.bodies_out_max) self.resumeBody(event.request);

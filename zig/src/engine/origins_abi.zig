@@ -146,13 +146,8 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .set_pending_purges => shared.purge_history.pending_after.store(number, .seq_cst),
         .block_rules => shared.purge_history.blocked_rules.store(engine.slab.hashKey(text).lo, .seq_cst),
         .set_directory => shared.directory_counters.store(@ptrFromInt(number), .release),
-        .hold => cache_locks.beginFetch(key),
-        .release_hold => cache_locks.endFetch(key),
         .set_routing => shared.routing.store(@bitCast(@as(u8, @truncate(number))), .monotonic),
         .count_waiters => return cache_locks.countWaiters(key) orelse return -1,
-        .is_fetching => return @intFromBool(cache_locks.isFetching(key)),
-        .remember_uncacheable => cache_locks.rememberUncacheable(key, now_ms),
-        .forget_uncacheable => cache_locks.forgetUncacheable(key, now_ms),
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
     }
     return 0;

@@ -135,6 +135,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
     });
     miss.fetch = fetch;
     miss.stage = .fetching;
+    types.bump(&fetch.stats().miss_requests, 1);
 }
 
 /// Return the request headers with the cache's preconditions in place of the client's, if the cache

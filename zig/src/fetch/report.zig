@@ -60,9 +60,7 @@ pub fn recordFailure(miss: *Miss, reason: []const u8, status: u16) void {
 /// Record that the origin has responded. Idempotent.
 pub fn endAttempt(miss: *Miss) void {
     const attempts = &(miss.attempts orelse return);
-    if (!attempts.is_open) return;
     if (miss.fetch.?.isRefused()) attempts.cancel() else attempts.succeed(miss.loop().now_ms);
-    if (!miss.is_background and !miss.isForPeer()) types.bump(&miss.fetch.?.stats().fast_path_responses, 1);
 }
 
 /// Whether the access log needs the request's reason code.

@@ -307,7 +307,7 @@ pub fn sendRevalidation(loop: *LoopContext, blob: *Blob) void {
 
 /// Queue an event for Python.
 pub fn sendToPython(loop: *LoopContext, blob: *Blob) void {
-    if (blob.event.kind == types.EventKind.request or blob.event.kind == types.EventKind.revalidate) types.bump(&loop.stats.slow_path, 1);
+    if (blob.event.kind == types.EventKind.request) types.bump(&loop.stats.slow_path, 1);
     loop.shared.events.push(&blob.node);
 }
 

@@ -59,11 +59,10 @@ pub const EventKind = struct {
     pub const closed: u16 = 4;
     pub const fetch_event: u16 = 5;
     pub const report: u16 = 6;
-    pub const revalidate: u16 = 7;
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { resolve, verify, head, body, failed, body_aborted, background_ended, lock_released, slot_freed, retried };
+pub const FetchEvent = enum(i16) { resolve, verify, head, body, failed, body_aborted, background_ended, slot_freed, retried };
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
 pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, read, close };
@@ -91,13 +90,8 @@ pub const ControlOperation = enum(u32) {
     set_pending_purges,
     block_rules,
     set_directory,
-    hold,
-    release_hold,
-    count_waiters,
     set_routing,
-    is_fetching,
-    remember_uncacheable,
-    forget_uncacheable,
+    count_waiters,
     uncacheable_for,
 };
 

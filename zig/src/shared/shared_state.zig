@@ -46,9 +46,9 @@ pub const Shared = struct {
     /// Object directory counters, indexed by key digest. 0 means that no node in the cluster has
     /// the key (_core/object_location_table.pyx).
     directory_counters: Atomic(?*const [types.directory_counter_count]u8) = .init(null),
-    /// REPORT and REVALIDATE events that Python has not freed.
+    /// REPORT events that Python has not freed.
     unread_events: Atomic(u32) align(64) = .init(0),
-    /// Background revalidations, including those on their way to Python, and streaming fills.
+    /// Fetches without a client, and streaming fills.
     background_count: Atomic(u32) = .init(0),
     connection_count: Atomic(u32) align(64) = .init(0),
     /// Quotas for requests awaiting a response, and for those whose response has started.
