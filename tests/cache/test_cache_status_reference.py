@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from neuro import errors
 from neuro.explain.cache_status_docs import ORIGIN_ERRORS, OTHER_DETAILS, render_page
 from neuro.explain.reason_codes import REASONS
 
@@ -32,10 +31,5 @@ def test_every_literal_detail_is_documented() -> None:
 
 
 def test_every_origin_error_is_documented() -> None:
-    codes = {
-        kind.code
-        for kind in vars(errors).values()
-        if isinstance(kind, type) and issubclass(kind, errors.UpstreamError)
-    }
-    # A shed request gets the response of overload protection, which has its own details.
-    assert codes - {errors.RequestShed.code} == set(ORIGIN_ERRORS)
+    codes = find_in_sources("zig/src", "*.zig", r'\b(upstream_[a-z]+|upload_broken)"')
+    assert codes == set(ORIGIN_ERRORS)

@@ -180,3 +180,15 @@ async def test_5861_3_the_background_revalidation_of_a_head_is_a_get(
         await poll_until(lambda: len(origin.requests) == 2)
         sent = origin.requests[1]
         assert (sent.method, sent.get(b"if-none-match")) == (b"GET", b'"a"')
+
+
+@pytest.mark.parametrize("query_bytes", [4_000, 8_000])
+async def test_variants_of_a_long_url_are_stored_and_revalidated(
+    edge: Edge, origin: Origin, query_bytes: int
+) -> None:
+    target, codings = b"/x?" + b"a" * query_bytes, b"Accept-Encoding: gzip, deflate, br, zstd"
+    origin.gives(b"/x", b"stored", EXPIRED, ETAG, b"Vary: Accept-Encoding, Accept-Language")
+    for language in (b"de", b"en", b"fr", b"de"):
+        reply = await edge.get(target, codings, b"Accept-Language: " + language)
+        assert reply.cache_status.endswith(b"; stored")
+    assert b"fwd=stale" in reply.cache_status

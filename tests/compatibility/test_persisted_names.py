@@ -39,7 +39,7 @@ CONSTANTS = {
     "peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
     "peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
     "peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
-    "cache.cookie_sharing_rules:RULE_FIELD": b"neurocache-control",
+    "http.caching.cache_control:RULE_FIELD": b"neurocache-control",
     # Join protocol
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache answer\x00",  # dialect: ok
     "cluster.join.join_token:PREFIX": "nc1_",  # dialect: ok

@@ -72,13 +72,13 @@ async def test_advice_for_vary_cookie_makes_clients_share_the_response(
 async def test_node_that_fetched_through_a_peer_knows_the_reason(origin: Origin) -> None:
     origin.gives(b"/a", b"page", FRESH, b"Set-Cookie: a=1")
     async with run_cluster(run_edge, origin.url) as cluster:
-        owner, bystander, other = cluster.ranked(b"/a")
+        owner, other_node, other = cluster.ranked(b"/a")
         owner.control.membership.begin_anew()  # A new owner first looks the key up on its peers.
         await other.edge.get(b"/a")
         document = explain(other.edge, b"/a")
         assert format_lines(document)[2] == "MISS: not cacheable (set-cookie)"
         assert 'remove = ["Set-Cookie"]' in document["advice"]["lines"]
-        document = explain(bystander.edge, b"/a")
-        assert bystander.received["miss"] == 1
+        document = explain(other_node.edge, b"/a")
+        assert other_node.received["miss"] == 1
         assert document["events"] == [], "a peer's lookup is not a failed client request"
         assert any(f"on node {owner.node}, which owns" in line for line in format_lines(document))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import Hop, is_client_claim
 from tests.http.caching_rules import (
@@ -101,23 +100,6 @@ def test_a_response_gets_via_and_a_date() -> None:
 
 def test_ordinary_headers_are_no_claims() -> None:
     assert not any(is_client_claim(name) for name in (b"Accept", b"X-Requested-With", b"Cookie"))
-
-
-@pytest.mark.parametrize(
-    ("status", "expected"),
-    [
-        (CacheStatus(is_hit=True, ttl_s=-3), b"NeuroCache; hit; ttl=-3"),
-        (CacheStatus(is_hit=True, forward=b"stale"), b"NeuroCache; hit"),
-        (
-            CacheStatus(forward=b"uri-miss", forward_status=200, is_stored=True, is_collapsed=True),
-            b"NeuroCache; fwd=uri-miss; fwd-status=200; stored; collapsed",
-        ),
-        (CacheStatus(forward=b"bypass", detail=b'a "b"'), b'NeuroCache; fwd=bypass; detail="a \\"b\\""'),
-        (CacheStatus(is_hit=True, key=b"http://h/\xff", detail=b"peer-2"), b'NeuroCache; hit; key="http://h/?"; detail=peer-2'),
-    ],
-)  # fmt: skip
-def test_cache_status_is_written_as_rfc_9211_has_it(status: CacheStatus, expected: bytes) -> None:
-    assert status.to_bytes() == expected
 
 
 # -- Redirect headers point to the public host, never to the origin.

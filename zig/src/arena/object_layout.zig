@@ -211,7 +211,7 @@ pub const Object = extern struct {
         self.expires_word.store(monotonic_clock.fromWall(time_s), .release);
     }
     /// Whether the object never expires. Markers and slices have no freshness of their own; the
-    /// response that they belong to expires instead (neuro/cache/slices/slice_layout.py).
+    /// response that they belong to expires instead (slab/slice_layout.zig).
     pub fn neverExpires(self: *const Object) bool {
         return self.flags() & flag_needs_python != 0 and self.expires() >= std.math.maxInt(u32) - 1;
     }

@@ -86,7 +86,6 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
     miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
     miss.reason = decision.reason;
     miss.may_collapse = decision.may_collapse or miss.is_background;
-    if (!miss.is_background) {}
     if (stale) |object| if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
     return collapse(miss, scratch, &found, stale);
 }
@@ -154,6 +153,8 @@ fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Handover!b
 fn findAndDecide(miss: *const Miss, scratch: *Scratch) Scratch.Error!struct { Found, request_plan.Plan } {
     const snapshot = miss.snapshot;
     const message = miss.request.message;
+    // The variant keys of a long URL are large, so a discarded lookup returns its memory.
+    const unused = scratch.*;
     // A browser prefetch may use the response for normal requests; see proxy/browser_prefetch.zig.
     if (message.has_implicit_vary and !miss.is_background and !miss.isForPeer() and implicit_vary.isBrowserPrefetch(&snapshot.request, snapshot.site.flags)) {
         var normal = message;
@@ -162,11 +163,13 @@ fn findAndDecide(miss: *const Miss, scratch: *Scratch) Scratch.Error!struct { Fo
         const found = try find(miss, scratch, normal, .with_fills);
         const decision = try decide(miss, scratch, normal, &found);
         if (decision.action == .serve_fresh) return .{ found, decision };
+        scratch.* = unused;
     }
     const newest = try find(miss, scratch, message, .with_fills);
     const decision = try decide(miss, scratch, message, &newest);
     if (decision.action.serves() or !newest.isFilling()) return .{ newest, decision };
     // Only a complete object can be revalidated.
+    scratch.* = unused;
     const stored = try find(miss, scratch, message, .stored_only);
     return .{ stored, try decide(miss, scratch, message, &stored) };
 }
@@ -216,7 +219,7 @@ pub const Found = struct {
     marker: ?*Object = null,
 
     pub fn isFilling(self: *const Found) bool {
-        return self.object != null and self.object.?.state() == .filling;
+        return self.object != null and self.object.?.state() != .live;
     }
 
     fn asMarker(self: *const Found) ?Marker {
@@ -236,7 +239,8 @@ pub fn find(miss: *const Miss, scratch: *Scratch, request: Request, scope: Scope
 
 /// Whether another thread has stored or removed the request's response since the lookup.
 pub fn hasChanged(miss: *const Miss, scratch: *Scratch, found: *const Found) Scratch.Error!bool {
-    return (try find(miss, scratch, miss.request.message, found.scope)).object != found.object;
+    var temporary = scratch.*;
+    return (try find(miss, &temporary, miss.request.message, found.scope)).object != found.object;
 }
 
 fn findVariant(miss: *const Miss, scratch: *Scratch, request: Request, marker: Marker, scope: Scope) Scratch.Error!Found {

@@ -129,7 +129,7 @@ pub const Writer = struct {
     }
 
     /// Write stored headers for a partial response, omitting those that describe the full content
-    /// (RFC 9530 section 2). Mirrored in neuro/http/content/digest.py.
+    /// (RFC 9530 section 2). Mirrored in http/caching/reply.zig.
     pub fn headersForRange(self: *Writer, headers: []const u8) void {
         var lines = std.mem.splitSequence(u8, headers, "\r\n");
         while (lines.next()) |line| {

@@ -2,7 +2,7 @@
 //!
 //! Frameworks return fragments to XHR, JSON to API clients and nothing to prefetches, usually
 //! without sending Vary. Such requests get a separate cache key, under which their responses are
-//! stored as variants (neuro/cache/variants.py).
+//! stored as variants (http/caching/variant_placement.zig).
 //!
 //! Rails (`request.xhr?`, `respond_to`), Laravel (`wantsJson`, `ajax`), Express (`req.accepts`) and Django
 //! all do so. What browsers send for pages and subresources, the `*/*` of tools, and the app name of an
