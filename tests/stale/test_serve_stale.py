@@ -291,7 +291,7 @@ async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Orig
     page = Page(origin, b"/a", b"max-age=10, stale-while-revalidate=999")
     async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
         owner, edge = group[1].edge, group[2].edge
-        steady, path = find_own(edge, b"/steady"), find_own(owner, b"/a")
+        steady, path = find_own(group, edge, b"/steady"), find_own(group, owner, b"/a")
         await fill_budget(edge, origin, 10 * ONE_IN)
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, steady)
@@ -309,7 +309,6 @@ async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Orig
         assert not was_served_stale
 
 
-def find_own(edge: Edge, path: bytes) -> bytes:
-    peers, targets = edge.service.peers, (path + b"?%d" % number for number in range(99))
-    assert peers is not None
-    return next(each for each in targets if peers.is_owner(b"http://site.test" + each))
+def find_own(group: Any, edge: Edge, path: bytes) -> bytes:
+    targets = (path + b"?%d" % number for number in range(99))
+    return next(target for target in targets if group.ranked(target)[0].edge is edge)
