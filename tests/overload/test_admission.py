@@ -296,5 +296,5 @@ async def test_client_queues_on_its_own_node(start_edge: Any, origin: Origin) ->
         owner.controller.limiter.limit = 0
         reply = await other.browse(b"/cached")
         assert (reply.body, b"peer" in reply.cache_status) == (b"cached", False)
-        assert cluster.ranked(b"/cached")[1].sent["plain"] == 1
+        assert cluster.ranked(b"/cached")[1].sent["miss"] == 1
         assert not any(owner.edge.service.overload.describe()["origins"][0]["counts"].values())

@@ -118,7 +118,8 @@ async def test_slices_are_requested_in_the_encoding_of_their_variant(
 
     @origin.on(b"/file")
     async def respond(request: Any) -> None:
-        first, last = map(int, request.get(b"range").removeprefix(b"bytes=").split(b"-"))
+        bounds = request.get(b"range").removeprefix(b"bytes=").split(b"-")
+        first, last = (int(bound or len(body) - 1) for bound in bounds)
         span = b"Content-Range: bytes %d-%d/%d" % (first, last, len(body))
         lines = (FRESH, VARY, b'ETag: "1"', span)
         await request.respond(body[first : last + 1], *lines, status=b"206 Partial Content")

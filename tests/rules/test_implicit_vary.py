@@ -263,10 +263,7 @@ async def test_peers_share_browser_prefetch_responses(start_edge: Any, origin: A
     echo_request_headers(origin)
     ahead = (b"Sec-Purpose: prefetch", PAGE)
     async with run_cluster(start_edge, origin.url, count=2) as group:
-        key = b"http://site.test/#"
-        owner, other = sorted(
-            group.members.values(), key=lambda node: not node.sources.is_owner(key)
-        )
+        owner, other = group.ranked(b"/#")
         await owner.edge.get(b"/")  # which its own clients get for a prefetch
         for _ in range(2):
             assert (await other.edge.get(b"/", *ahead)).body == expected(ahead)

@@ -180,7 +180,8 @@ def test_slices_follow_route(setup: Setup) -> None:
     data = bytes(range(256)) * 1_024
 
     def respond(received: RecordedRequest) -> None:
-        first, last = map(int, (received.get(b"range") or b"")[len(b"bytes=") :].split(b"-"))
+        bounds = (received.get(b"range") or b"").removeprefix(b"bytes=").split(b"-")
+        first, last = (int(bound or len(data) - 1) for bound in bounds)
         span = b"Content-Range: bytes %d-%d/%d" % (first, last, len(data))
         part = data[first : last + 1]
         received.send(build_response(part, FRESH, b'ETag: "1"', span, status=b"206 Partial"))

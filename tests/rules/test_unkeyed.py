@@ -162,7 +162,7 @@ async def test_slices_are_fetched_without_unknown_headers(start_edge: Any, origi
         if not wanted:
             await request.respond(data, FRESH, b'ETag: "1"', b"Accept-Ranges: bytes")
             return
-        first, last = (int(part) for part in wanted.split(b"-"))
+        first, last = (int(part or len(data)) for part in wanted.split(b"-"))
         last = min(last, len(data) - 1)
         place = b"Content-Range: bytes %d-%d/%d" % (first, last, len(data))
         piece = data[first : last + 1]
