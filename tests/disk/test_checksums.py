@@ -13,6 +13,7 @@ from tests.disk import kernel
 from tests.disk.small_memory_slab import count, noise, open_scarce, push_out
 from tests.disk.test_serving import put_on_disk
 from tests.engine.engine_driver import HOST, EngineDriver
+from tests.nodes.edge import Origin, run_edge
 from tests.nodes.node_process import wait_until
 from tests.slab.arena_file import change_in_memory, die_by_machine, open_slab
 from tests.slab.slab_driver import MIB, begin, put, read
@@ -57,6 +58,23 @@ def test_a_bit_that_flips_while_the_node_is_stopped_aborts_the_response(
         kernel.reclaim(path)
     with EngineDriver(slab=open_scarce(path)) as driver:
         assert_aborted_before(driver, body, 1_500_000)
+
+
+async def test_a_short_body_is_verified_after_a_restart_and_refetched_if_corrupt(
+    path: str, origin: Origin
+) -> None:
+    bodies = {b"/intact": noise("intact", 500_000), b"/corrupt": noise("corrupt", 500_000)}
+    async with run_edge(origin.url, slab=open_scarce(path)) as edge:
+        for target, body in bodies.items():
+            origin.gives(target, body, b"Cache-Control: max-age=600")
+            await edge.get(target)
+    change_in_memory(path, bodies[b"/corrupt"][-32:])
+    kernel.reclaim(path)
+    async with run_edge(origin.url, slab=open_scarce(path)) as edge:
+        for target, body in bodies.items():
+            assert (await edge.get(target)).body == body
+        assert count(edge.slab, "objects_corrupt") == 1
+    assert origin.counts == {b"/intact": 1, b"/corrupt": 2}
 
 
 def assert_detected(path: str, body: bytes) -> None:

@@ -295,9 +295,11 @@ async def run_edge(
     clock: Clock | None = None,
     purge_log: LocalPurgeLog | None = None,
     loop_token: str = "neurocache-1",
+    slab: Slab | None = None,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
-    slab = Slab(arena_bytes, object_bytes_max=object_bytes_max)
+    if slab is None:
+        slab = Slab(arena_bytes, object_bytes_max=object_bytes_max)
     sites: tuple[SiteSettings, ...] = ()
     if origin_url is not None:
         origin_settings = OriginSettings(
