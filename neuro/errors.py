@@ -303,7 +303,6 @@ class RequestShed(UpstreamBusy):
     """The request was dropped because it waited too long for an overloaded origin."""
 
     code = "overload_shed"
-    claim: object = None
 
 
 class FrameError(NeuroCacheError, ValueError):

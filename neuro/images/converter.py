@@ -19,8 +19,6 @@ from neuro.images import worker
 _log = logging.getLogger("neuro.edge")
 
 IMAGE_BYTES_MAX: Final = 32 << 20
-QUEUE_BYTES_MAX: Final = 128 << 20
-"""Limit on the originals that are being received, are queued or are being converted."""
 JOBS_PER_WORKER: Final = 200
 """The worker is replaced after this many images, because its heap fragments."""
 _MESSAGE_BYTES_MAX: Final = 200

@@ -359,10 +359,10 @@ class AdmissionController:
             admission.priority = replace(priority, rank=rank, is_prioritized=is_prioritized)
         return admission.priority
 
-    def make_shed_error(self, admission: Admission | None) -> RequestShed:
+    def make_shed_error(self) -> RequestShed:
         """Return the error that sheds a request for which no slot became free."""
         text = f"request shed: origin {self.url} is overloaded"
-        return RequestShed(text, origin=self.url, limit=self.limiter.limit, claim=admission)
+        return RequestShed(text, origin=self.url, limit=self.limiter.limit)
 
     def close(self) -> None:
         """Stop enforcing the limit and release queued requests, once no site uses the origin."""

@@ -21,7 +21,7 @@ _IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
 
 @functools.lru_cache(maxsize=4_096)
 def networks_of(address: str) -> Networks:
-    """The client that an address stands for, and the wider networks around it; "" is nobody."""
+    """Return the client for an address and its enclosing networks; none for an empty address."""
     if ":" not in address:
         return ((address, 1),) if address else ()
     packed = socket.inet_pton(socket.AF_INET6, address.partition("%")[0])
@@ -31,7 +31,7 @@ def networks_of(address: str) -> Networks:
 
 
 class ClientCounts:
-    """How many of something each client has."""
+    """A counter for each client and network."""
 
     __slots__ = ("_counts",)
 
@@ -40,11 +40,11 @@ class ClientCounts:
 
     @property
     def name_count(self) -> int:
-        """How many clients and networks have any."""
+        """The number of clients and networks whose counter is not 0."""
         return len(self._counts)
 
     def add(self, networks: Networks, count: int) -> None:
-        """So many more, or fewer."""
+        """Add `count`, which may be negative, to the counter of each network."""
         for name, _ in networks:
             left = self._counts.get(name, 0) + count
             if left:
@@ -53,10 +53,10 @@ class ClientCounts:
                 del self._counts[name]
 
     def are_below(self, networks: Networks, limit: int, size_max: int = SIZE_MAX) -> bool:
-        """Whether each of the networks has less than it may, where one client may have `limit`.
+        """Whether each network is below its limit, which is `limit` for a single client.
 
         Args:
-            size_max: as how many clients any network counts at most.
+            size_max: The maximum number of clients that a network counts as.
         """
         return all(
             self._counts.get(name, 0) < limit * min(size, size_max) for name, size in networks

@@ -332,7 +332,7 @@ class FairQueue:
     def _shed(self, waiter: _Waiter, controller: AdmissionControl) -> None:
         self._remove(waiter)
         if not waiter.granted.done():
-            waiter.granted.set_exception(controller.make_shed_error(waiter.holder.admission))
+            waiter.granted.set_exception(controller.make_shed_error())
 
     def _shed_lowest_priority(self, controller: AdmissionControl) -> None:
         """Shed the newest request of the client with the most requests at the lowest priority."""

@@ -72,6 +72,15 @@ async def test_image_is_converted_only_if_its_digest_matches(
         assert edge.service.stats()["image_results"][result] == 1
 
 
+async def test_original_is_served_if_python_does_not_reply(start_edge: Any, origin: Any) -> None:
+    origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
+    site = replace(make_site(origin.url), images=replace(IMAGES, timeout_ms=1))
+    async with start_edge(origin.url, rules=site) as edge:
+        edge.service._engine_fetches.queries.register("image", lambda _: None)
+        reply = await edge.get(b"/a.jpg", WEBP)
+        assert (reply.get(b"neurocache-image"), reply.body) == (b"busy", PHOTO)
+
+
 async def test_original_is_complete_if_the_queue_fills_while_it_arrives(
     start_edge: Any, origin: Any
 ) -> None:

@@ -123,7 +123,7 @@ class _Node:
         self.registry.add_site(rules, ["origin"])
         self.site = self.registry.get_classifier(rules)
         self.controller = self.registry.get_controller("origin")
-        self.shares = FairQueue(8_192, 8_192, self.controller)
+        self.queue = FairQueue(8_192, 8_192, self.controller)
 
 
 class Simulation:
@@ -154,46 +154,48 @@ class Simulation:
             tasks.create_task(send(self._poll, surge.polls_per_s, surge.polls_from_s))
             tasks.create_task(send(self._crawler, surge.crawlers_per_s, CALM_S))
 
-    def _arrive(self, *, is_regular: bool, number: int = 0) -> tuple[_Node, str]:
+    def _arrive(self, *, is_returning: bool, number: int = 0) -> tuple[_Node, str]:
         node, address = self.chance.choice(self.nodes), ip_address(number or next(self._numbers))
-        if is_regular:
+        if is_returning:
             record = RECORD.pack(0, b"", _hash(address.packed + bytes(4))[0], 0, 0, 0, 200, 0, 0, 0)
-            node.lines.clients.record_responses(3 * record, is_normal_load=True)
+            node.registry.clients.record_responses(3 * record, is_normal_load=True)
         return node, str(address)
 
     async def _person(self) -> None:
         """Simulate a two-page visit. 50% of users are returning, 15% share 20 addresses, 10% lack
         JS.
         """
-        chance, is_regular = self.chance, self.chance.random() < 0.5
+        chance, is_returning = self.chance, self.chance.random() < 0.5
         number = chance.randint(1, 20) if chance.random() < 0.15 else 0
-        node, address = self._arrive(is_regular=is_regular, number=number)
+        node, address = self._arrive(is_returning=is_returning, number=number)
         cookies: dict[bytes, bytes] = {}
         has_script = chance.random() >= 0.1
         for _ in range(2):
             began_s = self.loop.time()
             is_served, told = await self._visit(node, address, PAGE, cookies, has_script=has_script)
             if began_s >= CALM_S:
-                self.counts.update(people=1, served=is_served, told=told > 0, regulars=is_regular)
+                self.counts.update(
+                    people=1, served=is_served, told=told > 0, returning=is_returning
+                )
                 self.counts["soon"] += is_served and self.loop.time() - began_s <= 5
-                self.counts["regulars told"] += is_regular and told > 0
+                self.counts["returning told"] += is_returning and told > 0
             await asyncio.sleep(chance.uniform(1, 8))
 
     async def _program(self) -> None:
-        node, address = self._arrive(is_regular=self.chance.random() < 0.8)
+        node, address = self._arrive(is_returning=self.chance.random() < 0.8)
         is_counted = self.loop.time() >= CALM_S
         is_served = await self._send_request(node, address, b"%d" % next(self._numbers), PROGRAM)
         self.counts.update({"programs": is_counted, "programs served": is_counted and is_served})
 
     async def _poll(self) -> None:
-        node, address = self._arrive(is_regular=True)
+        node, address = self._arrive(is_returning=True)
         await self._send_request(node, address, b"poll", PROGRAM)
 
     async def _crawler(self) -> None:
         surge = self.surge
         number = 100 + self.chance.randrange(surge.addresses) if surge.addresses else 0
-        is_regular = self.chance.random() < surge.look_regular and not number
-        node, address = self._arrive(is_regular=is_regular, number=number)
+        is_returning = self.chance.random() < surge.look_regular and not number
+        node, address = self._arrive(is_returning=is_returning, number=number)
         cookies: dict[bytes, bytes] = {}
         for _ in range(surge.pages_each):
             if surge.come_back:
@@ -222,7 +224,7 @@ class Simulation:
             cookie = (b"Cookie", b"; ".join(b"=".join(pair) for pair in cookies.items()))
             if await self._send_request(node, address, key, (*headers, cookie)):
                 return True, told
-            cookies.setdefault(QUEUE_COOKIE, node.lines.clients.cookies.make())
+            cookies.setdefault(QUEUE_COOKIE, node.registry.clients.cookies.make())
             if has_script:
                 cookies[JS_CHECK_COOKIE] = compute_js_check(cookies[QUEUE_COOKIE])
             await asyncio.sleep(RETRY_AFTER_S)
@@ -231,7 +233,7 @@ class Simulation:
     async def _send_request(
         self, node: _Node, address: str, key: bytes, headers: tuple[tuple[bytes, bytes], ...]
     ) -> bool:
-        facts = _Request(
+        info = _Request(
             method=b"GET",
             target=b"/",
             authority=b"site",
@@ -240,17 +242,17 @@ class Simulation:
             request=next(self._numbers),
             headers=list(headers),
         )
-        claim = Admission(node.site, facts)
-        party = SlotHolder(address, is_upload=False, admission=claim)
+        admission = Admission(node.site, info)
+        holder = SlotHolder(address, is_upload=False, admission=admission)
         try:
-            if not node.shares.try_acquire(party):
-                await node.shares.wait(party, 60)
+            if not node.queue.try_acquire(holder):
+                await node.queue.wait(holder, 60)
         except RequestShed:
-            node.lines.clients.record_shed(address, key)
+            node.registry.clients.record_shed(address, key)
             return False
         await (asyncio.sleep(30) if key == b"poll" else self._work())
-        node.shares.record_response_headers(claim, 200)
-        node.shares.release(party)
+        node.queue.record_response_headers(admission, 200)
+        node.queue.release(holder)
         return True
 
     async def _work(self) -> None:
@@ -276,12 +278,12 @@ def simulate(surge: Surge, surge_s: float, seed: int = 1) -> Simulation:
 
 if __name__ == "__main__":
     seconds = float(sys.argv[1]) if len(sys.argv) > 1 else 120
-    print(f"{'':44} in 5 s  at all  saw the page  regulars did  programs  crawlers/s  places")
+    print(f"{'':44} in 5 s  at all  saw the page  returning did  programs  crawlers/s  places")
     for title, each in SURGES.items():
         run = simulate(each, seconds)
         print(
             f"{title:44} {run.share('soon', 'people'):6.0%} {run.share('served', 'people'):7.0%}"
-            f" {run.share('told', 'people'):13.0%} {run.share('regulars told', 'regulars'):13.0%}"
+            f" {run.share('told', 'people'):13.0%} {run.share('returning told', 'returning'):13.0%}"
             f" {run.share('programs served', 'programs'):9.0%}"
             f" {run.counts['crawlers served'] / seconds:11.1f} {run.nodes[0].controller.limiter.limit:7}"
         )

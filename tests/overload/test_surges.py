@@ -25,7 +25,7 @@ def test_users_are_served_and_returning_clients_are_unaffected(
 ) -> None:
     world = simulate(SURGES[title], seconds)
     assert world.share("soon", "people") >= soon_min
-    assert world.share("regulars told", "regulars") <= 0.03
+    assert world.share("returning told", "returning") <= 0.03
     assert world.counts["crawlers served"] > 8 * seconds  # The origin is not left idle.
 
 
