@@ -193,7 +193,7 @@ class PeerCluster:
 @contextlib.asynccontextmanager
 async def run_cluster(
     start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Any]],
-    origin_url: str | Callable[[int], str],
+    origin_url: str | Callable[[int], str | None],
     *,
     count: int = 3,
     rules: SharingRules = PATIENT,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import random
 from functools import partial
 from pathlib import Path
@@ -11,8 +12,12 @@ from typing import Any
 
 import pytest
 
+from neuro.cache.key import BLOB_PATH_PREFIX
+from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.revocation_and_rotation import TrustStore, revoke_file
+from neuro.objects.cluster_blob_transfer import blob_key
+from neuro.objects.cluster_read_write import ObjectCluster
 from neuro.peers.listener import identify_node
 from neuro.peers.topology import PeerRoute
 from tests.nodes.edge import listen_settings
@@ -36,7 +41,7 @@ async def test_requests_without_a_valid_peer_header_are_rejected(
 ) -> None:
     requests = [
         b"GET /a HTTP/1.1\r\nHost: site.test\r\n\r\n",
-        # The protocol of version 1.
+        # The protocol of earlier releases.
         b"GET /a HTTP/1.1\r\nHost: site.test\r\nNeuroCache-Question: fetch\r\nNeuroCache-Asker: 2\r\n\r\n",
         CONTROL.replace(b"GET", b"PUT"),
         CONTROL.replace(b"GET /popular-keys", b"DELETE /cache/a").replace(b"control", b"object"),
@@ -156,6 +161,20 @@ async def test_revocation_ends_transfers_in_both_directions(
                 assert await asyncio.wait_for(client.reader.read(), 15) == b""
         reply = await cluster[1].edge.get(b"/a")
         assert (reply.body, origin.counts[b"/a"]) == (b"hello", 2)
+
+
+async def test_files_are_served_to_nodes_but_not_to_clients(start_edge: Any) -> None:
+    data = random.Random(1).randbytes(3_000_000)
+    name = hashlib.sha256(data).hexdigest()
+    async with run_cluster(start_edge, lambda _: None, count=2) as cluster:
+        holder, other = (cluster[node].edge for node in rank_nodes(blob_key(name), (1, 2)))
+        other.service._object_api.cluster = ObjectCluster(other.service.peers, other.service.purger)
+        assert await other.service.files.fetch(name, len(data)) is None
+        assert await holder.service.files.offer(name, data)
+        assert await other.service.files.fetch(name, len(data)) == data
+        forged = b"NeuroCache-Peer: object 2 0 0 http 0 192.0.2.1"
+        for edge in (holder, other):
+            assert (await edge.get(BLOB_PATH_PREFIX + name.encode(), forged)).status == 404
 
 
 async def test_idle_peer_connections_are_evicted(start_edge: Any, origin: Any) -> None:

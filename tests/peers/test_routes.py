@@ -93,13 +93,11 @@ async def test_sliced_file_is_served_by_its_owner_but_not_for_a_lookup(
         start_edge, origin.url, object_bytes_max=4 << 20, slice_bytes=1 << 20
     ) as cluster:
         owner, second, third = cluster.ranked(b"/video")
-        counts = set()
         for _ in range(3):
             reply = await second.edge.get(b"/video")
             assert reply.body == body
             assert reply.cache_status.endswith(b"fwd-status=200; detail=peer-%d" % owner.node)
-            counts.add(origin.counts[b"/video"])
-        assert len(counts) == 1
+        assert origin.counts[b"/video"] == 2  # The first download stores only 4 MiB.
         assert (await third.edge.get(b"/video", b"Range: bytes=5-9")).body == body[5:10]
         assert (owner.received["miss"], owner.received["entry"]) == (1, 0)
 

@@ -239,6 +239,13 @@ def test_objects_and_pages_of_one_node_are_had_from_any(
     assert send_request(1, "GET") != (200, b"first"), "an older object is gone everywhere"
     for node in NODES:
         wait_until(functools.partial(reads, node, b"second"), f"it from node {node}")
+    read = functools.partial(request, group.nodes[3].edge, path="/cache/thing")
+    _, headers, _ = read("HEAD", headers={"Host": "localhost"})
+    assert headers["content-length"] == "6"
+    assert headers["cache-status"] == "NeuroCache; fwd=uri-miss; detail=peer-2"
+    assert read("GET", headers={"Host": "localhost", "Range": "bytes=1-3"})[::2] == (206, b"eco")
+    assert read("GET", headers={"Host": "localhost", "If-None-Match": headers["etag"]})[0] == 304
+    assert read("GET", headers={"Host": "localhost", "If-Match": '"other"'})[0] == 412
     assert send_request(3, "DELETE")[0] == 204
     assert [send_request(node, "GET")[0] for node in NODES] == [404, 404, 404]
     group.kill(1)

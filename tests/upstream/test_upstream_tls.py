@@ -16,7 +16,7 @@ import pytest_asyncio
 
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamClosed, UpstreamConnectError
-from neuro.peers.pool import PeerPool
+from neuro.peers.connections import PeerCertificates, PeerPool
 from neuro.upstream.pool import OriginPool
 from tests.upstream.proxy_fixtures import StartProxy, fetch_error, origin_stats
 from tests.upstream.upstream_fixtures import get_exchanges, open_pool, read_counts
@@ -102,11 +102,17 @@ async def test_nothing_is_sent_to_a_peer_with_the_certificate_of_another_node(
 
     files = (certificate[0], *certificate)
     right, wrong = (
-        PeerPool(node, f"127.0.0.1:{port}", get_exchanges(), tls=files, identify=identify)
+        PeerPool(
+            node,
+            f"127.0.0.1:{port}",
+            get_exchanges(),
+            files,
+            PeerCertificates(identify, lambda _: None),
+        )
         for node in (2, 3)
     )
     assert await fetch(right) == b"secret"
-    with pytest.raises(UpstreamConnectError, match="belongs to node 2"):
+    with pytest.raises(UpstreamConnectError, match="not valid for node 3"):
         await fetch(wrong)
     assert read_counts(wrong, "bytes_sent", "connections_open") == (0, 0)
 

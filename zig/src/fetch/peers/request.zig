@@ -62,7 +62,8 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Handover!void {
 /// Try the peers that may reach an origin that this node does not. Without any, respond with the error.
 pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Handover!void {
     const self = &miss.peer;
-    if (!cause.isUnreachable() or self.has_used_fallbacks or miss.isForPeer() or miss.slices.transfer != null or !mayUsePeers(miss)) return failure.respond(miss, scratch, cause);
+    const may_resend = if (miss.fetch) |fetch| fetch.flags.is_repeatable or fetch.sent == 0 else true;
+    if (!cause.isUnreachable() or !may_resend or self.has_used_fallbacks or miss.isForPeer() or miss.slices.transfer != null or !mayUsePeers(miss)) return failure.respond(miss, scratch, cause);
     miss.endFetch();
     self.origin_failure = cause;
     self.sources = .{};
