@@ -96,8 +96,10 @@ class EngineFetches:
         self.queries.register("step-failed", self._log_failed_step)
 
     def count_served(self) -> int:
-        """Return the number of the engine's requests to origins and peers."""
-        return sum(pool.origin.stats()["miss_requests"] for pool in self._exchanges.pools.values())
+        """Return the number of client requests that were answered from an origin or a peer."""
+        return sum(
+            pool.origin.stats()["client_responses"] for pool in self._exchanges.pools.values()
+        )
 
     def count_background(self) -> int:
         """Return the number of background revalidations and streaming fills in the engine."""

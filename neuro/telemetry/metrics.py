@@ -78,7 +78,7 @@ _ENGINE_COUNTERS = (
     (
         "fast_path_fetches",
         "native_misses",
-        "Requests that the engine has sent to an origin or fetched from a peer",
+        "Client requests that were answered from an origin or a peer",
     ),
     (
         "handler_failures",

@@ -151,7 +151,7 @@ async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(origin:
         assert (origin.counts[b"/a"], edge.count("handed_over")) == (1, 0)
 
 
-async def test_unusual_requests_do_not_reach_python(origin: Origin, edge: Edge) -> None:
+async def test_unusual_requests_are_handled_in_the_engine(origin: Origin, edge: Edge) -> None:
     for target in (b"/a", b"*", b"/.env", b"/.well-known/acme-challenge/unknown"):
         origin.gives(target, b"origin")
     many = [b"X-%d: %b" % (number, b"x" * 100) for number in range(90)]
@@ -165,4 +165,5 @@ async def test_unusual_requests_do_not_reach_python(origin: Origin, edge: Edge) 
         ((b"GET", b"/a", b"CDN-Loop: neurocache-1"), 508),
     ):
         assert (await edge.request(*request)).status == status, request[:2]
-    assert (len(origin.requests), edge.count("handed_over")) == (4, 0)
+    # Only the ACME token needs a query.
+    assert (len(origin.requests), edge.count("handed_over")) == (4, 1)

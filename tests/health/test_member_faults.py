@@ -6,7 +6,8 @@ import base64
 import contextlib
 import json
 import shutil
-import socket
+import socketserver
+import threading
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -38,6 +39,15 @@ origins = ["unix:/proc/self/cwd/origin.sock"]
 """
 """The second origin has one URL, but each node reaches it through a link in its own directory."""
 LOCAL_ORIGIN = "unix:/proc/self/cwd/origin.sock"
+
+
+class NoContentHandler(socketserver.BaseRequestHandler):
+    """Responds to any request with 204."""
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):
+            if self.request.recv(65_536):
+                self.request.sendall(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
 
 
 class Cluster:
@@ -108,15 +118,16 @@ class Cluster:
 
 @pytest.fixture
 def cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Cluster]:
-    with running_origin() as origin, socket.socket(socket.AF_UNIX) as local:
-        with contextlib.chdir(tmp_path):  # A socket path is limited to 108 bytes.
-            local.bind("origin.sock")
-        local.listen(1_024)
+    with contextlib.chdir(tmp_path):  # A socket path is limited to 108 bytes.
+        local = socketserver.ThreadingUnixStreamServer("origin.sock", NoContentHandler)
+    with running_origin() as origin, local:
+        threading.Thread(target=local.serve_forever, daemon=True).start()
         made = Cluster(tmp_path, origin.url, capsys)
         try:
             yield made
         finally:
             made.kill(*made.nodes)
+            local.shutdown()
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -179,7 +190,8 @@ def check_origin_fault(cluster: Cluster, healthy: Observation) -> None:
     link = cluster.directory / "3" / "origin.sock"
     with cluster.observe() as faulty:
         link.unlink()
-        assert request(cluster.nodes[3].edge, "POST", "/", b"", {"Host": "local.test"})[0] == 502
+        # A peer relays the request.
+        assert request(cluster.nodes[3].edge, "POST", "/", b"", {"Host": "local.test"})[0] == 204
         cluster.wait_for_states("up up no_origin up up", on=(1, 2, 3))
     assert_fires("NeuroCacheMemberWithoutOrigin", healthy=healthy, faulty=faulty)
     assert f"node 3 cannot reach the origin {LOCAL_ORIGIN}" in cluster.run(2, "ctl", "status")

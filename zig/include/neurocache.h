@@ -969,6 +969,7 @@ typedef struct nc_origin_stats {
     uint64_t connections_preempted; /* connections preempted from slow clients while others waited */
     uint64_t bytes_sent, bytes_received;
     uint64_t miss_requests; /* requests sent for misses and background fetches */
+    uint64_t client_responses; /* client requests that were answered from this origin */
     uint64_t first_byte_sum_us, status_class[6], first_byte[27]; /* bucket i: below 2^i microseconds */
 } nc_origin_stats;
 
@@ -1093,6 +1094,7 @@ enum {
  * (shared/cache_lock.zig).
  */
 enum {
+    NC_CONTROL_REPLY,                /* number: a query of fetch/control_plane.zig; key: its reply */
     /*
      * Add to the current site table; `key` is the encoded value (rules/site_table.zig). Returns -1
      * if it is invalid.

@@ -39,6 +39,8 @@ pub fn query(miss: *Miss, topic: []const u8, payload: []const u8, timeout_ms: u6
 /// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call this again.
 pub fn awaitReply(miss: *Miss, query_id: u64, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
     try miss.context.queries.put(allocator, query_id, miss);
+    if (!miss.is_background and !miss.counted.query) types.bump(&miss.loop().stats.slow_path, 1);
+    miss.counted.query = true;
     miss.query = .{ .id = query_id, .on_reply = on_reply };
     miss.setTimer(timeout_ms);
 }

@@ -151,6 +151,8 @@ pub const Miss = struct {
     upload: Upload = .{},
     /// The slot of a WebSocket connection or a live stream.
     lease: ?*Lease = null,
+    /// What the metrics already include for this request.
+    counted: struct { response: bool = false, query: bool = false } = .{},
     routing: routing.State = .{},
     trace: ?*tracing.Trace = null,
     background: background.State = .{},

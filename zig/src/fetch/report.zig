@@ -52,7 +52,7 @@ pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: []const
 pub fn recordFailure(miss: *Miss, reason: []const u8, status: u16) void {
     // A request that has only waited for another one has no failure of its own.
     if (miss.attempts == null) return;
-    if (miss.fetch) |fetch| if (fetch.hasHead()) endAttempt(miss);
+    if (miss.fetch) |fetch| if (fetch.hasHead() and !fetch.isRefused()) miss.attempts.?.succeed(miss.loop().now_ms);
     const weight = miss.context.samplers.failures.sample(miss.loop().now_ms);
     if (weight > 0) send(miss, "fetch-failed", &.{ weight, @intFromPtr(miss.attempts.?.set), miss.attempts.?.index, status }, &.{reason});
 }
@@ -61,6 +61,14 @@ pub fn recordFailure(miss: *Miss, reason: []const u8, status: u16) void {
 pub fn endAttempt(miss: *Miss) void {
     const attempts = &(miss.attempts orelse return);
     if (miss.fetch.?.isRefused()) attempts.cancel() else attempts.succeed(miss.loop().now_ms);
+    countClientResponse(miss);
+}
+
+/// Count a client request once, however many fetches it needs.
+pub fn countClientResponse(miss: *Miss) void {
+    if (miss.is_background or miss.isForPeer() or miss.counted.response) return;
+    miss.counted.response = true;
+    types.bump(&miss.fetch.?.stats().client_responses, 1);
 }
 
 /// Whether the access log needs the request's reason code.

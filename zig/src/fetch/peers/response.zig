@@ -124,7 +124,7 @@ fn accept(miss: *Miss, peer_now_s: u32, reason: []const u8) void {
     const fetch = miss.fetch.?;
     miss.peer.progress.is_accepted = true;
     loop.shared.cluster.count(if (peer_now_s != 0) .sent_entry else .sent_plain, 1);
-    if (!miss.is_background and !miss.isForPeer()) types.bump(&fetch.stats().miss_requests, 1);
+    report.countClientResponse(miss);
     // A body that the peer is still fetching may pause for as long as the origin is allowed to.
     const origins: *const OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
     if (miss.peer.progress.expected_checksum == null and origins.members.len > 0) fetch.body_timeout_ms = origins.members[0].origin.options.between_bytes_ms;
