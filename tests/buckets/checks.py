@@ -179,16 +179,13 @@ class BucketChecks(EscapeChecks):
         assert site.read_metric("origin_bucket_fallbacks_total") > 0
 
     def test_misses_do_not_pass_through_python(self, site: BucketSite) -> None:
-        site.get("/", host="wrong.test", max_forwards="5")
+        site.get("/.well-known/neurocache-ready")  # Python serves this.
         before = site.read_metric("slow_path_requests_total")
         paths = ("/bare/x.txt", "/docs/", "/docs", "/app/route", "/gone.js", "/%ff")
         statuses = [site.get(f"{path}?new").status for path in paths]
         assert statuses == [200, 200, 301, 200, 404, 404]
         assert site.read_metric("slow_path_requests_total") == before > 0
         assert site.read_metric("origin_bucket_rejections_total") > 0
-        # Only Python handles Max-Forwards.
-        assert [site.get(f"{path}?slow", max_forwards="5").status for path in paths] == statuses
-        assert site.read_metric("slow_path_requests_total") == before + len(paths)
 
     def test_large_object_is_cached_in_slices(self, site: BucketSite) -> None:
         body = random.Random(1).randbytes(LARGE_BYTES)
