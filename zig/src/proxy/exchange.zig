@@ -72,7 +72,7 @@ pub const Exchange = struct {
     request: u64 = 0,
     /// Whether events stay on this thread for `miss`. If there is no miss, they are forwarded to
     /// Python.
-    is_fast_path: bool = false,
+    has_local_events: bool = false,
     miss: ?*anyopaque = null,
     slot: Slot = .{},
     account: Account = .{},

@@ -151,8 +151,8 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
         exchange.releaseDecision();
         return synthetic.reject(loop, exchange, 503);
     };
-    exchange.is_fast_path = blob.snapshot != null;
-    exchange.credit = if (exchange.is_fast_path and request.hasBody() and !request.expects_continue) upload_window_bytes else 0;
+    exchange.has_local_events = blob.snapshot != null;
+    exchange.credit = if (exchange.has_local_events and request.hasBody() and !request.expects_continue) upload_window_bytes else 0;
     events.sendRequest(loop, exchange, blob);
 }
 

@@ -291,7 +291,7 @@ pub fn endRequest(loop: *LoopContext, exchange: *Exchange, status: i16) void {
 // ---------------------------------------------------------------- routing
 
 fn send(loop: *LoopContext, exchange: *const Exchange, blob: *Blob) void {
-    if (exchange.is_fast_path) loop.local_events.append(&blob.in_local) else sendToPython(loop, blob);
+    if (exchange.has_local_events) loop.local_events.append(&blob.in_local) else sendToPython(loop, blob);
 }
 
 pub fn popLocal(loop: *LoopContext) ?*Blob {

@@ -51,7 +51,7 @@ pub fn open(
     defer if (part.walk == null) event.destroy();
     event.attachSnapshot(loop, request, site, settings) catch return null;
     const walk: *Walk = @ptrCast(@alignCast(sys.malloc(@sizeOf(Walk)) orelse return null));
-    exchange.is_fast_path = true;
+    exchange.has_local_events = true;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     loop.slab.pin(manifest);
