@@ -170,10 +170,6 @@ class Object:
     @property
     def needs_revalidation(self) -> bool:
         """Whether the current revalidation round still applies to this object."""
-    def mark_revalidated(self) -> None:
-        """Exempt this object from the rest of the current revalidation round."""
-    def set_prefetched(self) -> None:
-        """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
     def set_retained(self, is_retained: bool, /) -> None:
         """Set whether the object competes for space after it expires, or is evicted first."""
     def confirm(self) -> None:

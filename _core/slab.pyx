@@ -48,7 +48,6 @@ cdef extern from "neurocache.h" nogil:
     nc_status nc_object_refresh(
         nc_slab *, nc_object, uint32_t, uint32_t, uint32_t, uint32_t) noexcept
     nc_status nc_object_delete(nc_slab *, const uint8_t *, uint64_t) noexcept
-    nc_status nc_object_set_prefetched(nc_slab *, nc_object) noexcept
     nc_status nc_object_set_retained(nc_slab *, nc_object, uint32_t) noexcept
     nc_status nc_object_confirm(nc_slab *, nc_object) noexcept
     nc_status nc_slab_flush(nc_slab *) noexcept
@@ -64,7 +63,6 @@ cdef extern from "neurocache.h" nogil:
     void nc_purge_set_revalidating(nc_slab *, uint32_t) noexcept
     uint32_t nc_purge_is_revalidating(nc_slab *) noexcept
     uint32_t nc_object_needs_revalidation(nc_slab *, nc_object) noexcept
-    nc_status nc_object_mark_revalidated(nc_slab *, nc_object) noexcept
     nc_status nc_purge_enforce(nc_slab *, const nc_purge_rules *) noexcept
     nc_status nc_purge_sweep(
         nc_slab *, const nc_purge_rules *, int32_t, nc_purge_report *) noexcept

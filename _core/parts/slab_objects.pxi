@@ -166,15 +166,6 @@ cdef class Object:
         self.describe()
         return nc_object_needs_revalidation(self.slab.pointer, self.object_handle) != 0
 
-    def mark_revalidated(self):
-        self.describe()
-        check_status(nc_object_mark_revalidated(self.slab.pointer, self.object_handle), "mark")
-
-    def set_prefetched(self):
-        """Mark the object as prefetched, so that its next hit counts as a prefetch hit."""
-        self.describe()
-        check_status(nc_object_set_prefetched(self.slab.pointer, self.object_handle), "mark")
-
     def set_retained(self, bint is_retained):
         """Set whether the object competes for space after it expires, or is evicted first."""
         self.describe()

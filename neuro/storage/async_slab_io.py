@@ -7,9 +7,7 @@ if it would wait for the disk or for readers of evicted objects.
 from __future__ import annotations
 
 import asyncio
-import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.errors import ObjectCorrupt
@@ -24,9 +22,6 @@ THREADS_MAX: Final = 8
 
 EARLY_BYTES: Final = 256 << 10
 """Writes within this start of a body do not queue behind downloads. Mirrored in slab/fill.zig."""
-
-BEHIND_S: Final = 2.0
-"""Write delay that indicates that the disk cannot keep up with the origins."""
 
 CHUNK_BYTES: Final = 1 << 20
 """Bytes copied per event loop iteration, which takes about 0.1 ms."""
@@ -44,14 +39,6 @@ class Transfers:
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="transfer")
         self._writers = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="writer")
-        self._writes: dict[object, float] = {}  # Start times, oldest first.
-
-    @property
-    def is_behind(self) -> bool:
-        """Whether disk writes are backed up, so that readers of a new fill would be slowed."""
-        return any(
-            time.monotonic() - began_s > BEHIND_S for began_s in islice(self._writes.values(), 1)
-        )
 
     async def begin(self, begin: Begin) -> Fill:
         """Allocate space and start a cache fill, on a worker thread if that would block."""
@@ -73,16 +60,6 @@ class Transfers:
         if rest := write_nowait(fill, data):
             await self._write(fill.filled + len(rest), lambda: fill.write(rest))
 
-    async def compact(self, fill: Fill) -> None:
-        """Move a fully written body whose length was unknown into right-sized slab slots.
-
-        Call this before `Fill.publish`, which would otherwise do it and block the event loop.
-        """
-        try:
-            fill.compact(may_wait=False)
-        except BlockingIOError:
-            await self._run(fill.compact)
-
     async def load(self, stored: Object, offset: int, length: int) -> None:
         """Load a byte range of a stored body into memory, so that reading it does not block."""
         if not is_resident(stored, offset, length):
@@ -96,14 +73,7 @@ class Transfers:
             return False
         return True
 
-    async def copy(
-        self,
-        source: Object,
-        offset: int,
-        length: int,
-        fill: Fill,
-        on_chunk: Callable[[], None] = lambda: None,
-    ) -> None:
+    async def copy(self, source: Object, offset: int, length: int, fill: Fill) -> None:
         """Append a range of a stored body to a fill, yielding to the event loop between chunks."""
         end = offset + length
         for start in range(offset, end, CHUNK_BYTES):
@@ -113,7 +83,6 @@ class Transfers:
             await self.load(source, at, stop - at)
             while at < stop:
                 at += await self._copy_run(source, at, stop, fill)
-            on_chunk()
 
     async def _copy_run(self, source: Object, at: int, stop: int, fill: Fill) -> int:
         before = fill.filled
@@ -129,11 +98,7 @@ class Transfers:
 
     async def _write(self, end: int, write: Callable[[], None]) -> None:
         threads = self._threads if end <= EARLY_BYTES else self._writers
-        self._writes[write] = time.monotonic()
-        try:
-            await asyncio.wrap_future(threads.submit(write))
-        finally:
-            del self._writes[write]
+        await asyncio.wrap_future(threads.submit(write))
 
     async def _run(self, call: Callable[[], None]) -> None:
         await asyncio.wrap_future(self._threads.submit(call))

@@ -9,6 +9,7 @@ import contextlib
 import itertools
 import os
 import signal
+import socket
 import time
 from typing import TYPE_CHECKING
 
@@ -113,6 +114,23 @@ def test_hits_and_misses_are_served_while_the_disk_is_frozen(
         assert not is_hit(node, invalidated)
         wait_until(lambda: is_hit(node, invalidated), "responses are stored again")
         assert all(is_hit(node, target) for target in STORED)
+
+
+@pytest.mark.slow
+def test_invalidation_completes_whether_or_not_its_client_waits_for_the_disk(
+    disk: Path, origin: RecordingOrigin
+) -> None:
+    target = "/plain/500/edited"
+    post = f"POST {target} HTTP/1.1\r\nHost: site.test\r\nContent-Length: 0\r\n\r\n".encode()
+    with serve(disk, origin) as node:
+        for _ in range(20):
+            assert (is_hit(node, target), is_hit(node, target)) == (False, True)
+            assert request(node.edge, "POST", target, b"", {"Host": "site.test"})[0] == 200
+        for _ in range(20):
+            wait_until(lambda: is_hit(node, target), "the response is stored")
+            with socket.create_connection((node.edge.host, node.edge.port)) as client:
+                client.sendall(post)
+                wait_until(lambda: not is_hit(node, target), "the response is invalidated")
 
 
 @pytest.mark.slow

@@ -179,9 +179,7 @@ def test_no_fill_starts_after_a_failed_disk_write(path: str) -> None:
     slab.close()
 
 
-async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
-    path: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_page_is_stored_while_all_writers_of_downloads_wait(path: str) -> None:
     store, disk = (
         ObjectStore.open(96 * MIB, path=path, memory_bytes=MEMORY_BYTES),
         threading.Event(),
@@ -194,11 +192,8 @@ async def test_a_page_is_stored_while_all_writers_of_downloads_wait(
     )
     writing = asyncio.create_task(store.transfers.write(video, bytes(MIB)))
     await store.transfers.write(page, bytes(30_000))
-    monkeypatch.setattr(async_slab_io, "BEHIND_S", 0)
-    was_behind = store.transfers.is_behind
     disk.set()
     await writing
-    assert (was_behind, store.transfers.is_behind) == (True, False)
     for fill in (video, page):
         fill.publish().release()
     store.close()

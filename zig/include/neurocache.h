@@ -296,8 +296,6 @@ nc_status nc_object_load(nc_slab *slab, nc_object object, uint64_t offset, uint6
  */
 nc_status nc_object_refresh(nc_slab *slab, nc_object object, uint32_t born, uint32_t expires,
                             uint32_t stale_while_revalidate_s, uint32_t stale_if_error_s);
-/* Set NC_OBJECT_PREFETCHED on a LIVE object after a refresh-ahead. */
-nc_status nc_object_set_prefetched(nc_slab *slab, nc_object object);
 /* Set whether a LIVE object competes for space for a day after it expires, instead of being
  * evicted first. */
 nc_status nc_object_set_retained(nc_slab *slab, nc_object object, uint32_t is_retained);
@@ -378,14 +376,13 @@ nc_status nc_slab_detach(nc_slab *slab, uint64_t bytes_max, nc_detach_report *ou
 uint32_t nc_slab_generation(nc_slab *slab);
 /*
  * Begin a new revalidation round, or end the current one. During a round, the engine does not serve
- * a site's object from before the round until nc_object_mark_revalidated was called for it. The
+ * a site's object from before the round until it has revalidated the object. The
  * cache file is not written. Calls must not be concurrent.
  */
 void nc_purge_set_revalidating(nc_slab *slab, uint32_t is_on);
 uint32_t nc_purge_is_revalidating(nc_slab *slab);
 /* Return 1 if the current round still applies to this pinned object. */
 uint32_t nc_object_needs_revalidation(nc_slab *slab, nc_object object);
-nc_status nc_object_mark_revalidated(nc_slab *slab, nc_object object);
 /*
  * Replace the active purge rules with a copy of `rules`, which may be empty. From now on the engine
  * does not find matching objects. nc_object_acquire finds them only after a soft purge, as stale

@@ -44,7 +44,7 @@ pub const BodyFilter = struct {
         self.* = .{};
     }
 
-    /// Set up the filter. This consumes nothing, so the fetch can still be handed over to Python.
+    /// Set up the filter. This consumes nothing, so it can be repeated if a fill cannot start.
     pub fn open(self: *BodyFilter, miss: *Miss, action: @FieldType(Transformed, "body")) error{OutOfMemory}!void {
         self.deinit();
         const fetch = miss.fetch.?;

@@ -350,24 +350,9 @@ export fn nc_object_refresh(slab: *Slab, handle: u64, born: u32, expires: u32, s
     return .ok;
 }
 
-export fn nc_object_set_prefetched(slab: *Slab, handle: u64) Status {
-    const object = pinned(slab, handle) orelse return .not_found;
-    if (object.state() != .live) return .wrong_state;
-    if (slab.arena.probe.isWritable()) object.setPrefetched();
-    return .ok;
-}
-
 export fn nc_object_needs_revalidation(slab: *Slab, handle: u64) u32 {
     if (!slab.revalidation.isActive()) return 0;
     return @intFromBool(slab.needsRevalidation(pinned(slab, handle) orelse return 0));
-}
-
-export fn nc_object_mark_revalidated(slab: *Slab, handle: u64) Status {
-    const object = pinned(slab, handle) orelse return .not_found;
-    slab.lock();
-    defer slab.unlock();
-    slab.markRevalidated(catalog.current(slab, object));
-    return .ok;
 }
 
 export fn nc_object_set_retained(slab: *Slab, handle: u64, is_retained: u32) Status {
