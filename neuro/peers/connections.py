@@ -119,7 +119,7 @@ class PeerPool(OriginPool):
         self,
         node: int,
         address: str,
-        exchanges: Upstreams,
+        upstreams: Upstreams,
         tls_files: Sequence[Path] | None,
         certificates: PeerCertificates,
     ) -> None:
@@ -130,10 +130,10 @@ class PeerPool(OriginPool):
             response_header_count_max=_HEADER_COUNT_MAX,
             timeouts=TIMEOUTS,
         )
-        super().__init__(settings, exchanges)
+        super().__init__(settings, upstreams)
         self.node, self.address = node, address
         self.origin_set = native.OriginSet(
-            exchanges.engine,
+            upstreams.engine,
             [(self.origin, OriginMember(settings))],
             breaker_failures=FAILURES_MAX,
             breaker_open_ms=OPEN_MS,
@@ -142,7 +142,7 @@ class PeerPool(OriginPool):
         self._tls_files = tls_files
         self._certificates = certificates
         self._stamp: object = None
-        exchanges.verifiers[self.origin.number] = self._verify
+        upstreams.verifiers[self.origin.number] = self._verify
 
     @property
     def title(self) -> str:
@@ -152,7 +152,7 @@ class PeerPool(OriginPool):
     def _verify(self, fetch: int, certificate: bytes) -> None:
         """Let a fetch use its new connection only if the certificate identifies the right node."""
         if self._certificates.check(certificate) == self.node:
-            self._exchanges.engine.command(fetch, FetchCommand.PROCEED, 1)
+            self._upstreams.engine.command(fetch, FetchCommand.PROCEED, 1)
         else:
             self._fail_setup(fetch, OSError(f"the certificate is not valid for node {self.node}"))
 

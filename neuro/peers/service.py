@@ -82,7 +82,7 @@ class PeerService:
         self,
         parts: PeerServiceParts,
         topology: Topology,
-        exchanges: Upstreams,
+        upstreams: Upstreams,
         *,
         queries: Queries,
         decisions: DecisionLog,
@@ -92,8 +92,8 @@ class PeerService:
         self._parts = parts
         self._control = parts.control
         self._topology = topology
-        self._exchanges = exchanges
-        self._engine = exchanges.engine
+        self._upstreams = upstreams
+        self._engine = upstreams.engine
         self._decisions = decisions
         self._list_origins = list_origins
         self._clock = clock
@@ -114,7 +114,7 @@ class PeerService:
         queries.register("directory", self._look_up_directory)
         queries.register("peer-response", self._record_response)
         queries.register("peer-failed", self._record_failure)
-        exchanges.verifiers[0] = self._verify_inbound
+        upstreams.verifiers[0] = self._verify_inbound
 
     def start(self) -> None:
         """Start sharing. The port opens as soon as the cluster has another member."""
@@ -227,7 +227,7 @@ class PeerService:
             if pool is not None:
                 pool.retire()
             tls_files = self._parts.tls_files
-            pool = PeerPool(node, address, self._exchanges, tls_files, self._certificates)
+            pool = PeerPool(node, address, self._upstreams, tls_files, self._certificates)
             self._pools[node] = pool
         return pool
 

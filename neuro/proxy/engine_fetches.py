@@ -73,32 +73,32 @@ class EngineFetches:
 
     def __init__(
         self,
-        exchanges: Upstreams,
+        upstreams: Upstreams,
         router: Router,
         *,
         decisions: DecisionLog,
         costs: OriginCosts,
     ) -> None:
-        self._exchanges = exchanges
-        self._engine = exchanges.engine
-        self.queries = Queries(exchanges.engine)
+        self._upstreams = upstreams
+        self._engine = upstreams.engine
+        self.queries = Queries(upstreams.engine)
         self.queries.register("invalidation-failed", _log_failed_invalidation)
         self.queries.register("digest-mismatch", _log_digest_mismatch)
         self.queries.register("slices-interrupted", _log_interrupted_slices)
-        self.background = BackgroundFetches(exchanges.engine)
+        self.background = BackgroundFetches(upstreams.engine)
         self._router = router
         self._decisions = decisions
         self._costs = costs
         self.on_response: Callable[[RequestEvent, int], None] | None = None
         router.register(self.queries)
-        self.queries.register("span", functools.partial(record_span, exchanges))
+        self.queries.register("span", functools.partial(record_span, upstreams))
         self.queries.register("fetch-failed", self._record_failure)
         self.queries.register("step-failed", self._log_failed_step)
 
     def count_served(self) -> int:
         """Return the number of client requests that were answered from an origin or a peer."""
         return sum(
-            pool.origin.stats()["client_responses"] for pool in self._exchanges.pools.values()
+            pool.origin.stats()["client_responses"] for pool in self._upstreams.pools.values()
         )
 
     def count_background(self) -> int:
@@ -133,7 +133,7 @@ class EngineFetches:
             if event.data:
                 _log.info("origin response interrupted", extra={"reason": event.data.decode()})
         else:
-            self._exchanges.handle_event(event)
+            self._upstreams.handle_event(event)
 
     def record_report(self, event: RequestEvent, payload: bytes) -> str:
         """Record a fetch of the engine, and return its reason code for the access log."""
@@ -149,7 +149,7 @@ class EngineFetches:
 
     def _record_fetch(self, site: Site, event: RequestEvent, report: Report) -> None:
         key, status, is_stored = event.key, report.origin_status, bool(report.is_stored)
-        pool, latency_ms = self._exchanges.pools[report.origin], report.first_byte_us // 1_000
+        pool, latency_ms = self._upstreams.pools[report.origin], report.first_byte_us // 1_000
         action = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
         action = action if is_stored else "NOT-STORED"
         site.decisions.record(key, action, report.storage_reason, status, pool.settings.url)

@@ -19,7 +19,7 @@ _SERVER_ERROR: Final = 500
 _NS_PER_US: Final = 1_000
 
 
-def record_span(exchanges: Upstreams, query: Query) -> None:
+def record_span(upstreams: Upstreams, query: Query) -> None:
     """Export a finished span from zig/src/fetch/tracing.zig."""
     if (recorder := get_recorder()) is None:
         return
@@ -34,7 +34,7 @@ def record_span(exchanges: Upstreams, query: Query) -> None:
     elif kind == "store":
         span.end({"neurocache.is_stored": bool(number)}, at_ns=at_ns)
     else:
-        span.name, span.is_client = exchanges.pools[number].title, True
+        span.name, span.is_client = upstreams.pools[number].title, True
         if status:
             span.attributes["http.response.status_code"] = status
         path = request.target.partition(b"?")[0].decode("latin-1")

@@ -119,7 +119,7 @@ class EdgeService:
         self.decisions = DecisionLog(clock)
         self.purge_history = PurgeHistory(self._engine)
         self._collapser = CacheLocks(self._engine)
-        self._exchanges = Upstreams(self._engine)
+        self._upstreams = Upstreams(self._engine)
         self.overload = AdmissionRegistry(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, OriginSet] = {}
@@ -136,12 +136,12 @@ class EdgeService:
             purge_method=self._purge_method,
         )
         self._engine_fetches = EngineFetches(
-            self._exchanges, self._handler, decisions=self.decisions, costs=self.costs
+            self._upstreams, self._handler, decisions=self.decisions, costs=self.costs
         )
         self._images = ImageQueries(self._engine, self._engine_fetches.queries)
         self._slot_queries = SlotQueries(
             self._engine_fetches.queries,
-            lambda origin: self._exchanges.pools[origin].slots,
+            lambda origin: self._upstreams.pools[origin].slots,
             lambda authority: (
                 self.overload.get_classifier(site.rules)
                 if (site := self.sites.find(authority))
@@ -209,7 +209,7 @@ class EdgeService:
         self.peers = PeerService(
             parts,
             self.topology,
-            self._exchanges,
+            self._upstreams,
             queries=self._engine_fetches.queries,
             decisions=self.decisions,
             list_origins=self._origins.values,
@@ -281,12 +281,12 @@ class EdgeService:
 
     async def probe_origin(self, settings: OriginSettings) -> str:
         """Connect to an origin as a fetch would. Return the error, or an empty string."""
-        pool = OriginPool(settings, self._exchanges)
+        pool = OriginPool(settings, self._upstreams)
         try:
             return await pool.probe()
         finally:
             pool.close()
-            del self._exchanges.pools[pool.origin.number]
+            del self._upstreams.pools[pool.origin.number]
 
     async def drain(self, deadline_s: float) -> bool:
         """Stop accepting connections, and wait up to `deadline_s` for the open ones to end.
@@ -513,11 +513,11 @@ class EdgeService:
                 if member.origin not in self._pools:
                     admission = self.overload.get_controller(member.origin.url)
                     self._pools[member.origin] = OriginPool(
-                        member.origin, self._exchanges, admission
+                        member.origin, self._upstreams, admission
                     )
             pools = [self._pools[member.origin] for member in origin_settings.members]
             origins = self._origins[origin_settings] = OriginSet(
-                origin_settings, pools, self._exchanges, clock=self._clock
+                origin_settings, pools, self._upstreams, clock=self._clock
             )
             origins.start_probes(self._background.spawn)
             if self.peers is not None:

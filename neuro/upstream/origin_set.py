@@ -63,7 +63,7 @@ class OriginSet:
         self,
         settings: OriginsSettings,
         pools: Sequence[OriginPool],
-        exchanges: Upstreams,
+        upstreams: Upstreams,
         *,
         clock: Clock,
     ) -> None:
@@ -73,10 +73,10 @@ class OriginSet:
             for member, pool in zip(settings.members, pools, strict=True)
         ]
         self._clock = clock
-        self._exchanges = exchanges
+        self._upstreams = upstreams
         statuses = settings.retry.statuses or ()
         self.native = native.OriginSet(
-            exchanges.engine,
+            upstreams.engine,
             [(member.pool.origin, member.settings) for member in self.members],
             method=Balance[settings.balance.method.upper().replace("-", "_")],
             retries_max=settings.retries_max,
@@ -85,7 +85,7 @@ class OriginSet:
             breaker_open_ms=settings.breaker.open_ms,
             failure_statuses={each for low, high in statuses for each in range(low, high + 1)},
         )
-        exchanges.retry_listeners[self.native.number] = self._record_engine_retries
+        upstreams.retry_listeners[self.native.number] = self._record_engine_retries
         self._failures = FailureLog(clock)
         self._probing: list[asyncio.Task[None]] = []
 
@@ -125,7 +125,7 @@ class OriginSet:
         """Stop the health checks and failure reports of a set that is no longer used."""
         while self._probing:
             self._probing.pop().cancel()
-        self._exchanges.retry_listeners.pop(self.native.number, None)
+        self._upstreams.retry_listeners.pop(self.native.number, None)
 
     def states(self) -> list[tuple[str, str, int]]:
         """Return each origin's URL, state (`up`, `down`, `open` or `half-open`) and weight."""

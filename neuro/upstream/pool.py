@@ -89,23 +89,23 @@ class OriginPool:
     def __init__(
         self,
         settings: OriginSettings,
-        exchanges: Upstreams,
+        upstreams: Upstreams,
         controller: AdmissionControl | None = None,
     ) -> None:
         self.settings, self.controller = settings, controller
         self.stats = UpstreamStats()
         self.setup_error: Exception = OSError()  # Why `_fail_setup` last failed a fetch.
-        self._exchanges = exchanges
+        self._upstreams = upstreams
         self._resolver: Resolver | None = None
         if settings.socket_path is None and not is_ip_address(settings.host):
             name = (settings.host, settings.port)
-            self._resolver = exchanges.resolvers.setdefault(name, Resolver(*name))
+            self._resolver = upstreams.resolvers.setdefault(name, Resolver(*name))
         self._resolving: asyncio.Task[None] | None = None
         self._unresolved: list[int] = []  # The fetches that wait for that task.
         self._is_secured = self._is_closed = False
         timeouts = settings.timeouts
         self.origin = native.Origin(
-            exchanges.engine,
+            upstreams.engine,
             connections_max=settings.connections_max,
             idle_max=settings.idle_connections_max,
             retries_max=settings.retries_max,
@@ -126,8 +126,8 @@ class OriginPool:
         if self._resolver is None and not settings.is_tls:
             with contextlib.suppress(OSError):
                 self.origin.publish(self._pack_fixed_address(), None)
-        exchanges.pools[self.origin.number] = self
-        exchanges.bucket_credentials.add(self.origin, settings)
+        upstreams.pools[self.origin.number] = self
+        upstreams.bucket_credentials.add(self.origin, settings)
         self.slots = ConnectionSlots(self.origin, settings, controller)
 
     async def open(
@@ -141,7 +141,7 @@ class OriginPool:
         self.stats.requests += 1
         try:
             async with self.slots.hold(SlotHolder("", is_upload=False)):
-                response = self._exchanges.send(self, serialize_request(method, target, headers))
+                response = self._upstreams.send(self, serialize_request(method, target, headers))
                 await response.wait_for_headers()
         except UpstreamError as error:
             self.stats.count_error(error.code)
@@ -172,7 +172,7 @@ class OriginPool:
     async def probe(self) -> str:
         """Open and close one connection, including TLS. Return the error, or an empty string."""
         try:
-            await self._exchanges.send(self, b"").read()
+            await self._upstreams.send(self, b"").read()
         except UpstreamError as error:
             return error.message
         return ""
@@ -190,7 +190,7 @@ class OriginPool:
         """
         self._is_closed, self._is_secured = True, False
         self.origin.close()
-        self._exchanges.bucket_credentials.remove(self.origin)
+        self._upstreams.bucket_credentials.remove(self.origin)
 
     # ---------------------------------------------------- connection setup
 
@@ -212,11 +212,11 @@ class OriginPool:
             if isinstance(error, Exception):
                 self._fail_setup(fetch, error)
             else:
-                self._exchanges.engine.command(fetch, FetchCommand.PROCEED)
+                self._upstreams.engine.command(fetch, FetchCommand.PROCEED)
 
     def _fail_setup(self, fetch: int, error: Exception) -> None:
         self.setup_error, is_timeout = error, isinstance(error, TimeoutError)
-        self._exchanges.engine.command(fetch, FetchCommand.CONNECT_FAILED, is_timeout)
+        self._upstreams.engine.command(fetch, FetchCommand.CONNECT_FAILED, is_timeout)
 
     def _pack_fixed_address(self) -> bytes:
         path = self.settings.socket_path

@@ -13,7 +13,6 @@ class UpstreamStats:
     requests: int = 0
     probes: int = 0
     probe_failures: int = 0
-    taken_from_clients: int = 0  # Connections preempted from slow clients.
     errors: dict[str, int] = field(default_factory=dict)  # By error code (neuro.errors).
 
     def count_error(self, code: str, count: int = 1) -> None:
@@ -26,5 +25,4 @@ class UpstreamStats:
         """
         stats = engine_stats | asdict(self)
         stats["requests"] += engine_stats["miss_requests"]
-        stats["taken_from_clients"] += engine_stats["taken_from_clients"]
         return stats

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
+from typing import Any
 
 from neuro.engine.settings import UpstreamTimeouts
 from tests.nodes.edge import Edge, Origin, OriginRequest
@@ -42,3 +43,22 @@ async def test_an_event_stream_may_be_silent_for_longer_than_a_page(
         event.set()
         assert (await client.reader.readuntil(b"0\r\n\r\n")).count(b"data: 1") == 2
         client.close()
+
+
+async def test_client_with_all_stream_slots_loses_its_newest(start_edge: Any, origin: Any) -> None:
+    @origin.on(b"/events")
+    async def stream(request: Any) -> None:
+        await request.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n")
+        await request.reader.read()
+
+    async with start_edge(origin.url, connections_max=2) as edge, asyncio.timeout(30):
+        clients = [await edge.connect(local_addr=(f"127.0.0.{host}", 0)) for host in (2, 2, 2, 3)]
+        replies = []
+        for client in clients:
+            client.send(b"GET", b"/events")
+            replies.append(await client.read_head())
+        assert [reply.status for reply in replies] == [200, 200, 503, 200]
+        await clients[1].read_body(replies[1])
+        assert not replies[1].is_whole
+        for client in clients:
+            client.close()

@@ -306,15 +306,13 @@ async def test_client_that_leaves_an_upload_ends_the_forwarded_one(edge: Any, or
 async def test_handler_that_fails_responses_500_and_the_node_lives_on(
     edge: Any, origin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from neuro.proxy.cache_storage import CacheStorage
-
-    def explode(*_args: object) -> None:
+    def explode(*_args: object, **_options: object) -> None:
         raise ZeroDivisionError
 
     origin.gives(b"/ok", b"fine")
     with monkeypatch.context() as patch:
-        patch.setattr(CacheStorage, "find", explode)
-        assert (await edge.get(b"/ok", b"Range: bytes=0-1")).status == 500
+        patch.setattr("neuro.objects.api.ObjectApi.handle", explode)
+        assert (await edge.get(b"/cache/key")).status == 500
     assert (await edge.get(b"/ok")).body == b"fine"
     assert edge.service.stats()["handler_failures"] == 1
 

@@ -237,20 +237,6 @@ async def test_clients_take_turns_and_one_that_left_is_passed_over() -> None:
     assert (shares.waiting_count, take_all(shares, modest)) == (0, 1)
 
 
-async def test_cancelled_request_gets_no_connection() -> None:
-    shares = FairQueue(1)
-    first = SlotHolder("192.0.2.1", is_upload=False)
-    assert shares.try_acquire(first)
-    left = SlotHolder("192.0.2.1", is_upload=False, is_left=lambda: True)
-    present = SlotHolder("192.0.2.1", is_upload=False, is_left=lambda: False)
-    pending = [asyncio.create_task(shares.wait(party, 30)) for party in (left, present)]
-    await asyncio.sleep(0)
-    assert shares.fail_abandoned(ValueError()) == 1
-    shares.release(first)
-    results = await asyncio.gather(*pending, return_exceptions=True)
-    assert [type(result) for result in results] == [ValueError, type(None)]
-
-
 async def test_an_origin_is_not_blamed_while_the_node_itself_is_busy(origin: Any) -> None:
     origin.says(OK)
     pool = make_pool(origin, timeouts=replace(CALM, connect_ms=100))

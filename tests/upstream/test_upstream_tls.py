@@ -19,7 +19,7 @@ from neuro.errors import UpstreamClosed, UpstreamConnectError
 from neuro.peers.connections import PeerCertificates, PeerPool
 from neuro.upstream.pool import OriginPool
 from tests.upstream.proxy_fixtures import StartProxy, fetch_error, origin_stats
-from tests.upstream.upstream_fixtures import get_exchanges, open_pool, read_counts
+from tests.upstream.upstream_fixtures import get_upstreams, open_pool, read_counts
 from tests.waiting import wait_for
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ async def test_nothing_is_sent_to_a_peer_with_the_certificate_of_another_node(
         PeerPool(
             node,
             f"127.0.0.1:{port}",
-            get_exchanges(),
+            get_upstreams(),
             files,
             PeerCertificates(identify, lambda _: None),
         )

@@ -27,15 +27,15 @@ def run_engine() -> Iterator[None]:
     """Run an engine without clients that serves this event loop's origin pools."""
     slab, loop = native.Slab(16 << 20, object_bytes_max=1 << 20), asyncio.get_running_loop()
     engine = native.Engine(slab, listen_settings(port=0))
-    exchanges = Upstreams(engine)
+    upstreams = Upstreams(engine)
 
     def handle_events() -> None:
         for event in engine.poll(256):
-            exchanges.handle_event(event)  # type: ignore[arg-type]
+            upstreams.handle_event(event)  # type: ignore[arg-type]
 
     loop.add_reader(engine.event_fd, handle_events)
     engine.start()
-    _running.append(exchanges)
+    _running.append(upstreams)
     try:
         yield
     finally:
@@ -46,7 +46,7 @@ def run_engine() -> Iterator[None]:
         slab.close()
 
 
-def get_exchanges() -> Upstreams:
+def get_upstreams() -> Upstreams:
     return _running[-1]
 
 

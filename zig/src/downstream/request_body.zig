@@ -1,4 +1,4 @@
-//! Streams request bodies to Python under credit-based flow control.
+//! Streams request bodies to a miss (fetch/upload.zig) or to Python, under credit-based flow control.
 //!
 //! Body framing is decoded in http/body_decoder.zig. A response does not end its request: an origin may
 //! respond while it is still reading, so both directions run concurrently, each with its own
@@ -28,7 +28,7 @@ pub fn receiveLimit(exchange: *const Exchange, space: usize) usize {
     return @intCast(@min(space, exchange.credit +| 64));
 }
 
-/// Convert buffered input into BODY events, up to the credit that Python has granted.
+/// Convert buffered input into BODY events, up to the credit that their reader has granted.
 pub fn deliver(worker: *Worker, exchange: *Exchange) void {
     while (exchange.request != 0 and exchange.upload != .delivered) {
         // Always deliver a bare end of body, because nothing would trigger a retry.

@@ -1,6 +1,6 @@
 //! Receive path for HTTP/2 and HTTP/3 streams: opens them, dispatches requests and buffers bodies.
 //!
-//! Flow control toward Python is in request_body.zig.
+//! Flow control toward the reader of a body is in request_body.zig.
 //!
 //! Some clients send the end of every stream in a separate frame. A GET would then appear to have a
 //! body, miss the cache and reach the origin chunked. So a GET or HEAD without Content-Length is

@@ -44,13 +44,16 @@ pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Handover!void {
 pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Handover!void {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
+    // Forwarding an interim response may have closed the client.
+    if (!miss.hasClient()) return miss.finish();
+    const connection = fetch.connection orelse return failure.respond(miss, scratch, .of(fetch));
     const settings = miss.snapshot.settings;
     const lines = try (try headers.extend(scratch, &upgrade_headers)).serialize(scratch);
     const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch return rejectTunnel(miss, scratch);
     types.bump(&loop.stats.tunnels_dropped, @intFromBool(has_revoked));
     types.bump(&loop.stats.tunnels_joined, 1);
     report.recordResponse(miss, &.{ .kind = .respond, .request = miss.request_id, .response = std.mem.zeroInit(types.Response, .{ .status = 101, .outcome = types.Outcome.bypass }) }, miss.reason);
-    const origin = try fetch.connection.?.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
+    const origin = try connection.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
     commands.beginTunnel(miss.context.worker, miss.exchange.?, .{ .origin = origin, .headers = lines, .early_bytes = fetch.reading.body.items, .idle_ms = settings.tunnel_idle_ms });
     miss.endFetch();
     miss.stage = .tunneling;
