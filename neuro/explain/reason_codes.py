@@ -146,12 +146,6 @@ _FORWARD: Final = (
         "the request has a precondition that only the origin can evaluate",
     ),
     Rule(
-        "range-unusable",
-        "RFC 9110 section 15.3.7.3",
-        "the origin's 206 cannot be combined with the cached range, so the complete object is "
-        "requested",
-    ),
-    Rule(
         "rule", "site.bypass", "a bypass rule, or a rule with `cache = false`, matches the request"
     ),
     Rule("upgrade", "RFC 9110 section 7.8", "the request is a WebSocket upgrade"),
@@ -195,11 +189,6 @@ _FAILURE: Final = (
     ),
 )
 _RESPONSE: Final = (
-    Rule(
-        "range-unrequested",
-        "RFC 9110 section 15.3.7",
-        "the origin sent a 206 although no range was requested",
-    ),
     Rule(
         "range-malformed",
         "RFC 9110 section 14.4",

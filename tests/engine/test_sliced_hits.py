@@ -57,8 +57,8 @@ def begin_unread(driver: EngineDriver, path: str = "/a") -> tuple[Http2Client, i
 
 def test_pipelined_ranges_around_every_slice_boundary(driver: EngineDriver) -> None:
     body, client = put_sliced(driver, 3 * SLICE + 5), driver.client()
-    places = [0, *(n * SLICE + step for n in (1, 2, 3) for step in (-1, 0, 1)), len(body) - 1]
-    ranges = [(first, last) for first in places for last in places if first <= last]
+    offsets = [0, *(n * SLICE + step for n in (1, 2, 3) for step in (-1, 0, 1)), len(body) - 1]
+    ranges = [(first, last) for first in offsets for last in offsets if first <= last]
     for first, last in ranges:
         client.get("/a", f"Range: bytes={first}-{last}")
     for first, last in ranges:

@@ -151,9 +151,8 @@ async def test_range_on_a_miss_is_forwarded_and_does_not_pull_the_whole(
 
     part = await edge.get(b"/range", b"Range: bytes=2-3")
     assert (part.status, part.body) == (206, b"cd")
-    part = await edge.get(b"/range", b"Range: bytes=3-3")
-    assert (part.status, part.body, origin.counts[b"/range"]) == (206, b"d", 1)
-    # Without a validator the partial response cannot be combined, so the full body is fetched.
+    # Slicing is disabled, so the partial response is not stored.
+    assert edge.slab.stats()["objects_live"] == 0
     assert (await edge.get(b"/range")).body == b"abcdef"
     part = await edge.get(b"/range", b"Range: bytes=1-2")
     assert (part.status, part.body, part.get(b"content-range")) == (206, b"bc", b"bytes 1-2/6")

@@ -18,6 +18,7 @@ const background = @import("../background.zig");
 const client_response = @import("../client_response.zig");
 const failure = @import("../failure.zig");
 const origin_request = @import("../origin_request.zig");
+const origin_response = @import("../origin_response.zig");
 const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const file_of = @import("file.zig");
@@ -167,6 +168,7 @@ pub fn interpret(miss: *Miss, scratch: *Scratch, response: *Transformed) Handove
     const is_sliceable = self.is_allowed and (version.is_strong or (settings.combines_without_validator and !is_complete));
     if (is_sliceable and !(is_complete and content.total_bytes <= settings.slice_bytes)) {
         self.layout = try chooseLayout(miss, scratch, content, version);
+        try adoptOriginsRange(miss, scratch, content);
         // Waiting requests must find the first slice locked as soon as they find the manifest.
         self.setLock(.of(miss.loop().shared, self.layout.?.nonce, content.span.offset / self.layout.?.slice_bytes));
     } else if (!is_complete or content.total_bytes > settings.policy.object_bytes_max) return;
@@ -189,6 +191,19 @@ fn findContent(miss: *const Miss, response: *const Transformed) ?Content {
         if (scan.equalsIgnoringCase(unit, "bytes")) return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
     }
     return null;
+}
+
+/// If the origin has returned other bytes for the client's own range, the client gets those, as it
+/// would without a cache. A 206 describes itself (RFC 9110 section 15.3.7).
+fn adoptOriginsRange(miss: *Miss, scratch: *Scratch, content: Content) Scratch.Error!void {
+    const headers = &miss.request.message.headers;
+    const own = headers.single("range") orelse return;
+    if (!std.mem.eql(u8, own, miss.slices.range orelse return)) return;
+    var spans: [range.ranges_max]range.Span = undefined;
+    const span = content.span;
+    if (range.select(own, content.total_bytes, &spans) != .spans or (span.offset <= spans[0].offset and spans[0].offset < span.end())) return;
+    headers.* = try headers.replace(scratch, .{ .name = "Range", .value = try scratch.print("bytes={d}-{d}", .{ span.offset, span.end() - 1 }) });
+    try origin_request.keepRequest(miss);
 }
 
 fn isRangeIgnored(miss: *const Miss) bool {
@@ -321,11 +336,20 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     origin_request.keepRequest(miss) catch transfer.abort("out-of-memory");
 }
 
+/// Drop a file, and treat the response to a request for its slices as that of an ordinary miss.
+pub fn replace(miss: *Miss, scratch: *Scratch, file: File) Handover!void {
+    retire(miss, file, .changed);
+    miss.slices.reset();
+    miss.forward, miss.reason = .{ .partial, "partial" };
+    try origin_response.storeOrPass(miss, scratch);
+}
+
 /// Start a request over, because the version that it was about to send is gone.
 pub fn restart(miss: *Miss) void {
     miss.slices.restart_count += 1;
     miss.slices.reset();
     miss.endFetch();
+    miss.stopUsingCache();
     miss.attempts = null;
     miss.stage = .preparing;
     miss.setTimer(0);

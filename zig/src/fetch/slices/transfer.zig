@@ -76,6 +76,9 @@ pub const Transfer = struct {
 
     /// The response head, until the origin has confirmed that it still has the version.
     head: ?*Command,
+    /// Whether a 200 from the origin replaces the file, and goes to the client. Without a strong
+    /// validator, repeating the request could not find the old version.
+    accepts_replacement: bool = false,
     /// The gap whose response confirms that.
     first_gap: ?Gap = null,
     /// What has not been queued for the client yet.
@@ -121,9 +124,16 @@ pub const Transfer = struct {
         self.tags = try miss.keepAll(meta.tags);
         self.version = .of(try .parse(scratch, manifest.headers()), self.file.layout.total_bytes, miss.loop().wall_s);
         self.version.validator = try miss.keep(self.version.validator);
+        const is_impersonal = !miss.request.message.isPersonal() and miss.request.unkeyed.len == 0;
+        self.accepts_replacement = !self.version.is_strong and is_impersonal and !miss.request.message.headers.has("range");
+        if (self.accepts_replacement) {
+            // Invalidations must notice a fetch that may store the URL.
+            miss.loop().shared.cache_locks.beginFetch(miss.lock_key);
+            miss.uses_cache = true;
+        }
         // Slices serve all clients, so nothing that is specific to this one may affect them.
         miss.request.message.headers = try origin_request.withStoredCoding(scratch, miss.request.message.headers, &meta);
-        miss.request = try request_rules.anonymize(scratch, miss.request, meta.vary_names);
+        if (!self.accepts_replacement) miss.request = try request_rules.anonymize(scratch, miss.request, meta.vary_names);
         try origin_request.keepRequest(miss);
         // The open fetch has a body if the manifest was made from it.
         if (std.meta.eql(miss.slices.layout, self.file.layout)) {
@@ -206,7 +216,7 @@ pub const Transfer = struct {
     }
 
     /// Whether the client can take more. If its queue is full, a WRITABLE event follows.
-    fn hasRoom(self: *const Transfer) bool {
+    fn isWritable(self: *const Transfer) bool {
         if (self.head != null or !self.isReading() or self.isBurstUsed()) return false;
         const source = &self.miss.exchange.?.source;
         return @min(source.unsent, source.since_writable) <= types.write_low_bytes;
@@ -219,7 +229,7 @@ pub const Transfer = struct {
     /// Queue what is cached, as far as the client takes it. Returns whether anything was queued.
     pub fn send(self: *Transfer) error{OutOfMemory}!bool {
         var has_sent = self.sendHead();
-        while (self.hasRoom()) : (has_sent = true) {
+        while (self.isWritable()) : (has_sent = true) {
             const part = &self.parts[0];
             if (part.framing.len > 0) {
                 const command = try self.miss.command(.write, part.framing);
@@ -342,8 +352,8 @@ pub const Transfer = struct {
         const span = self.parts[0].span;
         if (span.length == 0) return null;
         const current = self.file.numberAt(span.offset);
-        if (self.hasRoom()) if (self.gapAt(current, span)) |gap| {
-            // If the slice has been evicted since it was found, the cache has no room for the read-ahead.
+        if (self.isWritable()) if (self.gapAt(current, span)) |gap| {
+            // If the slice has been evicted since it was found, the cache has no space for the read-ahead.
             if (current < self.checked_number) self.read_ahead_bytes = 0;
             self.checked_number = current;
             return gap;
@@ -367,7 +377,7 @@ pub const Transfer = struct {
     fn isStalledAt(self: *const Transfer, position: u64) bool {
         if (!self.isReading()) return false;
         const is_next = self.file.numberAt(position) == self.file.numberAt(self.parts[0].span.offset);
-        return if (self.head) |head| is_next or head.response.status == 200 else is_next and self.hasRoom();
+        return if (self.head) |head| is_next or head.response.status == 200 else is_next and self.isWritable();
     }
 
     // ------------------------------------------------------------ the origin's side
@@ -496,6 +506,7 @@ pub const Transfer = struct {
         const miss = self.miss;
         const request = &self.request.?;
         const head = &miss.fetch.?.reading.head;
+        if (head.status == 200 and self.accepts_replacement and self.head != null) return slices.replace(miss, scratch, self.file);
         const result = request.check(self.file, self.version, head.status, headers, head.content_length);
         report.endAttempt(miss);
         miss.stage = .slicing;
