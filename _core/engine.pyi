@@ -70,7 +70,7 @@ class ClosedEvent:
 
 @final
 class FetchEvent:
-    """An origin fetch or fast-path event; see NC_FETCH_EVENT_* in neurocache.h."""
+    """An event of an origin fetch; see NC_FETCH_EVENT_* in neurocache.h."""
 
     kind: int
     fetch: int

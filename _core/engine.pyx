@@ -448,7 +448,7 @@ cdef class Engine:
             "hits_native": stats.hits_native,
             "hits_not_modified": stats.hits_not_modified,
             "hits_partial": stats.hits_partial,
-            "handed_over": stats.slow_path,
+            "slow_path": stats.slow_path,
             "shed": stats.shed,
             "bytes_received": stats.bytes_received,
             "bytes_sent": stats.bytes_sent,

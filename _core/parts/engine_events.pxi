@@ -85,7 +85,7 @@ cdef class ClosedEvent:
 
 
 cdef class FetchEvent:
-    """An origin fetch or fast-path event; see NC_FETCH_EVENT_* in neurocache.h."""
+    """An event of an origin fetch; see NC_FETCH_EVENT_* in neurocache.h."""
 
     cdef readonly int kind
     cdef readonly uint64_t fetch

@@ -104,6 +104,11 @@ class Deployment:
             latency_ms = 1_000 * (time.perf_counter() - started_s)
         return Response(response.status, body, response.getheader("Cache-Status", ""), latency_ms)
 
+    def close(self) -> None:
+        """Close the client connections."""
+        for connection in self.connections.values():
+            connection.close()
+
     def count_origin_requests(self, prefix: str) -> int:
         """Return how many requests for paths with this prefix the origin has received."""
         paths = (self.directory / "origin" / "requests").read_text().splitlines()
@@ -149,6 +154,6 @@ def deploy(
             with network.enter(host):
                 server.start()
         deployment = Deployment(network, directory)
-        stack.callback(lambda: [each.close() for each in deployment.connections.values()])
+        stack.callback(deployment.close)
         deployment.wait_for_states("up", "up", "up")
         yield deployment

@@ -109,8 +109,8 @@ class EdgeConfig:
     )
     threads: int = option(
         INTEGER,
-        "Number of edge engine threads. They serve cache hits and fast-path misses",
-        reason="one CPU is left for the Python thread, which handles the slow path",
+        "Number of edge engine threads. They serve cache hits and misses",
+        reason="one CPU is left for the Python thread",
         default_text="number of CPUs minus 1, from 1 to 16",
         flag="--threads",
         minimum=1,

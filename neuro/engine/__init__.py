@@ -1,5 +1,4 @@
 """Bridge between the native edge engine (Zig) and the Python event loop.
 
-The engine passes slow-path requests to Python as events. Each request runs as one asyncio task,
-which sends its response back through the engine.
+It has the engine's settings, the encoding of its messages, its queries and its access records.
 """

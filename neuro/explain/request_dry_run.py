@@ -129,7 +129,7 @@ class Explainer:
         info.key = access.key
         has_password = any(row.action[0] == "password" for row in access.find("access"))
         headers = query.headers.without(b"authorization") if has_password else query.headers
-        request = site.request_origin(info, headers)
+        request = site.to_cache_request(info, headers)
         found, plan = self._look_up(site, request, now_s)
         is_miss = access.bypasses_cache or not plan.action.serves
         if is_miss and any(row.is_for_misses for row in access.find()):

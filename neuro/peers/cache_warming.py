@@ -12,7 +12,7 @@ import logging
 import random
 import struct
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.cache import Outcome
 from neuro.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
+    from neuro.engine.background_fetches import FetchResult
     from neuro.peers.service import PeerService
-    from neuro.prefetch.fetcher import PrefetchFetcher
 
 KEYS_MAX: Final = 8_192
 KEY_BYTES_MAX: Final = 1_024
@@ -108,8 +108,15 @@ def choose_keys(keys: Iterable[bytes], metadata: Metadata, budget_bytes: int) ->
             yield primary
 
 
+class PeerCopier(Protocol):
+    """The background fetches that cache warming needs."""
+
+    def copy_from_peer(self, key: bytes) -> asyncio.Future[FetchResult] | None:
+        """Start copying an object from a peer's cache. Returns None if that is not allowed."""
+
+
 async def warm_up(
-    peers: PeerService, fetcher: PrefetchFetcher, metadata: Metadata, budget_bytes: int
+    peers: PeerService, fetcher: PeerCopier, metadata: Metadata, budget_bytes: int
 ) -> None:
     """Copy up to `budget_bytes` of popular objects from peers. Cancel it to limit the time."""
     await _wait_until_none(lambda: not peers.list_peers())

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.config import Config
     from neuro.engine.access_log_feed import AccessFeed
+    from neuro.peers.cache_warming import PeerCopier
     from neuro.peers.service import PeerService
-    from neuro.prefetch.fetcher import PrefetchFetcher
     from neuro.storage import ObjectStore
 
 POLL_S: Final = 0.05
@@ -34,7 +34,7 @@ class WarmupEdge(Protocol):
     @property
     def access(self) -> AccessFeed: ...
 
-    def make_background_fetcher(self, excluded: tuple[str, ...]) -> PrefetchFetcher: ...
+    def make_background_fetcher(self, excluded: tuple[str, ...]) -> PeerCopier: ...
 
 
 class WarmupGate:

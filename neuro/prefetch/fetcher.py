@@ -18,7 +18,8 @@ from neuro.http.caching.vary import AS_BROWSERS, ENCODING
 from neuro.http.headers import Headers
 from neuro.http.proxying.request_header_classification import identifies_client
 from neuro.native import remove_dot_segments
-from neuro.rules.rule_table import COOKIE_HEADER_PREFIX, DEVICE_HEADER, Tag
+from neuro.rules.compiler import Tag
+from neuro.rules.rule_table import COOKIE_HEADER_PREFIX, DEVICE_HEADER
 
 if TYPE_CHECKING:
     from asyncio import Future
@@ -94,7 +95,7 @@ class PrefetchFetcher:
         site = self._find_site(request)
         if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
             return False
-        return self._would_fetch(site, site.request_origin(request, _BROWSER_HEADERS))
+        return self._would_fetch(site, site.to_cache_request(request, _BROWSER_HEADERS))
 
     def can_serve_stale_after_expiry(self, key: bytes) -> bool:
         """Whether an object could be served stale for one more TTL after it expires.

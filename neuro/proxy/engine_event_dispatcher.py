@@ -1,7 +1,7 @@
 """Dispatch of the engine's events to the event loop, with one asyncio task per request.
 
 The dispatcher reads the engine's event descriptor, tracks the requests in flight and starts them in
-fair order. Cache hits never reach it. If Python is overloaded, the engine sheds slow-path requests
+fair order. Cache hits never reach it. If Python is overloaded, the engine sheds such requests
 and keeps serving hits.
 """
 
@@ -41,7 +41,7 @@ _Waiting = OrderedDict[int, "ClientExchange"]
 
 
 class Dispatcher:
-    """Dispatcher that runs `handler` in a task for each slow-path request of one engine."""
+    """Dispatcher that runs `handler` in a task for each request that the engine passes on."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Dispatcher:
 
     @property
     def in_flight(self) -> int:
-        """The number of slow-path requests that have not finished."""
+        """The number of requests that have not finished."""
         return len(self._exchanges)
 
     def count_failures(self) -> int:

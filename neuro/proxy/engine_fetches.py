@@ -93,7 +93,7 @@ class EngineFetches:
         router.register(self.queries)
         self.queries.register("span", functools.partial(record_span, upstreams))
         self.queries.register("fetch-failed", self._record_failure)
-        self.queries.register("step-failed", self._log_failed_step)
+        self.queries.register("step-failed", _log_failed_step)
 
     def count_served(self) -> int:
         """Return the number of client requests that were answered from an origin or a peer."""
@@ -189,16 +189,10 @@ class EngineFetches:
                     origins.record_busy(index, weight)
                 return
 
-    def _log_failed_step(self, query: Query) -> None:
-        method, target = query.request.method, query.request.target
-        if query.payload == b"OutOfMemory":
-            _log.info("headers too large to process", extra={"method": method, "target": target})
-        else:
-            self.queries.failures += 1
-            reason = query.payload.decode("ascii")
-            _log.error(
-                "request failed", extra={"method": method, "target": target, "reason": reason}
-            )
+
+def _log_failed_step(query: Query) -> None:
+    method, target = query.request.method, query.request.target
+    _log.info("headers too large to process", extra={"method": method, "target": target})
 
 
 def _log_failed_invalidation(query: Query) -> None:

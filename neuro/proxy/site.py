@@ -30,7 +30,7 @@ class Site:
     """This node's name in Via and CDN-Loop."""
     trusts_forwarded_host: bool
 
-    def request_origin(
+    def to_cache_request(
         self, info: AnyRequest, headers: Headers, *, has_body: bool = False
     ) -> CacheRequest:
         """Return a client's request with the headers by which the origin can select a response."""

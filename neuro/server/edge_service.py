@@ -364,7 +364,7 @@ class EdgeService:
         stats: dict[str, Any] = dict(self._engine.stats())
         stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
         stats["handler_failures"] = 0 if self._bridge is None else self._bridge.count_failures()
-        stats["fast_path_fetches"] = self._engine_fetches.count_served()
+        stats["native_misses"] = self._engine_fetches.count_served()
         stats["overload_shed"] = self.overload.clients.shed_count
         stats["background_tasks"] = self._background.count + self._engine_fetches.count_background()
         return stats | self._images.stats()
@@ -413,7 +413,7 @@ class EdgeService:
         """
         records = self.poll_access(_LOG_RECORDS_MAX)
         texts = b"".join(islice(iter(self._engine.poll_access_text, b""), _LOG_TEXT_POLLS_MAX))
-        # The reason for a fast-path miss is queued as an event before its record, so drain those.
+        # The reason for a miss is queued as an event before its record, so drain those.
         for _ in range(_LOG_TEXT_POLLS_MAX):
             if self._bridge is None or self._bridge.poll_events() < POLL_COUNT_MAX:
                 break
@@ -467,7 +467,6 @@ class EdgeService:
 
     def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
         """Activate a compiled site table. Cannot fail."""
-        # Update the engine first: Python can serve slow-path requests under either set of rules.
         self._engine.set_sites(table.encode(self._text_every))
         self._handler.sites, self._settings, self._checked = table, settings, table
         self._publish_fetch_settings()

@@ -60,8 +60,8 @@ _ENGINE_COUNTERS = (
     ("buffer_drops", "buffer_drops", "Client connections closed to stay within the buffer budget"),
     ("requests_aborted", "requests_aborted", "Requests that ended without a complete response"),
     ("spill_errors", "spill_errors", "Failures to buffer a body on disk, such as a full disk"),
-    ("hits_not_modified", "native_hits_not_modified", "Fast-path cache hits with status 304"),
-    ("hits_partial", "native_hits_partial", "Fast-path cache hits with status 206"),
+    ("hits_not_modified", "native_hits_not_modified", "Cache hits with status 304"),
+    ("hits_partial", "native_hits_partial", "Cache hits with status 206"),
     (
         "overload_shed",
         "overload_shed",
@@ -76,7 +76,7 @@ _ENGINE_COUNTERS = (
         "WebSocket connections closed at the limit to admit clients that had fewer",
     ),
     (
-        "fast_path_fetches",
+        "native_misses",
         "native_misses",
         "Client requests that were answered from an origin or a peer",
     ),
@@ -167,7 +167,7 @@ class NodeMetrics:
 
     Args:
         version: The NeuroCache version.
-        engine_stats: Returns `nc_engine_stats` together with the slow path's counters.
+        engine_stats: Returns `nc_engine_stats` together with Python's counters.
         slab_stats: Returns `nc_slab_stats`.
         upstream_stats: Returns the counters of each origin, by its configured URL.
         loop_lag: The event loop lag histogram.

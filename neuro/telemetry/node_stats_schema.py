@@ -32,18 +32,18 @@ class Edge(TypedDict):
     ]
     requests_in_flight: Annotated[
         int,
-        "Requests currently on the slow path",
-        Gauge("requests_in_flight", "Requests currently waiting for a response on the slow path"),
+        "Requests in progress, other than cache hits",
+        Gauge("requests_in_flight", "Requests in progress, other than cache hits"),
     ]
     hits_native: Annotated[
         int,
-        "Cache hits served on the fast path, including 206 and 304 responses",
-        Counter("native_hits", "Cache hits served on the fast path, without Python"),
+        "Cache hits served by the edge engine, including 206 and 304 responses",
+        Counter("native_hits", "Cache hits served by the edge engine, without Python"),
     ]
     slow_path: Annotated[
         int,
-        "Requests handled on the slow path (Python)",
-        Counter("slow_path_requests", key="handed_over"),
+        "Requests that Python served, or that waited for its decision",
+        Counter("slow_path_requests"),
     ]
     shed: Annotated[
         int,

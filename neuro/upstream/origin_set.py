@@ -105,7 +105,7 @@ class OriginSet:
         return self.native.is_unresponsive(self._clock.monotonic_ms())
 
     def check_clock(self, pool: object, headers: Headers) -> None:
-        """Check the clock of the origin behind `pool` against a fast-path response."""
+        """Check the clock of the origin behind `pool` against a response."""
         for member in self.members:
             if member.pool is pool:
                 member.clock.record_response(headers, self._clock.wall_s())

@@ -53,7 +53,7 @@ def place(
     """Return the `Placement` of a variant, or the reason code for not storing it."""
     policy = policy or SharedCachePolicy()
     limits = (policy.vary_names_max, policy.variants_max, KEY_BYTES_MAX)
-    arguments = (KEY, [(b"A", value)], [], names, marker, nonce, *limits)
+    arguments: tuple[object, ...] = (KEY, [(b"A", value)], [], names, marker, nonce, *limits)
     kind, result = native.call_caching_rule("place_variant", arguments)
     return result if kind == "rejected" else Placement(result[0], Marker(*result[2]), *result[3:])
 

@@ -188,7 +188,7 @@ async def test_variants_of_a_long_url_are_stored_and_revalidated(
 ) -> None:
     target, codings = b"/x?" + b"a" * query_bytes, b"Accept-Encoding: gzip, deflate, br, zstd"
     origin.gives(b"/x", b"stored", EXPIRED, ETAG, b"Vary: Accept-Encoding, Accept-Language")
-    for language in (b"de", b"en", b"fr", b"de"):
+    for index, language in enumerate((b"de", b"en", b"fr", b"de")):
         reply = await edge.get(target, codings, b"Accept-Language: " + language)
         assert reply.cache_status.endswith(b"; stored")
-    assert b"fwd=stale" in reply.cache_status
+        assert (b"fwd=stale" in reply.cache_status) == (index == 3)

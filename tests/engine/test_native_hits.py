@@ -17,7 +17,7 @@ from neuro.config.sites.site_value_types import OriginEntry
 
 
 def slow_path_count(edge: Any) -> int:
-    return int(edge.service.stats()["handed_over"])
+    return int(edge.service.stats()["slow_path"])
 
 
 async def settle(edge: Any, target: bytes, *lines: bytes) -> Any:

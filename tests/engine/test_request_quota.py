@@ -121,7 +121,7 @@ def test_request_holds_its_slot_until_python_sees_the_disconnect(
     """Otherwise short-lived clients would queue unbounded events for a stalled event loop."""
     for _ in range(CLIENT_SHARE):
         send_request(driver, "192.0.2.1").close()
-    driver.wait_for_stat("handed_over", CLIENT_SHARE)
+    driver.wait_for_stat("slow_path", CLIENT_SHARE)
     driver.wait_for_stat("connections_open", 0)
     assert driver.engine.stats()["requests_in_flight"] == CLIENT_SHARE
     assert_rejected(send_request(driver, "192.0.2.1"))

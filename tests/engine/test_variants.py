@@ -108,14 +108,14 @@ def test_a_variant_is_found_by_the_key_that_python_makes() -> None:
             client.get(path, *(f"{name}: {value}" for name, value in lines))
             odd = ('"', "q=2", "q=x", "v=1", "x-gzip", "a" * 99, "Q=")
             text = " ".join(value for _, value in lines)
-            events = driver.engine.stats()["handed_over"]
+            events = driver.engine.stats()["slow_path"]
             if any(mark in text for mark in odd) or ", ;" in f", {text}" or has_repeats(sent):
                 # If unsure, the engine may fall back to Python, but it must not serve a wrong
                 # variant.
                 respond_or_read_hit(driver, client, b"right")
                 return
             assert client.read_response().body == b"right"
-            assert driver.engine.stats()["handed_over"] == events
+            assert driver.engine.stats()["slow_path"] == events
             driver.assert_no_event()
 
         check()
@@ -270,7 +270,7 @@ def test_hits_match_the_general_reply_builder(seed: int) -> None:
             client.get(f"/{number}", *(f"{n}: {v}" for n, v in conditions), method=method)
             response = client.read_response(is_head=method == "HEAD")
             check_reply(driver, key, method, conditions, response, body)
-        assert driver.engine.stats()["handed_over"] == 0
+        assert driver.engine.stats()["slow_path"] == 0
 
 
 def choose_conditions(

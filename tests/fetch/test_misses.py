@@ -56,7 +56,7 @@ async def test_plain_misses_do_not_reach_python(
         assert (await client.read()).body == target + body
     client.close()
     assert len(origin.requests) == request_count
-    assert edge.count("handed_over") == 0
+    assert edge.count("slow_path") == 0
 
 
 @pytest.mark.parametrize("count", [1, 4_000, 20_000])  # A long body has its Date rebased on read.
@@ -148,7 +148,7 @@ async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(origin:
     async with run_edge(origin.url, default_ttl_s=600) as edge:
         for _ in range(3):
             assert (await edge.get(b"/a", b"Cache-Control: max-age=0")).body == b"hello"
-        assert (origin.counts[b"/a"], edge.count("handed_over")) == (1, 0)
+        assert (origin.counts[b"/a"], edge.count("slow_path")) == (1, 0)
 
 
 async def test_unusual_requests_are_handled_in_the_engine(origin: Origin, edge: Edge) -> None:
@@ -166,4 +166,4 @@ async def test_unusual_requests_are_handled_in_the_engine(origin: Origin, edge: 
     ):
         assert (await edge.request(*request)).status == status, request[:2]
     # Only the ACME token needs a query.
-    assert (len(origin.requests), edge.count("handed_over")) == (4, 1)
+    assert (len(origin.requests), edge.count("slow_path")) == (4, 1)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from tests.nodes.edge import Origin, OriginRequest, listen_settings, run_edge
+from tests.engine.engine_driver import listen_settings
+from tests.nodes.edge import Origin, OriginRequest, run_edge
 
 ROUNDS = 30
 VARIANT_COUNT = 8

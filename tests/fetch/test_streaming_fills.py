@@ -75,7 +75,7 @@ async def test_later_requests_read_the_fill_after_its_client_has_left(
         resume.set()
         assert await finish_reading(*second) == BODY
         assert await finish_reading(*await start_reading(edge, GZIP)) == BODY
-        assert (origin.counts[b"/a"], edge.count("handed_over")) == (1, 0)
+        assert (origin.counts[b"/a"], edge.count("slow_path")) == (1, 0)
 
 
 async def test_range_request_reads_the_fill(origin: Origin) -> None:
@@ -125,7 +125,7 @@ async def test_first_client_gets_a_body_that_outgrows_the_cache(origin: Origin, 
         resume.set()
         assert await finish_reading(*first) == body
         assert await finish_reading(*await start_reading(edge, GZIP)) == body
-        assert (origin.counts[b"/a"], edge.count("handed_over")) == (2, 0)
+        assert (origin.counts[b"/a"], edge.count("slow_path")) == (2, 0)
 
 
 @pytest.mark.parametrize("line", [FRESH, b"Cache-Control: no-store"])
@@ -139,7 +139,7 @@ async def test_compressed_bytes_arrive_while_the_origin_pauses(origin: Origin, l
                 size = int(await client.reader.readline(), 16)
                 text += decoder.decompress((await client.reader.readexactly(size + 2))[:-2])
         client.close()
-        assert (text, edge.count("handed_over")) == (BODY[:FIRST_BYTES], 0)
+        assert (text, edge.count("slow_path")) == (BODY[:FIRST_BYTES], 0)
 
 
 @pytest.mark.parametrize("status", [b"304", b"200"])
@@ -158,7 +158,7 @@ async def test_stale_hit_is_revalidated_anonymously_without_python(
         assert origin.requests[1].get(b"cookie") is None
         reply = await edge.get(b"/a", GZIP)
         assert (gzip.decompress(reply.body), b"stale" in reply.cache_status) == (new or BODY, False)
-        assert (origin.counts[b"/a"], edge.count("handed_over")) == (2, 0)
+        assert (origin.counts[b"/a"], edge.count("slow_path")) == (2, 0)
 
 
 async def test_expired_fill_is_revalidated_only_when_complete(origin: Origin) -> None:

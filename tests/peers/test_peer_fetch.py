@@ -217,7 +217,7 @@ async def test_lookup_miss_does_not_fail_concurrent_clients(start_edge: Any, ori
         for target in (b"/n%d" % number for number in range(50)):
             origin.gives(target, b"here", FRESH)
             owner, other = cluster.ranked(target)
-            listed = {"size": 4, "content_hash": b"", "expires_at": 2**32 - 1}
+            listed: dict[str, Any] = {"size": 4, "content_hash": b"", "expires_at": 2**32 - 1}
             owner.control.metadata.set_holders(target, other.node, **listed)
             replies = await asyncio.gather(*(each.edge.get(target) for each in (owner, other) * 3))
             assert {(reply.status, reply.body) for reply in replies} == {(200, b"here")}

@@ -20,7 +20,7 @@ from neuro.objects.cluster_blob_transfer import blob_key
 from neuro.objects.cluster_read_write import ObjectCluster
 from neuro.peers.listener import identify_node
 from neuro.peers.topology import PeerRoute
-from tests.nodes.edge import listen_settings
+from tests.engine.engine_driver import listen_settings
 from tests.nodes.peer_cluster import exchange_bytes, run_cluster
 
 pytestmark = pytest.mark.usefixtures("patient_peers")

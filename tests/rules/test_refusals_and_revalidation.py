@@ -42,16 +42,16 @@ async def test_a_chunked_body_over_the_limit_gets_the_sites_response(origin: Ori
 async def test_a_denied_client_cannot_flood_python(origin: Origin) -> None:
     async with run_edge(origin.url, rules=read_site('access.deny = ["127.0.0.0/8"]')) as edge:
         assert (await edge.get(b"/\xc3\xa4")).status == 403
-        assert edge.service.stats()["handed_over"] == 0
+        assert edge.service.stats()["slow_path"] == 0
         client, sent = await edge.connect(), 0
         # Python gets a burst of 2,000, and then 100 a second.
-        while edge.service.stats()["handed_over"] == sent and sent < 20_000:
+        while edge.service.stats()["slow_path"] == sent and sent < 20_000:
             for _ in range(100):
                 client.send(b"GET", b"/.well-known/acme-challenge/a")
             assert [(await client.read()).status for _ in range(100)] == [403] * 100
             sent += 100
         client.close()
-        assert edge.service.stats()["handed_over"] < sent
+        assert edge.service.stats()["slow_path"] < sent
 
 
 async def test_an_address_header_is_trusted_only_where_a_rule_sets_it(origin: Origin) -> None:

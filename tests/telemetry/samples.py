@@ -34,12 +34,12 @@ def engine_stats(**changes: Any) -> dict[str, Any]:
     """All zero, save what is given."""
     names = (
         "connections_accepted connections_open connections_refused requests hits_native "
-        "hits_not_modified hits_partial handed_over shed bytes_received bytes_sent rejected_400 "
+        "hits_not_modified hits_partial slow_path shed bytes_received bytes_sent rejected_400 "
         "rejected_408 rejected_414 rejected_431 rejected_501 rejected_505 timeouts_idle "
         "timeouts_send timeouts_body access_recorded access_dropped text_dropped requests_in_flight "
         "hit_duration_sum_us other_duration_sum_us handler_failures background_tasks "
         "buffer_bytes buffer_bytes_max buffer_pressure buffer_drops requests_aborted "
-        "fast_path_fetches spill_bytes spill_errors "
+        "native_misses spill_bytes spill_errors "
         "tunnels_open tunnels_joined tunnels_dropped overload_shed"
     )
     stats: dict[str, Any] = dict.fromkeys(names.split(), 0)

@@ -94,7 +94,7 @@ async def test_each_failed_attempt_is_counted_once_and_logged(
     settings = OriginsSettings(members, retry=RetryConfig(attempts_max=attempts_max))
     async with run_edge(origin.url, origins=settings) as edge:
         assert [(await edge.get(b"/a?%d" % number)).status for number in range(20)] == [status] * 20
-        assert edge.count("fast_path_fetches") == (20 if status == 200 else 0)
+        assert edge.count("native_misses") == (20 if status == 200 else 0)
         for url in dead:
             stats = edge.service.upstream_stats()[url]
             assert (stats["requests"], stats["errors"]) == (20, {"upstream_unreachable": 20})

@@ -6,8 +6,8 @@
  * - The slab is the object store: one memory-mapped arena divided into size classes, as in
  *   memcached, with a hash index, eviction and crash recovery.
  * - The edge engine is a multithreaded HTTP server and origin client. It serves cache hits from the
- *   slab and handles common misses on a fast path. Every other request is queued as an event for
- *   Python (the slow path), which responds with the nc_request_* functions.
+ *   slab and fetches the misses. A request for the node itself is queued as an event for
+ *   Python, which responds with the nc_request_* functions.
  *
  * Every type and function shared between Zig and Cython is declared here, by hand. Static asserts
  * (zig/test/abi_check.c) and nc_abi_version() detect a mismatch between the two sides.
@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 13u
+#define NC_ABI_VERSION 14u
 
 uint32_t nc_abi_version(void);
 
@@ -896,7 +896,7 @@ typedef struct nc_engine_stats {
     uint64_t requests;        /* valid requests */
     uint64_t hits_native;     /* served without Python, including 206 and 304 */
     uint64_t hits_not_modified, hits_partial;
-    uint64_t slow_path;       /* passed to Python (the slow path) */
+    uint64_t slow_path;       /* served by Python, or waited for its decision */
     uint64_t shed;            /* rejected with 503 because a limit was reached */
     uint64_t bytes_received, bytes_sent;
     uint64_t rejected_400, rejected_408, rejected_414, rejected_431, rejected_501, rejected_505;
@@ -1071,9 +1071,9 @@ enum { /* nc_event.status of a FETCH event; "number" below is nc_event.serial */
     NC_FETCH_EVENT_BODY_ABORTED,
     /* The result of NC_CONTROL_START_BACKGROUND. number: its ID; payload: see fetch/background.zig. */
     NC_FETCH_EVENT_BACKGROUND_ENDED,
-    NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fast-path fetch ended */
+    NC_FETCH_EVENT_SLOT_FREED, /* number: a scarce origin whose fetch ended */
     /*
-     * The fast path retried a failure. number: the origin set; payload: as for FAILED; data: one
+     * A miss retried a failure. number: the origin set; payload: as for FAILED; data: one
      * byte each for NC_ATTEMPT_*, errno, NC_FAILURE_* and the member's index.
      */
     NC_FETCH_EVENT_RETRIED,
@@ -1087,7 +1087,7 @@ enum {
 
 #define NC_DIRECTORY_COUNTER_COUNT 4194304u
 /*
- * Operations of nc_engine_control, which coordinates Python with the fast path
+ * Operations of nc_engine_control, which coordinates Python with the fetches
  * (shared/cache_lock.zig).
  */
 enum {

@@ -110,7 +110,7 @@ async def test_every_kind_of_hit_is_served_without_python(origin: Origin, player
     video = Video(origin, 3 * SLICE + 77)
     body = video.body
     await player.fill(video)
-    slow_path = player.edge.count("handed_over")
+    slow_path = player.edge.count("slow_path")
     cases: list[tuple[dict[str, str], int, bytes]] = [
         ({"range": "bytes=70000-70099"}, 206, body[70_000:70_100]),
         ({"range": "bytes=65536-131071"}, 206, body[SLICE : 2 * SLICE]),
@@ -126,7 +126,7 @@ async def test_every_kind_of_hit_is_served_without_python(origin: Origin, player
     for headers, status, expected in cases:
         assert await player.get(headers) == (status, expected), headers
     assert await player.get({}, "HEAD") == (200, b"")
-    assert player.edge.count("handed_over") == slow_path
+    assert player.edge.count("slow_path") == slow_path
     assert len(video.ranges) == 1
 
 

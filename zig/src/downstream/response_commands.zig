@@ -1,4 +1,4 @@
-//! Executes response commands from Python and the fast path on the thread that owns the exchange.
+//! Executes response commands from Python and from misses on the thread that owns the exchange.
 //!
 //! This module adds the framing headers (Content-Length, Transfer-Encoding, Connection). The half
 //! that runs on Python's thread is engine/lifecycle_and_commands.zig. A command for a finished request is dropped,

@@ -39,7 +39,7 @@ const tls_bytes = 20 << 10;
 /// GnuTLS state and the session record.
 const quic_bytes = 32 << 10;
 const stream_bytes = 1 << 10;
-/// A Python task with its objects, or the state of a fast-path miss.
+/// A Python task with its objects, or the state of a miss.
 const request_bytes = 20 << 10;
 /// The most memory that one request body takes: its read window, plus its buffer.
 const upload_bytes_max = 512 << 10;

@@ -16,7 +16,7 @@ const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
 const peer_serving = @import("peers/serving.zig");
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -30,7 +30,7 @@ const stalled_ms = 2000;
 const shed_text = "This site is temporarily overloaded. Please try again in a few seconds.";
 
 /// Starts the fetch once the miss has a slot.
-const Start = *const fn (miss: *Miss) Handover!void;
+const Start = *const fn (miss: *Miss) Error!void;
 
 pub const Admission = struct {
     /// Whether the client already has part of the response, so that it cannot get the waiting page.
@@ -57,7 +57,7 @@ const ShedResponse = struct { reason: []const u8, headers: []const http.Header, 
 const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse, busy };
 
 /// Call `start` with a slot at the origin, now or in a later step. Without one, respond and finish.
-pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin, start: Start) Handover!void {
+pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin, start: Start) Error!void {
     release(miss);
     const self = &miss.admission;
     self.origin = origin;
@@ -128,7 +128,7 @@ fn tryTakeSlot(miss: *Miss) bool {
     return true;
 }
 
-fn wait(miss: *Miss, scratch: *Scratch) Handover!void {
+fn wait(miss: *Miss, scratch: *Scratch) Error!void {
     const self = &miss.admission;
     if (!self.has_claim and control_plane.isResponsive(miss)) self.has_claim = sendRequest(miss, try failure.mayServeStale(miss, scratch));
     try control_plane.awaitReply(miss, self.query_id, poll_interval_ms, onReply);
@@ -148,7 +148,7 @@ fn sendRequest(miss: *Miss, has_stale_fallback: bool) bool {
     return control_plane.send(miss, "slot-acquire", self.query_id, &.{std.mem.asBytes(&numbers)});
 }
 
-fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
+fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     const self = &miss.admission;
     if (collapsing.isAbandoned(miss)) return miss.finish();
     if (reply) |bytes| {
@@ -172,7 +172,7 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
 }
 
 /// Serve stale or send a 503. Collapsed requests do not fail with this one, since each has its own priority.
-fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Handover!void {
+fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!void {
     report.recordFailure(miss, response.reason, 0);
     // A peer has a queue of its own, in which its client may rank higher.
     if (!miss.admission.is_from_peer and try failure.tryServeStale(miss, scratch)) return;

@@ -76,7 +76,7 @@ pub const State = struct {
 /// Create a background GET from the request of another miss. It first runs in a later step, so the
 /// caller may adjust it, and must release its own cache lock. Returns null if out of memory.
 pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
-    return create(parent.context, parent.event.?.copyWithSnapshot() orelse return null, kind);
+    return create(parent.context, parent.event.copyWithSnapshot() orelse return null, kind);
 }
 
 fn create(context: *Context, event: *events.Blob, kind: Kind) ?*Miss {
@@ -186,7 +186,7 @@ pub fn tryAcquireSlot(miss: *Miss) bool {
 
 /// Whether this is a background request of this node or of a peer.
 pub fn isAnonymous(miss: *const Miss) bool {
-    const event = &miss.event.?.event;
+    const event = &miss.event.event;
     const address = anonymousAddress();
     return miss.is_background or (event.client_family == address.family and std.mem.eql(u8, &event.client_address, &address.bytes));
 }

@@ -19,7 +19,7 @@ const invalidation = @import("invalidation.zig");
 const origin_response = @import("origin_response.zig");
 const Audience = @import("../http/caching/sharing.zig").Audience;
 const Entry = @import("../http/caching/evaluation.zig").Entry;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Headers = http.Headers;
 const Metadata = metadata.Metadata;
 const Miss = @import("miss.zig").Miss;
@@ -45,7 +45,7 @@ pub const Objects = struct {
     /// The reason code if the response cannot be stored, whatever space there is.
     rejection: ?[]const u8 = null,
     /// Continues the miss if the fill cannot start; see `cache_fill.begin`.
-    restart: *const fn (*Miss, *Scratch) Handover!void = origin_response.storeOrPass,
+    restart: *const fn (*Miss, *Scratch) Error!void = origin_response.storeOrPass,
 };
 
 /// Return the headers of a stored response as a hit would send them, with rebased dates.
@@ -56,7 +56,7 @@ pub fn readHeaders(scratch: *Scratch, object: *const object_of.Object) Scratch.E
 }
 
 /// Describe the objects for a new response. The caller sets the body length.
-pub fn create(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry) Handover!Objects {
+pub fn create(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry) Error!Objects {
     var meta = withEntry(.{ .rules_digest = miss.snapshot.settings.rules_digest, .vary_names = entry.vary_names }, response, entry);
     if (miss.slices.layout) |layout| meta.complete_length, meta.slice_bytes, meta.slice_nonce = .{ layout.total_bytes, layout.slice_bytes, layout.nonce };
     var objects = try place(miss, scratch, &meta, entry.headers);
@@ -66,7 +66,7 @@ pub fn create(miss: *Miss, scratch: *Scratch, response: Response, entry: *const 
 
 /// Choose the key and the Vary marker for a response that varies by `meta.vary_names`, and record them in
 /// `meta`. The caller completes `response`, which has only its key.
-pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) Handover!Objects {
+pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) Error!Objects {
     const key = miss.primaryKey();
     var objects = Objects{ .response = .{ .key = key, .body_length = 0 } };
     if (meta.vary_names.len == 0) return objects;
@@ -100,7 +100,7 @@ pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) 
     return objects;
 }
 
-fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placement_of.Marker) Handover!void {
+fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placement_of.Marker) Error!void {
     const now_s = miss.loop().wall_s;
     const is_selected_as_sent = for (marker.names) |name| {
         if (forwarding.isRewritten(name) or wildcard.matchesAny(miss.snapshot.settings.edited_names, .exact, name)) break false;
@@ -117,7 +117,7 @@ fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placemen
 }
 
 /// Describe `miss.stale` after a 304. Also returns whether more than its timestamps has changed.
-pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry, old: *const Metadata, old_headers: Headers) Handover!struct { Objects, bool } {
+pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry, old: *const Metadata, old_headers: Headers) Error!struct { Objects, bool } {
     const stale = miss.stale.?;
     var new = withEntry(old.*, response, entry);
     var objects = Objects{ .response = .{ .key = stale.key(), .body_length = 0 } };
@@ -152,7 +152,7 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
 }
 
 /// Complete `objects.response`, except for its body length.
-pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, entry: *const Entry, meta: *const Metadata) Handover!void {
+pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, entry: *const Entry, meta: *const Metadata) Error!void {
     const freshness = &entry.freshness;
     var headers = entry.headers;
     // The slab has no times before 1970. Such an age is stored as a header; see http/caching/reply.zig.
@@ -165,7 +165,7 @@ pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, 
 }
 
 /// Like `describe`, without the times.
-pub fn describeHead(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, headers: Headers, audience: Audience, meta: *const Metadata) Handover!void {
+pub fn describeHead(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, headers: Headers, audience: Audience, meta: *const Metadata) Error!void {
     try invalidation.joinGroups(miss, scratch, meta.groups);
     const lines = try miss.keep(try headers.serialize(scratch));
     const etag = if (entity_tag.of(headers) != null) response_parser.Lines.find(lines, "etag").?.value else lines[0..0];

@@ -20,7 +20,7 @@ const phases = @import("phases.zig");
 const report = @import("report.zig");
 const Blocking = @import("../slab/maintenance/reclaim.zig").Blocking;
 const Command = @import("../shared/python_command.zig").Command;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Job = @import("../shared/thread_pool.zig").Job;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
@@ -48,7 +48,7 @@ const WriteError = fill.BeginError || fill.BufferError || error{Corrupt};
 ///
 /// A fill that cannot start consumes nothing and calls `objects.restart`, now or in a later step. Then
 /// `miss.store_refusal` has the reason, or is null if the response must be placed under a newer Vary marker.
-pub fn begin(miss: *Miss, objects: *const Objects, source: ?*Object, head: *Command, reason: []const u8) Handover!void {
+pub fn begin(miss: *Miss, objects: *const Objects, source: ?*Object, head: *Command, reason: []const u8) Error!void {
     const self = miss.arena.allocator().create(CacheFill) catch |err| {
         head.destroy();
         return err;
@@ -133,7 +133,7 @@ pub const CacheFill = struct {
     }
 
     /// Write what has arrived. Fails only before the response has started.
-    pub fn advance(self: *CacheFill) Handover!void {
+    pub fn advance(self: *CacheFill) Error!void {
         const miss = self.miss;
         if (miss.queue == &miss.context.writing) return;
         if (self.head != null) {
@@ -147,7 +147,7 @@ pub const CacheFill = struct {
         self.stream();
     }
 
-    fn restart(self: *CacheFill, refusal: ?[]const u8) Handover!void {
+    fn restart(self: *CacheFill, refusal: ?[]const u8) Error!void {
         const miss = self.miss;
         miss.endFill();
         miss.stage = .buffering;
@@ -238,7 +238,7 @@ pub const CacheFill = struct {
         return true;
     }
 
-    fn publishComplete(self: *CacheFill, may_store: bool) Handover!void {
+    fn publishComplete(self: *CacheFill, may_store: bool) Error!void {
         const slab = self.miss.loop().slab;
         const object = self.object.?;
         const is_stored = may_store and fill.publishIf(slab, object, null, self.condition());

@@ -19,7 +19,7 @@ pub fn tryEnter(miss: *Miss) error{OutOfMemory}!bool {
     var rules = snapshot.decision.actions(.in_flight_limit, null);
     const rule = rules.next() orelse return true;
 
-    const event = &miss.event.?.event;
+    const event = &miss.event.event;
     const site_id = snapshot.table.findHost(snapshot.request.authority.slice()).siteId();
     const name = std.mem.toBytes(site_id) ++ event.client_address;
     const scopes = rate_limit.clientScopes(event.client_family);

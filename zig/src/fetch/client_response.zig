@@ -18,7 +18,7 @@ const staleness_budget = @import("staleness_budget.zig");
 const slices = @import("slices/slices.zig");
 const peer_serving = @import("peers/serving.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Headers = http.Headers;
 const Miss = @import("miss.zig").Miss;
 const Object = object_of.Object;
@@ -45,7 +45,7 @@ pub const Outcome = enum(u8) {
 };
 
 /// Create the command that starts a response. `parameter` ends its Cache-Status.
-pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16, headers: Headers, parameter: []const u8) Handover!*Command {
+pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16, headers: Headers, parameter: []const u8) Error!*Command {
     const cache_status = try scratch.concat(&.{ head_writer.cache_name, try describeSource(miss, scratch, outcome), if (outcome == .STALE) parameter else try admission.describeDelay(miss, scratch, parameter) });
     var all = try (try headers.without(scratch, .{content_length})).extend(scratch, &.{.{ .name = "Cache-Status", .value = cache_status }});
     if (miss.snapshot.site.flags & SiteFlag.x_cache != 0) all = try all.replace(scratch, .{ .name = "X-Cache", .value = @tagName(outcome) });
@@ -66,13 +66,13 @@ fn describeSource(miss: *const Miss, scratch: *Scratch, outcome: Outcome) Scratc
 
 /// Create the command for a response that is about to be stored. `headers` may have lines that are only
 /// for this client.
-pub fn headOfStored(miss: *Miss, scratch: *Scratch, outcome: Outcome, headers: Headers, spec: *const Spec) Handover!*Command {
+pub fn headOfStored(miss: *Miss, scratch: *Scratch, outcome: Outcome, headers: Headers, spec: *const Spec) Error!*Command {
     return conditionalHead(miss, scratch, outcome, .{ .status = spec.status, .headers = headers, .born_s = spec.born, .length = if (miss.slices.layout) |layout| layout.total_bytes else knownLength(spec.body_length) }, "; stored");
 }
 
 /// Like `head`, with Age, and after applying the client's preconditions and ranges. The command's offset
 /// and length select the body, unless this sets `miss.multipart`.
-pub fn conditionalHead(miss: *Miss, scratch: *Scratch, outcome: Outcome, stored: reply_of.Stored, parameter: []const u8) Handover!*Command {
+pub fn conditionalHead(miss: *Miss, scratch: *Scratch, outcome: Outcome, stored: reply_of.Stored, parameter: []const u8) Error!*Command {
     const request = &miss.request;
     var random: [boundary_bytes]u8 = @splat(0);
     const has_ranges = std.mem.indexOfScalar(u8, request.message.headers.first("range") orelse "", ',') != null;
@@ -111,7 +111,7 @@ pub const CachedOptions = struct {
 };
 
 /// Serve a stored object or a fill in progress, and finish. The caller need not pin the object.
-pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: CachedOptions) Handover!void {
+pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: CachedOptions) Error!void {
     if (!miss.hasClient()) return miss.finish();
     const loop = miss.loop();
     const length = knownLength(slices.completeLength(object));
@@ -129,7 +129,7 @@ pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: Cach
 }
 
 /// Create the command that serves a stored object. `length` is that of the complete representation.
-pub fn headOfCached(miss: *Miss, scratch: *Scratch, object: *Object, length: ?u64, options: CachedOptions) Handover!*Command {
+pub fn headOfCached(miss: *Miss, scratch: *Scratch, object: *Object, length: ?u64, options: CachedOptions) Error!*Command {
     const is_prefetched = options.outcome == .HIT and object.state() == .live and miss.loop().slab.takePrefetched(object);
     const is_purged = options.outcome == .STALE and object.flags() & object_of.flag_soft_purged != 0;
     const detail = if (is_prefetched) "prefetched" else if (is_purged) "soft-purged" else options.reason;
@@ -179,7 +179,7 @@ fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
 }
 
 /// Forward the interim responses that have arrived (RFC 9110 section 15.2).
-pub fn sendInterim(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn sendInterim(miss: *Miss, scratch: *Scratch) Error!void {
     const reading = &miss.fetch.?.reading;
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const interim = &reading.interims.items[0];

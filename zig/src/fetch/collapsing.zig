@@ -30,7 +30,7 @@ pub const State = struct {
 /// Set `miss.lock_key`, and clear `miss.may_collapse` if the key is known to be uncacheable.
 pub fn setKey(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     const loop = miss.loop();
-    const url_hash = miss.event.?.event.hash[0];
+    const url_hash = miss.event.event.hash[0];
     const key = try request_rules.collapseKey(scratch, miss.request);
     miss.lock_key = .{ .url = url_hash, .collapse = if (key.len == miss.primaryKey().len) url_hash else loop.slab.hashKey(key).lo };
     if (loop.shared.cache_locks.uncacheableForMs(miss.lock_key, loop.now_ms) > 0) miss.may_collapse = false;

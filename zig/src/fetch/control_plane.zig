@@ -7,7 +7,7 @@
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Text = @import("../proxy/head_writer.zig").Text;
@@ -18,7 +18,7 @@ const allocator = std.heap.c_allocator;
 const unread_messages_max = 4096;
 
 /// Continues a miss. `reply` is null if Python has not replied in time, and is valid during the call.
-pub const OnReply = *const fn (miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void;
+pub const OnReply = *const fn (miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void;
 
 /// The query that a miss waits for.
 pub const Query = struct {
@@ -74,7 +74,7 @@ pub fn takeQuery(miss: *Miss) ?Query {
 pub fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const []const u8) bool {
     var length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len;
     for (payload) |part| length += part.len;
-    const message, const buffer = miss.event.?.copyRequest(types.EventKind.report, length) orelse return false;
+    const message, const buffer = miss.event.copyRequest(types.EventKind.report, length) orelse return false;
     var text = Text{ .out = buffer };
     for ([_]u64{ miss.id, query_id }) |id| text.putWide(id) catch unreachable;
     text.putText(topic) catch unreachable;

@@ -14,7 +14,7 @@ const lookup = @import("lookup.zig");
 const report = @import("report.zig");
 const origin_request = @import("origin_request.zig");
 const peer_serving = @import("peers/serving.zig");
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
 const OriginSet = @import("../upstream/origin_set.zig").OriginSet;
@@ -25,7 +25,7 @@ pub const Cause = @import("../upstream/failure_cause.zig").Cause;
 
 /// Serve `miss.stale` if that is allowed, or else the error, and finish. The requests that wait for this
 /// one fail with it, because together they would overwhelm a weak origin.
-pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Handover!void {
+pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     report.recordFailure(miss, cause.code, 0);
     const fallback = try findFallback(miss, scratch, miss.stale, null);
     share(miss, cause);
@@ -54,7 +54,7 @@ fn share(miss: *Miss, cause: Cause) void {
 const Fallback = union(enum) { none, must_revalidate, serve: client_response.CachedOptions };
 
 /// Decide whether a stored object may replace a response with this status, or a missing response.
-fn findFallback(miss: *const Miss, scratch: *Scratch, object: ?*Object, status: ?u16) Handover!Fallback {
+fn findFallback(miss: *const Miss, scratch: *Scratch, object: ?*Object, status: ?u16) Error!Fallback {
     const stale = object orelse return .none;
     const loop = miss.loop();
     const meta = try lookup.readMetadata(scratch, stale);
@@ -66,17 +66,17 @@ fn findFallback(miss: *const Miss, scratch: *Scratch, object: ?*Object, status: 
     return .{ .serve = .{ .outcome = if (decision.reason == .origin_failed) .HIT else .STALE, .reason = decision.reason.code() } };
 }
 
-fn serve(miss: *Miss, scratch: *Scratch, options: client_response.CachedOptions) Handover!void {
+fn serve(miss: *Miss, scratch: *Scratch, options: client_response.CachedOptions) Error!void {
     try client_response.sendCached(miss, scratch, miss.stale.?, options);
 }
 
 /// Whether the client would get a stale response if the origin did not respond.
-pub fn mayServeStale(miss: *const Miss, scratch: *Scratch) Handover!bool {
+pub fn mayServeStale(miss: *const Miss, scratch: *Scratch) Error!bool {
     return try findFallback(miss, scratch, miss.stale, null) == .serve;
 }
 
 /// Serve that stale response, without failing other requests. Returns false if there is none.
-pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Handover!bool {
+pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Error!bool {
     const fallback = try findFallback(miss, scratch, miss.stale, null);
     if (fallback == .serve) try serve(miss, scratch, fallback.serve);
     return fallback == .serve;
@@ -84,7 +84,7 @@ pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Handover!bool {
 
 /// If the origins hang, serve now what a timeout would serve later, and revalidate in the background.
 /// Returns false if the client must wait for the origin.
-pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Handover!bool {
+pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!bool {
     const loop = miss.loop();
     const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
     if (miss.is_background or miss.forward != .stale or !miss.may_collapse or !origins.isUnresponsive(loop.now_ms)) return false;
@@ -96,7 +96,7 @@ pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Handov
 }
 
 /// Serve a stale response in place of the origin's server error. Returns false if that is not allowed.
-pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Handover!bool {
+pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
     const status = miss.fetch.?.reading.head.status;
     if (!statuses.isServerFailure(status) or background.isAnonymous(miss)) return false;
     const fallback = try findFallback(miss, scratch, miss.stale, status);
@@ -115,7 +115,6 @@ const rejection_texts = std.StaticStringMap([]const u8).initComptime(.{
     .{ "rate-limited", "Too many requests; try again later" },
     .{ "tunnels-full", "Too many WebSocket connections; try again later" },
     .{ "headers-too-large", "The request headers are too large to process" },
-    .{ "failure", "Internal server error. The NeuroCache log has the details" },
 });
 
 pub const Synthetic = struct {
@@ -133,13 +132,13 @@ pub const Synthetic = struct {
 };
 
 /// Send an error for a request that the node does not forward, and finish.
-pub fn reject(miss: *Miss, scratch: *Scratch, status: u16, reason: []const u8) Handover!void {
+pub fn reject(miss: *Miss, scratch: *Scratch, status: u16, reason: []const u8) Error!void {
     const text = rejection_texts.get(reason) orelse try scratch.concat(&.{ "Request rejected: ", reason });
     try send(miss, scratch, .{ .status = status, .reason = reason, .text = text, .lines = if (status == 429) retry_soon else "" });
 }
 
 /// Send an uncacheable response of the node, and finish.
-pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Handover!void {
+pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     if (miss.slices.transfer) |transfer| if (transfer.onFailure(response.reason)) return;
     if (!miss.hasClient()) return miss.finish();
     if (miss.exchange.?.state != .dispatched) return closeClient(miss);
@@ -174,12 +173,10 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Handover!void {
 }
 
 /// End a miss whose step has failed, usually because the headers do not fit into the working memory.
-pub fn abort(miss: *Miss, err: Handover) void {
-    control_plane.notify(miss, "step-failed", @errorName(err));
+pub fn abort(miss: *Miss) void {
+    control_plane.notify(miss, "step-failed", "");
     var scratch = miss.context.scratch();
-    const result = if (err != error.OutOfMemory)
-        reject(miss, &scratch, 500, "failure")
-    else if (miss.fetch != null)
+    const result = if (miss.fetch != null)
         respond(miss, &scratch, .head_too_large)
     else
         reject(miss, &scratch, 431, "headers-too-large");

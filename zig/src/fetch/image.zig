@@ -16,7 +16,7 @@ const control_plane = @import("control_plane.zig");
 const failure = @import("failure.zig");
 const origin_response = @import("origin_response.zig");
 const Entry = @import("../http/caching/evaluation.zig").Entry;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Headers = http.Headers;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -89,7 +89,7 @@ pub fn adaptResponse(miss: *const Miss, scratch: *Scratch, response: *Transforme
 
 /// Turn a response that is about to be stored into the requested variant. Returns false if that takes
 /// time. `origin_response.storeOrPass` then runs again.
-pub fn convert(miss: *Miss, scratch: *Scratch, response: *Transformed, entry: *Entry) Handover!bool {
+pub fn convert(miss: *Miss, scratch: *Scratch, response: *Transformed, entry: *Entry) Error!bool {
     if (!miss.image.is_requested) return true;
     if (miss.image.result == null) {
         if (!try needsConversion(miss, scratch, response, entry)) return true;
@@ -127,7 +127,7 @@ fn needsConversion(miss: *const Miss, scratch: *Scratch, response: *const Transf
 }
 
 /// Buffer the original, and submit it once it is complete. Returns the result if it cannot be converted.
-fn receive(miss: *Miss, scratch: *Scratch) Handover!?Result {
+fn receive(miss: *Miss, scratch: *Scratch) Error!?Result {
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
     const body = fetch.reading.body.items;
@@ -153,7 +153,7 @@ fn receive(miss: *Miss, scratch: *Scratch) Handover!?Result {
     return null;
 }
 
-fn submit(miss: *Miss, scratch: *Scratch, original: []const u8) Handover!bool {
+fn submit(miss: *Miss, scratch: *Scratch, original: []const u8) Error!bool {
     const timeout_ms = miss.snapshot.settings.image_timeout_ms;
     const options = try scratch.print("{s} {d} ", .{ variantOf(miss), timeout_ms });
     const query_id = miss.context.nextId();
@@ -165,7 +165,7 @@ fn submit(miss: *Miss, scratch: *Scratch, original: []const u8) Handover!bool {
     return true;
 }
 
-fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
+fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     const memory = miss.arena.allocator();
     var reader = binary.Reader{ .bytes = try memory.dupe(u8, reply orelse "") };
     miss.image.result = reader.value(Result, memory) catch .busy;

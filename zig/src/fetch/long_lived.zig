@@ -10,7 +10,7 @@ const fair_slots = @import("../shared/fair_slots.zig");
 const commands = @import("../downstream/response_commands.zig");
 const failure = @import("failure.zig");
 const report = @import("report.zig");
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -36,12 +36,12 @@ pub fn exceedsTunnelLimit(miss: *const Miss) bool {
     return !miss.loop().shared.tunnels.isAvailable(&slot, miss.snapshot.settings.tunnels_max);
 }
 
-pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Error!void {
     try failure.reject(miss, scratch, 503, "tunnels-full");
 }
 
 /// Forward the origin's 101 response with these headers, and join the two connections.
-pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Handover!void {
+pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Error!void {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
     // Forwarding an interim response may have closed the client.

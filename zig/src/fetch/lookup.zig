@@ -24,7 +24,7 @@ const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
 const peer_serving = @import("peers/serving.zig");
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
 const Miss = @import("miss.zig").Miss;
@@ -46,7 +46,7 @@ pub const Plan = enum {
 };
 
 /// Decide what to do with a request, and record in `miss` what a fetch needs.
-pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
+pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
     miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
     if (bypassesCache(miss)) return if (try peer_serving.declineIfCacheOnly(miss)) .handled else .fetch;
     for (0..attempts_max) |_| {
@@ -62,7 +62,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Handover!Plan {
 }
 
 /// Returns null if another thread has changed the object in the meantime.
-fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
+fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     const found, const decision = try findAndDecide(miss, scratch);
     // Serving a sliced file may need the origin.
     if (found.meta.slice_bytes > 0 and try peer_serving.declineIfCacheOnly(miss)) return .handled;
@@ -91,7 +91,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Handover!?Plan {
 }
 
 /// Take the cache lock, or wait for the request that has it.
-fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Handover!?Plan {
+fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Error!?Plan {
     const loop = miss.loop();
     const locks = &loop.shared.cache_locks;
     try collapsing.setKey(miss, scratch);
@@ -130,7 +130,7 @@ fn bypassesCache(miss: *Miss) bool {
     return true;
 }
 
-fn serve(miss: *Miss, scratch: *Scratch, found: *const Found, decision: request_plan.Plan) Handover!void {
+fn serve(miss: *Miss, scratch: *Scratch, found: *const Found, decision: request_plan.Plan) Error!void {
     if (decision.action == .serve_and_revalidate and miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms)) _ = background.start(miss, .revalidation);
     // Variants are unreachable without their marker.
     if (found.marker) |marker| miss.loop().slab.touch(marker);
@@ -140,7 +140,7 @@ fn serve(miss: *Miss, scratch: *Scratch, found: *const Found, decision: request_
 }
 
 /// Whether the site's staleness budget has served the expired response, or is being queried about it.
-fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Handover!bool {
+fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const verdict = try staleness_budget.decide(miss, scratch, found.object.?);
     if (verdict != .serve) return verdict == .query;
     _ = background.start(miss, .revalidation);

@@ -1,8 +1,7 @@
 //! State of one request that needs an origin, and the per-thread context. phases.zig has the steps.
 //!
 //! A miss consumes the same events and issues the same commands as Python does, so the client side
-//! treats its response like any other. It keeps the request event until the response starts. Until
-//! then it can be handed over to Python at any step, together with its fetch and its cache lock.
+//! treats its response like any other.
 //!
 //! A miss may have no client: a background revalidation never has one, and a cache fill continues
 //! after its client has left.
@@ -51,8 +50,8 @@ const Worker = @import("../downstream/thread_state.zig").Worker;
 
 const allocator = std.heap.c_allocator;
 
-/// Errors that hand a miss over to Python. They do not mean that the request has failed.
-pub const Handover = error{ Unsupported, OutOfMemory };
+/// A step fails only if it runs out of working memory or heap; see `failure.abort`.
+pub const Error = error{OutOfMemory};
 
 /// Working memory for one step. A typical request needs about 10 KiB, and untouched pages cost
 /// nothing. A response with thousands of tags needs about 1 MiB.
@@ -143,9 +142,9 @@ pub const Miss = struct {
     exchange: ?*Exchange,
     request_id: u64,
     is_background: bool,
-    /// The request event. Null once Python has it, after a handover.
-    event: ?*events.Blob,
-    /// Both point into `event`, and are valid while that is not null.
+    /// The request event.
+    event: *events.Blob,
+    /// Both point into `event`.
     snapshot: *events.Snapshot,
     request: CacheRequest = undefined,
     upload: Upload = .{},
@@ -225,7 +224,7 @@ pub const Miss = struct {
         if (self.collapsing.is_orphaned) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         tracing.end(self);
         self.context.all.remove(&self.in_all);
-        if (self.event) |event| event.destroy();
+        self.event.destroy();
         if (self.lease) |lease| lease.release();
         self.arena.deinit();
         allocator.destroy(self);
@@ -341,7 +340,7 @@ pub const Miss = struct {
     }
 
     pub fn primaryKey(self: *const Miss) []const u8 {
-        const event = &self.event.?.event;
+        const event = &self.event.event;
         return event.data.?[event.key_offset..][0..event.key_length];
     }
 

@@ -20,7 +20,7 @@ const tracing = @import("tracing.zig");
 const failure = @import("failure.zig");
 const peer_request = @import("peers/request.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Headers = http.Headers;
 const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
@@ -34,12 +34,12 @@ const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PU
 pub const client_conditionals = http.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
 /// Set `miss.request` to the client's request as the cache and the origin see it.
-pub fn prepare(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
     const snapshot = miss.snapshot;
     const request = &snapshot.request;
     const head = &request.head;
     const headers = try clientHeaders(miss, scratch);
-    const is_relayed = miss.event.?.event.flags & types.EventFlag.relayed != 0;
+    const is_relayed = miss.event.event.flags & types.EventFlag.relayed != 0;
     miss.request = try request_rules.prepare(scratch, snapshot.site, snapshot.decision, head.method, miss.primaryKey(), headers, .{
         .cdn_id = snapshot.settings.cdn_id,
         .client_address = try clientAddress(miss, scratch),
@@ -60,7 +60,7 @@ pub fn clientHeaders(miss: *const Miss, scratch: *Scratch) Scratch.Error!Headers
 }
 
 /// Start the fetch that lookup.zig has planned.
-pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
+pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Error!void {
     const snapshot = miss.snapshot;
     const now_ms = miss.loop().now_ms;
     const set: *origin_set.OriginSet = @ptrFromInt(routeOf(miss).origin_set);
@@ -86,7 +86,7 @@ pub fn hasFailed(miss: *const Miss) bool {
 }
 
 /// Send a failed request to the next origin. Without one, the failure or the error status stands.
-pub fn retry(miss: *Miss, scratch: *Scratch, listener: Listener) Handover!void {
+pub fn retry(miss: *Miss, scratch: *Scratch, listener: Listener) Error!void {
     const fetch = miss.fetch.?;
     const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
         return if (fetch.hasHead()) miss.setTimer(0) else peer_request.fallBack(miss, scratch, .of(fetch));
@@ -98,13 +98,13 @@ pub fn routeOf(miss: *const Miss) Route {
     return miss.snapshot.settings.routes[request_rules.routeIndex(miss.snapshot.decision)];
 }
 
-fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member, listener: Listener) Handover!void {
+fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member, listener: Listener) Error!void {
     miss.member = member;
     miss.origin_request.listener = listener;
     try admission.acquire(miss, scratch, member.origin, startFetch);
 }
 
-fn startFetch(miss: *Miss) Handover!void {
+fn startFetch(miss: *Miss) Error!void {
     const member = miss.member;
     const fetch = try miss.context.fetches.create(member.origin, miss.origin_request.listener);
     errdefer fetch.destroy();
@@ -140,7 +140,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
 
 /// Return the request headers with the cache's preconditions in place of the client's, if the cache
 /// needs the complete response or revalidates one (RFC 9111 section 4.3.1).
-fn planHeaders(miss: *Miss, scratch: *Scratch) Handover!Headers {
+fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var headers = miss.request.message.headers;
     var validators = Headers{};
     if (miss.stale) |stale| {
@@ -159,7 +159,7 @@ pub fn withStoredCoding(scratch: *Scratch, headers: Headers, meta: *const Metada
     return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = meta.vary_values[index] orelse return headers });
 }
 
-fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Handover!void {
+fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     const snapshot = miss.snapshot;
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.may_collapse) "GET" else miss.request.method;
@@ -195,6 +195,6 @@ pub fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
 }
 
 pub fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
-    const event = &miss.event.?.event;
+    const event = &miss.event.event;
     return sys.writeAddress(event.client_family, &event.client_address, (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes]);
 }

@@ -27,7 +27,7 @@ const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
 const slices = @import("slices/slices.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Headers = http.Headers;
 const Lines = @import("../http/response_parser.zig").Lines;
 const Miss = @import("miss.zig").Miss;
@@ -50,7 +50,7 @@ pub fn isReady(miss: *const Miss) bool {
     return fetch.phase == .done or fetch.phase == .failed or fetch.isHeld() or !fetch.hasAlarm();
 }
 
-pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
     const received = try Headers.parse(scratch, head.lines);
@@ -81,7 +81,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Handover!void {
 }
 
 /// Return the headers without those of the origin's hop, and with Via, Date and the site's own URLs.
-fn endToEndHeaders(miss: *Miss, scratch: *Scratch, received: Headers) Handover!Headers {
+fn endToEndHeaders(miss: *Miss, scratch: *Scratch, received: Headers) Error!Headers {
     const snapshot = miss.snapshot;
     const origin_host = origin_request.routeOf(miss).origin_host;
     return response_rules.receive(scratch, snapshot.site, snapshot.decision, received, .{
@@ -95,7 +95,7 @@ fn endToEndHeaders(miss: *Miss, scratch: *Scratch, received: Headers) Handover!H
     });
 }
 
-fn applySiteRules(miss: *Miss, scratch: *Scratch, received: Headers, stored: ?Headers) Handover!Transformed {
+fn applySiteRules(miss: *Miss, scratch: *Scratch, received: Headers, stored: ?Headers) Error!Transformed {
     const snapshot = miss.snapshot;
     const head = &miss.fetch.?.reading.head;
     const now_s: i64 = @intCast(miss.loop().wall_s);
@@ -125,7 +125,7 @@ fn describe(miss: *const Miss, response: *const Transformed) caching.Response {
     };
 }
 
-fn evaluate(miss: *const Miss, scratch: *Scratch, response: *const Transformed) Handover!evaluation.Outcome {
+fn evaluate(miss: *const Miss, scratch: *Scratch, response: *const Transformed) Error!evaluation.Outcome {
     return evaluation.evaluate(scratch, miss.request.message, describe(miss, response), &miss.snapshot.settings.policy);
 }
 
@@ -134,7 +134,7 @@ fn isReusable(miss: *const Miss, entry: *const evaluation.Entry) bool {
 }
 
 /// Whether the request has a header that may have affected the response, but does not select it.
-fn isForOneClient(miss: *const Miss, scratch: *Scratch, response: Headers, stored_names: vary.Names) Handover!bool {
+fn isForOneClient(miss: *const Miss, scratch: *Scratch, response: Headers, stored_names: vary.Names) Error!bool {
     if (miss.request.unkeyed.len == 0) return false;
     const names = try vary.selectingNames(scratch, response, miss.request.message.has_implicit_vary, &miss.snapshot.settings.policy);
     return !http.containsAll((try http.NameSet.init(scratch, &.{ names, stored_names })).names, miss.request.unkeyed);
@@ -153,7 +153,7 @@ fn startBuffering(miss: *Miss) bool {
 }
 
 /// Forward a response that is not stored. With `is_hit_for_miss`, requests for its key stop collapsing.
-fn pass(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8, is_hit_for_miss: bool) Handover!void {
+fn pass(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8, is_hit_for_miss: bool) Error!void {
     if (miss.is_background) return background.reject(miss);
     if (try slices.tryRefetch(miss, scratch, response.headers)) return;
     if (is_hit_for_miss) miss.loop().shared.cache_locks.rememberUncacheable(miss.lock_key, miss.loop().now_ms);
@@ -161,7 +161,7 @@ fn pass(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []
 }
 
 /// Forward a response that must not be stored, and delete the stored one if it supersedes that.
-fn passUncacheable(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8) Handover!void {
+fn passUncacheable(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8) Error!void {
     const request = miss.request.message;
     const is_particular = background.isAnonymous(miss) or request.headers.has("authorization") or
         Lines.find(miss.origin_request.headers, "range") != null or std.mem.eql(u8, reason, caching.Reason.request_no_store.code());
@@ -174,7 +174,7 @@ fn deleteStale(miss: *const Miss) void {
     if (miss.stale) |stale| catalog.delete(miss.loop().slab, stale.key()) catch {};
 }
 
-fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *const evaluation.Entry, reason: caching.Reason) Handover!void {
+fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *const evaluation.Entry, reason: caching.Reason) Error!void {
     if (miss.store_refusal) |refusal| return pass(miss, scratch, response, refusal, std.mem.eql(u8, refusal, "too-large"));
     if (miss.fetch.?.phase == .failed) {
         // The response was cacheable, so the waiting requests collapse again.
@@ -197,7 +197,7 @@ fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *c
 // ---------------------------------------------------------------- updates of a stored response
 
 /// Serve the stale response after a 304 to its validators (RFC 9111 section 4.3.4).
-fn applyNotModified(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers) Handover!void {
+fn applyNotModified(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers) Error!void {
     const now_s: i64 = @intCast(miss.loop().wall_s);
     const meta = try lookup.readMetadata(scratch, miss.stale.?);
     const match = validation.mayUpdate(.of(stored, now_s), .of(response.evaluated, now_s));
@@ -211,7 +211,7 @@ fn applyNotModified(miss: *Miss, scratch: *Scratch, response: *const Transformed
 
 /// Update or delete the stored response after a HEAD (RFC 9111 section 4.3.5). If there is none and the
 /// response is cacheable, a background GET stores it for the next client.
-fn applyHead(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: ?Headers) Handover!void {
+fn applyHead(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: ?Headers) Error!void {
     const is_ok = miss.fetch.?.reading.head.status == 200;
     const stale = miss.stale orelse {
         const outcome = try evaluate(miss, scratch, response);
@@ -225,7 +225,7 @@ fn applyHead(miss: *Miss, scratch: *Scratch, response: *const Transformed, store
 }
 
 /// Update the headers and the lifetime of the stale response, and serve it (RFC 9111 section 3.2).
-fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers, reason: []const u8) Handover!void {
+fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers, reason: []const u8) Error!void {
     const stale = miss.stale.?;
     const slab = miss.loop().slab;
     const described = describe(miss, response);
@@ -252,7 +252,7 @@ fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: 
 }
 
 /// Create the head for the body of the stale response. Only this client gets the cookies that the update sets.
-fn headOfRevalidated(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers, born_s: u32) Handover!*Command {
+fn headOfRevalidated(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers, born_s: u32) Error!*Command {
     const stale = miss.stale.?;
     const cookies = (try response.headers.only(scratch, .{set_cookie})).lines;
     const headers = if (cookies.len == 0) stored else try (try stored.without(scratch, .{set_cookie})).extend(scratch, cookies);
@@ -268,7 +268,7 @@ fn sendRevalidated(miss: *Miss, head: *Command, reason: []const u8) void {
 // ---------------------------------------------------------------- requests that bypass the cache
 
 /// Forward the response once what it invalidates is gone. The response to a POST may also be stored.
-fn invalidateAndPass(miss: *Miss, scratch: *Scratch, response: *const Transformed) Handover!void {
+fn invalidateAndPass(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!void {
     const outcome = try evaluatePost(miss, scratch, response);
     if (!miss.invalidation.has_started) {
         const loop = miss.loop();
@@ -287,7 +287,7 @@ fn invalidateAndPass(miss: *Miss, scratch: *Scratch, response: *const Transforme
 }
 
 /// Decide whether the response to a POST is stored as if it were the response to a GET.
-fn evaluatePost(miss: *Miss, scratch: *Scratch, response: *const Transformed) Handover!evaluation.Outcome {
+fn evaluatePost(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!evaluation.Outcome {
     const passed = evaluation.Outcome{ .pass = .method };
     const status = miss.fetch.?.reading.head.status;
     if (miss.forward != .method or !try invalidation_rules.representsTarget(scratch, miss.request.method, miss.primaryKey(), status, response.evaluated)) return passed;

@@ -9,7 +9,7 @@ const client_response = @import("client_response.zig");
 const failure = @import("failure.zig");
 const long_lived = @import("long_lived.zig");
 const report = @import("report.zig");
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Socket = @import("../downstream/socket.zig").Socket;
@@ -23,7 +23,7 @@ pub const poll_interval_ms = 500;
 const inline_bytes_max = 16384;
 
 /// Send the response head and start streaming. `reason` says why the response is not stored.
-pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, reason: []const u8) Handover!void {
+pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, reason: []const u8) Error!void {
     const fetch = miss.fetch.?;
     const origin_head = &fetch.reading.head;
     const response = if (transformed.unstripped != null) try transformed.withCookies(scratch) else transformed.*;

@@ -28,7 +28,7 @@ const peer_request = @import("peers/request.zig");
 const peer_serving = @import("peers/serving.zig");
 const Context = miss_of.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Handover = miss_of.Handover;
+const Error = miss_of.Error;
 const Miss = miss_of.Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -37,7 +37,7 @@ const compression_steps_max = 2;
 const timers_per_iteration_max = 64;
 
 /// Do as much as the miss can without waiting.
-fn runPhase(miss: *Miss) Handover!void {
+fn runPhase(miss: *Miss) Error!void {
     var scratch = miss.context.scratch();
     try upload.send(miss, &scratch);
     switch (miss.stage) {
@@ -73,7 +73,7 @@ fn runPhase(miss: *Miss) Handover!void {
     }
 }
 
-fn startFetch(miss: *Miss, scratch: *Scratch) Handover!void {
+fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     miss.request.message.requests_per_s = try adaptive_ttl.findRequestRate(miss, scratch);
     try staleness_budget.beginFetch(miss, scratch);
     try hints.sendEarlyHints(miss, scratch);
@@ -87,7 +87,7 @@ pub fn advance(miss: *Miss) void {
         query.has_deferred_work = true;
         return;
     }
-    runPhase(miss) catch |err| failure.abort(miss, err);
+    runPhase(miss) catch failure.abort(miss);
     collapsing.checkOrphan(miss);
     miss.destroyIfDone();
 }
@@ -104,7 +104,7 @@ pub fn onReply(context: *Context, query_id: u64, reply: ?[]const u8) void {
     const query = control_plane.takeQuery(miss).?;
     if (query.has_deferred_work and miss.fetch != null) miss.setTimer(0);
     var scratch = context.scratch();
-    query.on_reply(miss, &scratch, reply) catch |err| failure.abort(miss, err);
+    query.on_reply(miss, &scratch, reply) catch failure.abort(miss);
     collapsing.checkOrphan(miss);
     miss.destroyIfDone();
 }

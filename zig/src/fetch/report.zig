@@ -73,7 +73,7 @@ pub fn countClientResponse(miss: *Miss) void {
 
 /// Whether the access log needs the request's reason code.
 fn isLogged(miss: *const Miss) bool {
-    return miss.event.?.event.serial != types.serial_unlogged;
+    return miss.event.event.serial != types.serial_unlogged;
 }
 
 /// Send a notification that Python reads with a `PackedReader`.

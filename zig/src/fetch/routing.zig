@@ -9,7 +9,7 @@ const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const tracing = @import("tracing.zig");
 const Address = @import("../net/remote_address.zig").Address;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -24,7 +24,7 @@ const allow = "Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
 pub const State = struct { is_done: bool = false, open_query_count: u8 = 0 };
 
 /// Return whether the miss may go on. If not, it has finished or continues in a later step.
-pub fn route(miss: *Miss, scratch: *Scratch) Handover!bool {
+pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     if (miss.routing.is_done or miss.is_background) return true;
     if (!miss.snapshot.has_settings) {
         miss.routing.open_query_count += 1;
@@ -54,7 +54,7 @@ pub fn route(miss: *Miss, scratch: *Scratch) Handover!bool {
 }
 
 /// Send the key authorization. An unknown token goes to the origin, which may have its own ACME client.
-fn onChallengeReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
+fn onChallengeReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     const text = reply orelse "";
     if (text.len == 0) return miss.setTimer(0);
     try failure.send(miss, scratch, .{ .status = 200, .reason = "acme-challenge", .text = text });
@@ -62,7 +62,7 @@ fn onChallengeReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
 fn warnOfUntrustedProxy(miss: *const Miss) void {
-    const flags = miss.event.?.event.flags & (types.EventFlag.peer_loopback | types.EventFlag.relayed);
+    const flags = miss.event.event.flags & (types.EventFlag.peer_loopback | types.EventFlag.relayed);
     if (flags != types.EventFlag.peer_loopback or miss.context.has_warned_of_proxy or !miss.snapshot.request.hasNamed("x-forwarded-proto")) return;
     miss.context.has_warned_of_proxy = true;
     control_plane.notifyAlways(miss, "untrusted-proxy", "");
@@ -70,7 +70,7 @@ fn warnOfUntrustedProxy(miss: *const Miss) void {
 
 // ---------------------------------------------------------------- sites that are not open yet
 
-fn onSiteOpened(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Handover!void {
+fn onSiteOpened(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     if (!tryAdoptSettings(miss)) {
         const is_usable = try moveToCurrentTable(miss);
         const may_retry = reply != null and miss.routing.open_query_count < open_queries_max;
@@ -103,7 +103,7 @@ fn moveToCurrentTable(miss: *Miss) error{OutOfMemory}!bool {
     request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
     const key = miss.primaryKey();
     if (!std.mem.eql(u8, key, site.writeKey(request, &loop.key) orelse return false)) return false;
-    const address = Address{ .family = miss.event.?.event.client_family, .bytes = miss.event.?.event.client_address };
+    const address = Address{ .family = miss.event.event.client_family, .bytes = miss.event.event.client_address };
     loop.evaluation.evaluate(site.rules, .{ .request = request, .key = key, .address = &address, .limiter = null, .now_s = loop.wall_s }, &loop.rule_scratch) catch return false;
     if (loop.evaluation.decision.response != null) return false;
     const decision = try loop.evaluation.decision.createCopy();

@@ -169,7 +169,7 @@ pub fn recordStored(miss: *Miss, object: *const Object) void {
 
 /// Report the result. Call while the miss has its fetch. Idempotent.
 pub fn finish(miss: *Miss) void {
-    if (miss.staleness.weight > 0 and miss.event != null) sendReport(miss) catch {};
+    if (miss.staleness.weight > 0) sendReport(miss) catch {};
     miss.staleness.weight = 0;
 }
 

@@ -86,7 +86,6 @@ pub fn end(miss: *const Miss) void {
 }
 
 fn send(miss: *const Miss, kind: []const u8, span: Span, ended_us: ?u64, numbers: [2]u64, text: []const u8) void {
-    if (miss.event == null) return;
     const trace = miss.trace.?;
     const parent_id = if (std.mem.eql(u8, &span.id, &trace.request.id)) trace.parent_id else &trace.request.id;
     report.send(miss, "span", &.{ span.started_us, ended_us orelse miss.loop().wallUs(), numbers[0], numbers[1] }, &.{ kind, &trace.id, parent_id, &span.id, text });

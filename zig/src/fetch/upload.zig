@@ -17,7 +17,7 @@ const passthrough = @import("passthrough.zig");
 const phases = @import("phases.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Handover = @import("miss.zig").Handover;
+const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Request = @import("../http/request_semantics.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -205,7 +205,7 @@ fn hasHalfDuplexType(request: *const Request) bool {
 // ---------------------------------------------------------------- sending
 
 /// Pass the next bytes to the fetch if it has sent the previous ones. This may finish the miss.
-pub fn send(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     const self = &miss.upload;
     if (self.state == .done) return;
     if (self.state == .broken) return fail(miss, scratch, 400);
@@ -264,7 +264,7 @@ fn end(miss: *Miss, body: enum { complete, incomplete }) void {
 }
 
 /// Close the origin connection, so that the origin cannot mistake the body for a complete one.
-fn fail(miss: *Miss, scratch: *Scratch, status: u16) Handover!void {
+fn fail(miss: *Miss, scratch: *Scratch, status: u16) Error!void {
     miss.upload.deinit();
     switch (miss.stage) {
         .passing => passthrough.abort(miss),

@@ -50,7 +50,7 @@ pub const LoopContext = struct {
     serial: u64 = 0,
     text_countdown: u32 = 0,
 
-    /// Events for this thread's fast path, oldest first.
+    /// Events for this thread's misses, oldest first.
     local_events: std.DoublyLinkedList = .{},
     completions: thread_pool.Completions = .{},
 

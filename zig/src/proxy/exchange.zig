@@ -68,7 +68,7 @@ pub const Exchange = struct {
     source: Source = .{},
     /// While set, only downstream/tunnel.zig may use the exchange and its link.
     tunnel: ?*Pipe = null,
-    /// The request handle while Python or the fast path has the request; otherwise 0.
+    /// The request handle while Python or a miss has the request; otherwise 0.
     request: u64 = 0,
     /// Whether events stay on this thread for `miss`. If there is no miss, they are forwarded to
     /// Python.

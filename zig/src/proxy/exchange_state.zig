@@ -11,7 +11,7 @@ pub const State = enum(u8) {
     free,
     /// Waiting for request headers. Small hits are served without leaving this state.
     head,
-    /// Python or the fast path has the request and has not responded. The body may still be
+    /// Python or a miss has the request and has not responded. The body may still be
     /// arriving.
     dispatched,
     /// Sending the response while the request body is still arriving.
@@ -23,7 +23,7 @@ pub const State = enum(u8) {
 pub const Event = enum {
     /// A socket or stream acquires the exchange.
     open,
-    /// The request goes to Python or the fast path.
+    /// The request goes to Python or a miss.
     dispatch,
     /// The response starts after the request is complete.
     respond,

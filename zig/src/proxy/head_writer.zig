@@ -71,8 +71,7 @@ pub fn reason(status: u16) []const u8 {
     };
 }
 
-/// Raised when the engine lacks buffer space or might not match Python's behavior. The request then
-/// falls back to Python.
+/// The buffer is too small, or the hit needs the complete lookup of fetch/lookup.zig.
 pub const Unsupported = error{Unsupported};
 
 /// Bounds-checked writer into a fixed buffer.

@@ -127,7 +127,7 @@ fn mayBeForNode(request: *const Request, decision: *const Decision, limiter: *co
 
 // ---------------------------------------------------------------- dispatch
 
-/// Pass the request to the fast path or to Python.
+/// Pass the request to a miss or to Python.
 fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, fetch_settings: ?*FetchSettings, is_known: bool, serial: u64) void {
     exchange.slot = loop.shared.waiting.take(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
         return synthetic.shed(loop, exchange, request, hash, serial);

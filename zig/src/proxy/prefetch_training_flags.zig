@@ -27,8 +27,8 @@ pub fn flagsOf(exchange: *Exchange, request: *const Request) u8 {
     return flags;
 }
 
-/// Like `flagsOf`, for a slow-path request. Also excludes signed URLs, which Python handles and
-/// whose signature is not part of the key.
+/// Like `flagsOf`, for a request other than a hit. Also excludes signed URLs, whose
+/// signature is not part of the key.
 pub fn flagsOfDispatched(exchange: *Exchange, request: *const Request) u8 {
     const flags = flagsOf(exchange, request);
     return if (std.mem.indexOf(u8, request.target, signature) == null) flags else flags & ~types.AccessFlag.open;

@@ -1,4 +1,4 @@
-//! Builds and routes events for Python or the thread's fast path (`nc_event` in neurocache.h).
+//! Builds and routes events for Python or the thread's misses (`nc_event` in neurocache.h).
 //!
 //! Every REQUEST event is followed by exactly one CLOSED event, which is the request's last. A
 //! request holds its slot until Python frees that event, which bounds the queue if Python stalls.

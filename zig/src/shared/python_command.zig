@@ -45,7 +45,7 @@ pub const Command = struct {
     /// For `write`: whether this ends the body.
     is_last: bool = false,
     response: types.Response = undefined,
-    /// For a fast-path HTTP/1.x response: a complete small body, copied after the headers.
+    /// For a miss's HTTP/1.x response: a complete small body, copied after the headers.
     inline_body: []const u8 = "",
     /// The body object of a response or write, pinned by the calling thread.
     object: ?*Object = null,

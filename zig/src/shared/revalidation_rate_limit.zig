@@ -2,7 +2,7 @@
 //!
 //! Leases are indexed by hash and end only by expiring, so a failed or abandoned revalidation is
 //! retried. Python collapses the duplicates of a revalidation that takes longer. Two objects that
-//! share a slot displace each other, which only costs an extra slow-path request.
+//! share a slot displace each other, which only costs an extra lookup.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;

@@ -104,7 +104,7 @@ pub const Fetches = struct {
         while (next) |node| : (next = node.next) {
             const fetch: *const Fetch = @fieldParentPtr("in_all", node);
             sum += fetch.request.capacity + fetch.reading.partial_head.capacity + fetch.reading.body.capacity;
-            // On the fast path, unforwarded bytes are in the client's queue and are counted there.
+            // For a miss, unforwarded bytes are in the client's queue and are counted there.
             if (fetch.context == null) sum += fetch.unforwarded_bytes;
             if (fetch.spill) |spill| sum += spill.memoryBytes();
             if (fetch.connection) |connection| sum += sys.queuedMemory(connection.transport.fd).total();

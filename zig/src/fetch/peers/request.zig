@@ -25,7 +25,7 @@ const upload = @import("../upload.zig");
 const response = @import("response.zig");
 const sources_of = @import("sources.zig");
 const tracing = @import("../tracing.zig");
-const Handover = @import("../miss.zig").Handover;
+const Error = @import("../miss.zig").Error;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
@@ -50,7 +50,7 @@ pub const State = struct {
 };
 
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
-pub fn begin(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     if (!mayUsePeers(miss)) return origin_request.send(miss, scratch, phases.onFetchProgress);
     try origin_request.keepRequest(miss);
     // Peers revalidate against the owner, so no holder has a newer copy.
@@ -60,7 +60,7 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Handover!void {
 }
 
 /// Try the peers that may reach an origin that this node does not. Without any, respond with the error.
-pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Handover!void {
+pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void {
     const self = &miss.peer;
     const may_resend = if (miss.fetch) |fetch| fetch.flags.is_repeatable or fetch.sent == 0 else true;
     if (!cause.isUnreachable() or !may_resend or self.has_used_fallbacks or miss.isForPeer() or miss.slices.transfer != null or !mayUsePeers(miss)) return failure.respond(miss, scratch, cause);
@@ -102,7 +102,7 @@ fn mayBeListed(miss: *const Miss) bool {
     return @atomicLoad(u8, &counts[index], .monotonic) != 0;
 }
 
-fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Handover!void {
+fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!void {
     const self = &miss.peer;
     const loop = miss.loop();
     const route = routeOf(miss);
@@ -132,7 +132,7 @@ fn addFallbacks(miss: *Miss) void {
 
 // ---------------------------------------------------------------- sending
 
-fn sendToNext(miss: *Miss, scratch: *Scratch) Handover!void {
+fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
     const self = &miss.peer;
     const state = &miss.loop().shared.cluster;
     while (self.sources.next()) |source| {
@@ -146,7 +146,7 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Handover!void {
 }
 
 /// Returns false if the peer is gone, has failed too often, or has no connection left.
-fn trySend(miss: *Miss, scratch: *Scratch, source: sources_of.Source) Handover!bool {
+fn trySend(miss: *Miss, scratch: *Scratch, source: sources_of.Source) Error!bool {
     const self = &miss.peer;
     const loop = miss.loop();
     const set: *origin_set.OriginSet = @ptrFromInt(loop.cluster.findPeer(source.node) orelse return false);
@@ -168,7 +168,7 @@ fn trySend(miss: *Miss, scratch: *Scratch, source: sources_of.Source) Handover!b
     return true;
 }
 
-fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: protocol.Operation) Handover![]const u8 {
+fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: protocol.Operation) Error![]const u8 {
     const request = &miss.snapshot.request;
     const settings = miss.snapshot.settings;
     const loop = miss.loop();
@@ -179,7 +179,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: prot
         .purge_position = loop.shared.cluster.known_position.load(.seq_cst),
         .digest = protocol.digest(settings.rules_digest, miss.primaryKey()),
         .scheme = request.scheme,
-        .is_relayed = !miss.is_background and miss.event.?.event.flags & types.EventFlag.relayed != 0,
+        .is_relayed = !miss.is_background and miss.event.event.flags & types.EventFlag.relayed != 0,
         .client_address = if (miss.is_background) request_rules.anonymous_address else try origin_request.clientAddress(miss, scratch),
     }, &value) catch unreachable;
 
@@ -197,7 +197,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: prot
 // ---------------------------------------------------------------- waiting
 
 /// Continue a miss that waits for a peer.
-pub fn advance(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     while (fetch.reading.interims.items.len > 0) fetch.reading.dropInterim();
     if (fetch.phase == .failed and !miss.peer.progress.is_accepted) return fail(miss, scratch, @tagName(fetch.failure));
@@ -220,7 +220,7 @@ fn findTimeoutMs(miss: *const Miss) ?u64 {
 }
 
 /// Record that the peer has failed, and try the next source if the request may be sent again.
-pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Handover!void {
+pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Error!void {
     const self = &miss.peer;
     const fetch = miss.fetch.?;
     // After a heartbeat or the headers, the origin is the more likely cause.
@@ -232,7 +232,7 @@ pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Handover!void {
 }
 
 /// Discard the peer's response, and try the next source.
-pub fn tryNext(miss: *Miss, scratch: *Scratch) Handover!void {
+pub fn tryNext(miss: *Miss, scratch: *Scratch) Error!void {
     if (miss.peer.is_body_streamed and miss.upload.state != .connecting) return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
     miss.body.deinit();
     miss.endFetch();

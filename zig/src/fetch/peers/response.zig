@@ -29,7 +29,7 @@ const request = @import("request.zig");
 const sources = @import("sources.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const Counter = @import("../../shared/cluster.zig").Counter;
-const Handover = @import("../miss.zig").Handover;
+const Error = @import("../miss.zig").Error;
 const Headers = http.Headers;
 const Miss = @import("../miss.zig").Miss;
 const OriginSet = @import("../../upstream/origin_set.zig").OriginSet;
@@ -70,7 +70,7 @@ const Copy = struct {
 };
 
 /// Handle a response whose headers have arrived. Returns false if it needs more of the body first.
-pub fn handle(miss: *Miss, scratch: *Scratch) Handover!bool {
+pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
     const fetch = miss.fetch.?;
     const received = try Headers.parse(scratch, fetch.reading.head.lines);
     const word, const rest = http.partition(if (findLast(received, protocol.lowercase_name)) |index| received.lines[index].value else "", ' ');
@@ -102,7 +102,7 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Handover!bool {
     return true;
 }
 
-fn restart(miss: *Miss, scratch: *Scratch) Handover!void {
+fn restart(miss: *Miss, scratch: *Scratch) Error!void {
     miss.stage = .peering;
     try request.advance(miss, scratch);
 }
@@ -113,7 +113,7 @@ fn findLast(headers: Headers, name: []const u8) ?usize {
     return null;
 }
 
-fn discard(miss: *Miss, scratch: *Scratch, counter: Counter) Handover!void {
+fn discard(miss: *Miss, scratch: *Scratch, counter: Counter) Error!void {
     miss.loop().shared.cluster.count(counter, 1);
     try request.tryNext(miss, scratch);
 }
@@ -136,13 +136,13 @@ fn reasonOf(miss: *Miss, scratch: *Scratch) Scratch.Error![]const u8 {
     return miss.keep(try scratch.print("peer-{d}", .{miss.peer.source.?.node}));
 }
 
-fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Handover!void {
+fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
     try passthrough.begin(miss, scratch, &.{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged }, try reasonOf(miss, scratch));
 }
 
 // ---------------------------------------------------------------- responses for one client
 
-fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: bool) Handover!void {
+fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: bool) Error!void {
     const loop = miss.loop();
     var headers = received;
     var reason: []const u8 = "";
@@ -190,7 +190,7 @@ fn readCopy(miss: *const Miss, scratch: *Scratch, words: []const u8, headers: He
     return if (try vary.matchesByLanguage(scratch, meta.vary_names, meta.vary_values, message.headers, language)) copy else null;
 }
 
-fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Handover!void {
+fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
     const self = &miss.peer;
     const loop = miss.loop();
     const fetch = miss.fetch.?;
@@ -220,7 +220,7 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Handover!void {
 fn shouldStore(miss: *const Miss) bool {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
-    const count = loop.shared.cluster.popularity.increment(miss.event.?.event.hash[0]);
+    const count = loop.shared.cluster.popularity.increment(miss.event.event.hash[0]);
     const size_bytes = if (fetch.phase == .done) fetch.reading.body.items.len else fetch.reading.head.content_length;
     if (size_bytes orelse 0 > miss.snapshot.settings.policy.object_bytes_max or (size_bytes == null and request.isForRange(miss))) return false;
     const is_repeated = miss.stale != null or collapsing.hasWaiters(miss) or miss.request.message.headers.has("if-modified-since");
@@ -233,7 +233,7 @@ fn shouldStore(miss: *const Miss) bool {
     });
 }
 
-fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Handover!void {
+fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
     const status = miss.fetch.?.reading.head.status;
     var meta = copy.meta;
     var objects = try cache_entry.place(miss, scratch, &meta, copy.headers);

@@ -27,7 +27,7 @@ const Command = @import("../../shared/python_command.zig").Command;
 const Content = range_fetch.Content;
 const Context = @import("../miss.zig").Context;
 const File = file_of.File;
-const Handover = @import("../miss.zig").Handover;
+const Error = @import("../miss.zig").Error;
 const Headers = http.Headers;
 const Layout = @import("../../slab/slice_layout.zig").Layout;
 const Mark = @import("../../shared/slice_locks.zig").Mark;
@@ -94,7 +94,7 @@ pub fn isUsable(miss: *const Miss, object: *const Object) bool {
 
 /// Decide whether the fetch may lead to slices, and which range it requests. Call once
 /// `miss.may_collapse` and `miss.lock_key` are set. A range that is forwarded unchanged does not collapse.
-pub fn plan(miss: *Miss, scratch: *Scratch, stale: ?*Object, vary_names: []const []const u8) Handover!void {
+pub fn plan(miss: *Miss, scratch: *Scratch, stale: ?*Object, vary_names: []const []const u8) Error!void {
     const self = &miss.slices;
     const loop = miss.loop();
     const snapshot = miss.snapshot;
@@ -158,7 +158,7 @@ pub fn correctStatus(miss: *Miss, received: Headers) void {
 
 /// Decide whether the caching rules evaluate a response as the complete file, and set `content` and
 /// `layout` accordingly.
-pub fn interpret(miss: *Miss, scratch: *Scratch, response: *Transformed) Handover!void {
+pub fn interpret(miss: *Miss, scratch: *Scratch, response: *Transformed) Error!void {
     const self = &miss.slices;
     const settings = miss.snapshot.settings;
     self.content, self.layout = .{ null, null };
@@ -210,7 +210,7 @@ fn isRangeIgnored(miss: *const Miss) bool {
     return miss.slices.range != null and miss.fetch.?.reading.head.status == 200 and !miss.request.message.headers.has("if-range");
 }
 
-fn chooseLayout(miss: *Miss, scratch: *Scratch, content: Content, version: Version) Handover!Layout {
+fn chooseLayout(miss: *Miss, scratch: *Scratch, content: Content, version: Version) Error!Layout {
     var slice_bytes = miss.snapshot.settings.slice_bytes;
     const span = content.span;
     if (span.offset == 0 and span.length < slice_bytes and content.total_bytes / span.length < short_slices_max) slice_bytes = span.length;
@@ -230,7 +230,7 @@ pub fn ofCompleteFile(miss: *const Miss, scratch: *Scratch, headers: Headers) Sc
 
 /// Handle a response that is not stored. If it is not what the client has requested, repeat the
 /// request in its original form and return true.
-pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Handover!bool {
+pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool {
     const self = &miss.slices;
     const loop = miss.loop();
     const status = miss.fetch.?.reading.head.status;
@@ -328,7 +328,7 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     background.finish(miss);
     miss.releaseLock(.retry_lookup);
     miss.stopUsingCache();
-    const url = miss.event.?.event.hash[0];
+    const url = miss.event.event.hash[0];
     miss.lock_key, miss.may_collapse, miss.is_conditional = .{ .{ .url = url, .collapse = url }, true, false };
     miss.admission.is_continuation = true;
     miss.setTimer(0);
@@ -337,7 +337,7 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
 }
 
 /// Drop a file, and treat the response to a request for its slices as that of an ordinary miss.
-pub fn replace(miss: *Miss, scratch: *Scratch, file: File) Handover!void {
+pub fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
     retire(miss, file, .changed);
     miss.slices.reset();
     miss.forward, miss.reason = .{ .partial, "partial" };

@@ -27,7 +27,7 @@ const slice_fill = @import("slice_fill.zig");
 const slices = @import("slices.zig");
 const Command = @import("../../shared/python_command.zig").Command;
 const File = @import("file.zig").File;
-const Handover = @import("../miss.zig").Handover;
+const Error = @import("../miss.zig").Error;
 const Headers = @import("../../http/headers.zig").Headers;
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
@@ -116,7 +116,7 @@ pub const Transfer = struct {
     /// or it has been received but not stored.
     held: ?struct { number: u64, slice: *Object } = null,
 
-    fn start(self: *Transfer, scratch: *Scratch) Handover!void {
+    fn start(self: *Transfer, scratch: *Scratch) Error!void {
         const miss = self.miss;
         const manifest = self.file.manifest;
         const meta = try lookup.readMetadata(scratch, manifest);
@@ -155,7 +155,7 @@ pub const Transfer = struct {
     }
 
     /// Do as much as possible without waiting.
-    pub fn advance(self: *Transfer) Handover!void {
+    pub fn advance(self: *Transfer) Error!void {
         const miss = self.miss;
         if (self.isSuspended()) return;
         miss.dequeue();
@@ -383,7 +383,7 @@ pub const Transfer = struct {
     // ------------------------------------------------------------ the origin's side
 
     /// Take one step toward filling the next gap. Returns false if that has to wait.
-    fn receive(self: *Transfer, scratch: *Scratch) Handover!bool {
+    fn receive(self: *Transfer, scratch: *Scratch) Error!bool {
         self.awaited = null;
         if (self.fill != null) return self.continueFill();
         if (self.stream) |*stream| if (stream.isExhausted(self.miss)) return self.endStream();
@@ -478,7 +478,7 @@ pub const Transfer = struct {
     }
 
     /// Request everything from a gap to the end of its range, unless another request has its slice next.
-    fn requestGap(self: *Transfer, scratch: *Scratch, gap: Gap) Handover!bool {
+    fn requestGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!bool {
         const miss = self.miss;
         const loop = self.file.loop;
         if (loop.now_ms < self.retry_at_ms or self.awaitHolder(gap)) return false;
@@ -502,7 +502,7 @@ pub const Transfer = struct {
     }
 
     /// Continue with the response to `request`, whose headers have passed the site's rules.
-    pub fn onResponse(self: *Transfer, scratch: *Scratch, headers: Headers) Handover!void {
+    pub fn onResponse(self: *Transfer, scratch: *Scratch, headers: Headers) Error!void {
         const miss = self.miss;
         const request = &self.request.?;
         const head = &miss.fetch.?.reading.head;
@@ -542,7 +542,7 @@ pub const Transfer = struct {
         return true;
     }
 
-    fn openStream(self: *Transfer, scratch: *Scratch, span: Span) Handover!void {
+    fn openStream(self: *Transfer, scratch: *Scratch, span: Span) Error!void {
         self.stream = try .open(self.miss, scratch, span);
         self.request = null;
         self.is_read_ahead_paused = false;
