@@ -202,11 +202,11 @@ export interface Edge {
   tunnels_open: number;
   /** Valid requests */
   requests: number;
-  /** Requests currently on the slow path */
+  /** Requests in progress, other than cache hits */
   requests_in_flight: number;
-  /** Cache hits served on the fast path, including 206 and 304 responses */
+  /** Cache hits served by the edge engine, including 206 and 304 responses */
   hits_native: number;
-  /** Requests handled on the slow path (Python) */
+  /** Requests that Python served, or that waited for its decision */
   slow_path: number;
   /** Requests rejected with 503 because a resource limit of the node was reached */
   shed: number;
