@@ -97,7 +97,7 @@ class StoredResponse:
             EntryMalformed: The metadata is corrupt or of another version.
             InvalidHeaderError: The header lines are corrupt.
         """
-        # A revalidation may have left the stored dates behind (zig/src/proxy/date_rebase.zig).
+        # A revalidation may have left the stored dates behind (zig/src/http/proxying/date_rebase.zig).
         head = call_caching_rule("rebase_dates", view.headers, view.body_length or 0, view.born)
         fields, meta = Headers.from_bytes(head), EntryMeta.from_bytes(view.meta)
         return cls(

@@ -1,4 +1,4 @@
-"""Serves the engine's requests to convert an image (zig/src/fetch/image.zig)."""
+"""Serves the engine's requests to convert an image (zig/src/fetch/storing/image.zig)."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 `Link` headers name a page's subresources and are also sent as 103 Early Hints. Speculation rules
 name the likely next pages. Both are opt-in per site, and apply only to publicly cacheable pages and
 to URLs that several clients have requested (`url_eligibility`). The engine adds the headers
-(zig/src/fetch/hints.zig).
+(zig/src/fetch/learning/hints.zig).
 
 Source: RFC 8297; RFC 8288; HTML Standard section 7.6 (speculative loading).
 """

@@ -596,7 +596,7 @@ typedef struct nc_engine_options {
     uint32_t connections_max;        /* total for all threads; excess ones get 503 */
     /*
      * Limit on requests whose response has not started, at most 16384. Excess requests get 503, as
-     * do those of a client over its quota (shared/in_flight_request_limit.zig).
+     * do those of a client over its quota (shared/limits/in_flight_request_limit.zig).
      */
     uint32_t requests_in_flight_max;
     uint32_t request_line_bytes_max; /* 8192; beyond: 414 */
@@ -612,7 +612,7 @@ typedef struct nc_engine_options {
     uint32_t proxy_protocol;         /* 1: trusted proxies send a PROXY protocol header */
     uint32_t alt_svc_port;           /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
     uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_budget_enforcement.zig) */
-    /* Buffering on disk for slow clients (shared/spill_space.zig). */
+    /* Buffering on disk for slow clients (shared/limits/spill_space.zig). */
     const char *spill_directory;     /* copied; NULL: disabled */
     uint64_t spill_bytes_max;        /* for all files; 0: disabled */
     uint64_t spill_body_bytes_max;   /* for one file */

@@ -6,7 +6,7 @@
 
 const std = @import("std");
 const Brotli = @import("brotli.zig").Brotli;
-const BufferBudget = @import("../shared/buffer_budget.zig").BufferBudget;
+const BufferBudget = @import("../shared/limits/buffer_budget.zig").BufferBudget;
 const Gzip = @import("gzip.zig").Gzip;
 const Zstd = @import("zstd.zig").Zstd;
 

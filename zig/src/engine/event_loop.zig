@@ -141,6 +141,7 @@ pub const Thread = struct {
         loop.sites = self.engine.sites.take(&loop.sites_seen);
         loop.cluster = &self.engine.cluster.take(&self.cluster_seen).view;
         tls.credentials = self.engine.credentials.take(&tls.credentials_seen);
+        tls.peer_credentials = &self.engine.peer_credentials;
         loop.requires_certificate = tls.credentials.clients.mode == .required;
         if (self.quic.load(.acquire)) |endpoint| if (!endpoint.is_watched) {
             endpoint.watch(tag_datagrams, tag_alarm);

@@ -19,6 +19,7 @@ const Thread = @import("event_loop.zig").Thread;
 const buffer_census = @import("buffer_budget_enforcement.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const sites_of = @import("../rules/site_table.zig");
+const origin_tls = @import("../tls/origin_tls.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
 const channel_of = @import("../tls/server_connection.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
@@ -47,6 +48,7 @@ pub const Engine = struct {
     threads: []*Thread = &.{},
     sites: Published(sites_of.Table),
     credentials: Published(credentials_of.Table),
+    peer_credentials: origin_tls.Client = .{},
     cluster: Published(cluster_of.Table),
     pools: Pools = .{},
     loads: Listener = .{ .notify = notifyLoad },
@@ -260,7 +262,7 @@ pub const Engine = struct {
         self.sites.deinit();
         self.credentials.deinit();
         self.cluster.deinit();
-        self.shared.cluster.credentials.deinit();
+        self.peer_credentials.deinit();
         std.heap.c_allocator.free(self.threads.ptr[0..count]);
         std.heap.c_allocator.destroy(self);
     }

@@ -35,7 +35,7 @@ pub fn loadCredentials(engine: *Engine, paths: []const u8) error{Invalid}!void {
     var names: [3][*:0]const u8 = undefined;
     var parts = std.mem.splitScalar(u8, paths, 0);
     for (&names) |*name| name.* = @ptrCast(parts.next().?.ptr);
-    try engine.shared.cluster.credentials.load(.{ .authorities = names[0], .certificate = names[1], .key = names[2] }, null);
+    try engine.peer_credentials.load(.{ .authorities = names[0], .certificate = names[1], .key = names[2] }, null);
 }
 
 /// Identify the node behind an established TLS connection. If that fails, close the socket or leave it

@@ -78,7 +78,7 @@ fn detect(worker: *const Worker, socket: *const Socket) enum { undecided, http1,
 
 fn beginTls(worker: *Worker, socket: *Socket) bool {
     const link = &socket.link;
-    const ssl = if (socket.peer.is_node) worker.loop.shared.cluster.credentials.accept() else openssl.SSL_new(worker.tls.credentials.findFirstContext().?);
+    const ssl = if (socket.peer.is_node) worker.tls.peer_credentials.accept() else openssl.SSL_new(worker.tls.credentials.findFirstContext().?);
     if (socket.peer.is_node) worker.tls.hello_count += 1;
     const channel = Channel.create(&worker.tls, &socket.descriptor, ssl orelse return false) orelse return false;
     socket.tls = channel;

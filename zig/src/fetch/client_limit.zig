@@ -6,7 +6,7 @@
 const std = @import("std");
 const rate_limit = @import("../rules/rate_limit.zig");
 const Miss = @import("miss.zig").Miss;
-const Share = @import("../shared/client_counts.zig").Share;
+const Share = @import("../shared/limits/client_counts.zig").Share;
 
 /// The client and the networks in which a miss is counted; empty if it is not counted.
 pub const Shares = []const Share;

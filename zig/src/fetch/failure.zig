@@ -21,7 +21,7 @@ const OriginSet = @import("../upstream/origin_set.zig").OriginSet;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 
-pub const Cause = @import("../upstream/failure_cause.zig").Cause;
+pub const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 
 /// Serve `miss.stale` if that is allowed, or else the error, and finish. The requests that wait for this
 /// one fail with it, because together they would overwhelm a weak origin.

@@ -1,12 +1,12 @@
 //! Responses that may never end: WebSocket connections and live streams such as server-sent events.
 //!
 //! Both give up their slot at the origin, so that they cannot starve ordinary requests, and count
-//! toward a limit of their own (shared/fair_slots.zig). downstream/tunnel.zig relays WebSocket traffic.
+//! toward a limit of their own (shared/limits/fair_slots.zig). downstream/tunnel.zig relays WebSocket traffic.
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const http = @import("../http/headers.zig");
-const fair_slots = @import("../shared/fair_slots.zig");
+const fair_slots = @import("../shared/limits/fair_slots.zig");
 const commands = @import("../downstream/response_commands.zig");
 const failure = @import("failure.zig");
 const report = @import("report.zig");
@@ -46,7 +46,7 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Error!v
     const fetch = miss.fetch.?;
     // Forwarding an interim response may have closed the client.
     if (!miss.hasClient()) return miss.finish();
-    const connection = fetch.connection orelse return failure.respond(miss, scratch, .of(fetch));
+    const connection = fetch.connection orelse return failure.respond(miss, scratch, fetch.cause());
     const settings = miss.snapshot.settings;
     const lines = try (try headers.extend(scratch, &upgrade_headers)).serialize(scratch);
     const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch return rejectTunnel(miss, scratch);

@@ -10,7 +10,7 @@ const vary = @import("../http/caching/vary.zig");
 const request_rules = @import("../rules/origin/request.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
-const image = @import("image.zig");
+const image = @import("storing/image.zig");
 const lookup = @import("lookup.zig");
 const background = @import("background.zig");
 const long_lived = @import("long_lived.zig");
@@ -89,7 +89,7 @@ pub fn hasFailed(miss: *const Miss) bool {
 pub fn retry(miss: *Miss, scratch: *Scratch, listener: Listener) Error!void {
     const fetch = miss.fetch.?;
     const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
-        return if (fetch.hasHead()) miss.setTimer(0) else peer_request.fallBack(miss, scratch, .of(fetch));
+        return if (fetch.hasHead()) miss.setTimer(0) else peer_request.fallBack(miss, scratch, fetch.cause());
     miss.endFetch();
     try sendTo(miss, scratch, member, listener);
 }

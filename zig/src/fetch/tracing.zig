@@ -6,7 +6,7 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const trace_context = @import("../http/trace_context.zig");
 const report = @import("report.zig");
-const Cause = @import("../upstream/failure_cause.zig").Cause;
+const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 const Headers = @import("../http/headers.zig").Headers;
 const Miss = @import("miss.zig").Miss;
 
@@ -64,7 +64,7 @@ pub fn endAttempt(miss: *const Miss) void {
     trace.attempt = null;
     const origin = @intFromPtr(fetch.origin);
     if (fetch.hasHead()) return send(miss, "upstream", span, span.started_us + fetch.first_byte_us, .{ origin, fetch.reading.head.status }, "");
-    send(miss, "upstream", span, null, .{ origin, 0 }, if (fetch.phase == .failed) Cause.of(fetch).code else "cancelled");
+    send(miss, "upstream", span, null, .{ origin, 0 }, if (fetch.phase == .failed) fetch.cause().code else "cancelled");
 }
 
 pub fn recordResponse(miss: *Miss, response: *const types.Response, reason: []const u8) void {

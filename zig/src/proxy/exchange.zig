@@ -15,7 +15,7 @@ const Account = @import("event_loop_context.zig").Account;
 const Decision = rule_table.Decision;
 const Link = @import("../net/transport_interface.zig").Link;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
-const Slot = @import("../shared/in_flight_request_limit.zig").Slot;
+const Slot = @import("../shared/limits/in_flight_request_limit.zig").Slot;
 const Source = @import("body_source.zig").Source;
 const Table = @import("../rules/site_table.zig").Table;
 

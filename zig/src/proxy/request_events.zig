@@ -16,7 +16,7 @@ const FetchSettings = @import("../rules/fetch_settings.zig").FetchSettings;
 const Hash = @import("../slab/slab.zig").Hash;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
-const Slot = @import("../shared/in_flight_request_limit.zig").Slot;
+const Slot = @import("../shared/limits/in_flight_request_limit.zig").Slot;
 
 /// A request with its site and rules, for the engine's own fetch. A reload does not affect it.
 pub const Snapshot = struct {

@@ -8,7 +8,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const request_quota = @import("../shared/in_flight_request_limit.zig");
+const request_quota = @import("../shared/limits/in_flight_request_limit.zig");
 const bodies = @import("../slab/body_disk_reads.zig");
 const purge = @import("../slab/purge.zig");
 const quarantine = @import("../slab/maintenance/corruption_check.zig");

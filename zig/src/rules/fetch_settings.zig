@@ -34,7 +34,7 @@ pub const FetchSettings = struct {
     /// This node's name in Via and CDN-Loop.
     cdn_id: []const u8,
     is_behind_proxies: bool,
-    /// Whether heuristic lifetimes depend on request rates (fetch/adaptive_ttl.zig).
+    /// Whether heuristic lifetimes depend on request rates (fetch/learning/adaptive_ttl.zig).
     has_adaptive_ttl: bool,
     has_early_hints: bool,
     has_speculation_rules: bool,

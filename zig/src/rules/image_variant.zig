@@ -2,7 +2,7 @@
 //!
 //! All versions of an image are variants of its URL without `width`, so whatever purges or invalidates
 //! the original covers them. They vary by Accept, which the cache sees in a normal form that includes the
-//! width, such as `image/avif;width=640`. fetch/image.zig converts images on a miss.
+//! width, such as `image/avif;width=640`. fetch/storing/image.zig converts images on a miss.
 
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");

@@ -4,10 +4,10 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const binary = @import("binary_reader.zig");
-const Credentials = @import("../tls/origin_tls.zig").Client;
-const Fingerprint = @import("../tls/origin_tls.zig").Fingerprint;
 
 pub const NodeId = u16;
+/// The SHA-256 digest of a certificate.
+pub const Fingerprint = [32]u8;
 
 /// Mirrors `PeerRoute` in neuro/peers/topology.py, which documents the members.
 pub const Route = struct {
@@ -133,7 +133,6 @@ pub const State = struct {
     /// The newest purge that this node has applied, and the newest that it knows of.
     applied_position: Atomic(u64) = .init(0),
     known_position: Atomic(u64) = .init(position_unknown),
-    credentials: Credentials = .{},
     previous_owners: PreviousOwners = .{},
     popularity: Popularity = .{},
     counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),

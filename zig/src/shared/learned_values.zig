@@ -13,9 +13,9 @@ const table_bytes_max = 8 << 20;
 const entry_overhead_bytes = 64;
 
 pub const LearnedValues = struct {
-    /// The `Link` header lines of a page, by primary key (fetch/hints.zig).
+    /// The `Link` header lines of a page, by primary key (fetch/learning/hints.zig).
     preload_links: Table = .{},
-    /// The hits during an object's last freshness lifetime, by its key (fetch/adaptive_ttl.zig).
+    /// The hits during an object's last freshness lifetime, by its key (fetch/learning/adaptive_ttl.zig).
     hit_counts: Table = .{},
     early_hints_sent: std.atomic.Value(u64) = .init(0),
 

@@ -6,22 +6,22 @@ const std = @import("std");
 const types = @import("abi_types.zig");
 const cluster = @import("cluster.zig");
 const Atomic = std.atomic.Value;
-const BufferBudget = @import("buffer_budget.zig").BufferBudget;
+const BufferBudget = @import("limits/buffer_budget.zig").BufferBudget;
 const CacheGroups = @import("cache_groups.zig").CacheGroups;
 const CacheLocks = @import("cache_lock.zig").CacheLocks;
 const SliceLocks = @import("slice_locks.zig").SliceLocks;
 const LearnedValues = @import("learned_values.zig").LearnedValues;
 const ActiveFills = @import("active_fills.zig").ActiveFills;
-const ClientCounts = @import("client_counts.zig").ClientCounts;
-const FairSlots = @import("fair_slots.zig").FairSlots;
-const Leases = @import("revalidation_rate_limit.zig").Leases;
-const RequestQuota = @import("in_flight_request_limit.zig").RequestQuota;
+const ClientCounts = @import("limits/client_counts.zig").ClientCounts;
+const FairSlots = @import("limits/fair_slots.zig").FairSlots;
+const Leases = @import("limits/revalidation_rate_limit.zig").Leases;
+const RequestQuota = @import("limits/in_flight_request_limit.zig").RequestQuota;
 const RateLimitBuckets = @import("../rules/rate_limit.zig").Buckets;
 const PurgeHistory = @import("../slab/purge_history.zig").PurgeHistory;
 const PurgeSelectors = @import("../slab/purge_history.zig").Selectors;
 const Slab = @import("../slab/slab.zig").Slab;
 const Queue = @import("queue.zig").Queue;
-const SpillSpace = @import("spill_space.zig").SpillSpace;
+const SpillSpace = @import("limits/spill_space.zig").SpillSpace;
 const ThreadPool = @import("thread_pool.zig").ThreadPool;
 
 pub const Shared = struct {
@@ -29,7 +29,7 @@ pub const Shared = struct {
     events: Queue,
     rate_limits: *RateLimitBuckets,
     client_counts: ClientCounts = .{},
-    /// Bytes of the images that are held for conversion; see fetch/image.zig.
+    /// Bytes of the images that are held for conversion; see fetch/storing/image.zig.
     image_bytes: std.atomic.Value(u64) = .init(0),
     leases: Leases = .{},
     active_fills: ActiveFills = .{},

@@ -51,8 +51,7 @@ const ciphers = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!
 const name_bytes_max = 255;
 pub const certificate_bytes_max = 16384;
 
-/// The SHA-256 digest of a certificate.
-pub const Fingerprint = [32]u8;
+pub const Fingerprint = @import("../shared/cluster.zig").Fingerprint;
 
 /// The result of a handshake step. A failure carries its reason, as a static string.
 pub const HandshakeResult = union(enum) { done, pending, failed: []const u8, untrusted: []const u8 };

@@ -11,6 +11,7 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
 const openssl = @import("openssl.zig");
+const origin_tls = @import("origin_tls.zig");
 const credentials_of = @import("certificate_table.zig");
 const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Received = sys.Received;
@@ -39,6 +40,8 @@ pub const ThreadState = struct {
     credentials: *const credentials_of.Table = undefined,
     /// The generation of `credentials`; see shared/rcu.zig.
     credentials_seen: std.atomic.Value(u64) = .init(0),
+    /// The credentials for connections from other nodes.
+    peer_credentials: *origin_tls.Client = undefined,
     /// ClientHellos processed in this iteration.
     hello_count: u32 = 0,
     /// The ciphertext and the partly filled plaintext record of the channel being served.

@@ -15,6 +15,7 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const response_parser = @import("../http/response_parser.zig");
+const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 const Connection = @import("connection.zig").Connection;
 const Dial = @import("dial.zig").Dial;
 const Gateway = @import("bucket_gateway.zig").Gateway;
@@ -145,6 +146,29 @@ pub const Fetch = struct {
     /// Whether the bucket gateway ended the fetch without a request to the origin.
     pub fn isRefused(self: *const Fetch) bool {
         return if (self.gateway) |*gateway| gateway.lookup == null else false;
+    }
+
+    /// Return the cause of a failed fetch.
+    pub fn cause(self: *const Fetch) Cause {
+        return switch (self.failure) {
+            .connect_failed => .connectError(switch (@as(std.os.linux.E, @fromBackingInt(@intCast(self.errno)))) {
+                .CONNREFUSED => "connection_refused",
+                .HOSTUNREACH, .NETUNREACH => "destination_ip_unroutable",
+                // Only an origin with a host name limits the lifetime of its connections.
+                .SUCCESS => if (self.origin.options.life_ms != 0) "dns_error" else "destination_unavailable",
+                else => "destination_unavailable",
+            }),
+            .tls_failed => .connectError("tls_protocol_error"),
+            .tls_untrusted => .connectError("tls_certificate_error"),
+            .connect_timeout, .unacknowledged => .timeout("connection_timeout", "connecting"),
+            .send_timeout => .timeout("connection_write_timeout", "sending the request"),
+            .head_timeout => .head_timeout,
+            .body_timeout => .timeout("connection_read_timeout", "reading the response body"),
+            .total_timeout => .timeout("http_response_timeout", "total time limit"),
+            .closed => .{ .code = "upstream_closed", .proxy_error = "connection_terminated" },
+            .protocol => .{ .code = "upstream_protocol" },
+            .bucket => .{ .code = "upstream_bucket" },
+        };
     }
 
     pub fn hasHead(self: *const Fetch) bool {

@@ -10,7 +10,7 @@ const Addresses = @import("dial.zig").Addresses;
 const BucketSettings = @import("bucket_gateway.zig").Settings;
 const ConnectionSlots = @import("connection_slots.zig").ConnectionSlots;
 const Client = @import("../tls/origin_tls.zig").Client;
-const FairSlots = @import("../shared/fair_slots.zig").FairSlots;
+const FairSlots = @import("../shared/limits/fair_slots.zig").FairSlots;
 
 /// Limits and timeouts for an origin. Mirrors `nc_origin_options`.
 pub const Options = extern struct {

@@ -13,7 +13,7 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const spill_space = @import("../shared/spill_space.zig");
+const spill_space = @import("../shared/limits/spill_space.zig");
 const Job = @import("../shared/thread_pool.zig").Job;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 

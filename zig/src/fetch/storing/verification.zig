@@ -2,13 +2,13 @@
 //! body then causes a miss instead of an aborted response.
 
 const std = @import("std");
-const bodies = @import("../slab/body_disk_reads.zig");
-const quarantine = @import("../slab/maintenance/corruption_check.zig");
-const phases = @import("phases.zig");
-const Job = @import("../shared/thread_pool.zig").Job;
-const Miss = @import("miss.zig").Miss;
-const Object = @import("../arena/object_layout.zig").Object;
-const Slab = @import("../slab/slab.zig").Slab;
+const bodies = @import("../../slab/body_disk_reads.zig");
+const quarantine = @import("../../slab/maintenance/corruption_check.zig");
+const phases = @import("../phases.zig");
+const Job = @import("../../shared/thread_pool.zig").Job;
+const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Slab = @import("../../slab/slab.zig").Slab;
 
 const allocator = std.heap.c_allocator;
 

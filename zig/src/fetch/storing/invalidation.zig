@@ -4,20 +4,20 @@
 //! removal has reached the disk, so that it reads its own write even after a crash.
 
 const std = @import("std");
-const rules = @import("../http/caching/invalidation.zig");
-const tags = @import("../http/caching/tags.zig");
-const catalog = @import("../slab/object_registration.zig");
-const implicit_vary = @import("../rules/implicit_vary.zig");
+const rules = @import("../../http/caching/invalidation.zig");
+const tags = @import("../../http/caching/tags.zig");
+const catalog = @import("../../slab/object_registration.zig");
+const implicit_vary = @import("../../rules/implicit_vary.zig");
 const cache_entry = @import("cache_entry.zig");
-const control_plane = @import("control_plane.zig");
-const phases = @import("phases.zig");
-const Headers = @import("../http/headers.zig").Headers;
-const Job = @import("../shared/thread_pool.zig").Job;
-const Miss = @import("miss.zig").Miss;
-const Reference = @import("../http/uri_reference.zig").Reference;
-const Scratch = @import("../http/scratch.zig").Scratch;
-const Shared = @import("../shared/shared_state.zig").Shared;
-const Slab = @import("../slab/slab.zig").Slab;
+const control_plane = @import("../control_plane.zig");
+const phases = @import("../phases.zig");
+const Headers = @import("../../http/headers.zig").Headers;
+const Job = @import("../../shared/thread_pool.zig").Job;
+const Miss = @import("../miss.zig").Miss;
+const Reference = @import("../../http/uri_reference.zig").Reference;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Shared = @import("../../shared/shared_state.zig").Shared;
+const Slab = @import("../../slab/slab.zig").Slab;
 
 const allocator = std.heap.c_allocator;
 

@@ -8,9 +8,9 @@
 //! An IPv4 address or an IPv6 /64 is one client. A /56 counts as at most 4 and a /48 as at most 16.
 
 const std = @import("std");
-const Address = @import("../net/remote_address.zig").Address;
+const Address = @import("../../net/remote_address.zig").Address;
 const List = std.DoublyLinkedList;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Mutex = @import("../../thread_spawn_and_mutex.zig").Mutex;
 
 const allocator = std.heap.c_allocator;
 

@@ -6,21 +6,21 @@
 //! or takes too long, the original is served.
 
 const std = @import("std");
-const http = @import("../http/headers.zig");
-const cache_control = @import("../http/caching/cache_control.zig");
-const vary = @import("../http/caching/vary.zig");
-const content_coding = @import("../rules/origin/content_coding.zig");
-const image_variant = @import("../rules/image_variant.zig");
-const binary = @import("../shared/binary_reader.zig");
-const control_plane = @import("control_plane.zig");
-const failure = @import("failure.zig");
-const origin_response = @import("origin_response.zig");
-const Entry = @import("../http/caching/evaluation.zig").Entry;
-const Error = @import("miss.zig").Error;
+const http = @import("../../http/headers.zig");
+const cache_control = @import("../../http/caching/cache_control.zig");
+const vary = @import("../../http/caching/vary.zig");
+const content_coding = @import("../../rules/origin/content_coding.zig");
+const image_variant = @import("../../rules/image_variant.zig");
+const binary = @import("../../shared/binary_reader.zig");
+const control_plane = @import("../control_plane.zig");
+const failure = @import("../failure.zig");
+const origin_response = @import("../origin_response.zig");
+const Entry = @import("../../http/caching/evaluation.zig").Entry;
+const Error = @import("../miss.zig").Error;
 const Headers = http.Headers;
-const Miss = @import("miss.zig").Miss;
-const Scratch = @import("../http/scratch.zig").Scratch;
-const Transformed = @import("../rules/origin/response.zig").Transformed;
+const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Transformed = @import("../../rules/origin/response.zig").Transformed;
 
 const image_bytes_max = 32 << 20;
 /// Limit on the node's originals that are being received, are queued or are being converted.
@@ -139,7 +139,7 @@ fn receive(miss: *Miss, scratch: *Scratch) Error!?Result {
     if (miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic) + body.len > queue_bytes_max) return .busy;
     miss.stage = .buffering;
     switch (fetch.phase) {
-        .failed => try failure.respond(miss, scratch, .of(fetch)),
+        .failed => try failure.respond(miss, scratch, fetch.cause()),
         .done => {
             if (fetch.reading.has_extra_bytes) return .rejected;
             if (miss.body.verifier) |verifier| if (!verifier.matches()) return .rejected;

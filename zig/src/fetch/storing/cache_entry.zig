@@ -1,32 +1,32 @@
 //! Converts an evaluated response to the objects that the slab stores: the response and its Vary marker.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const http = @import("../http/headers.zig");
-const entity_tag = @import("../http/caching/entity_tag.zig");
-const forwarding = @import("../http/proxying/forwarding.zig");
-const metadata = @import("../http/caching/metadata.zig");
-const placement_of = @import("../http/caching/variant_placement.zig");
-const response_parser = @import("../http/response_parser.zig");
-const validation = @import("../http/caching/validation.zig");
-const object_of = @import("../arena/object_layout.zig");
-const wildcard = @import("../rules/wildcard.zig");
-const date_rebase = @import("../proxy/date_rebase.zig");
-const variant = @import("../proxy/variant.zig");
-const vary = @import("../http/caching/vary.zig");
-const purge_history = @import("../slab/purge_history.zig");
+const types = @import("../../shared/abi_types.zig");
+const http = @import("../../http/headers.zig");
+const entity_tag = @import("../../http/caching/entity_tag.zig");
+const forwarding = @import("../../http/proxying/forwarding.zig");
+const metadata = @import("../../http/caching/metadata.zig");
+const placement_of = @import("../../http/caching/variant_placement.zig");
+const response_parser = @import("../../http/response_parser.zig");
+const validation = @import("../../http/caching/validation.zig");
+const object_of = @import("../../arena/object_layout.zig");
+const wildcard = @import("../../rules/wildcard.zig");
+const date_rebase = @import("../../http/proxying/date_rebase.zig");
+const variant = @import("../../proxy/variant.zig");
+const vary = @import("../../http/caching/vary.zig");
+const purge_history = @import("../../slab/purge_history.zig");
 const invalidation = @import("invalidation.zig");
-const origin_response = @import("origin_response.zig");
-const Audience = @import("../http/caching/sharing.zig").Audience;
-const Entry = @import("../http/caching/evaluation.zig").Entry;
-const Error = @import("miss.zig").Error;
+const origin_response = @import("../origin_response.zig");
+const Audience = @import("../../http/caching/sharing.zig").Audience;
+const Entry = @import("../../http/caching/evaluation.zig").Entry;
+const Error = @import("../miss.zig").Error;
 const Headers = http.Headers;
 const Metadata = metadata.Metadata;
-const Miss = @import("miss.zig").Miss;
-const Response = @import("../http/caching/types.zig").Response;
-const Scratch = @import("../http/scratch.zig").Scratch;
-const Slab = @import("../slab/slab.zig").Slab;
-const Spec = @import("../slab/fill.zig").Spec;
+const Miss = @import("../miss.zig").Miss;
+const Response = @import("../../http/caching/types.zig").Response;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Slab = @import("../../slab/slab.zig").Slab;
+const Spec = @import("../../slab/fill.zig").Spec;
 
 /// The two largest times are reserved.
 const time_s_max = types.time_never - 2;

@@ -5,9 +5,9 @@
 //! IMF-fixdate values are rebased. See docs/development/decisions/0349.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
-const date = @import("../http/date.zig");
-const Lines = @import("../http/response_parser.zig").Lines;
+const scan = @import("../char_scan.zig");
+const date = @import("../date.zig");
+const Lines = @import("../response_parser.zig").Lines;
 
 /// Only responses with larger bodies are rebased. Smaller bodies are copied after the headers.
 pub const moved_body_bytes = 16384;

@@ -10,10 +10,10 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const Client = @import("../net/remote_address.zig").Client;
-const Request = @import("../http/request_semantics.zig").Request;
-const Site = @import("../rules/site_table.zig").Site;
-const Slab = @import("../slab/slab.zig").Slab;
+const Client = @import("../../net/remote_address.zig").Client;
+const Request = @import("../../http/request_semantics.zig").Request;
+const Site = @import("../../rules/site_table.zig").Site;
+const Slab = @import("../../slab/slab.zig").Slab;
 
 const row_length = 4096;
 

@@ -1,10 +1,10 @@
 //! Finds the request rate from which http/caching/freshness.zig computes an adaptive heuristic TTL.
 
 const std = @import("std");
-const metadata = @import("../http/caching/metadata.zig");
-const reuse = @import("../http/caching/reuse.zig");
-const Miss = @import("miss.zig").Miss;
-const Scratch = @import("../http/scratch.zig").Scratch;
+const metadata = @import("../../http/caching/metadata.zig");
+const reuse = @import("../../http/caching/reuse.zig");
+const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Python publishes this shortly before an object expires. `expires_s` identifies the lifetime.
 const HitCount = extern struct { expires_s: u64, hits: u64, since_ms: u64 };

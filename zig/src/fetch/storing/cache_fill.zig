@@ -8,25 +8,25 @@
 //! completed for its current readers, but not stored.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const bodies = @import("../slab/body_disk_reads.zig");
-const catalog = @import("../slab/object_registration.zig");
-const fill = @import("../slab/fill.zig");
-const purge = @import("../slab/purge.zig");
-const fetch_of = @import("../upstream/fetch.zig");
-const client_response = @import("client_response.zig");
-const control_plane = @import("control_plane.zig");
-const phases = @import("phases.zig");
-const report = @import("report.zig");
-const Blocking = @import("../slab/maintenance/reclaim.zig").Blocking;
-const Command = @import("../shared/python_command.zig").Command;
-const Error = @import("miss.zig").Error;
-const Job = @import("../shared/thread_pool.zig").Job;
-const Miss = @import("miss.zig").Miss;
-const Object = @import("../arena/object_layout.zig").Object;
+const types = @import("../../shared/abi_types.zig");
+const bodies = @import("../../slab/body_disk_reads.zig");
+const catalog = @import("../../slab/object_registration.zig");
+const fill = @import("../../slab/fill.zig");
+const purge = @import("../../slab/purge.zig");
+const fetch_of = @import("../../upstream/fetch.zig");
+const client_response = @import("../client_response.zig");
+const control_plane = @import("../control_plane.zig");
+const phases = @import("../phases.zig");
+const report = @import("../report.zig");
+const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
+const Command = @import("../../shared/python_command.zig").Command;
+const Error = @import("../miss.zig").Error;
+const Job = @import("../../shared/thread_pool.zig").Job;
+const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
 const Objects = @import("cache_entry.zig").Objects;
-const Precondition = @import("../slab/purge_history.zig").Precondition;
-const Slot = @import("../shared/active_fills.zig").Slot;
+const Precondition = @import("../../slab/purge_history.zig").Precondition;
+const Slot = @import("../../shared/active_fills.zig").Slot;
 
 /// Larger copies run in the thread pool, and larger bodies are not stored while the disk is behind.
 const small_bytes_max = 256 << 10;

@@ -3,12 +3,12 @@
 //! neuro/prefetch/early_hints.py publishes the links and serves the speculation rules.
 
 const std = @import("std");
-const http = @import("../http/headers.zig");
-const sensitive_urls = @import("../rules/sensitive_urls.zig");
-const Entry = @import("../http/caching/evaluation.zig").Entry;
+const http = @import("../../http/headers.zig");
+const sensitive_urls = @import("../../rules/sensitive_urls.zig");
+const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Headers = http.Headers;
-const Miss = @import("miss.zig").Miss;
-const Scratch = @import("../http/scratch.zig").Scratch;
+const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Mirrors `RULES_PATH` in neuro/proxy/router.py.
 const rules_path = "/.neurocache/next/";

@@ -7,19 +7,19 @@
 //! RFC 9111 section 4.2.4 allows stale responses by configuration.
 
 const std = @import("std");
-const cache_control = @import("../http/caching/cache_control.zig");
-const caching = @import("../http/caching/types.zig");
-const metadata = @import("../http/caching/metadata.zig");
-const response_parser = @import("../http/response_parser.zig");
-const object_of = @import("../arena/object_layout.zig");
-const background = @import("background.zig");
-const collapsing = @import("collapsing.zig");
-const control_plane = @import("control_plane.zig");
-const Headers = @import("../http/headers.zig").Headers;
-const Miss = @import("miss.zig").Miss;
+const cache_control = @import("../../http/caching/cache_control.zig");
+const caching = @import("../../http/caching/types.zig");
+const metadata = @import("../../http/caching/metadata.zig");
+const response_parser = @import("../../http/response_parser.zig");
+const object_of = @import("../../arena/object_layout.zig");
+const background = @import("../background.zig");
+const collapsing = @import("../collapsing.zig");
+const control_plane = @import("../control_plane.zig");
+const Headers = @import("../../http/headers.zig").Headers;
+const Miss = @import("../miss.zig").Miss;
 const Object = object_of.Object;
-const Scratch = @import("../http/scratch.zig").Scratch;
-const Text = @import("../proxy/head_writer.zig").Text;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Text = @import("../../proxy/head_writer.zig").Text;
 
 pub const reason = "stale-by-budget";
 

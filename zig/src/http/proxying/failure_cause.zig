@@ -1,7 +1,6 @@
 //! How the failure of an origin request is described to clients.
 
 const std = @import("std");
-const Fetch = @import("fetch.zig").Fetch;
 
 /// Why there is no usable response. All strings are static.
 pub const Cause = struct {
@@ -41,34 +40,11 @@ pub const Cause = struct {
         return std.mem.eql(u8, self.code, "upstream_unreachable") or std.mem.eql(u8, self.proxy_error, "connection_timeout");
     }
 
-    /// Return the cause of a failed fetch.
-    pub fn of(fetch: *const Fetch) Cause {
-        return switch (fetch.failure) {
-            .connect_failed => connectError(switch (@as(std.os.linux.E, @fromBackingInt(@intCast(fetch.errno)))) {
-                .CONNREFUSED => "connection_refused",
-                .HOSTUNREACH, .NETUNREACH => "destination_ip_unroutable",
-                // Only an origin with a host name limits the lifetime of its connections.
-                .SUCCESS => if (fetch.origin.options.life_ms != 0) "dns_error" else "destination_unavailable",
-                else => "destination_unavailable",
-            }),
-            .tls_failed => connectError("tls_protocol_error"),
-            .tls_untrusted => connectError("tls_certificate_error"),
-            .connect_timeout, .unacknowledged => timeout("connection_timeout", "connecting"),
-            .send_timeout => timeout("connection_write_timeout", "sending the request"),
-            .head_timeout => head_timeout,
-            .body_timeout => timeout("connection_read_timeout", "reading the response body"),
-            .total_timeout => timeout("http_response_timeout", "total time limit"),
-            .closed => .{ .code = "upstream_closed", .proxy_error = "connection_terminated" },
-            .protocol => .{ .code = "upstream_protocol" },
-            .bucket => .{ .code = "upstream_bucket" },
-        };
-    }
-
-    fn connectError(proxy_error: []const u8) Cause {
+    pub fn connectError(proxy_error: []const u8) Cause {
         return .{ .code = "upstream_unreachable", .proxy_error = proxy_error, .text = "The origin server is unreachable" };
     }
 
-    fn timeout(proxy_error: []const u8, comptime phase: []const u8) Cause {
+    pub fn timeout(proxy_error: []const u8, comptime phase: []const u8) Cause {
         return .{ .status = 504, .code = "upstream_timeout", .proxy_error = proxy_error, .text = "The request to the origin server timed out (" ++ phase ++ ")" };
     }
 };

@@ -4,10 +4,10 @@
 //! They are divided like request slots, so one client gets at most 4/5 of either.
 
 const std = @import("std");
-const types = @import("abi_types.zig");
+const types = @import("../abi_types.zig");
 const request_quota = @import("in_flight_request_limit.zig");
 const RequestQuota = request_quota.RequestQuota;
-const ThreadPool = @import("thread_pool.zig").ThreadPool;
+const ThreadPool = @import("../thread_pool.zig").ThreadPool;
 
 /// The unit in which space is reserved and freed.
 pub const block_bytes = 1 << 20;
