@@ -346,10 +346,15 @@ pub fn tryConnect(fd: c_int, address: []const u8) linux.E {
 }
 
 /// Whether TCP has retransmitted data after a timeout, and still has no acknowledgment for it.
+///
+/// Data that a local firewall drops counts as unsent. Linux retries it with window probes, although
+/// the receiver's window is open. Kernels before 5.4 do not report the window.
 pub fn isRetransmitting(fd: c_int) bool {
-    var info: extern struct { state: u8, ca_state: u8, retransmits: u8 } = undefined;
+    var info: extern struct { state: u8, ca_state: u8, retransmits: u8, probes: u8, unused: [224]u8, snd_wnd: u32 } = undefined;
+    info.snd_wnd = 0;
     var length: u32 = @sizeOf(@TypeOf(info));
-    return getsockopt(fd, 6, 11, &info, &length) == 0 and info.retransmits > 0; // IPPROTO_TCP, TCP_INFO
+    if (getsockopt(fd, 6, 11, &info, &length) != 0) return false; // IPPROTO_TCP, TCP_INFO
+    return info.retransmits > 0 or (info.probes > 0 and info.snd_wnd > 0);
 }
 
 /// Open a listening socket and write the bound port to `address`. Returns -1 and sets errno on
