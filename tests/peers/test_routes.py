@@ -7,12 +7,14 @@ import contextlib
 import random
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from neuro.config.sites.rules import ResponseHeaderRule
+from neuro.peers.connections import FAILURES_MAX
 from neuro.peers.topology import PeerRoute
-from tests.nodes.peer_cluster import PeerCluster, run_cluster
+from tests.nodes.peer_cluster import SITE_KEY, PeerCluster, run_cluster
 from tests.peers.test_failures import make_site
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
@@ -173,3 +175,113 @@ async def test_websocket_is_relayed(isolated: PeerCluster, origin: Any) -> None:
             assert (await client.reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
             client.writer.write(b"ping")
             assert await client.reader.readexactly(4) == b"PING"
+
+
+async def test_relay_that_lags_on_purges_bypasses_its_cache(
+    isolated: PeerCluster, origin: Any
+) -> None:
+    origin.gives(b"/a", b"old", FRESH)
+    for _ in range(2):
+        assert (await isolated[2].edge.get(b"/a")).body == b"old"
+    origin.gives(b"/a", b"new", FRESH)
+    isolated[1].control.purges.last_sequence = 1
+    assert (await isolated[1].edge.get(b"/a")).body == b"new"
+    assert (await isolated[1].edge.get(b"/a", b"Range: bytes=0-")).body == b"new"
+    with contextlib.closing(await isolated[1].edge.connect()) as client:
+        client.send(b"POST", b"/a", [b"Content-Length: 0"])
+        assert (await client.read()).status == 200
+
+
+@contextlib.asynccontextmanager
+async def run_with_small_relay(start_edge: Any, origin: Any) -> AsyncIterator[Any]:
+    """Yield a node that reaches the origin only through 4 connections to a peer."""
+    urls = {1: "http://127.0.0.1:1", 2: origin.url}
+    with mock.patch("neuro.peers.connections.CONNECTIONS_MAX", 4):
+        async with run_cluster(start_edge, urls.__getitem__, count=2) as cluster:
+            cluster[1].set_route(PeerRoute((2,), (2,), is_origin_unreachable=True))
+            yield cluster[1].edge
+
+
+async def test_live_streams_cannot_take_all_peer_connections(start_edge: Any, origin: Any) -> None:
+    origin.gives(b"/a", b"hello", FRESH)
+
+    @origin.on(b"/events")
+    async def respond(request: Any) -> None:
+        await request.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n:\n")
+        await request.reader.read()
+
+    async with run_with_small_relay(start_edge, origin) as edge, asyncio.timeout(30):
+        with contextlib.ExitStack() as stack:
+            for _ in range(4):
+                client = stack.enter_context(contextlib.closing(await edge.connect()))
+                client.send(b"GET", b"/events")
+                await client.reader.readuntil(b"\r\n\r\n")
+            assert (await edge.get(b"/a")).body == b"hello"
+
+
+@pytest.mark.slow
+async def test_stalled_upload_loses_a_scarce_peer_connection(start_edge: Any, origin: Any) -> None:
+    @origin.on(b"/upload")
+    async def respond(request: Any) -> None:
+        await request.reader.read()
+
+    async with run_with_small_relay(start_edge, origin) as edge:
+        with contextlib.ExitStack() as stack:
+            replies = []
+            for _ in range(4):
+                client = stack.enter_context(contextlib.closing(await edge.connect()))
+                client.send(b"POST", b"/upload", [b"Transfer-Encoding: chunked"])
+                client.writer.write(b"1\r\nx\r\n")
+                replies.append(asyncio.create_task(client.read()))
+                stack.callback(replies[-1].cancel)
+            done, _ = await asyncio.wait(replies, return_when=asyncio.FIRST_COMPLETED)
+            assert done.pop().result().cache_status.endswith(b"upload_broken")
+
+
+async def test_requests_that_a_peer_cannot_parse_do_not_open_its_breaker(
+    start_edge: Any, origin: Any
+) -> None:
+    origin.gives(b"/a", b"hello", FRESH)
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        node = cluster[1]
+        node.set_route(PeerRoute((2,)))
+        # The peer header takes the largest valid request over the limit.
+        lines = [b"DNT: 1"] * 300
+        while (await node.edge.get(b"/a", *lines)).status == 431:
+            lines.pop()
+        for _ in range(FAILURES_MAX):
+            node.edge.slab.delete(SITE_KEY + b"/a")
+            assert (await node.edge.get(b"/a", *lines)).body == b"hello"
+        assert (node.sent["failed"], node.sent["skipped"]) == (FAILURES_MAX + 1, 0)
+
+
+@pytest.mark.parametrize(
+    ("name", "directives"),
+    [
+        (b"set-cookie", b'max-age=600, no-cache="set-cookie"'),
+        (b"x-token", b'max-age=600, private="x-token"'),
+    ],
+)
+async def test_header_for_one_client_passes_through_the_owner_once(
+    start_edge: Any, origin: Any, name: bytes, directives: bytes
+) -> None:
+    origin.gives(b"/a", b"hello", b"Cache-Control: " + directives, name + b": a=1")
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        _, other = cluster.ranked(b"/a")
+        values = [(await other.edge.get(b"/a")).get(name) for _ in range(3)]
+        assert values == [b"a=1", None, None]
+
+
+async def test_cookie_of_a_304_passes_through_the_owner(start_edge: Any, origin: Any) -> None:
+    @origin.on(b"/a")
+    async def respond(request: Any) -> None:
+        if request.get(b"if-none-match") is None:
+            await request.respond(b"hello", b"Cache-Control: no-cache", b'ETag: "1"')
+        else:
+            await request.send(b'HTTP/1.1 304 OK\r\nETag: "1"\r\nSet-Cookie: a=1\r\n\r\n')
+
+    async with run_cluster(start_edge, origin.url, count=2) as cluster:
+        owner, other = cluster.ranked(b"/a")
+        await owner.edge.get(b"/a")
+        reply = await other.edge.get(b"/a")
+        assert (reply.body, reply.get(b"set-cookie")) == (b"hello", b"a=1")

@@ -81,6 +81,7 @@ pub fn conditionalHead(miss: *Miss, scratch: *Scratch, outcome: Outcome, stored:
     const parts = try miss.arena.allocator().dupe(reply_of.Part, reply.parts);
     for (parts) |*part| part.framing = try miss.keep(part.framing);
     miss.multipart = parts;
+    if (outcome == .MISS or outcome == .REVALIDATED) try peer_serving.keepPrivateHeaders(miss, scratch, stored.headers);
     const command = try head(miss, scratch, outcome, reply.status, reply.headers, parameter);
     command.response.offset = reply.offset;
     command.response.length = reply.length orelse types.length_unknown;

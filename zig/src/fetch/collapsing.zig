@@ -157,7 +157,7 @@ pub fn checkOrphan(miss: *Miss) void {
     if (miss.stage == .passing) return miss.finish();
     const fetch = miss.fetch orelse return;
     if (miss.stage != .fetching or fetch.hasHead()) return;
-    if (hasWaiters(miss) or !fetch.origin.is_scarce.load(.monotonic)) return miss.setTimer(poll_interval_ms);
+    if (hasWaiters(miss) or !fetch.origin.isScarce()) return miss.setTimer(poll_interval_ms);
     types.bump(&fetch.stats().connections_preempted, 1);
     miss.finish();
 }

@@ -62,7 +62,7 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Error!v
 /// Move a live stream to the origin's limit for streams. Returns false if that is reached.
 pub fn admitStream(miss: *Miss) bool {
     const fetch = miss.fetch.?;
-    const has_revoked = acquire(miss, &fetch.origin.streams, fetch.origin.options.connections_max) catch return false;
+    const has_revoked = acquire(miss, &fetch.origin.streams, fetch.origin.streamsMax()) catch return false;
     types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
     fetch.body_timeout_ms = stream_silence_ms;
     return true;

@@ -125,7 +125,16 @@ fn planHead(miss: *Miss) void {
 fn bypassesCache(miss: *Miss) bool {
     const snapshot = miss.snapshot;
     const reason = reuse.findBypassReason(miss.request.method, miss.request.message.headers, snapshot.request.hasBody());
-    miss.reason = if (snapshot.request.is_upgrade) "upgrade" else if (snapshot.decision.bypasses_cache) "rule" else (reason orelse return false).code();
+    miss.reason = if (snapshot.request.is_upgrade)
+        "upgrade"
+    else if (snapshot.decision.bypasses_cache)
+        "rule"
+    else if (reason) |found|
+        found.code()
+    else if (miss.from_peer.lags_on_purges)
+        "purge-lag"
+    else
+        return false;
     miss.forward = if (std.mem.eql(u8, miss.reason, "method")) .method else .bypass;
     return true;
 }

@@ -93,7 +93,7 @@ pub fn advance(miss: *Miss) void {
 /// Decide whether a client that has stalled the origin for this long loses its connection, and count it.
 pub fn tryPreempt(miss: *const Miss, stalled_ms: u64) bool {
     const fetch = miss.fetch.?;
-    if (stalled_ms <= slow_client_ms or miss.lease != null or !fetch.origin.is_scarce.load(.monotonic)) return false;
+    if (stalled_ms <= slow_client_ms or miss.lease != null or !fetch.origin.isScarce()) return false;
     types.bump(&fetch.stats().connections_preempted, 1);
     return true;
 }

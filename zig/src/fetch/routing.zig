@@ -104,7 +104,7 @@ fn moveToCurrentTable(miss: *Miss) error{OutOfMemory}!bool {
     const key = miss.primaryKey();
     if (!std.mem.eql(u8, key, site.writeKey(request, &loop.key) orelse return false)) return false;
     const address = Address{ .family = miss.event.event.client_family, .bytes = miss.event.event.client_address };
-    loop.evaluation.evaluate(site.rules, .{ .request = request, .key = key, .address = &address, .limiter = null, .now_s = loop.wall_s }, &loop.rule_scratch) catch return false;
+    loop.evaluation.evaluate(site.rules, .{ .request = request, .key = key, .address = &address, .limiter = null, .now_s = loop.wall_s, .skipped_tags = miss.from_peer.skippedTags() }, &loop.rule_scratch) catch return false;
     if (loop.evaluation.decision.response != null) return false;
     const decision = try loop.evaluation.decision.createCopy();
     snapshot.decision.destroyCopy();

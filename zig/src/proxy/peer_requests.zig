@@ -33,6 +33,10 @@ pub const State = struct {
     operation: ?protocol.Operation = null,
     result: protocol.Result = .declined,
     has_sent_heartbeat: bool = false,
+    /// Whether the cache must be bypassed, because it may have a response that the sender has purged.
+    lags_on_purges: bool = false,
+    /// Whether the client must get other headers than the stored ones, which an entry has.
+    has_own_headers: bool = false,
     node: u16 = 0,
     digest: u64 = 0,
 
@@ -58,13 +62,14 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.client = .at(Address.parse(header.client_address) orelse return reject(loop, exchange), loop.slab);
     exchange.is_relayed = header.is_relayed;
     request.scheme = header.scheme;
-    // This node may still have a response that the sender has purged.
-    if (header.purge_position > loop.shared.cluster.applied_position.load(.seq_cst)) {
+    const lags_on_purges = header.purge_position > loop.shared.cluster.applied_position.load(.seq_cst);
+    // A sender that cannot reach the origin may have no other source.
+    if (lags_on_purges and header.operation != .fallback and header.operation != .relay) {
         decline(loop, exchange, request);
         return false;
     }
     request.is_object_api = header.operation == .object or header.operation == .control;
-    exchange.from_peer = .{ .operation = header.operation, .node = header.node, .digest = header.digest, .result = if (request.is_object_api) .plain else .declined };
+    exchange.from_peer = .{ .operation = header.operation, .lags_on_purges = lags_on_purges, .node = header.node, .digest = header.digest, .result = if (request.is_object_api) .plain else .declined };
     return true;
 }
 
@@ -112,7 +117,7 @@ pub fn writeEntryHead(loop: *LoopContext, exchange: *Exchange, object: *Object, 
     const headers = object.headers();
     const head_bytes = headers.len + base64.calcSize(object.meta().len);
     const is_whole = status == object.status() and status != 206 and object.born() != 0 and SliceLayout.of(object) == null;
-    if (!operation.wantsEntry() or !is_whole or head_bytes > entry_head_bytes_max) return false;
+    if (!operation.wantsEntry() or exchange.from_peer.has_own_headers or !is_whole or head_bytes > entry_head_bytes_max) return false;
 
     const is_complete = object.state() == .live;
     var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, head_bytes + head_writer.overhead_bytes_max) };

@@ -54,7 +54,8 @@ const Exception = struct { origin_set: usize, routes: Routes };
 
 pub const View = struct {
     own: NodeId = 0,
-    uses_tls: bool = false,
+    /// Plaintext is accepted only after Python has published a view that allows it.
+    uses_tls: bool = true,
     rules: Rules = std.mem.zeroes(Rules),
     /// The live peers. Each has an `OriginSet` with one member, which lives as long as the engine.
     peers: []const struct { node: NodeId, origin_set: usize } = &.{},

@@ -78,7 +78,7 @@ pub const Origin = struct {
     per_thread: []ThreadState,
     addresses: Addresses = .{},
     tls: Client = .{},
-    /// Live streams, which have `connections_max` slots of their own.
+    /// Live streams, which have `streamsMax` slots of their own.
     streams: FairSlots = .{},
     bucket: BucketSettings = .{},
     next: ?*Origin = null,
@@ -108,6 +108,22 @@ pub const Origin = struct {
 
     pub fn countInFlight(self: *const Origin) u32 {
         return self.slots.count.load(.monotonic);
+    }
+
+    pub fn countBusyConnections(self: *const Origin) u32 {
+        return self.open_count.load(.monotonic) -| self.idle_count.load(.monotonic);
+    }
+
+    /// Whether slow clients must give up their connections. Requests for a peer do not queue, so a quarter
+    /// of its connections is kept free for them.
+    pub fn isScarce(self: *const Origin) bool {
+        if (self.options.is_peer == 0) return self.is_scarce.load(.monotonic);
+        return self.countBusyConnections() > self.options.connections_max / 4 * 3;
+    }
+
+    /// Return the limit on live streams. Those from a peer also count toward its connections.
+    pub fn streamsMax(self: *const Origin) u32 {
+        return if (self.options.is_peer == 0) self.options.connections_max else self.options.connections_max / 2;
     }
 
     /// Increment a counter from any thread.

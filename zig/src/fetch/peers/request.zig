@@ -151,7 +151,7 @@ fn trySend(miss: *Miss, scratch: *Scratch, source: sources_of.Source) Error!bool
     const loop = miss.loop();
     const set: *origin_set.OriginSet = @ptrFromInt(loop.cluster.findPeer(source.node) orelse return false);
     const origin = set.members[0].origin;
-    if (origin.open_count.load(.monotonic) -| origin.idle_count.load(.monotonic) >= origin.options.connections_max) return false;
+    if (origin.countBusyConnections() >= origin.options.connections_max) return false;
     self.attempt = .{ .set = set, .key = "", .is_retryable = false, .has_passed_nodes = false };
     _ = self.attempt.first(loop.now_ms) orelse return false;
     self.source, self.progress = .{ source, .{} };
@@ -213,18 +213,19 @@ fn findTimeoutMs(miss: *const Miss) ?u64 {
     const rules = &miss.loop().cluster.rules;
     const fetch = miss.fetch.?;
     const operation = miss.peer.source.?.operation;
-    if (fetch.hasHead()) return rules.fetch_timeout_ms;
+    const total_ms: ?u64 = if (miss.peer.has_used_fallbacks) null else rules.fetch_timeout_ms;
+    if (fetch.hasHead()) return total_ms;
     if (operation == .lookup and miss.background.kind != .peer_copy) return rules.lookup_timeout_ms;
     if (fetch.reading.interim_count == 0) return @min(rules.silent_timeout_ms, rules.fetch_timeout_ms);
-    return if (miss.peer.has_used_fallbacks) null else rules.fetch_timeout_ms;
+    return total_ms;
 }
 
 /// Record that the peer has failed, and try the next source if the request may be sent again.
 pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Error!void {
     const self = &miss.peer;
     const fetch = miss.fetch.?;
-    // After a heartbeat or the headers, the origin is the more likely cause.
-    if (fetch.reading.interim_count == 0 and self.attempt.is_open) self.attempt.fail(miss.loop().now_ms);
+    // After a heartbeat or the headers, the origin or the client is the more likely cause.
+    if (fetch.reading.interim_count == 0 and !fetch.hasHead() and self.attempt.is_open) self.attempt.fail(miss.loop().now_ms);
     miss.loop().shared.cluster.count(.sent_failed, 1);
     report.send(miss, "peer-failed", &.{self.source.?.node}, &.{reason});
     if (fetch.flags.is_repeatable or fetch.sent == 0) return tryNext(miss, scratch);

@@ -4,11 +4,15 @@
 const std = @import("std");
 const sys = @import("../../sys.zig");
 const types = @import("../../shared/abi_types.zig");
+const cache_control = @import("../../http/caching/cache_control.zig");
 const protocol = @import("../../http/peer_protocol.zig");
 const peer_requests = @import("../../proxy/peer_requests.zig");
+const background = @import("../background.zig");
 const request = @import("request.zig");
 const Context = @import("../miss.zig").Context;
+const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// A request that waits this long gets a 102, so that its sender does not take this node for dead.
 const heartbeat_after_ms = 200;
@@ -57,6 +61,13 @@ pub fn recordResponse(miss: *const Miss) void {
     if (!miss.isForPeer()) return;
     const is_uncacheable = miss.uses_cache and miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) > 0;
     setResult(miss, if (is_uncacheable) .uncacheable else .plain);
+}
+
+/// Send a plain response instead of an entry if the origin has addressed any of `headers` to this client.
+pub fn keepPrivateHeaders(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.Error!void {
+    if (!miss.isForPeer() or !miss.hasClient() or background.isAnonymous(miss)) return;
+    const directives = try cache_control.ofResponse(scratch, headers, miss.snapshot.settings.policy.targets);
+    miss.exchange.?.from_peer.has_own_headers = headers.has("set-cookie") or headers.hasAny(try directives.unstorableNames(scratch));
 }
 
 /// Send the heartbeats that are due, and decline the requests for which this node cannot connect to the

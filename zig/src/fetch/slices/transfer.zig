@@ -206,7 +206,7 @@ pub const Transfer = struct {
             return if (has_reader) std.math.maxInt(u64) else unread_fill_ms_max;
         }
         const is_passed = !self.isReading() or (self.parts.len == 1 and self.stream.?.at + skip_bytes_max < self.parts[0].span.offset);
-        return if (is_passed or self.miss.fetch.?.origin.is_scarce.load(.monotonic)) linger_ms else pause_ms_max;
+        return if (is_passed or self.miss.fetch.?.origin.isScarce()) linger_ms else pause_ms_max;
     }
 
     // ------------------------------------------------------------ the client's side
