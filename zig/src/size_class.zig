@@ -5,8 +5,6 @@
 //! body bytes. The two kinds never share a page, so a head slot always starts with a header, and
 //! checking a stale handle cannot mistake body bytes for one.
 
-const std = @import("std");
-
 pub const page_bytes: usize = 1 << 20;
 const slot_bytes_min = 256;
 const head_bytes_largest = page_bytes / 4;

@@ -3,7 +3,6 @@
 //! Everything here requires the slab lock, while other threads keep allocating and freeing slots
 //! lock-free through slot_allocator.zig.
 
-const std = @import("std");
 const size_class = @import("../size_class.zig");
 const pages_module = @import("slot_allocator.zig");
 const Pages = pages_module.Pages;

@@ -8,7 +8,6 @@
 //!
 //! Source: S3-FIFO (Yang et al., SOSP 2023), with CLOCK as the main queue and the access bit as the
 //! ghost queue.
-const std = @import("std");
 const granules = @import("residency_bitmap.zig");
 const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 const Page = granules.Page;

@@ -5,7 +5,6 @@
 
 const std = @import("std");
 const types = @import("../shared/abi_types.zig");
-const remote_address = @import("../net/remote_address.zig");
 const RecordPool = @import("struct_pool.zig").RecordPool;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 

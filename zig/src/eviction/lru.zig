@@ -3,7 +3,6 @@
 //! In the slab this is second chance (CLOCK): a hit only marks the object, which moves to the front
 //! when it comes up for eviction. `hit` implements textbook LRU for the simulator's eager mode.
 
-const std = @import("std");
 const lists = @import("list.zig");
 const List = lists.List;
 const steps_max = @import("s3_fifo.zig").steps_max;

@@ -10,7 +10,6 @@
 const std = @import("std");
 const memory = @import("../anonymous_mappings.zig");
 const eviction_settings = @import("settings.zig");
-const lists = @import("list.zig");
 const fifo = @import("s3_fifo.zig");
 const lru = @import("lru.zig");
 const Gdsf = @import("gdsf.zig").Gdsf;

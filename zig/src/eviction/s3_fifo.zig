@@ -6,7 +6,6 @@
 //!
 //! Source: Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023, algorithm 1.
 
-const std = @import("std");
 const lists = @import("list.zig");
 const Ghost = @import("ghost.zig").Ghost;
 const List = lists.List;

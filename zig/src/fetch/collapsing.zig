@@ -127,11 +127,6 @@ fn isPurgedSince(miss: *const Miss, sequence: u64) bool {
     return miss.loop().shared.purge_history.matchesKey(miss.loop().slab, miss.primaryKey(), sequence);
 }
 
-/// Whether any request holds the lock for `miss.lock_key`.
-pub fn isLocked(miss: *const Miss) bool {
-    return miss.loop().shared.cache_locks.countWaiters(miss.lock_key) != null;
-}
-
 pub fn hasWaiters(miss: *const Miss) bool {
     return miss.has_lock and miss.collapsing.lock.?.hasWaiters();
 }

@@ -11,6 +11,7 @@ const background = @import("background.zig");
 const client_response = @import("client_response.zig");
 const control_plane = @import("control_plane.zig");
 const lookup = @import("lookup.zig");
+const passthrough = @import("passthrough.zig");
 const report = @import("report.zig");
 const origin_request = @import("origin_request.zig");
 const peer_serving = @import("peers/serving.zig");
@@ -141,7 +142,7 @@ pub fn reject(miss: *Miss, scratch: *Scratch, status: u16, reason: []const u8) E
 pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     if (miss.slices.transfer) |transfer| if (transfer.onFailure(response.reason)) return;
     if (!miss.hasClient()) return miss.finish();
-    if (miss.exchange.?.state != .dispatched) return closeClient(miss);
+    if (miss.exchange.?.state != .dispatched) return passthrough.abort(miss);
     if (miss.fetch) |fetch| if (fetch.sent > 0 and !fetch.flags.is_repeatable) peer_serving.setResult(miss, .failed);
     var pages = miss.snapshot.decision.actions(.error_page, .{ .status = response.status, .content_type = "text/plain" });
     const page = pages.next();
@@ -180,10 +181,5 @@ pub fn abort(miss: *Miss) void {
         respond(miss, &scratch, .head_too_large)
     else
         reject(miss, &scratch, 431, "headers-too-large");
-    result catch closeClient(miss);
-}
-
-fn closeClient(miss: *Miss) void {
-    miss.finish();
-    miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+    result catch passthrough.abort(miss);
 }

@@ -4,7 +4,6 @@
 //! released, which is when the response is stored or its fill can be read, and then look again.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
 const http = @import("../http/headers.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
@@ -14,7 +13,6 @@ const object_of = @import("../arena/object_layout.zig");
 const catalog = @import("../slab/object_registration.zig");
 const quarantine = @import("../slab/maintenance/corruption_check.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
-const request_rules = @import("../rules/origin/request.zig");
 const shareability = @import("../proxy/credentialed_request_check.zig");
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");

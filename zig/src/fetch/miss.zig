@@ -8,7 +8,6 @@
 
 const std = @import("std");
 const memory = @import("../anonymous_mappings.zig");
-const types = @import("../shared/abi_types.zig");
 const events = @import("../proxy/request_events.zig");
 const commands = @import("../downstream/response_commands.zig");
 const origin_set = @import("../upstream/origin_set.zig");
@@ -43,7 +42,6 @@ const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Object = @import("../arena/object_layout.zig").Object;
 const Part = @import("../http/caching/reply.zig").Part;
 const Scratch = @import("../http/scratch.zig").Scratch;
-const Text = @import("../proxy/head_writer.zig").Text;
 const Verification = @import("storing/verification.zig").Verification;
 const Upload = @import("upload.zig").Upload;
 const Worker = @import("../downstream/thread_state.zig").Worker;
@@ -83,7 +81,6 @@ pub const Context = struct {
     seen_slice_wake_count: u64 = 0,
     has_warned_of_proxy: bool = false,
     samplers: report.Samplers = .{},
-    staleness_sampler: staleness_budget.Sampler = .{},
     scratch_buffer: memory.Region,
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.
@@ -182,7 +179,7 @@ pub const Miss = struct {
     multipart: []const Part = &.{},
 
     /// The origin request without its Host header, which depends on the origin.
-    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8, authenticates_connection: bool = false, listener: *const fn (*Fetch) void = undefined } = undefined,
+    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8, authenticates_connection: bool = false } = undefined,
     attempts: ?origin_set.Attempts = null,
     member: *const origin_set.Member = undefined,
     admission: admission_of.Admission = .{},

@@ -12,13 +12,13 @@ const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
 const image = @import("storing/image.zig");
 const lookup = @import("lookup.zig");
-const background = @import("background.zig");
 const long_lived = @import("long_lived.zig");
 const upload = @import("upload.zig");
 const slices = @import("slices/slices.zig");
 const tracing = @import("tracing.zig");
 const failure = @import("failure.zig");
 const peer_request = @import("peers/request.zig");
+const phases = @import("phases.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = @import("miss.zig").Error;
 const Headers = http.Headers;
@@ -26,8 +26,6 @@ const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
 const Route = @import("../rules/fetch_settings.zig").Route;
 const Scratch = @import("../http/scratch.zig").Scratch;
-
-const Listener = *const fn (*Fetch) void;
 
 /// RFC 9110 section 9.2.2.
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
@@ -60,7 +58,7 @@ pub fn clientHeaders(miss: *const Miss, scratch: *Scratch) Scratch.Error!Headers
 }
 
 /// Start the fetch that lookup.zig has planned.
-pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Error!void {
+pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     const snapshot = miss.snapshot;
     const now_ms = miss.loop().now_ms;
     const set: *origin_set.OriginSet = @ptrFromInt(routeOf(miss).origin_set);
@@ -76,7 +74,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, listener: Listener) Error!void {
         .is_retryable = isRetryable(miss, method),
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
-    try sendTo(miss, scratch, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable), listener);
+    try sendTo(miss, scratch, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable));
 }
 
 /// Whether the origin gave no response, or one whose status counts as a failure.
@@ -86,27 +84,26 @@ pub fn hasFailed(miss: *const Miss) bool {
 }
 
 /// Send a failed request to the next origin. Without one, the failure or the error status stands.
-pub fn retry(miss: *Miss, scratch: *Scratch, listener: Listener) Error!void {
+pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
         return if (fetch.hasHead()) miss.setTimer(0) else peer_request.fallBack(miss, scratch, fetch.cause());
     miss.endFetch();
-    try sendTo(miss, scratch, member, listener);
+    try sendTo(miss, scratch, member);
 }
 
 pub fn routeOf(miss: *const Miss) Route {
     return miss.snapshot.settings.routes[request_rules.routeIndex(miss.snapshot.decision)];
 }
 
-fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member, listener: Listener) Error!void {
+fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Error!void {
     miss.member = member;
-    miss.origin_request.listener = listener;
     try admission.acquire(miss, scratch, member.origin, startFetch);
 }
 
 fn startFetch(miss: *Miss) Error!void {
     const member = miss.member;
-    const fetch = try miss.context.fetches.create(member.origin, miss.origin_request.listener);
+    const fetch = try miss.context.fetches.create(member.origin, phases.onFetchProgress);
     errdefer fetch.destroy();
     const request = &miss.origin_request;
     // An HTTP/1.0 request may have no Host.

@@ -5,7 +5,6 @@ const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const http = @import("../http/headers.zig");
 const caching = @import("../http/caching/types.zig");
-const content_type = @import("../http/caching/content_type.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
 const invalidation_rules = @import("../http/caching/invalidation.zig");
 const validation = @import("../http/caching/validation.zig");
@@ -31,7 +30,6 @@ const Error = @import("miss.zig").Error;
 const Headers = http.Headers;
 const Lines = @import("../http/response_parser.zig").Lines;
 const Miss = @import("miss.zig").Miss;
-const Object = @import("../arena/object_layout.zig").Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Transformed = response_rules.Transformed;
 

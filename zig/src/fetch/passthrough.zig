@@ -1,6 +1,5 @@
 //! Streams a response that is not stored from the origin to one client.
 
-const std = @import("std");
 const types = @import("../shared/abi_types.zig");
 const content_type = @import("../http/caching/content_type.zig");
 const validation = @import("../http/caching/validation.zig");

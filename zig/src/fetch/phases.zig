@@ -41,31 +41,9 @@ fn runPhase(miss: *Miss) Error!void {
     var scratch = miss.context.scratch();
     try upload.send(miss, &scratch);
     switch (miss.stage) {
-        .preparing => {
-            if (!try routing.route(miss, &scratch)) return;
-            if (peer_serving.disagrees(miss)) return peer_serving.decline(miss);
-            if (!try upload.buffer(miss)) return;
-            if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, &scratch);
-            if (collapsing.keepsWaiting(miss)) return;
-            try origin_request.prepare(miss, &scratch);
-            if (slices.tryResumeHit(miss)) return;
-            const plan = try lookup.plan(miss, &scratch);
-            if (plan != .handled and !try client_limit.tryEnter(miss)) return failure.reject(miss, &scratch, 429, "rate-limited");
-            switch (plan) {
-                .handled, .wait => {},
-                .fetch => try startFetch(miss, &scratch),
-                .skip => miss.finish(),
-            }
-        },
+        .preparing => try checkRequest(miss, &scratch),
         .peering => try peer_request.advance(miss, &scratch),
-        .fetching, .buffering => {
-            admission.recordHead(miss);
-            if (miss.slices.transfer) |transfer| _ = try transfer.send();
-            try client_response.sendInterim(miss, &scratch);
-            if (origin_request.hasFailed(miss)) return origin_request.retry(miss, &scratch, onFetchProgress);
-            if (miss.fetch.?.hasHead() and try failure.tryReplaceError(miss, &scratch)) return;
-            if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, &scratch);
-        },
+        .fetching, .buffering => try receiveResponse(miss, &scratch),
         .filling => try miss.fill.?.advance(),
         .passing => passthrough.advance(miss),
         .slicing => try miss.slices.transfer.?.advance(),
@@ -73,11 +51,45 @@ fn runPhase(miss: *Miss) Error!void {
     }
 }
 
+/// Reject or suspend a request that cannot proceed, or else look it up. Runs again after each wait.
+fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
+    if (!try routing.route(miss, scratch)) return;
+    if (peer_serving.disagrees(miss)) return peer_serving.decline(miss);
+    if (!try upload.buffer(miss)) return;
+    if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, scratch);
+    if (collapsing.keepsWaiting(miss)) return;
+    try lookUpCache(miss, scratch);
+}
+
+/// Serve a stored response, wait for the fetch of another request, or start a fetch.
+fn lookUpCache(miss: *Miss, scratch: *Scratch) Error!void {
+    try origin_request.prepare(miss, scratch);
+    if (slices.tryResumeHit(miss)) return;
+    const plan = try lookup.plan(miss, scratch);
+    if (plan != .handled and !try client_limit.tryEnter(miss)) return failure.reject(miss, scratch, 429, "rate-limited");
+    switch (plan) {
+        .handled, .wait => {},
+        .fetch => try startFetch(miss, scratch),
+        .skip => miss.finish(),
+    }
+}
+
+/// Send the request to a peer, or to the origin if no peer is suitable.
 fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     miss.request.message.requests_per_s = try adaptive_ttl.findRequestRate(miss, scratch);
     try staleness_budget.beginFetch(miss, scratch);
     try hints.sendEarlyHints(miss, scratch);
     try peer_request.begin(miss, scratch);
+}
+
+/// Retry a failed attempt, or decide what to do with the origin's response once enough has arrived.
+fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
+    admission.recordHead(miss);
+    if (miss.slices.transfer) |transfer| _ = try transfer.send();
+    try client_response.sendInterim(miss, scratch);
+    if (origin_request.hasFailed(miss)) return origin_request.retry(miss, scratch);
+    if (miss.fetch.?.hasHead() and try failure.tryReplaceError(miss, scratch)) return;
+    if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, scratch);
 }
 
 /// Run the current phase. The miss may be freed.

@@ -14,12 +14,16 @@ const Text = @import("../proxy/head_writer.zig").Text;
 
 const allocator = std.heap.c_allocator;
 
-/// Each thread reports one fetch per interval, with bursts of `burst_count`. This costs about 1% of
-/// Python's time.
-const report_interval_ms = 20;
-const burst_count = 100;
-/// Interval between reports under heavy load, when each represents many fetches.
-const flood_interval_ms = 100;
+/// A thread sends one report per interval, with bursts of `burst_count`.
+pub const Rate = struct {
+    interval_ms: u64,
+    /// The interval under heavy load, when each report represents many events.
+    interval_ms_max: u64,
+    burst_count: u64,
+};
+
+/// This rate costs about 1% of Python's time.
+const default_rate = Rate{ .interval_ms = 20, .interval_ms_max = 100, .burst_count = 100 };
 
 /// Rate limiter for one kind of report.
 const Sampler = struct {
@@ -28,16 +32,26 @@ const Sampler = struct {
 
     /// Count an event. Returns how many events its report represents, or 0 if it is not sampled.
     pub fn sample(self: *Sampler, now_ms: u64) u32 {
+        return self.sampleAt(default_rate, now_ms);
+    }
+
+    pub fn sampleAt(self: *Sampler, rate: Rate, now_ms: u64) u32 {
         self.unreported +|= 1;
         const debt_ms = @max(self.debt_ms, now_ms);
-        if (debt_ms >= now_ms + burst_count * report_interval_ms) return 0;
+        if (debt_ms >= now_ms + rate.burst_count * rate.interval_ms) return 0;
         defer self.unreported = 0;
-        self.debt_ms = debt_ms + std.math.clamp(self.unreported, report_interval_ms, flood_interval_ms);
+        self.debt_ms = debt_ms + std.math.clamp(self.unreported, rate.interval_ms, rate.interval_ms_max);
         return self.unreported;
     }
 };
 
-pub const Samplers = struct { fetches: Sampler = .{}, failures: Sampler = .{}, local_responses: Sampler = .{}, peer_responses: Sampler = .{} };
+pub const Samplers = struct {
+    fetches: Sampler = .{},
+    failures: Sampler = .{},
+    local_responses: Sampler = .{},
+    peer_responses: Sampler = .{},
+    staleness: Sampler = .{},
+};
 
 /// Record that `command` is about to be sent, with a cached, a synthetic or a peer's response.
 pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: []const u8) void {

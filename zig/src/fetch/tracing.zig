@@ -6,7 +6,6 @@ const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const trace_context = @import("../http/trace_context.zig");
 const report = @import("report.zig");
-const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 const Headers = @import("../http/headers.zig").Headers;
 const Miss = @import("miss.zig").Miss;
 

@@ -14,9 +14,6 @@ pub const milliseconds: Time = 1_000_000;
 
 pub const id_bytes_max = 20;
 pub const token_bytes = 16;
-/// The UDP payload size that every path supports, and the largest that is probed (RFC 9000 section
-/// 14).
-pub const payload_bytes_min = 1200;
 pub const payload_bytes_max = 1452;
 pub const version_1: u32 = 1;
 
@@ -40,7 +37,6 @@ pub const data_fin = 1;
 pub const data_early = 2;
 pub const close_has_code = 1;
 pub const level_application = 2;
-pub const level_early = 3;
 pub const congestion_bbr = 2;
 pub const connection_refused = 2;
 

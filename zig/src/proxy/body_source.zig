@@ -1,4 +1,4 @@
-//! Source of a response body: a slab object, a sequence of slices, or chunks queued by Python.
+//! Source of a response body: a slab object, a sequence of slices, or queued chunks.
 //!
 //! Tracks the position, the framing (plain or chunked) and the pin. It does no I/O: `gather` lists
 //! the next bytes, and `advance` records how many the kernel accepted.
@@ -332,7 +332,7 @@ pub const Source = struct {
         return .starved;
     }
 
-    /// Whether a starved source is waiting for a fill or the disk, rather than for Python.
+    /// Whether a starved source is waiting for a fill or the disk, rather than for a chunk.
     pub fn isAwaitingData(self: *const Source) bool {
         return self.kind == .object or self.is_waiting or self.awaited.mask != 0;
     }

@@ -19,7 +19,7 @@ const Slot = @import("../shared/limits/in_flight_request_limit.zig").Slot;
 const Source = @import("body_source.zig").Source;
 const Table = @import("../rules/site_table.zig").Table;
 
-/// Maximum BODY events of one request that Python may hold at a time.
+/// Maximum BODY events of one request that a miss or Python may hold at a time.
 pub const bodies_out_max = 8;
 /// How far a client may send a body ahead of the origin.
 pub const upload_window_bytes = 128 << 10;
@@ -28,7 +28,7 @@ pub const upload_window_bytes = 128 << 10;
 const Seen = struct {
     /// Handle of the request that Python may act on, or 0. This is how Python detects a disconnect.
     current: Atomic(u64) = .init(0),
-    /// BODY events that Python has not freed.
+    /// BODY events that have not been freed.
     bodies_out: Atomic(u32) = .init(0),
     /// The last request that Python responded to. Only Python's thread writes this.
     responded_request: u64 = 0,
@@ -151,7 +151,7 @@ pub const Exchange = struct {
         return !self.decoder.isDone() and (self.state == .dispatched or self.state == .responding_early);
     }
 
-    /// Whether Python is waiting for body bytes from the client.
+    /// Whether a miss or Python is waiting for body bytes from the client.
     pub fn isBodyWanted(self: *const Exchange) bool {
         return self.isBodyOpen() and self.credit > 0 and self.seen.bodies_out.load(.monotonic) < bodies_out_max;
     }

@@ -16,7 +16,7 @@ pub const State = enum(u8) {
     dispatched,
     /// Sending the response while the request body is still arriving.
     responding_early,
-    /// Sending the response, from the slab or from Python.
+    /// Sending the response, from the slab or from queued chunks.
     responding,
 };
 

@@ -259,7 +259,7 @@ pub const BodyBuilder = struct {
     }
 };
 
-/// Ask Python for more of the response body if the source needs it: with a WRITABLE event, or for
+/// Request more of the response body if the source needs it: with a WRITABLE event, or for
 /// the remainder of a sliced object. Returns false if the response must be aborted.
 pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
     const source = &exchange.source;
@@ -274,7 +274,7 @@ pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
 /// Emit the request's CLOSED event. Does nothing if no REQUEST event was emitted.
 pub fn endRequest(loop: *LoopContext, exchange: *Exchange, status: i16) void {
     if (exchange.request == 0) return;
-    // Without this event Python would wait forever, so there is no way to recover.
+    // Without this event the miss or Python would wait forever, so there is no way to recover.
     const blob = Blob.create(types.EventKind.closed, exchange, 0) orelse
         @panic("out of memory allocating a close event");
     blob.event.status = status;

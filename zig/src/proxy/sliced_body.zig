@@ -6,7 +6,6 @@
 //! response then continues as a miss, which fetches the missing bytes of the same version
 //! (fetch/slices/transfer.zig).
 
-const std = @import("std");
 const sys = @import("../sys.zig");
 const request_quota = @import("../shared/limits/in_flight_request_limit.zig");
 const bodies = @import("../slab/body_disk_reads.zig");

@@ -68,7 +68,7 @@ pub const Host = struct {
     site: *const Site,
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
-    /// Holds null while Python performs all fetches for this host.
+    /// Holds null until Python has opened the site.
     fetch_settings: *const Atomic(?*FetchSettings),
 
     /// Return a number that identifies the site across reloads, even if it shares `site` with others.
@@ -167,7 +167,7 @@ pub const Table = struct {
         return wildcard.matchesAny(self.object_hosts, .exact, host);
     }
 
-    /// Let the engine fetch for some hosts. Only Python's thread may call this.
+    /// Publish the fetch settings of some hosts. Only Python's thread may call this.
     pub fn setFetchSettings(self: *Table, bytes: []const u8) binary.Error!void {
         const decoded = try self.decode(struct { patterns: []const []const u8, settings: FetchSettings }, bytes);
         for (decoded.patterns) |pattern| {

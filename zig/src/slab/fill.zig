@@ -7,7 +7,6 @@
 //! of unknown length grows by extents, and is copied to better-fitting slots at the end if it is
 //! small or wastes space.
 
-const std = @import("std");
 const size_class = @import("../size_class.zig");
 const object_module = @import("../arena/object_layout.zig");
 const space = @import("maintenance/reclaim.zig");

@@ -2,7 +2,6 @@
 //!
 //! Slots are allocated and freed elsewhere (maintenance/reclaim.zig).
 
-const std = @import("std");
 const changes = @import("change_feed.zig");
 const size_class = @import("../size_class.zig");
 const pages_module = @import("../arena/slot_allocator.zig");

@@ -11,7 +11,6 @@ const detach = @import("detach.zig");
 const fill_module = @import("fill.zig");
 const object_module = @import("../arena/object_layout.zig");
 const quarantine = @import("maintenance/corruption_check.zig");
-const size_class = @import("../size_class.zig");
 const slab_module = @import("slab.zig");
 const space = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");

@@ -15,11 +15,11 @@ const object_of = @import("../../arena/object_layout.zig");
 const background = @import("../background.zig");
 const collapsing = @import("../collapsing.zig");
 const control_plane = @import("../control_plane.zig");
+const report = @import("../report.zig");
 const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
 const Object = object_of.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-const Text = @import("../../proxy/head_writer.zig").Text;
 
 pub const reason = "stale-by-budget";
 
@@ -56,20 +56,6 @@ const Previous = struct {
 
 /// What a fetch has shown about the previous response. Mirrored in neuro/stale/serve_stale.py.
 const Finding = enum { unknown, unchanged, changed };
-
-/// A thread's rate limit on the reports of sites without a budget.
-pub const Sampler = struct {
-    debt_ms: u64 = 0,
-    skipped: u32 = 0,
-
-    fn takeWeight(self: *Sampler, now_ms: u64, interval_ms: u64) u32 {
-        self.skipped +|= 1;
-        if (self.debt_ms > now_ms + sample_burst * interval_ms) return 0;
-        self.debt_ms = @max(self.debt_ms, now_ms) + interval_ms;
-        defer self.skipped = 0;
-        return self.skipped;
-    }
-};
 
 // ---------------------------------------------------------------- eligibility
 
@@ -143,7 +129,8 @@ pub fn beginFetch(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     const loop = miss.loop();
     const state = &miss.staleness;
     const interval_ms = sample_interval_ms * loop.shared.options.thread_count;
-    state.weight = if (miss.snapshot.settings.has_staleness_budget) 1 else miss.context.staleness_sampler.takeWeight(loop.now_ms, interval_ms);
+    const rate = report.Rate{ .interval_ms = interval_ms, .interval_ms_max = interval_ms, .burst_count = sample_burst };
+    state.weight = if (miss.snapshot.settings.has_staleness_budget) 1 else miss.context.samplers.staleness.sampleAt(rate, loop.now_ms);
     state.is_personal = miss.request.message.isPersonal();
     state.previous = null;
     const stale = miss.stale orelse return;
@@ -169,11 +156,11 @@ pub fn recordStored(miss: *Miss, object: *const Object) void {
 
 /// Report the result. Call while the miss has its fetch. Idempotent.
 pub fn finish(miss: *Miss) void {
-    if (miss.staleness.weight > 0) sendReport(miss) catch {};
+    if (miss.staleness.weight > 0) sendReport(miss);
     miss.staleness.weight = 0;
 }
 
-fn sendReport(miss: *Miss) !void {
+fn sendReport(miss: *Miss) void {
     const state = &miss.staleness;
     const slab = miss.loop().slab;
     const has_head = miss.fetch != null and miss.fetch.?.hasHead();
@@ -195,10 +182,7 @@ fn sendReport(miss: *Miss) !void {
         previous.expires_s,
         previous.body_bytes,
     };
-    var payload = Text{ .out = try miss.arena.allocator().alloc(u8, @sizeOf(@TypeOf(numbers)) + 2 * @sizeOf(u32) + previous.key.len + previous.content_type.len) };
-    for (numbers) |number| try payload.putWide(number);
-    for ([_][]const u8{ previous.key, previous.content_type }) |text| try payload.putText(text);
-    control_plane.notify(miss, "staleness", payload.written());
+    report.send(miss, "staleness", &numbers, &.{ previous.key, previous.content_type });
 }
 
 fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding {

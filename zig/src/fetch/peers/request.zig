@@ -51,7 +51,7 @@ pub const State = struct {
 
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
 pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
-    if (!mayUsePeers(miss)) return origin_request.send(miss, scratch, phases.onFetchProgress);
+    if (!mayUsePeers(miss)) return origin_request.send(miss, scratch);
     try origin_request.keepRequest(miss);
     // Peers revalidate against the owner, so no holder has a newer copy.
     if (!isShareable(miss) or miss.stale != null or !mayBeListed(miss)) return chooseSources(miss, scratch, null);
@@ -142,7 +142,7 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
     if (self.sources.are_previous_owners and self.sources.count > 0) state.previous_owners.record(false);
     if (self.origin_failure) |cause| return failure.respond(miss, scratch, cause);
     miss.stage = .preparing;
-    try origin_request.send(miss, scratch, phases.onFetchProgress);
+    try origin_request.send(miss, scratch);
 }
 
 /// Returns false if the peer is gone, has failed too often, or has no connection left.

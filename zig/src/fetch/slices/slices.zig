@@ -15,11 +15,9 @@ const scan = @import("../../http/char_scan.zig");
 const catalog = @import("../../slab/object_registration.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const background = @import("../background.zig");
-const client_response = @import("../client_response.zig");
 const failure = @import("../failure.zig");
 const origin_request = @import("../origin_request.zig");
 const origin_response = @import("../origin_response.zig");
-const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const file_of = @import("file.zig");
 const range_fetch = @import("range_fetch.zig");
@@ -252,7 +250,7 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool 
     report.endAttempt(miss);
     miss.body.deinit();
     miss.endFetch();
-    if (miss.hasClient()) try origin_request.send(miss, scratch, phases.onFetchProgress) else miss.finish();
+    if (miss.hasClient()) try origin_request.send(miss, scratch) else miss.finish();
     return true;
 }
 

@@ -497,7 +497,7 @@ pub const Transfer = struct {
         if (self.request) |*previous| previous.span = span else self.request = .{ .span = span };
         if (self.head != null) miss.setTimer(self.started_ms + head_wait_ms -| loop.now_ms);
         miss.stage = .fetching;
-        if (try client_limit.tryEnter(miss)) try origin_request.send(miss, scratch, phases.onFetchProgress) else try failure.reject(miss, scratch, 429, "rate-limited");
+        if (try client_limit.tryEnter(miss)) try origin_request.send(miss, scratch) else try failure.reject(miss, scratch, 429, "rate-limited");
         return true;
     }
 

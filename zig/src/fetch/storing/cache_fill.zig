@@ -7,8 +7,6 @@
 //! A response that was purged during its fetch (slab/purge_history.zig) or fails its digest check is
 //! completed for its current readers, but not stored.
 
-const std = @import("std");
-const types = @import("../../shared/abi_types.zig");
 const bodies = @import("../../slab/body_disk_reads.zig");
 const catalog = @import("../../slab/object_registration.zig");
 const fill = @import("../../slab/fill.zig");

@@ -4,7 +4,6 @@
 //! of corrupt objects are not reused until the next restart, because faulty memory or disk may fail
 //! again.
 
-const std = @import("std");
 const bodies = @import("../body_disk_reads.zig");
 const catalog = @import("../object_registration.zig");
 const object_module = @import("../../arena/object_layout.zig");

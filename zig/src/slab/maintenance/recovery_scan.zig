@@ -20,7 +20,6 @@ const reopen = @import("../../arena/page_recovery.zig");
 const checksum = @import("../checksum.zig");
 const deferred = @import("../deferred_removals.zig");
 const space = @import("reclaim.zig");
-const superblock = @import("../../arena/superblock.zig");
 const sys = @import("../../sys.zig");
 const threads = @import("../../thread_spawn_and_mutex.zig");
 const Arena = @import("../../arena/arena.zig").Arena;

@@ -15,7 +15,6 @@
 //! Only extents on the page are copied. The new head takes over the other extents, and stays pinned
 //! until the old head has no readers.
 
-const std = @import("std");
 const bodies = @import("../body_disk_reads.zig");
 const catalog = @import("../object_registration.zig");
 const changes = @import("../change_feed.zig");
@@ -29,8 +28,6 @@ const Index = @import("../index.zig").Index;
 const revalidation_rounds = @import("../revalidation_rounds.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = object_module.Object;
-const Extent = object_module.Extent;
-const ExtentHeader = object_module.ExtentHeader;
 const TableHeader = object_module.TableHeader;
 const none = pages_module.none;
 
