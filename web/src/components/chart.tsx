@@ -4,7 +4,7 @@
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
 import { bandwidth, clock, count, day, tick } from "../logic/format.ts";
-import { roundTicks } from "../logic/ticks.ts";
+import { findTimeRange, labelTicks, roundTicks } from "../logic/ticks.ts";
 import { findIsolatedPoints } from "../logic/time_series.ts";
 import { useTheme } from "./theme.tsx";
 
@@ -135,26 +135,26 @@ function makeOptions(
     return [ticks[0]!, ticks.at(-1)!];
   };
   return {
-    padding: [8, 14, 0, 0],
+    padding: [8, 26, 0, 0], // Half of the last time label extends beyond the plot.
     width: Math.max(1, element.clientWidth),
     height: HEIGHT,
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 }, ...(isTime ? { sync: { key: "all" } } : {}) },
     hooks: { setCursor: [(self) => setIndex(self.cursor.idx ?? null)] },
     scales: {
-      x: { time: isTime, range: (_, first, last) => findTimeRange(first, last, isByDay ? 3 * DAY_S : 60) },
+      x: { time: isTime, range: (self) => findTimeRange(self.data[0] ?? [], isByDay ? 3 * DAY_S : 60) },
       y: isLog ? { distr: 3, range: findLogRange } : { range: findRange },
     },
     axes: [
       {
-        ...axis, grid: { show: false }, ticks: { ...grid, size: 4 }, size: 26, gap: 4, space: 64,
+        ...axis, grid: { show: false }, ticks: { ...grid, size: 4 }, size: 26, gap: 4, space: 68,
         ...(isByDay ? { incrs: [1, 2, 7, 14, 30, 60, 90, 180].map((days) => days * DAY_S) } : {}),
-        values: isTime ? formatTimeTicks : (_, values) => values.map((value) => tick(count(value))),
+        values: isTime ? formatTimeTicks : (_, values) => labelTicks(values, (value) => tick(count(value))),
       },
       {
         ...axis, grid, ticks: { show: false }, size: format === bandwidth ? 72 : 54, gap: 6, space: 20,
         splits: isLog ? findDecades : () => ticks,
-        values: (_, values) => values.map((value) => (value === null ? "" : value === 0 ? "0" : tick(format(value)))),
+        values: (_, values) => labelTicks(values, (value) => tick(format(value))),
       },
     ],
     series: [
@@ -172,12 +172,6 @@ function makeOptions(
       })),
     ],
   };
-}
-
-/** Give a single point a range of `singleS` seconds. By default, its axis would span years. */
-function findTimeRange(first: number | null, last: number | null, singleS: number): uPlot.Range.MinMax {
-  if (first === null || last === null) return [null, null];
-  return last > first ? [first, last] : [first - singleS, last];
 }
 
 function findLogRange(_: uPlot, low: number | null, high: number | null): uPlot.Range.MinMax {

@@ -1,4 +1,4 @@
-// Round values for the y axis of a chart.
+// Ranges, ticks and labels for the axes of a chart.
 
 const INTERVALS_MAX = 4;
 
@@ -15,4 +15,20 @@ export function roundTicks(low: number, high: number, isBinary = false): number[
   const step = power * ([1, 2, 5].find((factor) => span / (factor * power) <= INTERVALS_MAX) ?? 10);
   const [first, last] = [Math.floor(bottom / step), Math.ceil((bottom + span) / step)];
   return Array.from({ length: last - first + 1 }, (_, index) => Number(((first + index) * step).toPrecision(12)));
+}
+
+/** Format ticks. A fraction that `format` rounds to a whole number, such as 0.5 to "1", gets no label. */
+export function labelTicks(values: (number | null)[], format: (value: number) => string): string[] {
+  return values.map((value) => {
+    if (!value) return value === 0 ? "0" : "";
+    const isRounded = !Number.isInteger(value) && [Math.floor(value), Math.ceil(value)].some((whole) => format(whole) === format(value));
+    return isRounded ? "" : format(value);
+  });
+}
+
+/** Return the range of the x axis. A single point gets `singleS` seconds, where uPlot would use years. */
+export function findTimeRange(times: ArrayLike<number>, singleS: number): [number | null, number | null] {
+  const [first, last] = [times[0], times[times.length - 1]];
+  if (first === undefined || last === undefined) return [null, null];
+  return last > first ? [first, last] : [Math.max(0, first - singleS), last];
 }

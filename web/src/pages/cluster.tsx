@@ -41,7 +41,7 @@ export function Cluster({ live: { status, now } }: PageProps) {
             key: String(node),
             cells: [
               <><b>node&nbsp;{node}</b>{node === own && <span className="muted"> (this&nbsp;node)</span>}</>,
-              <><State tone={MEMBER_TONES[state]} text={state} />{reasons.length > 0 && <span className="muted block">{reasons.join(", ")}</span>}</>,
+              <><State tone={MEMBER_TONES[state]} text={state} />{reasons.length > 0 && <span className="muted block">{reasons.join(", ").replaceAll("_", " ")}</span>}</>,
               role, <span className="nowrap">{region ?? NONE}</span>, version ?? NONE, dns === null ? NONE : DNS_LABELS[dns] ?? dns,
               describeRoundTrip(state, roundTrips.get(node)), last_seen_s === null || node === own ? NONE : `${age(last_seen_s)} ago`,
               ...(can_operate ? [<Actions status={status} member={member} onAction={setAction} />] : []),
