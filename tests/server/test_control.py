@@ -19,6 +19,7 @@ from neuro.config import load_config
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.in_memory_cluster import InMemoryCluster
+from tests.ports import reserve_port
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,7 +27,9 @@ if TYPE_CHECKING:
     from neuro.raft import Options
 
 
-THREE = "1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003"
+# Not the default ports, on which `make serve` may be running.
+PEERS = [f"{node}=127.0.0.1:{reserve_port()}" for node in (1, 2, 3)]
+THREE = ",".join(PEERS)
 
 
 async def start_member(directory: Path, **flags: str) -> tuple[Options, bool]:
@@ -90,13 +93,13 @@ async def test_former_single_node_does_not_bootstrap_a_cluster(
     tmp_path: Path,
 ) -> None:
     await start_member(tmp_path, data=str(tmp_path), id="1")
-    peers = "1=127.0.0.1:7001,2=127.0.0.1:7002"
+    peers = ",".join(PEERS[:2])
     error = await refuse_start(tmp_path, id="1", peers=peers)
     assert "members add" in error.hint
     error = await refuse_start(tmp_path, id="1", peers=peers, join="true")
     assert "cannot join another" in error.message
     assert str(tmp_path / "raft") in error.hint
-    await start_member(tmp_path, data=str(tmp_path), id="1", peers="1=127.0.0.1:7001")
+    await start_member(tmp_path, data=str(tmp_path), id="1", peers=PEERS[0])
 
 
 async def test_peers_that_were_removed_since_are_no_reason_not_to_start(tmp_path: Path) -> None:
