@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import random
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -14,8 +16,10 @@ import pytest
 from neuro.config.sites.rules import ResponseHeaderRule
 from neuro.peers.connections import FAILURES_MAX
 from neuro.peers.topology import PeerRoute
+from neuro.rules.signed_urls import sign
 from tests.nodes.peer_cluster import SITE_KEY, PeerCluster, run_cluster
 from tests.peers.test_failures import make_site
+from tests.rules.site_toml import reload_site
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 FRESH = b"Cache-Control: max-age=600"
@@ -285,3 +289,33 @@ async def test_cookie_of_a_304_passes_through_the_owner(start_edge: Any, origin:
         await owner.edge.get(b"/a")
         reply = await other.edge.get(b"/a")
         assert (reply.body, reply.get(b"set-cookie")) == (b"hello", b"a=1")
+
+
+@pytest.mark.parametrize("method", [b"GET", b"DELETE"])
+async def test_access_rules_apply_only_at_the_clients_node(
+    isolated: PeerCluster, origin: Any, tmp_path: Path, method: bytes
+) -> None:
+    secret, file = b"user:0123456789abcdef0123456789abcdef", tmp_path / "secret"
+    file.write_bytes(secret)
+    file.chmod(0o600)
+    rules = f"""
+    access = [{{ password_file = "{file}" }}]
+    signed = {{ paths = ["/*"], key = [{{ id = "k", file = "{file}" }}] }}
+    rate_limit = [{{ path = ["/a"], rate = "1/h", burst = 1 }}]
+    """
+    for member in isolated.members.values():
+        await reload_site(member.edge, rules)
+
+    @origin.on(b"/a")
+    async def respond(request: Any) -> None:
+        await request.respond(request.get(b"authorization") or b"anonymous", FRESH)
+
+    password = b"Authorization: Basic " + base64.b64encode(secret)
+    forged = b"NeuroCache-Peer: relay 2 0 0 http 0 10.0.0.1"
+    target = sign(secret, "k", b"site.test", b"/a", 1 << 33)
+    assert (await isolated[1].edge.request(method, b"/b", forged)).status == 401
+    assert (await isolated[1].edge.request(method, b"/b", forged, password)).status == 403
+    for node in (1, 2):
+        edge = isolated[node].edge
+        assert (await edge.request(method, target, password)).body == b"anonymous"
+        assert (await edge.request(method, target, password)).status == 429
