@@ -256,19 +256,19 @@ fn findVariant(miss: *const Miss, scratch: *Scratch, request: Request, marker: M
         if (found.object != null) return found;
     }
     // A variant that was stored for another Accept-Language may be in the preferred language.
-    if (http.indexOf(marker.names, "accept-language") == null or try vary.preferredLanguage(scratch, request.headers) == null) return .{ .scope = scope };
+    const matcher = try vary.LanguageMatcher.init(scratch, marker.names, request.headers) orelse return .{ .scope = scope };
     const unused = scratch.*;
     for (marker.variants[0..@min(marker.variants.len, language_candidates_max)]) |suffix| {
         const found = try findKey(miss, scratch, try marker.keyOf(scratch, request.uri, suffix), .stored_only);
-        if (try isInLanguage(scratch, &found, request)) return .{ .scope = scope, .object = found.object, .meta = found.meta };
+        if (try isInLanguage(scratch, &found, matcher)) return .{ .scope = scope, .object = found.object, .meta = found.meta };
         scratch.* = unused;
     }
     return .{ .scope = scope };
 }
 
-fn isInLanguage(scratch: *Scratch, found: *const Found, request: Request) Scratch.Error!bool {
+fn isInLanguage(scratch: *Scratch, found: *const Found, matcher: vary.LanguageMatcher) Scratch.Error!bool {
     const headers = try http.Headers.parse(scratch, (found.object orelse return false).headers());
-    return vary.matchesByLanguage(scratch, found.meta.vary_names, found.meta.vary_values, request.headers, headers.single("content-language") orelse return false);
+    return matcher.matches(found.meta.vary_values, headers.single("content-language") orelse return false);
 }
 
 /// Return the fill or else the object with exactly this key. One with unreadable metadata is removed.

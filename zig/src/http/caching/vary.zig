@@ -106,20 +106,36 @@ fn withValue(scratch: *Scratch, values: Values, index: usize, value: ?[]const u8
 
 /// Whether the request selects the variant that is stored under `stored`.
 pub fn matches(scratch: *Scratch, names: Names, stored: Values, request: Headers) Scratch.Error!bool {
-    return matchesExcept(scratch, names, stored, request, null);
+    return matchesExcept(try acceptableValues(scratch, names, request), stored, null);
 }
 
 /// Whether a variant whose Content-Language is `language` is in the request's preferred language, and
 /// all other selecting headers match. This assumes that the origin selects by weight (RFC 9110 section 12.5.4).
 pub fn matchesByLanguage(scratch: *Scratch, names: Names, stored: Values, request: Headers, language: []const u8) Scratch.Error!bool {
-    const at = http.indexOf(names, accept_language) orelse return false;
-    const preferred = try preferredLanguage(scratch, request) orelse return false;
-    return scan.equalsIgnoringCase(scan.trim(language), preferred) and try matchesExcept(scratch, names, stored, request, at);
+    return (try LanguageMatcher.init(scratch, names, request) orelse return false).matches(stored, language);
 }
 
-fn matchesExcept(scratch: *Scratch, names: Names, stored: Values, request: Headers, ignored: ?usize) Scratch.Error!bool {
-    if (stored.len != names.len) return false;
-    for (try acceptableValues(scratch, names, request)) |values| {
+/// `matchesByLanguage` for many variants. Parsing the request can be expensive, so it happens only once.
+pub const LanguageMatcher = struct {
+    preferred: []const u8,
+    acceptable: []const Values,
+    language_index: usize,
+
+    /// Returns null if no variant can match.
+    pub fn init(scratch: *Scratch, names: Names, request: Headers) Scratch.Error!?LanguageMatcher {
+        const index = http.indexOf(names, accept_language) orelse return null;
+        const preferred = try preferredLanguage(scratch, request) orelse return null;
+        return .{ .preferred = preferred, .acceptable = try acceptableValues(scratch, names, request), .language_index = index };
+    }
+
+    pub fn matches(self: LanguageMatcher, stored: Values, language: []const u8) bool {
+        return scan.equalsIgnoringCase(scan.trim(language), self.preferred) and matchesExcept(self.acceptable, stored, self.language_index);
+    }
+};
+
+fn matchesExcept(acceptable: []const Values, stored: Values, ignored: ?usize) bool {
+    for (acceptable) |values| {
+        if (stored.len != values.len) return false;
         for (values, stored, 0..) |one, other, index| {
             if (index != ignored and !areEqual(one, other)) break;
         } else return true;
