@@ -114,3 +114,22 @@ async def test_original_is_complete_if_it_turns_out_too_large(start_edge: Any, o
 )
 def test_invalid_settings_are_rejected(change: dict[str, Any]) -> None:
     assert len(list(replace(IMAGES, **change).find_errors())) == 1
+
+
+async def test_repeated_fetch_does_not_get_the_image_of_the_first(
+    start_edge: Any, origin: Any
+) -> None:
+    """An image that cannot be stored is fetched again with the client's Range."""
+    too_many_names = b"Vary: " + b",".join(b"x-%d" % number for number in range(100))
+
+    @origin.on(b"/a.jpg")
+    async def respond(request: Any) -> None:
+        if request.get(b"range"):
+            await request.respond(b"gone", CACHEABLE, status=b"410 Gone")
+        else:
+            await request.respond(PHOTO, JPEG, CACHEABLE, too_many_names)
+
+    site = replace(make_site(origin.url), images=replace(IMAGES, timeout_ms=1))
+    async with start_edge(origin.url, rules=site) as edge:
+        reply = await edge.get(b"/a.jpg", WEBP, b"Range: bytes=0-9")
+        assert (reply.status, reply.get(b"neurocache-image"), reply.body) == (410, None, b"gone")

@@ -249,6 +249,7 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool 
     miss.releaseLock(.retry_lookup);
     report.endAttempt(miss);
     miss.body.deinit();
+    miss.image.result = null;
     miss.endFetch();
     if (miss.hasClient()) try origin_request.send(miss, scratch) else miss.finish();
     return true;
