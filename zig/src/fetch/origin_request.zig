@@ -153,7 +153,9 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
 /// Request the content coding of a stored response, or the origin would select another representation.
 pub fn withStoredCoding(scratch: *Scratch, headers: Headers, meta: *const Metadata) Scratch.Error!Headers {
     const index = http.indexOf(meta.vary_names[0..meta.vary_values.len], vary.accept_encoding) orelse return headers;
-    return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = meta.vary_values[index] orelse return headers });
+    // The request may outlive the stored object that `meta` points into.
+    const value = try scratch.concat(&.{meta.vary_values[index] orelse return headers});
+    return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value });
 }
 
 fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
