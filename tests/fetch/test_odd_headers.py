@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from typing import TYPE_CHECKING
 
@@ -9,6 +10,7 @@ import pytest
 
 from tests.fetch.invariants import Case, check_cases
 from tests.nodes.edge import run_edge
+from tests.rules.site_toml import read_site
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
     from tests.nodes.edge import Origin
 
 CASE_COUNT = 300
+COMPRESSION = '[site.compression]\nencodings = ["gzip"]'
 MODIFIED = b"Sun, 06 Nov 1994 08:49:59 GMT"
 DATES = (
     *(MODIFIED, MODIFIED.lower(), MODIFIED + b"; length=4", b"Sun, 06 Nov 1994 08:49:60 GMT"),
@@ -104,3 +107,23 @@ async def test_hits_and_misses_evaluate_odd_conditionals_alike(origin: Origin) -
         for number, (line, status) in enumerate(cases.items()):
             replies = [await edge.get(b"/a?%d" % number, line) for _ in range(2)]
             assert [reply.status for reply in replies] == [status, status], line
+
+
+@pytest.mark.parametrize("has_stale", [False, True])
+async def test_response_that_exhausts_the_working_memory_counts_as_an_origin_failure(
+    origin: Origin, has_stale: bool
+) -> None:
+    lines = (b"Cache-Control: max-age=1, stale-if-error=9000", b"Age: 900")
+    endless_vary = b"Vary: " + b"a," * 24_000
+    async with run_edge(origin.url, rules=read_site(COMPRESSION)) as edge:
+        has_failed = asyncio.Event()
+        edge.service._engine_fetches.queries.register("step-failed", lambda _: has_failed.set())
+        if has_stale:
+            origin.gives(b"/a", b"old", *lines)
+            await edge.get(b"/a")
+        origin.gives(b"/a", bytes(9000), *lines, b"Content-Type: text/html", endless_vary)
+        reply = await edge.get(b"/a", b"X-Custom: 1", b"Accept-Encoding: gzip")
+        assert (reply.body == b"old") if has_stale else (reply.status == 502)
+        await asyncio.wait_for(has_failed.wait(), 30)
+        origin.gives(b"/a", b"new")
+        assert (await edge.get(b"/a")).body == b"new"
