@@ -233,7 +233,6 @@ def _list_fetch_settings(site: Site, settings: EdgeSettings) -> tuple[object, ..
         bool(settings.trusted_proxies),
         policy.has_adaptive_ttl,
         site.rules.config.early_hints,
-        site.rules.config.speculation_rules,
         site.has_staleness_budget,
         policy.slice_bytes,
         policy.combines_without_validator,

@@ -155,3 +155,15 @@ async def test_rejected_requests_do_not_displace_the_replayed_ones(
         for path in (b"/a", b"/a", b"/a", *[b"/no"] * 5, b"/a"):
             await edge.get(path)
         await poll_until(lambda: [each.kind for each in recent.gather()].count("hits") == 3)
+
+
+@pytest.mark.parametrize("is_enabled", [False, True])
+async def test_speculation_rules_path_of_an_unopened_site(
+    origin: PathOrigin, is_enabled: bool
+) -> None:
+    many = "".join(origin.site(host=f"s{number}.test") for number in range(EAGER_SITES_MAX + 1))
+    rules = "speculation_rules = true\n" if is_enabled else ""
+    target = b"/.neurocache/next/a"
+    async with run_edge(None) as edge:
+        await edge.service.reload(make(many + origin.site(rules, HOST)))
+        assert (await edge.get(target)).body == (b"{}" if is_enabled else target)

@@ -190,6 +190,6 @@ fn isForControlPlane(loop: *const LoopContext, site: *const Site, settings: ?*Fe
     if (settings == null and !routing.opens_sites) return true;
     if (routing.handles_purge and std.mem.eql(u8, request.head.method, "PURGE")) return true;
     if (routing.handles_ban and std.mem.eql(u8, request.head.method, "BAN")) return true;
-    if (std.mem.startsWith(u8, request.target, speculation_rules_path)) return (settings orelse return true).has_speculation_rules;
+    if (std.mem.startsWith(u8, request.target, speculation_rules_path)) return site.flags & site_table.Flag.speculation_rules != 0;
     return std.mem.eql(u8, std.mem.sliceTo(request.target, '?'), ready_path);
 }

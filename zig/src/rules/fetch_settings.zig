@@ -37,7 +37,6 @@ pub const FetchSettings = struct {
     /// Whether heuristic lifetimes depend on request rates (fetch/learning/adaptive_ttl.zig).
     has_adaptive_ttl: bool,
     has_early_hints: bool,
-    has_speculation_rules: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
     /// 0 disables slicing.

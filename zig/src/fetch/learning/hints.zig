@@ -9,6 +9,7 @@ const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Headers = http.Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
+const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
 /// Mirrors `RULES_PATH` in neuro/proxy/router.py.
 const rules_path = "/.neurocache/next/";
@@ -28,14 +29,15 @@ pub fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
 /// Return the headers to add to a response that is about to be stored. Those of the origin take precedence.
 pub fn pageHeaders(miss: *const Miss, scratch: *Scratch, status: u16, entry: *const Entry) Scratch.Error![]const http.Header {
     const settings = miss.snapshot.settings;
-    if (!settings.has_early_hints and !settings.has_speculation_rules) return &.{};
+    const has_speculation_rules = miss.snapshot.site.flags & SiteFlag.speculation_rules != 0;
+    if (!settings.has_early_hints and !has_speculation_rules) return &.{};
     const is_page = status == 200 and http.startsWithAny(entry.headers.first("content-type") orelse "", &.{"text/html"});
     if (!is_page or entry.freshness.expiresS() <= miss.loop().wall_s or miss.request.message.has_implicit_vary) return &.{};
     const url = miss.primaryKey();
     if (try sensitive_urls.find(scratch, url) != null) return &.{};
 
     const links = try Headers.parse(scratch, if (settings.has_early_hints and !entry.headers.has("link")) try findLinks(miss, scratch) else "");
-    if (!settings.has_speculation_rules or entry.headers.has("speculation-rules")) return links.lines;
+    if (!has_speculation_rules or entry.headers.has("speculation-rules")) return links.lines;
     const target = url[std.mem.indexOfScalarPos(u8, url, "https://".len, '/') orelse url.len ..];
     const value = try scratch.print("\"" ++ rules_path ++ "{f}\"", .{std.fmt.alt(std.Uri.Component{ .raw = target }, .formatEscaped)});
     return (try links.extend(scratch, &.{.{ .name = "Speculation-Rules", .value = value }})).lines;
