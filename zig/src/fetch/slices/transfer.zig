@@ -397,6 +397,8 @@ pub const Transfer = struct {
 
         const stream = &self.stream.?;
         const is_stored = self.canStore(gap.number);
+        // The gap was chosen only to be stored, and another thread has removed the file since.
+        if (!is_stored and self.head != null) return true;
         if (!is_stored and !self.isStalledAt(gap.at)) return false;
         const first = if (is_stored) slice.offset else gap.at;
         if (is_stored and stream.at == first) {
