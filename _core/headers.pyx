@@ -367,16 +367,6 @@ cdef class Headers:
                 kept.append(name)
         return self if len(kept) == len(self.lowered) else make(lines, kept)
 
-    def without_set(self, lowered_names):
-        """Return a copy without the headers in a set of lowercase names."""
-        cdef list lines = [], kept = []
-        cdef Py_ssize_t i
-        for i in range(len(self.lowered)):
-            if self.lowered[i] not in lowered_names:
-                lines.append(self.lines[i])
-                kept.append(self.lowered[i])
-        return self if len(kept) == len(self.lowered) else make(lines, kept)
-
     def has_any(self, lowered_names):
         """Whether any header is in a set of lowercase names."""
         cdef Py_ssize_t i

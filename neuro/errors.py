@@ -22,11 +22,9 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     │   ├── ObjectCorrupt           object_corrupt
     │   └── InvalidArgument         invalid_argument        argument
     ├── EngineError                 engine_error
-    │   ├── EngineClosed            engine_closed
     │   └── EngineFull              engine_full
     ├── HttpSyntaxError             http_syntax             section
-    │   ├── InvalidHeaderError      invalid_field           name, value
-    │   └── InvalidTargetError      invalid_target          target
+    │   └── InvalidHeaderError      invalid_field           name, value
     ├── UpstreamError               upstream_error          origin
     │   ├── UpstreamConnectError    upstream_unreachable
     │   ├── UpstreamTimeout         upstream_timeout        phase, timeout_ms
@@ -35,7 +33,7 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     │   ├── UpstreamClosed          upstream_closed         received_bytes
     │   └── UpstreamBusy            upstream_busy           limit
     │       ├── UpstreamOpen        upstream_open
-    │       └── RequestShed         overload_shed           claim
+    │       └── RequestShed         overload_shed
     ├── FrameError                  frame_error             reason, offset
     │   ├── FrameTooLarge           frame_too_large         size_bytes, bytes_max
     │   ├── FrameMalformed          frame_malformed
@@ -212,12 +210,6 @@ class EngineError(NeuroCacheError):
     code = "engine_error"
 
 
-class EngineClosed(EngineError):
-    """The engine has been stopped."""
-
-    code = "engine_closed"
-
-
 class EngineFull(EngineError):
     """A bounded queue of the engine is full."""
 
@@ -237,13 +229,6 @@ class InvalidHeaderError(HttpSyntaxError):
     code = "invalid_field"
     name: str = ""
     value: str = ""
-
-
-class InvalidTargetError(HttpSyntaxError):
-    """A request target or target URI is malformed."""
-
-    code = "invalid_target"
-    target: str = ""
 
 
 class UpstreamError(NeuroCacheError):

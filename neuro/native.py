@@ -79,7 +79,7 @@ if TYPE_CHECKING:
         CHANGE_REMOVED,
         CHANGE_STORED,
         KEY_BYTES_MAX,
-        NEEDS_PYTHON,
+        NO_DIRECT_HIT,
         PAGE_BYTES,
         POLICIES,
         PREFETCHED,
@@ -121,7 +121,7 @@ _UNLINKED_MODULES = (
 """Cython modules that do not link the native library, so that clients need not load it."""
 _MODULE_OF_NAME = {
     "neuro._core.slab": (
-        "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NEEDS_PYTHON PAGE_BYTES PREFETCHED "
+        "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NO_DIRECT_HIT PAGE_BYTES PREFETCHED "
         "TIME_NEVER VARIANTS POLICIES Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
         "CompiledSite remove_dot_segments "
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "

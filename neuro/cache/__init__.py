@@ -8,7 +8,7 @@ call the engine's decisions, for `ctl explain` and the object API.
 from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.http_messages import (
     AUTHORIZED_OK,
-    NEEDS_PYTHON,
+    NO_DIRECT_HIT,
     VARIANTS,
     CacheRequest,
     StoredResponse,
@@ -19,7 +19,7 @@ from neuro.cache.site_cache_settings import SharedCachePolicy
 
 __all__ = [
     "AUTHORIZED_OK",
-    "NEEDS_PYTHON",
+    "NO_DIRECT_HIT",
     "VARIANTS",
     "WORDS",
     "CacheRequest",

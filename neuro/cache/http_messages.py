@@ -11,7 +11,7 @@ from neuro.native import Object, call_caching_rule
 from neuro.record_decorator import record
 
 # Object flags of the native library; tests/cache compares them with neuro._core.slab.
-NEEDS_PYTHON: Final = 1
+NO_DIRECT_HIT: Final = 1
 AUTHORIZED_OK: Final = 2
 PREFETCHED: Final = 8
 VARIANTS: Final = 16
@@ -67,7 +67,7 @@ class CacheRequest:
         return cls(method, key, headers, has_body, frozenset(unkeyed), has_session_cookie)
 
     @property
-    def flight_key(self) -> bytes:
+    def collapse_key(self) -> bytes:
         """The key that requests share if they may wait for the same response."""
         return cast("bytes", call_caching_rule("collapse_key", self.native))
 
@@ -97,7 +97,7 @@ class StoredResponse:
             EntryMalformed: The metadata is corrupt or of another version.
             InvalidHeaderError: The header lines are corrupt.
         """
-        # A revalidation may have left the stored dates behind (zig/src/http/proxying/date_rebase.zig).
+        # The stored dates may predate a revalidation (zig/src/http/proxying/date_rebase.zig).
         head = call_caching_rule("rebase_dates", view.headers, view.body_length or 0, view.born)
         fields, meta = Headers.from_bytes(head), EntryMeta.from_bytes(view.meta)
         return cls(

@@ -157,17 +157,6 @@ _FORWARD: Final = (
     ),
     Rule("headers-too-large", "RFC 6585 section 5", "the request headers are too large to process"),
     Rule("site-unavailable", "site", "a reload changed the site during its first request"),
-    Rule(
-        "refresh-ahead",
-        "prediction",
-        "revalidated before it expires, because more requests are predicted",
-    ),
-    Rule("prefetch", "prediction", "prefetched, because a request for it is predicted"),
-    Rule(
-        "post",
-        "RFC 9110 section 9.3.3",
-        "the response to a POST is a representation of the request URL",
-    ),
 )
 _FAILURE: Final = (
     Rule("origin-failed", "RFC 9111 section 4.2.4", "the request to the origin failed"),

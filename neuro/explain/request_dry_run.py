@@ -175,7 +175,7 @@ class Explainer:
                 return found, plan
         found = self._cache.find(request)
         plan = plan_request(request, None if found is None else found.stored, now_s, site.policy)
-        if self._collapser.uncacheable_for_ms(request.flight_key):
+        if self._collapser.uncacheable_for_ms(request.collapse_key):
             return found, plan._replace(may_collapse=False)
         if found and plan.reason == "stale" and self.would_serve_stale(request, found.stored):
             plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
@@ -203,7 +203,7 @@ class Explainer:
         validators = Headers()
         if found is not None and plan.action is Action.REVALIDATE:
             validators = list_validators(found.stored, now_s, site.policy)
-        is_joined = plan.may_collapse and self._collapser.waiting(request.flight_key) is not None
+        is_joined = plan.may_collapse and self._collapser.waiting(request.collapse_key) is not None
         cache_status = "COLLAPSED" if is_joined else "REVALIDATE" if validators else "MISS"
         owner = None if self._cache.may_miss_purges else self.find_owner(request.key)
         return _describe_decision(cache_status, plan.reason) | {
@@ -240,7 +240,7 @@ class Explainer:
         return None if suggestion is None else suggestion._asdict()
 
     def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> dict[str, Any]:
-        key, collapse_key = request.key, request.flight_key
+        key, collapse_key = request.key, request.collapse_key
         events = self._decisions.get(key)
         storability_events = [
             event for event in events if event.cache_status in _STORABILITY_STATUSES

@@ -13,7 +13,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.http_messages import AUTHORIZED_OK, NEEDS_PYTHON
+from neuro.cache.http_messages import AUTHORIZED_OK, NO_DIRECT_HIT
 from neuro.cache.key import BLOB_PATH_PREFIX, object_key
 from neuro.errors import SlabError, UpstreamError
 from neuro.http.headers import Headers
@@ -56,7 +56,7 @@ class ClusterBlobs:
         Returns False if the cache has no space for it.
         """
         now_s = self._clock.wall_s()
-        flags = AUTHORIZED_OK | NEEDS_PYTHON  # The engine must not serve it to clients.
+        flags = AUTHORIZED_OK | NO_DIRECT_HIT  # The engine must not serve it to clients.
         meta = EntryMeta(
             request_time_s=now_s,
             response_time_s=now_s,

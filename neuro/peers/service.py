@@ -154,7 +154,7 @@ class PeerService:
             self._pools.popitem()[1].close()
 
     def stats(self) -> dict[str, dict[str, int]]:
-        """Return the counters of the requests to peers ("asked") and from peers ("given")."""
+        """Return the counters of the requests to peers ("sent") and from peers ("received")."""
 
         def read(name: str) -> int:
             return max(0, self._engine.control(Control.READ_PEER_COUNTER, name.encode("ascii")))
@@ -163,8 +163,8 @@ class PeerService:
         closed_count = read("connections_closed")
         connections = {"connections": read("connections_opened") - closed_count}
         return {
-            "asked": {name: read(f"sent_{name}") for name in (*both, "failed", "wrong", "skipped")},
-            "given": {name: read(f"received_{name}") for name in both} | connections,
+            "sent": {name: read(f"sent_{name}") for name in (*both, "failed", "wrong", "skipped")},
+            "received": {name: read(f"received_{name}") for name in both} | connections,
         }
 
     def list_peers(self) -> dict[int, str]:

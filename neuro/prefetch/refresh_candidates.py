@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.http_messages import NEEDS_PYTHON, SOFT_PURGED, VARIANTS
+from neuro.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED, VARIANTS
 from neuro.cache.key import OBJECT_PREFIX
 from neuro.prefetch.predictors.refresh_ahead import ObjectState
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from neuro.native import Object, RequestCountTable
     from neuro.storage import ObjectStore
 
-_NEVER: Final = NEEDS_PYTHON | VARIANTS | SOFT_PURGED
+_NEVER: Final = NO_DIRECT_HIT | VARIANTS | SOFT_PURGED
 _PARTIAL: Final = 206
 _ERRORS_FROM: Final = 400
 _CHANGED_START: Final = 0.25

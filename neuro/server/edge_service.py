@@ -139,15 +139,7 @@ class EdgeService:
             self._upstreams, self._handler, decisions=self.decisions, costs=self.costs
         )
         self._images = ImageQueries(self._engine, self._engine_fetches.queries)
-        self._slot_queries = SlotQueries(
-            self._engine_fetches.queries,
-            lambda origin: self._upstreams.pools[origin].slots,
-            lambda authority: (
-                self.overload.get_classifier(site.rules)
-                if (site := self.sites.find(authority))
-                else None
-            ),
-        )
+        self._slot_queries = self._make_slot_queries()
         self.peers: PeerService | None = None
         self.topology: Topology | None = None
         self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
@@ -495,6 +487,17 @@ class EdgeService:
         """Complete the engine's new site table. `_open_site` adds the sites that open later."""
         for handler in self._handler.sites.list_open():
             self._engine_fetches.publish_site(handler, self._settings)
+
+    def _make_slot_queries(self) -> SlotQueries:
+        return SlotQueries(
+            self._engine_fetches.queries,
+            lambda origin: self._upstreams.pools[origin].slots,
+            lambda authority: (
+                self.overload.get_classifier(site.rules)
+                if (site := self.sites.find(authority))
+                else None
+            ),
+        )
 
     def _make_stale_registry(self) -> StaleRegistry:
         slab = self._store.slab

@@ -9,14 +9,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import socket
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import neuro
 from neuro.admin.server import AdminServer
 from neuro.clock import SystemClock
-from neuro.config.sections.https import certificate_names
 from neuro.dns.service import DnsService
 from neuro.errors import ConfigError, StartError
 from neuro.listener import describe_bind_error
@@ -41,6 +39,7 @@ from neuro.server.startup_resources import (
     DataDirectory,
     RestoreLogger,
     close_store,
+    get_admin_names,
     open_purge_log,
     open_store,
     prepare_takeover,
@@ -233,7 +232,8 @@ class Node:
         """Start the readiness endpoint, the DNS service and the cluster-wide analytics."""
 
         def list_reasons() -> list[str]:
-            return [*status.get_unready_reasons(), *["no_origin"] * self._cannot_fetch(edge)]
+            reasons = list(status.get_unready_reasons())
+            return [*reasons, "no_origin"] if self._cannot_fetch(edge) else reasons
 
         edge.serve_readiness(list_reasons)
         self._dns = dns = DnsService(
@@ -589,17 +589,3 @@ def _make_control(config: Config, content_address: str) -> Control:
     from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane  # noqa: PLC0415
 
     return RaftControlPlane(config, content_address)
-
-
-# -- Host names allowed on the admin port.
-
-
-def get_admin_names(config: Config) -> frozenset[str]:
-    """Return the lowercase host names that the admin port accepts.
-
-    These are the host's own name, its names in the cluster and the certificate, and `admin.names`.
-    """
-    certified = certificate_names(config.https.names, config.sites)
-    peers = config.cluster.peers or ()
-    own = [peer.raft.host.lower() for peer in peers if peer.node == config.node.id]
-    return frozenset((socket.gethostname().lower(), *own, *certified, *config.admin.names))

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read_memory_limit_bytes
-from neuro.config.sections.https import AUTO, OFF
+from neuro.config.sections.https import AUTO, OFF, certificate_names
 from neuro.errors import SlabError, StartError
 from neuro.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
 from neuro.listener import describe_bind_error
@@ -333,3 +333,14 @@ class RestoreLogger:
                 "superseded": attachment.superseded,
             },
         )
+
+
+def get_admin_names(config: Config) -> frozenset[str]:
+    """Return the lowercase host names that the admin port accepts.
+
+    These are the host's own name, its names in the cluster and the certificate, and `admin.names`.
+    """
+    certified = certificate_names(config.https.names, config.sites)
+    peers = config.cluster.peers or ()
+    own = [peer.raft.host.lower() for peer in peers if peer.node == config.node.id]
+    return frozenset((socket.gethostname().lower(), *own, *certified, *config.admin.names))

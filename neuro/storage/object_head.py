@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from neuro.errors import InvalidArgument
 from neuro.http.caching.conditional_requests import not_modified_fields, stored_etag
 from neuro.http.headers import Header, Headers
-from neuro.native import NEEDS_PYTHON
+from neuro.native import NO_DIRECT_HIT
 from neuro.record_decorator import record
 
 SECONDS_MAX = 2**32 - 1
@@ -62,7 +62,7 @@ class ObjectHead:
         self._check_numbers()
         headers = Headers.checked(self.headers)
         # If the age is too large for `born`, Age is stored and Python serves the object.
-        is_ancient = self.born == 0 and self.flags & NEEDS_PYTHON
+        is_ancient = self.born == 0 and self.flags & NO_DIRECT_HIT
         for name in headers.only(_NEVER_STORED).names():
             if not (is_ancient and name == b"age"):
                 raise InvalidArgument(

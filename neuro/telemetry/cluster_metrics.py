@@ -145,7 +145,7 @@ class EtcdCollector(Collector):
 
 def peer_metrics(stats: Mapping[str, Mapping[str, int]]) -> Iterator[Metric]:
     """Yield the Prometheus metrics of peer requests, given the stats of `neuro.peers.service`."""
-    sent, received = stats["asked"], stats["given"]
+    sent, received = stats["sent"], stats["received"]
     family = CounterMetricFamily(
         "neurocache_peer_requests_sent",
         "Requests to peers by result: `entry` (a cached object), `plain` (an ordinary "

@@ -10,7 +10,7 @@ import pytest
 from neuro import native
 from neuro.cache import (
     AUTHORIZED_OK,
-    NEEDS_PYTHON,
+    NO_DIRECT_HIT,
     VARIANTS,
     EntryMalformed,
     EntryMeta,
@@ -195,7 +195,7 @@ def test_meta_has_a_bound() -> None:
 
 
 def test_object_flags_and_bounds_are_those_of_the_slab() -> None:
-    assert native.NEEDS_PYTHON == NEEDS_PYTHON
+    assert native.NO_DIRECT_HIT == NO_DIRECT_HIT
     assert native.VARIANTS == VARIANTS
     assert native.AUTHORIZED_OK == AUTHORIZED_OK
     assert native.PREFETCHED == PREFETCHED

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent
-from neuro._core.slab import AUTHORIZED_OK, BODILESS, NEEDS_PYTHON, PREFETCHED
+from neuro._core.slab import AUTHORIZED_OK, BODILESS, NO_DIRECT_HIT, PREFETCHED
 from tests.engine.engine_driver import ETAG, HOST, LAST_MODIFIED, EngineDriver
 
 
@@ -230,7 +230,7 @@ def test_bodiless_object_has_no_length_and_no_body(driver: EngineDriver) -> None
     ("options", "lines"),
     [
         ({"lifetime_s": 0}, ()),
-        ({"flags": NEEDS_PYTHON}, ()),
+        ({"flags": NO_DIRECT_HIT}, ()),
         ({}, ("Authorization: Basic eA==",)),
         ({}, ("Upgrade: websocket", "Connection: upgrade")),
         ({}, ('If-Match: "v1"',)),

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from neuro._core.slab import NEEDS_PYTHON, Fill
+from neuro._core.slab import NO_DIRECT_HIT, Fill
 from tests.engine.engine_driver import FIELDS, HOST, Client, EngineDriver
 
 
@@ -116,7 +116,7 @@ def test_a_fill_that_is_not_open_is_not_joined(driver: EngineDriver) -> None:
     driver.client().get("/fill")
     driver.next_request()
     fill.abort()
-    for unfit in (begin(driver, 10, lifetime_s=0), begin(driver, 10, flags=NEEDS_PYTHON)):
+    for unfit in (begin(driver, 10, lifetime_s=0), begin(driver, 10, flags=NO_DIRECT_HIT)):
         driver.client().get("/fill")
         driver.next_request()
         driver.engine.set_joinable(unfit.handle, False)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro._core.slab import NEEDS_PYTHON, slice_key
+from neuro._core.slab import NO_DIRECT_HIT, slice_key
 from neuro.cache.entry_meta import EntryMeta
 from tests.disk import kernel
 from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
@@ -39,10 +39,10 @@ def put_sliced(driver: EngineDriver, length: int, size: int = SLICE, path: str =
     """Store a manifest and all its slices, and return the complete body."""
     body = noise(path, length)
     meta = EntryMeta(complete_length=length, slice_bytes=size, slice_nonce=NONCE)
-    driver.put(path, b"", flags=NEEDS_PYTHON, meta=meta.to_bytes())
+    driver.put(path, b"", flags=NO_DIRECT_HIT, meta=meta.to_bytes())
     for number, at in enumerate(range(0, length, size)):
         part = body[at : at + size]
-        driver.put(key=key_of(number, path), body=part, status=206, flags=NEEDS_PYTHON)
+        driver.put(key=key_of(number, path), body=part, status=206, flags=NO_DIRECT_HIT)
     return body
 
 
@@ -77,7 +77,7 @@ def test_request_that_needs_a_missing_slice_is_not_a_hit(
     body, client = put_sliced(driver, 4 * SLICE), driver.client()
     driver.slab.delete(key_of(number))
     if is_truncated:
-        driver.put(key=key_of(number), body=b"short", status=206, flags=NEEDS_PYTHON)
+        driver.put(key=key_of(number), body=b"short", status=206, flags=NO_DIRECT_HIT)
     client.get("/a", f"Range: bytes=0-{number * SLICE - 1}")
     assert client.read_response().body == body[: number * SLICE]
     client.get("/a", f"Range: bytes={SLICE}-")

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from neuro._core.slab import NEEDS_PYTHON, VARIANTS
+from neuro._core.slab import NO_DIRECT_HIT, VARIANTS
 from neuro.cache import (
     CacheRequest,
     EntryMeta,
@@ -72,7 +72,7 @@ NAMES = st.lists(
 
 def put_marker(driver: EngineDriver, path: str, names: tuple[bytes, ...], nonce: int) -> None:
     body = call_caching_rule("marker_body", nonce, names, True)
-    driver.put(path, body, flags=NEEDS_PYTHON | VARIANTS, headers=b"")
+    driver.put(path, body, flags=NO_DIRECT_HIT | VARIANTS, headers=b"")
 
 
 def make_rules(codings: list[str]) -> SiteRules:

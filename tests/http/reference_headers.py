@@ -185,10 +185,7 @@ class PureHeaders:
 
     def without(self, *names: bytes) -> PureHeaders:
         """Return a copy without the lines of the given names."""
-        return self.without_set({name.lower() for name in names})
-
-    def without_set(self, lowered_names: frozenset[bytes] | set[bytes]) -> PureHeaders:
-        """Like `without`, for names that are lower case already."""
+        lowered_names = {name.lower() for name in names}
         if lowered_names.isdisjoint(self._lowered):
             return self
         kept = [

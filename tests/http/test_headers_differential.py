@@ -51,7 +51,6 @@ def test_every_method_matches_the_reference(
         *(("to_bytes",), ("names",), ("get", name), ("get_all", name), ("get_single", name)),
         *(("combined", name), ("list_members", name), ("without", name), ("without", name, other)),
         *(
-            ("without_set", chosen),
             ("has_any", chosen),
             ("only", frozenset(chosen)),
             ("replace", name, value),

@@ -155,11 +155,11 @@ class Member:
     @property
     def sent(self) -> Any:
         """The counters of this node's requests to peers."""
-        return self.edge.service.peers.stats()["asked"]
+        return self.edge.service.peers.stats()["sent"]
 
     @property
     def received(self) -> Any:
-        return self.edge.service.peers.stats()["given"]
+        return self.edge.service.peers.stats()["received"]
 
 
 async def exchange_bytes(member: Member, request: bytes, **options: Any) -> bytes:

@@ -128,8 +128,8 @@ def peer_stats() -> dict[str, dict[str, int]]:
     results = ("entry", "plain", "miss", "failed", "wrong", "skipped", "entry_bytes")
     given = ("entry", "plain", "miss", "entry_bytes", "connections")
     return {
-        "asked": {name: number for number, name in enumerate(results, 1)},
-        "given": {name: number for number, name in enumerate(given, 11)},
+        "sent": {name: number for number, name in enumerate(results, 1)},
+        "received": {name: number for number, name in enumerate(given, 11)},
     }
 
 

@@ -160,9 +160,9 @@ typedef struct nc_recovery {
 
 void nc_slab_read_recovery(nc_slab *slab, nc_recovery *out);
 
-/* Object flags. They control what the edge engine may do with an object without Python. */
+/* Object flags. They control what the edge engine may do with an object. */
 enum {
-    NC_OBJECT_NEEDS_PYTHON = 1u << 0, /* its body is never served natively: Vary marker, manifest */
+    NC_OBJECT_NO_DIRECT_HIT = 1u << 0, /* never served as it is: Vary marker, manifest, slice */
     /* May be served to requests with Authorization (RFC 9111 section 3.5). */
     NC_OBJECT_AUTHORIZED_OK = 1u << 1,
     NC_OBJECT_BODILESS = 1u << 2,     /* the status has no body (204, 304) */
@@ -182,7 +182,7 @@ typedef struct nc_fill_spec {
      */
     const uint8_t *headers;
     const uint8_t *headers_304; /* the subset sent with 304 (RFC 9110 section 15.4.5) */
-    const uint8_t *meta;        /* opaque to the library; msgpack written by Python */
+    const uint8_t *meta;        /* msgpack; see http/caching/metadata.zig */
     uint64_t body_length;       /* bytes, or NC_LENGTH_UNKNOWN */
     uint32_t key_length;
     uint32_t headers_length;
@@ -786,8 +786,7 @@ nc_status nc_request_abort(nc_engine *engine, nc_request request);
 nc_status nc_engine_notify_fill(nc_engine *engine, nc_object fill);
 /*
  * Enable or disable read-while-write: serving plain GETs natively from a FILLING object. The caller
- * must hold the fill when enabling it. If the table of fills is full, such requests go to Python
- * instead.
+ * must hold the fill when enabling it. If the table of fills is full, such requests are misses.
  */
 nc_status nc_engine_set_joinable(nc_engine *engine, nc_object fill, uint8_t is_open);
 /*

@@ -34,7 +34,7 @@ pub const key_bytes_max = 16384;
 /// Size limit for each of fields, fields_304 and meta, whose lengths are 16-bit.
 pub const part_bytes_max = 65535;
 
-pub const flag_needs_python: u16 = 1 << 0;
+pub const flag_no_direct_hit: u16 = 1 << 0;
 pub const flag_authorized_ok: u16 = 1 << 1;
 pub const flag_bodiless: u16 = 1 << 2;
 pub const flag_prefetched: u16 = 1 << 3;
@@ -213,7 +213,7 @@ pub const Object = extern struct {
     /// Whether the object never expires. Markers and slices have no freshness of their own; the
     /// response that they belong to expires instead (slab/slice_layout.zig).
     pub fn neverExpires(self: *const Object) bool {
-        return self.flags() & flag_needs_python != 0 and self.expires() >= std.math.maxInt(u32) - 1;
+        return self.flags() & flag_no_direct_hit != 0 and self.expires() >= std.math.maxInt(u32) - 1;
     }
     pub fn staleWhileRevalidate(self: *const Object) u32 {
         return self.stale_while_revalidate_word.load(.monotonic);

@@ -111,7 +111,7 @@ const Reuse = enum { undecided, fresh, stale };
 
 pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Object) Reuse {
     // Manifests always have the flag. With `born` at 0, the age is in the stored headers.
-    if (object.flags() & object_of.flag_needs_python != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .undecided;
+    if (object.flags() & object_of.flag_no_direct_hit != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .undecided;
     if (!shareability.includes(request, object)) return .undecided;
     if (object.state() != .live) return .undecided;
     if (loop.slab.needsRevalidation(object) and !request.is_object_api) return .undecided;

@@ -23,7 +23,7 @@ pub fn tryJoin(loop: *LoopContext, exchange: *Exchange, request: *const Request,
     if (request.method != .get or request.has(.range) or request.has(.if_none_match)) return false;
     if (request.has(.if_modified_since) or request.has(.authorization)) return false;
     const object = loop.shared.active_fills.find(loop.slab, &loop.shared.purge_history, hash, key) orelse return false;
-    const unfit = object_of.flag_needs_python | object_of.flag_bodiless | object_of.flag_variants;
+    const unfit = object_of.flag_no_direct_hit | object_of.flag_bodiless | object_of.flag_variants;
     if (object.flags() & unfit != 0 or loop.wall_s >= object.expires() or !shareability.includes(request, object)) {
         loop.slab.unpin(object);
         return false;

@@ -31,7 +31,7 @@ pub const Layout = struct {
     /// Return the layout of a manifest, or null for any other object.
     pub fn of(object: *const Object) ?Layout {
         // Manifests have this flag so that code that is unaware of slices never sends their empty body.
-        if (object.flags() & (object_of.flag_needs_python | object_of.flag_variants) != object_of.flag_needs_python) return null;
+        if (object.flags() & (object_of.flag_no_direct_hit | object_of.flag_variants) != object_of.flag_no_direct_hit) return null;
         if (object.status() != 200 or object.bodyLength() != 0) return null;
         return parse(object.meta()) catch null;
     }

@@ -65,7 +65,7 @@ pub const Stored = struct { status: u16, flags: u32, born_s: u32, expires_s: u32
 /// Whether a budget applies to a response: it is complete, had a TTL, and its origin allows stale use.
 pub fn coversResponse(scratch: *Scratch, stored: Stored, rules_digest: []const u8) Scratch.Error!bool {
     if (stored.status != 200 or stored.expires_s <= stored.born_s) return false;
-    if (stored.flags & (object_of.flag_soft_purged | object_of.flag_needs_python) != 0) return false;
+    if (stored.flags & (object_of.flag_soft_purged | object_of.flag_no_direct_hit) != 0) return false;
     const meta = try metadata.decode(scratch, stored.meta) orelse return false;
     if (!meta.may_serve_stale or !std.mem.eql(u8, meta.rules_digest, rules_digest)) return false;
     // These directives count even if a TTL rule has overridden them.

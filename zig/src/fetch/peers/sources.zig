@@ -103,8 +103,8 @@ fn findBest(key: []const u8, candidates: []const NodeId, excluded: []const []con
     return best;
 }
 
-/// Mirrors `rank_nodes` in neuro/cache/rendezvous_hash.py.
-fn scoreOf(node: NodeId, key: []const u8) u64 {
+/// Compute the rendezvous hash score. The node with the highest one owns the key.
+pub fn scoreOf(node: NodeId, key: []const u8) u64 {
     var name: ["65535".len]u8 = undefined;
     var digest: [8]u8 = undefined;
     std.crypto.hash.blake2.Blake2b(64).hash(key, &digest, .{ .key = std.fmt.bufPrint(&name, "{d}", .{node}) catch unreachable });

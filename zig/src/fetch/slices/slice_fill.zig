@@ -57,7 +57,7 @@ pub const SliceFill = struct {
                 .born = self.file.manifest.born(),
                 // Only the manifest expires.
                 .expires = types.time_never,
-                .flags = object_of.flag_needs_python | (self.file.manifest.flags() & object_of.flag_tagged),
+                .flags = object_of.flag_no_direct_hit | (self.file.manifest.flags() & object_of.flag_tagged),
             }, blocking);
         }
         try fill.write(slab, self.object.?, bytes, blocking);

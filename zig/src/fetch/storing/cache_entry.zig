@@ -112,7 +112,7 @@ fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placemen
         .body_length = objects.marker_body.len,
         .born = @intCast(now_s),
         .expires = types.time_never,
-        .flags = object_of.flag_needs_python | object_of.flag_variants,
+        .flags = object_of.flag_no_direct_hit | object_of.flag_variants,
     };
 }
 
@@ -159,7 +159,7 @@ pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, 
     if (freshness.born_s <= 0) headers = try headers.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s}) }});
     try describeHead(miss, scratch, objects, status, headers, entry.audience, meta);
     const spec = &objects.response;
-    if (freshness.born_s <= 0) spec.flags |= object_of.flag_needs_python;
+    if (freshness.born_s <= 0) spec.flags |= object_of.flag_no_direct_hit;
     spec.born, spec.expires = .{ clampTime(freshness.born_s), clampTime(freshness.expiresS()) };
     spec.stale_while_revalidate, spec.stale_if_error = .{ freshness.stale_while_revalidate_s, freshness.stale_if_error_s };
 }
@@ -173,7 +173,7 @@ pub fn describeHead(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u
     if (audience.allows_authorized) flags |= object_of.flag_authorized_ok;
     if (audience.allows_any_cookie) flags |= object_of.flag_any_cookie;
     if (meta.tags.len > 0) flags |= object_of.flag_tagged;
-    if (meta.slice_bytes > 0) flags |= object_of.flag_needs_python;
+    if (meta.slice_bytes > 0) flags |= object_of.flag_no_direct_hit;
     if (status == 204) flags |= object_of.flag_bodiless;
     objects.response = .{
         .key = objects.response.key,
