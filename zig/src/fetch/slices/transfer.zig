@@ -22,12 +22,14 @@ const lookup = @import("../lookup.zig");
 const origin_request = @import("../origin_request.zig");
 const phases = @import("../phases.zig");
 const report = @import("../report.zig");
+const gaps = @import("gaps.zig");
 const range_fetch = @import("range_fetch.zig");
 const slice_fill = @import("slice_fill.zig");
 const slices = @import("slices.zig");
 const Command = @import("../../shared/python_command.zig").Command;
 const File = @import("file.zig").File;
 const Error = @import("../miss.zig").Error;
+const Gap = gaps.Gap;
 const Headers = @import("../../http/headers.zig").Headers;
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
@@ -39,11 +41,9 @@ const Span = @import("../../http/caching/range.zig").Span;
 
 /// The read-ahead is one slice plus what the client has received, up to this limit. A client that
 /// leaves has then cost the origin at most about twice what it got.
-const read_ahead_bytes_max = 16 << 20;
+pub const read_ahead_bytes_max = 16 << 20;
 /// Discarding more than this from an open response takes longer than a new request.
 const skip_bytes_max = 4 << 20;
-/// Slices that are looked up before the headers of a 200 are sent.
-const checked_slices_max = 256;
 /// Bytes queued in one event loop iteration, which bounds the delay to other clients.
 const burst_bytes_max = 4 << 20;
 /// Consecutive origin responses that may break without yielding a slice.
@@ -62,9 +62,6 @@ const linger_ms = 1500;
 /// How long one slice may take to arrive after the client has left.
 const unread_fill_ms_max = 30_000;
 const poll_interval_ms = 500;
-
-/// A missing slice, and the bytes that the client needs from it to the end of its range.
-const Gap = struct { number: u64, at: u64, end: u64 };
 
 pub const Transfer = struct {
     miss: *Miss,
@@ -142,7 +139,7 @@ pub const Transfer = struct {
             const number = self.file.numberAt(span.offset);
             if (self.canStore(number) and self.find(number) == null) try self.beginFill(scratch, number) else self.setLock(null);
         } else self.closeStream();
-        if (self.head != null) self.first_gap = self.findFirstGap();
+        if (self.head != null) self.first_gap = gaps.findFirst(self);
     }
 
     /// No job may be running.
@@ -211,12 +208,12 @@ pub const Transfer = struct {
 
     // ------------------------------------------------------------ the client's side
 
-    fn isReading(self: *const Transfer) bool {
+    pub fn isReading(self: *const Transfer) bool {
         return self.parts.len > 0 and self.miss.hasClient();
     }
 
     /// Whether the client can take more. If its queue is full, a WRITABLE event follows.
-    fn isWritable(self: *const Transfer) bool {
+    pub fn isWritable(self: *const Transfer) bool {
         if (self.head != null or !self.isReading() or self.isBurstUsed()) return false;
         const source = &self.miss.exchange.?.source;
         return @min(source.unsent, source.since_writable) <= types.write_low_bytes;
@@ -243,11 +240,11 @@ pub const Transfer = struct {
     fn sendHead(self: *Transfer) bool {
         const head = self.head orelse return false;
         if (self.first_gap) |gap| if (self.find(gap.number) != null) {
-            self.first_gap = self.findFirstGap();
+            self.first_gap = gaps.findFirst(self);
         };
-        if (self.first_gap) |gap| if (!self.isComing(gap)) {
+        if (self.first_gap) |gap| if (!gaps.isComing(self, gap)) {
             const is_late = self.is_read_ahead_paused or self.file.loop.now_ms >= self.started_ms + head_wait_ms;
-            if (!is_late or self.isStalledAt(gap.at)) return false;
+            if (!is_late or gaps.isStalledAt(self, gap.at)) return false;
         };
         self.head = null;
         self.miss.execute(head);
@@ -304,9 +301,9 @@ pub const Transfer = struct {
         if (is_incomplete) miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
     }
 
-    // ------------------------------------------------------------ finding gaps
+    // ------------------------------------------------------------ cached slices
 
-    fn find(self: *const Transfer, number: u64) ?*Object {
+    pub fn find(self: *const Transfer, number: u64) ?*Object {
         if (self.held) |held| if (held.number == number and !held.slice.isDamaged()) return held.slice;
         return self.file.find(number);
     }
@@ -317,69 +314,6 @@ pub const Transfer = struct {
         self.held = .{ .number = number, .slice = slice };
     }
 
-    fn gapAt(self: *const Transfer, number: u64, span: Span) ?Gap {
-        if (self.find(number) != null) return null;
-        return .{ .number = number, .at = @max(span.offset, self.file.spanOf(number).offset), .end = span.end() };
-    }
-
-    /// Return the first gap that no open response covers. Clients often abandon a range, so only its
-    /// start counts.
-    fn findFirstGap(self: *const Transfer) ?Gap {
-        var left: u64 = if (self.head.?.response.status == 200) checked_slices_max else self.parts.len + self.file.numberAt(read_ahead_bytes_max);
-        for (self.parts) |part| {
-            var covered_end: u64 = 0;
-            var number = self.file.numberAt(part.span.offset);
-            while (left > 0 and part.span.length > 0 and self.file.spanOf(number).offset < part.span.end()) : (number += 1) {
-                left -= 1;
-                const gap = self.gapAt(number, part.span) orelse continue;
-                if (self.isComing(gap) or gap.at < covered_end) continue;
-                const lock = self.findLock(gap);
-                covered_end = lock.responseEnd().load(.seq_cst);
-                if (gap.at >= covered_end or !lock.wait()) return gap;
-            }
-        }
-        return null;
-    }
-
-    fn findNextGap(self: *Transfer) ?Gap {
-        if (!self.isReading()) return null;
-        if (self.head != null) {
-            // Store the rest of the open response before another request replaces it.
-            const stream = self.stream orelse return self.first_gap;
-            const number = self.file.numberAt(stream.at);
-            return if (self.canStore(number)) .{ .number = number, .at = stream.at, .end = stream.end } else self.first_gap;
-        }
-        const span = self.parts[0].span;
-        if (span.length == 0) return null;
-        const current = self.file.numberAt(span.offset);
-        if (self.isWritable()) if (self.gapAt(current, span)) |gap| {
-            // If the slice has been evicted since it was found, the cache has no space for the read-ahead.
-            if (current < self.checked_number) self.read_ahead_bytes = 0;
-            self.checked_number = current;
-            return gap;
-        };
-        if (self.is_read_ahead_paused) return null;
-        const last = @min(self.file.numberAt(span.end() - 1), self.file.numberAt(span.offset + self.read_ahead_bytes) + 1);
-        self.checked_number = @max(self.checked_number, current);
-        while (self.checked_number <= last) : (self.checked_number += 1) {
-            if (self.gapAt(self.checked_number, span)) |gap| return gap;
-        }
-        return null;
-    }
-
-    /// Whether the open response has the start of the gap.
-    fn isComing(self: *const Transfer, gap: Gap) bool {
-        const stream = self.stream orelse return false;
-        return stream.at <= gap.at and gap.at < stream.end;
-    }
-
-    /// Whether the response cannot proceed without the slice at this position.
-    fn isStalledAt(self: *const Transfer, position: u64) bool {
-        if (!self.isReading()) return false;
-        const is_next = self.file.numberAt(position) == self.file.numberAt(self.parts[0].span.offset);
-        return if (self.head) |head| is_next or head.response.status == 200 else is_next and self.isWritable();
-    }
-
     // ------------------------------------------------------------ the origin's side
 
     /// Take one step toward filling the next gap. Returns false if that has to wait.
@@ -388,18 +322,18 @@ pub const Transfer = struct {
         if (self.fill != null) return self.continueFill();
         if (self.stream) |*stream| if (stream.isExhausted(self.miss)) return self.endStream();
         if (self.stream != null and try self.supplyFollowers(scratch)) return true;
-        const gap = self.findNextGap() orelse {
+        const gap = gaps.findNext(self) orelse {
             if (self.stream == null) self.setLock(null);
             return false;
         };
         const slice = self.file.spanOf(gap.number);
-        if (!self.isComing(gap) or slice.offset -| self.stream.?.at > skip_bytes_max) return self.requestGap(scratch, gap);
+        if (!gaps.isComing(self, gap) or slice.offset -| self.stream.?.at > skip_bytes_max) return self.requestGap(scratch, gap);
 
         const stream = &self.stream.?;
         const is_stored = self.canStore(gap.number);
         // The gap was chosen only to be stored, and another thread has removed the file since.
         if (!is_stored and self.head != null) return true;
-        if (!is_stored and !self.isStalledAt(gap.at)) return false;
+        if (!is_stored and !gaps.isStalledAt(self, gap.at)) return false;
         const first = if (is_stored) slice.offset else gap.at;
         if (is_stored and stream.at == first) {
             try self.beginFill(scratch, gap.number);
@@ -439,7 +373,7 @@ pub const Transfer = struct {
     }
 
     /// Whether the open response has all of a slice, and it may be stored.
-    fn canStore(self: *const Transfer, number: u64) bool {
+    pub fn canStore(self: *const Transfer, number: u64) bool {
         const slice = self.file.spanOf(number);
         return self.stream.?.at <= slice.offset and slice.end() <= self.stream.?.end and self.mayStore();
     }
@@ -459,7 +393,7 @@ pub const Transfer = struct {
     }
 
     /// Return the lock to wait for. A response that has the gap may be paused a few cached slices before it.
-    fn findLock(self: *const Transfer, gap: Gap) SliceLock {
+    pub fn findLock(self: *const Transfer, gap: Gap) SliceLock {
         for (0..@min(gap.number, self.file.numberAt(skip_bytes_max)) + 1) |distance| {
             const lock = self.lockOf(gap.number - distance);
             if (distance > 0 and self.find(lock.number) == null) break;
@@ -473,7 +407,7 @@ pub const Transfer = struct {
         const lock = self.findLock(gap);
         const now_ms = self.file.loop.now_ms;
         if (std.meta.eql(self.miss.slices.lock, lock) or now_ms >= (self.stalled_since_ms orelse now_ms) + lock_timeout_ms or !lock.wait()) return false;
-        if (self.stalled_since_ms == null and self.isStalledAt(gap.at)) self.stalled_since_ms = now_ms;
+        if (self.stalled_since_ms == null and gaps.isStalledAt(self, gap.at)) self.stalled_since_ms = now_ms;
         if (self.stream == null) self.setLock(null);
         self.awaited = lock;
         return true;
@@ -487,7 +421,7 @@ pub const Transfer = struct {
         // The previous holder may just have begun the slice.
         if (self.find(gap.number) != null) return true;
         const is_stored = self.mayStore();
-        if (!is_stored and self.head == null and !self.isStalledAt(gap.at)) return false;
+        if (!is_stored and self.head == null and !gaps.isStalledAt(self, gap.at)) return false;
         if (self.stream != null) self.closeStream();
         self.setLock(if (is_stored) gap.number else null);
         if (self.awaitHolder(gap)) return false;
@@ -530,7 +464,7 @@ pub const Transfer = struct {
 
     /// Handle a request that failed or was rejected. Returns false if the client must get the error.
     pub fn onFailure(self: *Transfer, reason: []const u8) bool {
-        const is_stalled = if (self.request) |request| self.isStalledAt(request.span.offset) else true;
+        const is_stalled = if (self.request) |request| gaps.isStalledAt(self, request.span.offset) else true;
         if (is_stalled and self.head != null) return false;
         if (is_stalled or self.is_read_ahead_paused) {
             self.abort(reason);

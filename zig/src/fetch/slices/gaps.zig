@@ -1,0 +1,75 @@
+//! Finds the slices that a transfer needs and the cache lacks.
+
+const read_ahead_bytes_max = @import("transfer.zig").read_ahead_bytes_max;
+const Span = @import("../../http/caching/range.zig").Span;
+const Transfer = @import("transfer.zig").Transfer;
+
+/// Slices that are looked up before the headers of a 200 are sent.
+const checked_slices_max = 256;
+
+/// A missing slice, and the bytes that the client needs from it to the end of its range.
+pub const Gap = struct { number: u64, at: u64, end: u64 };
+
+fn gapAt(transfer: *const Transfer, number: u64, span: Span) ?Gap {
+    if (transfer.find(number) != null) return null;
+    return .{ .number = number, .at = @max(span.offset, transfer.file.spanOf(number).offset), .end = span.end() };
+}
+
+/// Return the first gap that no open response covers. Clients often abandon a range, so only its
+/// start counts.
+pub fn findFirst(transfer: *const Transfer) ?Gap {
+    var left: u64 = if (transfer.head.?.response.status == 200) checked_slices_max else transfer.parts.len + transfer.file.numberAt(read_ahead_bytes_max);
+    for (transfer.parts) |part| {
+        var covered_end: u64 = 0;
+        var number = transfer.file.numberAt(part.span.offset);
+        while (left > 0 and part.span.length > 0 and transfer.file.spanOf(number).offset < part.span.end()) : (number += 1) {
+            left -= 1;
+            const gap = gapAt(transfer, number, part.span) orelse continue;
+            if (isComing(transfer, gap) or gap.at < covered_end) continue;
+            const lock = transfer.findLock(gap);
+            covered_end = lock.responseEnd().load(.seq_cst);
+            if (gap.at >= covered_end or !lock.wait()) return gap;
+        }
+    }
+    return null;
+}
+
+/// Return the gap to fill next, within the read-ahead window.
+pub fn findNext(transfer: *Transfer) ?Gap {
+    if (!transfer.isReading()) return null;
+    if (transfer.head != null) {
+        // Store the rest of the open response before another request replaces it.
+        const stream = transfer.stream orelse return transfer.first_gap;
+        const number = transfer.file.numberAt(stream.at);
+        return if (transfer.canStore(number)) .{ .number = number, .at = stream.at, .end = stream.end } else transfer.first_gap;
+    }
+    const span = transfer.parts[0].span;
+    if (span.length == 0) return null;
+    const current = transfer.file.numberAt(span.offset);
+    if (transfer.isWritable()) if (gapAt(transfer, current, span)) |gap| {
+        // If the slice has been evicted since it was found, the cache has no space for the read-ahead.
+        if (current < transfer.checked_number) transfer.read_ahead_bytes = 0;
+        transfer.checked_number = current;
+        return gap;
+    };
+    if (transfer.is_read_ahead_paused) return null;
+    const last = @min(transfer.file.numberAt(span.end() - 1), transfer.file.numberAt(span.offset + transfer.read_ahead_bytes) + 1);
+    transfer.checked_number = @max(transfer.checked_number, current);
+    while (transfer.checked_number <= last) : (transfer.checked_number += 1) {
+        if (gapAt(transfer, transfer.checked_number, span)) |gap| return gap;
+    }
+    return null;
+}
+
+/// Whether the open response has the start of the gap.
+pub fn isComing(transfer: *const Transfer, gap: Gap) bool {
+    const stream = transfer.stream orelse return false;
+    return stream.at <= gap.at and gap.at < stream.end;
+}
+
+/// Whether the response cannot proceed without the slice at this position.
+pub fn isStalledAt(transfer: *const Transfer, position: u64) bool {
+    if (!transfer.isReading()) return false;
+    const is_next = transfer.file.numberAt(position) == transfer.file.numberAt(transfer.parts[0].span.offset);
+    return if (transfer.head) |head| is_next or head.response.status == 200 else is_next and transfer.isWritable();
+}
