@@ -40,7 +40,7 @@ def run_engine() -> Iterator[None]:
         yield
     finally:
         for pool in _running.pop().pools.values():
-            pool.close()  # type: ignore[attr-defined]
+            pool.close()
         loop.remove_reader(engine.event_fd)
         engine.stop()
         slab.close()
