@@ -1,9 +1,9 @@
 """Applies the staleness budget (`neuro.stale.budget`) to requests.
 
 The engine queries this module before it serves an expired object, and reports what each fetch has
-found (zig/src/fetch/learning/staleness_budget.zig). Stale responses are tracked until their revalidation
-ends. Nothing is written to the slab, so no grace period has to be revoked after a restart or purge,
-or on another node.
+found (zig/src/fetch/learning/staleness_budget.zig). Stale responses are tracked until their
+revalidation ends. Nothing is written to the slab, so no grace period has to be revoked after a
+restart or purge, or on another node.
 """
 
 from __future__ import annotations
