@@ -161,7 +161,8 @@ class PrefetchFetcher:
             return None
         finally:
             pinned.release()
-        if meta.must_validate or any(map(identifies_client, meta.vary_names)):
+        # A Vary marker may have replaced the response since the refresh was scheduled.
+        if meta.is_marker or meta.must_validate or any(map(identifies_client, meta.vary_names)):
             return None
         headers = _NAVIGATION_HEADERS
         for name, value in zip(meta.vary_names, meta.vary_values, strict=True):
