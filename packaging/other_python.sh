@@ -10,12 +10,14 @@ wheels=build/out/source-only-wheels
 "$python" -m pip wheel -qq --no-deps --constraint constraints.txt --wheel-dir "$wheels" pyvips
 
 ours=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-for other in 3.11 3.13; do
-    [[ $other == "$ours" ]] && continue
+# Debian's exact versions, because a package may require a later patch release.
+for exact in 3.11.2 3.13.5; do
     # Check that every pinned package has a wheel for this version, without installing anything.
     "$python" -m pip install -qq --dry-run --ignore-installed --target build/out/none --find-links "$wheels" \
-        --only-binary=:all: --python-version "$other" --requirement constraints.txt
-    echo "packages: constraints.txt resolves for Python $other"
+        --only-binary=:all: --python-version "$exact" --requirement constraints.txt
+    echo "packages: constraints.txt resolves for Python $exact"
+    other=${exact%.*}
+    [[ $other == "$ours" ]] && continue
     program="python$other"
     # With pyenv, `python3.13` runs only if that version is selected.
     PYENV_VERSION=$(pyenv versions --bare 2>/dev/null | grep "^$other\." | tail -1) || true
