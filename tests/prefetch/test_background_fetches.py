@@ -104,7 +104,7 @@ async def test_heuristic_ttl_follows_the_hits_of_the_same_lifetime(
     assert expires_s - born_s == ttl_s
 
 
-async def test_refresh_is_skipped_if_the_url_has_begun_to_vary(edge: Any, origin: Any) -> None:
-    origin.gives(b"/a", b"page", b"Cache-Control: max-age=600", b"Vary: X-Theme")
+async def test_refresh_is_skipped_if_the_url_has_begun_to_vary(edge: Edge, origin: Origin) -> None:
+    origin.gives(b"/a", b"page", FRESH, b"Vary: X-Theme")
     await edge.get(b"/a")
-    assert edge.service.make_background_fetcher(()).revalidate(b"http://site.test/a") is None
+    assert edge.service.make_background_fetcher(()).revalidate(KEY) is None
