@@ -88,7 +88,8 @@ class BotVerifier:
 
 def _has_name_in(address: str, domains: tuple[str, ...]) -> bool:
     try:
-        name = socket.getnameinfo((address, 0), socket.NI_NAMEREQD)[0].lower()
+        # `getnameinfo` holds the GIL in Debian 12's Python, which would stall the event loop.
+        name = socket.gethostbyaddr(address)[0].lower()
         if not name.endswith(domains):
             return False
         # The trailing dot prevents the resolver from applying the host's search list.
