@@ -91,7 +91,7 @@ def test_requests_begin_while_the_loop_has_other_work() -> None:
     assert set(counts_of(ITERATION_TARGET_S * 2, ITERATION_TARGET_S * 1.5)) <= {1, 2}
 
 
-# -- Requests that wait for the event loop are scheduled round-robin by client.
+# -- Requests that wait for an origin connection are scheduled round-robin by client.
 
 
 def send_request(
@@ -130,26 +130,34 @@ async def test_one_request_goes_ahead_of_the_hundredth_of_another_client(
         else:
             clients.append(send_request(edge, b"/page?other", address="127.0.0.2"))
         wait_for(edge, "requests_in_flight", CROWD_COUNT + 1)
-        await until(lambda: origin.counts[b"/page?other"] == 1)
-        assert len(origin.requests) < CROWD_COUNT / 4
         await until(lambda: len(origin.requests) == CROWD_COUNT + 1)
+        order = [request.target for request in origin.requests]
+        assert order.index(b"/page?other") < CROWD_COUNT / 4
         for client in clients:
             client.close()
 
 
-async def test_a_request_whose_client_has_left_is_never_begun(
-    edge: Any, origin: Any, until: Any
+async def test_a_queued_request_whose_client_has_left_is_never_sent(
+    start_edge: Any, origin: Any, until: Any
 ) -> None:
-    origin.gives(b"/page", b"here", b"Cache-Control: no-store")
-    clients = [send_request(edge, b"/page?%d" % number) for number in range(CROWD_COUNT)]
-    wait_for(edge, "requests_in_flight", CROWD_COUNT)
-    for client in clients[1:]:
-        client.close()
-    wait_for(edge, "connections_open", 1)
-    await until(lambda: edge.service.stats()["requests_in_flight"] == 0)
-    assert (await edge.get(b"/page?last")).status == 200
-    assert len(origin.requests) < CROWD_COUNT / 4
-    clients[0].close()
+    all_left = asyncio.Event()
+
+    @origin.on(b"/page")
+    async def respond(request: Any) -> None:
+        await all_left.wait()
+        await request.respond(b"here", b"Cache-Control: no-store")
+
+    async with start_edge(origin.url, connections_max=1) as edge:
+        first = asyncio.create_task(edge.get(b"/page?first"))
+        await until(lambda: origin.requests)
+        clients = [send_request(edge, b"/page?%d" % number) for number in range(CROWD_COUNT)]
+        await until(lambda: edge.begun_count == CROWD_COUNT + 1)
+        for client in clients:
+            client.close()
+        await until(lambda: edge.begun_count == 1)
+        all_left.set()
+        assert (await first).status == (await edge.get(b"/page?last")).status == 200
+        assert [request.target for request in origin.requests] == [b"/page?first", b"/page?last"]
 
 
 async def test_collapsed_requests_resume_in_turns(start_edge: Any, origin: Any, until: Any) -> None:
