@@ -8,6 +8,7 @@ import hashlib
 import os
 import random
 import sys
+import time
 import zipfile
 
 import pytest
@@ -81,6 +82,7 @@ def test_a_package_leaves_the_mirror_once_and_a_new_version_is_seen_at_once(site
     newest = ["g++_2_all.deb", "tool-2-py3-none-any.whl"]
     assert fetch(site, "first") == newest
     site.sent()
+    time.sleep(1.1)  # The recipe caches a 404 for 1 s.
     assert fetch(site, "second") == newest
     sent = site.sent()
     assert {status for status, _, _ in sent} == {304, 404}, sent
