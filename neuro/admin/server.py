@@ -10,6 +10,7 @@ import contextlib
 import logging
 import os
 import socket
+import time
 from typing import TYPE_CHECKING
 
 import h11
@@ -52,11 +53,12 @@ class _Protocol(H11Protocol):
     """
 
     _deadline: asyncio.TimerHandle | None = None
+    # Not the loop's clock: uvloop counts milliseconds, so a new connection could tie with old ones.
     _last_active_s = 0.0
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self._last_active_s = self.loop.time()
+        self._last_active_s = time.monotonic()
         self._deadline = self.loop.call_later(HEADER_TIMEOUT_S, transport.abort)
         if len(self.connections) > cap_connections(_CONNECTIONS_MAX, 32):
             others = [one for one in self.connections if isinstance(one, _Protocol) and one.is_idle]
@@ -70,7 +72,7 @@ class _Protocol(H11Protocol):
         return self.cycle is None or self.cycle.response_complete  # type: ignore[redundant-expr]
 
     def data_received(self, data: bytes) -> None:
-        self._last_active_s = self.loop.time()
+        self._last_active_s = time.monotonic()
         super().data_received(data)
         if self.conn.their_state is not h11.IDLE:
             self._cancel_deadline()
