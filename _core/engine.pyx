@@ -494,6 +494,16 @@ cdef class Engine:
         """Start the threads again after `pause`."""
         check_status(api.resume(self.pointer), "resuming the engine")
 
+    def open_http3(self):
+        """Open the UDP port if `set_certificates` could not. Does nothing during a drain.
+
+        Raises:
+            OSError: The port cannot be bound.
+        """
+        cdef int32_t error = api.open_http3(self.pointer)
+        if error:
+            raise OSError(error, os.strerror(error))
+
     def close_http3(self):
         """Close the HTTP/3 connections and release the UDP port. The engine must be paused."""
         check_status(api.close_http3(self.pointer), "closing HTTP/3")

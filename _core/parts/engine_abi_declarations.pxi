@@ -137,6 +137,7 @@ cdef extern from "neurocache.h" nogil:
         uint32_t (*list_listeners)(const nc_engine *, int32_t *, uint32_t) noexcept nogil
         nc_status (*pause)(nc_engine *) noexcept nogil
         nc_status (*resume)(nc_engine *) noexcept nogil
+        int32_t (*open_http3)(nc_engine *) noexcept nogil
         nc_status (*close_http3)(nc_engine *) noexcept nogil
         nc_status (*stop)(nc_engine *) noexcept nogil
         void (*destroy)(nc_engine *) noexcept nogil

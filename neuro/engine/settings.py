@@ -372,6 +372,10 @@ class TlsEngine(Protocol):
         """
         ...
 
+    def open_http3(self) -> None:
+        """Open the UDP port if `set_certificates` could not, or raise `OSError`."""
+        ...
+
     def set_ticket_keys(self, keys: Sequence[bytes]) -> None:
         """Set the 48-byte session ticket keys. The first encrypts new tickets; all can decrypt."""
         ...

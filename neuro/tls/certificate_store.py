@@ -95,6 +95,7 @@ class CertificateStore:
         self._current = self._checked = PreparedCertificates(None, (), ())
         self._acme: tuple[ServerCertificate, ...] = ()
         self._error = ""  # Why the latest files were rejected.
+        self._http3_error: str | None = None
         self._rejected_stamp: _Stamp = ()
         self._warning = ExpiryWarner()
         self._staples = StapleCache()
@@ -178,6 +179,7 @@ class CertificateStore:
                 for each in self.served
             ],
             "error": self._error or None,
+            "http3_error": self._http3_error,
         }
 
     def _serve(self) -> None:
@@ -187,6 +189,19 @@ class CertificateStore:
         except ValueError as error:
             text = f"cannot load a certificate into the edge engine: {error}"
             raise ConfigError(text, faults=(text,)) from error
+        self._open_http3()
+
+    def _open_http3(self) -> None:
+        """Open the UDP port if needed. A failure is not fatal, because clients can use TCP."""
+        try:
+            if self.served:
+                self._engine.open_http3()
+        except OSError as error:
+            if error.strerror != self._http3_error:
+                _log.warning("cannot open HTTP/3 port, retrying", extra={"reason": error.strerror})
+            self._http3_error = error.strerror
+        else:
+            self._http3_error = None
 
     def _add_staple(self, certificate: Certificate) -> Certificate:
         staple = self._staples.find(certificate)
@@ -223,6 +238,7 @@ class CertificateStore:
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(self._poll_s)
+            self._open_http3()
             await self._poll()
 
     async def _refresh_staples(self) -> None:

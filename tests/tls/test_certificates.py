@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import socket
 import ssl
 import stat
 import time
@@ -24,6 +25,8 @@ from neuro.tls.certificate_store import CertificateStore
 from neuro.tls.pem import read_certificates
 from neuro.tls.session_tickets import KEY_BYTES, KEY_COUNT, ROTATE_S, TicketKeys
 from tests.certificate_files import issue, write
+from tests.engine.engine_driver import EngineDriver
+from tests.ports import reserve_port
 from tests.waiting import wait_for
 
 
@@ -46,6 +49,9 @@ class RecordingEngine:
                 raise ValueError(str(error)) from error
         self.served, self.clients = list(certificates), clients
 
+    def open_http3(self) -> None:
+        pass
+
     def set_ticket_keys(self, keys: Sequence[bytes]) -> None:
         raise NotImplementedError
 
@@ -56,6 +62,18 @@ class RecordingEngine:
 def config_of(tmp_path: Path, **flags: str) -> Config:
     words = {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
     return load_config(words, {}, directory=tmp_path).config
+
+
+async def test_a_udp_port_in_use_is_reported_until_it_is_free(tmp_path: Path) -> None:
+    with EngineDriver(port=reserve_port()) as driver:
+        manager = CertificateStore(driver.engine, tmp_path, poll_s=0.005)
+        with socket.socket(type=socket.SOCK_DGRAM) as other:
+            other.bind(("127.0.0.1", driver.engine.port))
+            manager.install(await manager.prepare(config_of(tmp_path)))
+            manager.start()
+            assert manager.describe()["http3_error"] == "Address already in use"
+        await wait_for(lambda: manager.describe()["http3_error"] is None)
+        await manager.close()
 
 
 async def test_replaced_file_is_served_and_an_invalid_one_is_ignored(
@@ -248,6 +266,9 @@ class KeyEngine:
     def set_certificates(
         self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
     ) -> None:
+        raise NotImplementedError
+
+    def open_http3(self) -> None:
         raise NotImplementedError
 
     def set_ticket_keys(self, keys: Sequence[bytes]) -> None:

@@ -42,6 +42,9 @@ class NoEngine:
     ) -> None:
         raise NotImplementedError
 
+    def open_http3(self) -> None:
+        raise NotImplementedError
+
     def set_ticket_keys(self, keys: Sequence[bytes]) -> None:
         raise NotImplementedError
 

@@ -645,6 +645,8 @@ nc_status nc_engine_drain(nc_engine *engine);
  */
 nc_status nc_engine_pause(nc_engine *engine);
 nc_status nc_engine_resume(nc_engine *engine);
+/* Open the UDP sockets, unless they are open or the engine drains. Returns 0 or an errno. */
+int32_t nc_engine_open_http3(nc_engine *engine);
 /* Close the HTTP/3 connections and UDP sockets of a paused engine. */
 nc_status nc_engine_close_http3(nc_engine *engine);
 /* Close all connections, then stop and join the threads. Blocks: call without the GIL. */
@@ -1140,6 +1142,7 @@ typedef struct nc_engine_api {
     uint32_t (*list_listeners)(const nc_engine *, int32_t *, uint32_t);
     nc_status (*pause)(nc_engine *);
     nc_status (*resume)(nc_engine *);
+    int32_t (*open_http3)(nc_engine *);
     nc_status (*close_http3)(nc_engine *);
     nc_status (*stop)(nc_engine *);
     void (*destroy)(nc_engine *);

@@ -262,7 +262,7 @@ pub const Address = extern struct {
         return address;
     }
 
-    fn family(self: *const Address) u16 {
+    pub fn family(self: *const Address) u16 {
         return std.mem.readInt(u16, self.bytes[0..2], .native);
     }
 

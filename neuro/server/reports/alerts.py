@@ -118,6 +118,12 @@ Row = tuple[str, str, str]
 def _check_https(https: Mapping[str, Any]) -> Iterator[Row]:
     if https["error"]:
         yield "error", f"certificates: {https['error']}", "neurocache ctl config reload --dry-run"
+    if reason := https.get("http3_error"):
+        yield (
+            "warning",
+            f"HTTP/3 is off, because its UDP port cannot be opened: {reason}",
+            "ss -uanp",
+        )
     for order in https.get("acme") or ():
         if order["failures"] and not order["has_certificate"]:
             text = f"{order['name']} has no publicly trusted certificate: {order['reason']}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import threading
 import time
 from collections.abc import Iterator
@@ -25,6 +26,7 @@ from tests.engine.engine_driver import ETAG, HOST, E, EngineDriver
 from tests.engine.protocols.http3_streams import BEGIN, HEADERS
 from tests.engine.protocols.quic_client import Http3Response, QuicClient
 from tests.engine.proxy_driver import ProxyDriver, read_exactly, run_proxy
+from tests.ports import reserve_port
 
 OWN = make_certificate(HOST)
 OTHER = make_certificate("other.test")
@@ -353,3 +355,37 @@ def test_each_name_has_its_certificate(driver: EngineDriver) -> None:
         peer = client.quic.tls._peer_certificate
         assert peer is not None
         assert peer.public_bytes(Encoding.PEM) == certificate.chain_pem
+
+
+def test_a_stopped_engine_releases_its_udp_port() -> None:
+    """Its sockets would stay in the SO_REUSEPORT group and receive the next engine's datagrams."""
+    port = reserve_port()
+    with EngineDriver(port=port) as stopped:
+        stopped.engine.set_certificates([OWN])
+    with EngineDriver(port=port) as driver:
+        driver.engine.set_certificates([OWN])
+        put(driver, "/a", b"hello")
+        assert connect(driver).get("/a").body == b"hello"
+
+
+@pytest.mark.parametrize("reuses_port", [False, True])
+def test_a_udp_port_in_use_is_reported_and_opened_once_it_is_free(reuses_port: bool) -> None:
+    with EngineDriver(port=reserve_port()) as driver:
+        with socket.socket(type=socket.SOCK_DGRAM) as other:
+            other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, reuses_port)
+            other.bind(("127.0.0.1", driver.engine.port))
+            driver.engine.set_certificates([OWN])
+            with pytest.raises(OSError, match="in use"):
+                driver.engine.open_http3()
+        driver.engine.open_http3()
+        put(driver, "/a", b"hello")
+        assert connect(driver).get("/a").body == b"hello"
+
+
+def test_a_draining_engine_leaves_the_udp_port_to_the_next_process() -> None:
+    with EngineDriver(port=reserve_port()) as driver:
+        driver.engine.drain()
+        driver.engine.set_certificates([OWN])
+        driver.engine.open_http3()
+        with socket.socket(type=socket.SOCK_DGRAM) as other:
+            other.bind(("127.0.0.1", driver.engine.port))

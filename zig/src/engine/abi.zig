@@ -90,6 +90,10 @@ export fn nc_engine_resume(engine: *Engine) Status {
     return types.ok;
 }
 
+export fn nc_engine_open_http3(engine: *Engine) i32 {
+    return config_publish.openHttp3(engine);
+}
+
 export fn nc_engine_close_http3(engine: *Engine) Status {
     engine.closeHttp3() catch return types.wrong_state;
     return types.ok;
@@ -214,6 +218,7 @@ const Api = extern struct {
     list_listeners: *const @TypeOf(nc_engine_list_listeners) = nc_engine_list_listeners,
     pause: *const @TypeOf(nc_engine_pause) = nc_engine_pause,
     @"resume": *const @TypeOf(nc_engine_resume) = nc_engine_resume,
+    open_http3: *const @TypeOf(nc_engine_open_http3) = nc_engine_open_http3,
     close_http3: *const @TypeOf(nc_engine_close_http3) = nc_engine_close_http3,
     stop: *const @TypeOf(nc_engine_stop) = nc_engine_stop,
     destroy: *const @TypeOf(nc_engine_destroy) = nc_engine_destroy,

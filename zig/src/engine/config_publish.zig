@@ -5,6 +5,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
+const types = @import("../shared/abi_types.zig");
 const datagrams = @import("../http3/datagrams.zig");
 const sites_of = @import("../rules/site_table.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
@@ -36,34 +37,38 @@ pub fn setCluster(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemor
 pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
     const former = engine.credentials.current.load(.monotonic);
     engine.credentials.publish(try credentials_of.Table.create(bytes, former));
-    if (bytes.len > 0) openHttp3(engine);
+    if (bytes.len > 0) _ = openHttp3(engine);
     wakeAll(engine);
     _ = release(engine, &engine.credentials, credentialsSeenBy);
 }
 
 /// Open one UDP socket per thread, on the port number of the primary listener. Runs on Python's
-/// thread. If the port is taken, HTTP/3 stays off and is not advertised.
-fn openHttp3(engine: *Engine) void {
-    const memory = std.heap.c_allocator;
+/// thread. Returns 0 or an errno; after an error, HTTP/3 stays off and is not advertised.
+///
+/// Does nothing if the sockets are open, or during a drain, when the next process needs the port.
+pub fn openHttp3(engine: *Engine) c_int {
     const threads = engine.threads;
-    if (engine.state == .stopped or threads[0].quic.load(.monotonic) != null) return;
-    var address = datagrams.addressOf(threads[0].acceptor.listeners.first) orelse return;
-    const made = memory.alloc(?*Endpoint, threads.len) catch return;
-    defer memory.free(made);
-    @memset(made, null);
-    for (threads, made) |thread, *slot| {
+    if (engine.state == .stopped or engine.is_draining.load(.monotonic)) return 0;
+    if (threads[0].quic.load(.monotonic) != null) return 0;
+    const address = datagrams.addressOf(threads[0].acceptor.listeners.first) orelse return sys.errno();
+    const errno = datagrams.probeAddress(&address);
+    if (errno != 0) return errno;
+    var buffer: [types.thread_count_max]*Endpoint = undefined;
+    var unpublished: std.ArrayList(*Endpoint) = .initBuffer(&buffer);
+    defer for (unpublished.items) |endpoint| endpoint.destroy();
+    for (threads) |thread| {
         const fd = datagrams.open(&address);
-        if (fd < 0) break;
-        slot.* = Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
-            _ = sys.close(fd);
-            break;
-        };
+        if (fd < 0) return sys.errno();
+        unpublished.appendAssumeCapacity(Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
+            defer _ = sys.close(fd);
+            return sys.errno();
+        });
     }
-    const is_complete = made[made.len - 1] != null and datagrams.steer(made[0].?.fd, @intCast(threads.len));
-    for (threads, made) |thread, one| {
-        const endpoint = one orelse continue;
-        if (is_complete) thread.quic.store(endpoint, .release) else endpoint.destroy();
-    }
+    if (!datagrams.steer(unpublished.items[0].fd, @intCast(threads.len))) return sys.errno();
+    for (threads, unpublished.items) |thread, endpoint| thread.quic.store(endpoint, .release);
+    unpublished.clearRetainingCapacity();
+    wakeAll(engine);
+    return 0;
 }
 
 fn wakeAll(engine: *Engine) void {

@@ -212,7 +212,7 @@ pub const Thread = struct {
     }
 
     /// Close the HTTP/3 endpoint, which sends CONNECTION_CLOSE to its clients and frees the UDP
-    /// port. The thread must be paused.
+    /// port. The thread must not be running.
     pub fn closeHttp3(self: *Thread) void {
         const endpoint = self.quic.swap(null, .acq_rel) orelse return;
         const loop = &self.worker.loop;
@@ -301,7 +301,6 @@ pub const Thread = struct {
     /// Free the thread's resources. It must have exited or never started.
     pub fn deinit(self: *Thread) void {
         self.closeAll();
-        if (self.quic.load(.acquire)) |endpoint| endpoint.destroy();
         mappings.unmap(self.misses.scratch_buffer);
         self.worker.loop.completions.queue.deinit();
         self.worker.deinit();

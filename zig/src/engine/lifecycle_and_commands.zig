@@ -34,6 +34,7 @@ const CommandKind = @import("../shared/python_command.zig").Kind;
 /// Threads use little stack, so the default of 16 MiB would waste address space.
 const thread_stack_bytes = 512 * 1024;
 const header_bytes_ceiling = 1 << 20;
+const port_attempts_max = 16;
 const drain_poll = std.c.timespec{ .sec = 0, .nsec = 200 * std.time.ns_per_us };
 
 pub const CreateError = error{ Invalid, System, NoMemory, TooManyReaders };
@@ -148,12 +149,24 @@ pub const Engine = struct {
         if (inherited.len > self.threads.len or self.threads[0].acceptor.listeners.isFull()) return error.Invalid;
         if (inherited.len > 0) address = datagrams.addressOf(inherited[0]) orelse return error.System;
         for (self.threads, 0..) |thread, number| {
-            var fd = if (number < inherited.len) -1 else sys.listenOn(&address);
+            var fd = if (number < inherited.len) -1 else openListener(&address);
             if (fd < 0 and inherited.len > 0) fd = sys.duplicate(inherited[number % inherited.len]);
             if (fd < 0) return error.System;
             try thread.acceptor.listeners.add(thread.worker.epoll, fd);
         }
         if (self.port == 0) self.port = address.port();
+    }
+
+    /// Like `sys.listenOn`, but for port 0 prefer a number that is also free for HTTP/3.
+    fn openListener(address: *sys.Address) c_int {
+        const wanted = address.*;
+        if (wanted.port() == 0) for (0..port_attempts_max) |_| {
+            const fd = sys.listenOn(address);
+            if (fd < 0 or datagrams.probeAddress(address) == 0) return fd;
+            _ = sys.close(fd);
+            address.* = wanted;
+        };
+        return sys.listenOn(address);
     }
 
     /// Write the descriptors of the listening sockets to `out`, and return their number.
@@ -240,6 +253,7 @@ pub const Engine = struct {
         // Release everything in the slab now, because it may be closed after this returns.
         for (self.threads) |thread| {
             thread.shutDown();
+            thread.closeHttp3();
             self.slab.unregisterReader(thread.reader);
         }
         for (self.shared.threadPools()) |pool| pool.stop();

@@ -61,11 +61,19 @@ extern "c" fn sendmsg(fd: c_int, message: *const Message, flags: c_int) isize;
 /// A datagram's remote and local address. Replies are sent from the same local address.
 pub const Route = struct { remote: sys.Address, local: sys.Address };
 
+/// Return 0 if no UDP socket uses the address, or else the errno of binding it. `open` would join
+/// another program's SO_REUSEPORT group, whose sockets would then receive the datagrams.
+pub fn probeAddress(address: *const sys.Address) c_int {
+    const fd = socket(address.family(), SOCK_DGRAM_FLAGS, 0);
+    if (fd < 0) return sys.errno();
+    defer _ = sys.close(fd);
+    return if (bind(fd, &address.bytes, address.length) == 0) 0 else sys.errno();
+}
+
 /// Return a bound UDP socket, or -1 with errno set. All threads must bind the same address in
 /// thread order.
 pub fn open(address: *const sys.Address) c_int {
-    const family = std.mem.readInt(u16, address.bytes[0..2], .native);
-    const fd = socket(family, SOCK_DGRAM_FLAGS, 0);
+    const fd = socket(address.family(), SOCK_DGRAM_FLAGS, 0);
     if (fd < 0) return -1;
     const on: c_int = 1;
     if (setsockopt(fd, 1, SO_REUSEPORT, &on, 4) != 0 or bind(fd, &address.bytes, address.length) != 0) {
