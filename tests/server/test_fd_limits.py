@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 import socket
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.units import Address, parse_address
-from tests.nodes.node_process import clean_environment, running_origin, served
+from tests.nodes.node_process import DEADLINE_S, clean_environment, running_origin, served
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -53,3 +54,18 @@ def test_idle_clients_of_every_port_leave_files_for_all_others(tmp_path: Path) -
             command, capture_output=True, text=True, env=clean_environment(), check=False
         )
         assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.slow
+def test_the_last_admin_connection_of_a_burst_is_not_closed_as_idle(tmp_path: Path) -> None:
+    with served(tmp_path, open_files=OPEN_FILES) as node:
+        for _ in range(30):
+            with contextlib.ExitStack() as stack:
+                # While the node is stopped, the connections queue up to be accepted together.
+                node.process.send_signal(signal.SIGSTOP)
+                stack.callback(node.process.send_signal, signal.SIGCONT)
+                for _ in range(16):  # Twice the connection limit, and within the backlog.
+                    last = stack.enter_context(socket.create_connection(node.admin, DEADLINE_S))
+                last.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                node.process.send_signal(signal.SIGCONT)
+                assert last.recv(100).startswith(b"HTTP/1.1 200")
