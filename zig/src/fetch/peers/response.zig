@@ -34,7 +34,7 @@ const Headers = http.Headers;
 const Miss = @import("../miss.zig").Miss;
 const OriginSet = @import("../../upstream/origin_set.zig").OriginSet;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-const Sha256 = std.crypto.hash.sha2.Sha256;
+const Sha256 = @import("../../sha2.zig").Sha256;
 
 const small_bytes_max = 256 << 10;
 /// Smaller differences between two clocks may be ticks during the transfer, and do not shift any times.
@@ -263,7 +263,7 @@ fn beginVerification(miss: *Miss, copy: *const Copy) error{OutOfMemory}!void {
         listing.size_bytes == miss.fetch.?.reading.head.content_length and listing.expires_s == copy.entry.expires_s;
     if (!is_listed or listing.sha256.len == 0) return;
     self.progress.hasher = try miss.arena.allocator().create(Sha256);
-    self.progress.hasher.?.* = .init(.{});
+    self.progress.hasher.?.* = .init();
 }
 
 /// Add the buffered bytes to the checks of a peer's body; the caller must then consume them. Returns
@@ -276,7 +276,7 @@ pub fn verify(miss: *Miss) bool {
     if (progress.hasher) |hasher| hasher.update(fetch.reading.body.items);
     if (fetch.phase != .done) return true;
     progress.expected_checksum = null;
-    const has_right_hash = if (progress.hasher) |hasher| std.mem.eql(u8, &hasher.finalResult(), miss.peer.listing.sha256) else true;
+    const has_right_hash = if (progress.hasher) |hasher| std.mem.eql(u8, &hasher.peek(), miss.peer.listing.sha256) else true;
     if (has_right_hash and progress.checksum == expected) return true;
     miss.loop().shared.cluster.count(.sent_wrong, 1);
     return false;

@@ -1,6 +1,7 @@
 //! Finds the digest against which the content of a response can be verified before it is stored (RFC 9530).
 
 const std = @import("std");
+const sha2 = @import("../../sha2.zig");
 const structured_fields = @import("../structured_fields.zig");
 const Headers = @import("../headers.zig").Headers;
 const Scratch = @import("../scratch.zig").Scratch;
@@ -29,12 +30,12 @@ pub fn find(scratch: *Scratch, status: u16, headers: Headers) Scratch.Error!?Dig
 /// Checks content against its stated digest as it arrives.
 pub const Verifier = struct {
     expected: []const u8,
-    hash: union(Algorithm) { sha_512: std.crypto.hash.sha2.Sha512, sha_256: std.crypto.hash.sha2.Sha256 },
+    hash: union(Algorithm) { sha_512: sha2.Sha512, sha_256: sha2.Sha256 },
 
     pub fn init(digest: Digest) Verifier {
         return .{ .expected = digest.value, .hash = switch (digest.algorithm) {
-            .sha_512 => .{ .sha_512 = .init(.{}) },
-            .sha_256 => .{ .sha_256 = .init(.{}) },
+            .sha_512 => .{ .sha_512 = .init() },
+            .sha_256 => .{ .sha_256 = .init() },
         } };
     }
 
