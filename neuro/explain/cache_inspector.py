@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cache import EntryMalformed, StoredResponse, variant_key
@@ -10,18 +11,21 @@ from neuro.cache.key import KEY_BYTES_MAX
 from neuro.engine.abi_constants import Control
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.vary import best_language, is_language_match
-from neuro.native import call_caching_rule
+from neuro.native import call_caching_rule, slice_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from neuro.cache import CacheRequest
+    from neuro.cache.reply import Reply
     from neuro.native import Engine, Slab
 
 LANGUAGE_VARIANTS_MAX: Final = 32
 """The number of variants that are searched for a language, oldest first."""
 VARIANT_SAMPLE_HALF: Final = 16
 """This many of a URL's oldest variants, and of its newest, are read to represent all of them."""
+SLICES_MAX: Final = 4_096
+"""The number of slices of one response that are looked up."""
 _NOT_FOUND: Final = -1
 _HANDLE_MASK: Final = 2**64 - 1
 
@@ -64,6 +68,18 @@ class CacheInspector:
         sample = suffixes[:half] + suffixes[half:][-half:]
         return [found.stored for found in self._read_variants(marker, sample)]
 
+    def check_slices(self, manifest: StoredResponse, reply: Reply) -> list[bool]:
+        """Return whether each slice in the body of `reply` is cached, up to `SLICES_MAX`."""
+        size = manifest.meta.slice_bytes
+        spans = [span for _, span in reply.parts] or [(reply.offset, reply.length or 0)]
+        keys = (
+            slice_key(manifest.key, manifest.meta.slice_nonce, number)
+            for offset, length in spans
+            if length
+            for number in range(offset // size, (offset + length - 1) // size + 1)
+        )
+        return [key is not None and self._exists(key) for key in islice(keys, SLICES_MAX)]
+
     def count_fills(self, primary_key: bytes) -> int:
         """Return the number of fills in progress for a URL and its variants."""
         return max(0, self._control(Control.COUNT_FILLS, primary_key))
@@ -87,6 +103,12 @@ class CacheInspector:
             key = variant_key(marker.key, marker.meta.nonce, suffix)
             if key is not None and (found := self._read(key)) is not None:
                 yield found
+
+    def _exists(self, key: bytes) -> bool:
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return self._control(Control.FIND_FILL, key) != _NOT_FOUND
+        pinned.release()
+        return True
 
     def _read(self, key: bytes) -> LookupResult | None:
         """Return the fill or else the object with exactly this key."""

@@ -129,7 +129,7 @@ _REUSE: Final = (
 _FORWARD: Final = (
     Rule("uri-miss", "RFC 9111 section 4", "no response is cached for this key"),
     Rule("vary-miss", "RFC 9111 section 4.1", "no cached variant matches the request headers"),
-    Rule("partial", "RFC 9111 section 3.3", "the cached byte range does not cover the request"),
+    Rule("partial", "RFC 9111 section 3.3", "the first slice of the response is not cached"),
     Rule(
         "bypass",
         "RFC 9111 section 3.5",

@@ -17,6 +17,7 @@ from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, obj
 from neuro.cache.reply import build_reply
 from neuro.cache.request_plan import Action, Plan, list_validators, plan_request
 from neuro.engine.internal_request_info import RequestInfo
+from neuro.explain.cache_inspector import SLICES_MAX
 from neuro.explain.config_suggestions import (
     suggest_for_stored,
     suggest_for_uncacheable,
@@ -194,12 +195,7 @@ class Explainer:
         if plan.action is Action.REJECT:
             return _describe_decision("ERROR", plan.reason) | {"status": 504}
         if found is not None and plan.action.serves:
-            cache_status = "HIT" if plan.action is Action.SERVE_FRESH else "STALE"
-            revalidates = plan.action is Action.SERVE_AND_REVALIDATE
-            return _describe_decision(cache_status, plan.reason) | {
-                "status": build_reply(request, found.stored, now_s).status,
-                "then": "a request triggers a background revalidation" if revalidates else None,
-            }
+            return self._describe_hit(request, found.stored, plan, now_s)
         validators = Headers()
         if found is not None and plan.action is Action.REVALIDATE:
             validators = list_validators(found.stored, now_s, site.policy)
@@ -210,6 +206,26 @@ class Explainer:
             "forward": plan.forward,
             "then": _describe_fetch(plan, validators, owner if plan.may_collapse else None),
         }
+
+    def _describe_hit(
+        self, request: CacheRequest, stored: StoredResponse, plan: Plan, now_s: int
+    ) -> dict[str, Any]:
+        is_fresh, reply = plan.action is Action.SERVE_FRESH, build_reply(request, stored, now_s)
+        decision = _describe_decision("HIT" if is_fresh else "STALE", plan.reason)
+        decision["status"] = reply.status
+        steps = []
+        if plan.action is Action.SERVE_AND_REVALIDATE:
+            steps.append("a request triggers a background revalidation")
+        if stored.meta.slice_bytes and request.method == b"GET" and reply.status in (200, 206):
+            cached = self._cache.check_slices(stored, reply)
+            if missing := cached.count(False):
+                steps.append(f"slices are fetched from the origin: {missing} of {len(cached)}")
+            if len(cached) == SLICES_MAX:
+                steps.append(f"only the first {SLICES_MAX} slices were checked")
+            # The first slice determines the cache status (zig/src/fetch/client_response.zig).
+            if is_fresh and missing and not cached[0]:
+                decision = _describe_decision("MISS", "partial") | {"forward": "partial"}
+        return decision | {"then": "; ".join(steps) or None}
 
     def _list_variants(
         self, request: CacheRequest, found: LookupResult | None, now_s: int
@@ -427,8 +443,8 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
         "is_variant": not stored.key.startswith((*SITE_PREFIXES, OBJECT_PREFIX)),
         "is_filling": found.is_filling,
         "status": stored.status,
-        "bytes": stored.body_length,
-        "part_of": meta.complete_length or None,
+        "bytes": stored.whole_length,
+        "slice_bytes": meta.slice_bytes or None,
         "age_s": stored.age_s(now_s),
         "filled_at": meta.response_time_s,
         "content_hash": meta.content_hash.hex() or None,

@@ -18,6 +18,8 @@ from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.proxy.cache_decision_log import DecisionLog
 from neuro.proxy.explain_query_parser import parse_explain_query
+from tests.nodes.edge import poll_until
+from tests.proxy.slices.test_slices import SLICE, Video
 
 HOST = b"site.test"
 URL = "http://site.test"
@@ -346,3 +348,30 @@ def test_private_or_rejected_responses_are_not_worth_prefetching(
     for word, status in events:
         memory.record(b"k", word, "", status)
     assert memory.may_be_shared(b"k") == is_worth
+
+
+@pytest.mark.parametrize(
+    ("method", "line", "cache_status", "needs_origin"),
+    [
+        (b"GET", b"Range: bytes=5-9", "HIT", False),
+        (b"GET", b"Range: bytes=-5", "MISS", True),
+        (b"GET", b"Range: bytes=5-9,-5", "HIT", True),
+        (b"GET", b"Range: bytes=99999999-", "HIT", False),
+        (b"GET", b'If-None-Match: "v1"', "HIT", False),
+        (b"GET", b"Accept: */*", "HIT", True),
+        (b"HEAD", b"Accept: */*", "HIT", False),
+    ],
+)
+async def test_explained_decision_matches_the_node_for_a_sliced_file(
+    origin: Any, start_edge: Any, method: bytes, line: bytes, cache_status: str, needs_origin: bool
+) -> None:
+    video = Video(origin, 4 * SLICE)
+    async with start_edge(origin.url, rules=site_config(origin), slice_bytes=SLICE) as edge:
+        await edge.get(b"/clip", b"Range: bytes=0-0")
+        await poll_until(lambda: edge.slab.stats()["objects_live"] == 2)
+        document = explain(edge, b"/clip", line, method=method)
+        reply = await edge.request(method, b"/clip", line)
+    decision = document["decision"]
+    assert decision["cache_status"] == reply.get(b"x-cache").decode() == cache_status
+    assert ("origin" in (decision["then"] or "")) == (len(video.ranges) > 1) == needs_origin
+    assert (document["stored"]["bytes"], document["stored"]["slice_bytes"]) == (4 * SLICE, SLICE)

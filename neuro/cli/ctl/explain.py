@@ -211,7 +211,7 @@ def _describe_stored(response: dict[str, Any]) -> list[str]:
     origin = response.get("filled_from") or "an unknown origin"
     lines = [
         f"status {stored['status']}, {size}, {stored['age_s']} s old"
-        + (", partial response" if stored["part_of"] else "")
+        + (f", in slices of {stored['slice_bytes']} bytes" if stored.get("slice_bytes") else "")
         + (", fill in progress" if stored["is_filling"] else ""),
         f"filled {_format_time(stored['filled_at'])} from {origin}",
     ]
