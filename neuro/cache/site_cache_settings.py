@@ -12,6 +12,25 @@ from neuro.http.caching.cache_control import DEFAULT_TARGETS
 from neuro.http.caching.freshness import DEFAULT_HEURISTIC, HeuristicRule
 from neuro.http.proxying.implicit_vary import IMPLICIT_VARY_NAMES
 
+NATIVE_MEMBERS = (
+    "default_ttl_s",
+    "negative_ttl_s",
+    "heuristic",
+    "object_bytes_max",
+    "stale_when_disconnected_s",
+    "respects_request_directives",
+    "stores_set_cookie",
+    "stores_bad_request",
+    "stores_for_validation",
+    "rejects_deceptive_types",
+    "s_maxage_forbids_stale",
+    "selecting_names",
+    "handled_vary",
+    "implicit_vary_names",
+    "targets",
+)
+"""The members of `Policy` in zig/src/http/caching/types.zig, in order."""
+
 
 @dataclass(frozen=True, slots=True)
 class SharedCachePolicy:
@@ -68,25 +87,8 @@ class SharedCachePolicy:
     rules_digest: bytes = b""
     # Targeted cache control headers (RFC 9213). The first one present is used.
     targets: tuple[bytes, ...] = DEFAULT_TARGETS
-    # The settings that the caching rules read, as `Policy` in zig/src/http/caching/types.zig.
+    # The settings that the caching rules read, as listed in `NATIVE_MEMBERS`.
     native: tuple[object, ...] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        native = (
-            self.default_ttl_s,
-            self.negative_ttl_s,
-            self.heuristic,
-            self.object_bytes_max,
-            self.stale_when_disconnected_s,
-            self.respects_request_directives,
-            self.stores_set_cookie,
-            self.stores_bad_request,
-            self.stores_for_validation,
-            self.rejects_deceptive_types,
-            self.s_maxage_forbids_stale,
-            self.selecting_names,
-            self.handled_vary,
-            self.implicit_vary_names,
-            self.targets,
-        )
-        object.__setattr__(self, "native", native)
+        object.__setattr__(self, "native", tuple(getattr(self, name) for name in NATIVE_MEMBERS))

@@ -115,7 +115,8 @@ class EngineFetches:
 
     def publish_site(self, site: Site, settings: EdgeSettings) -> None:
         """Let the engine fetch for a site. Must be repeated for each new site table."""
-        encoded = encode((list(site.rules.hosts), _list_fetch_settings(site, settings)))
+        members = build_fetch_settings(site, settings).values()
+        encoded = encode((list(site.rules.hosts), *members))
         if self._engine.control(Control.SET_FETCH_SETTINGS, encoded) < 0:
             _log.error(
                 "cannot publish the fetch settings of a site", extra={"site": site.rules.title}
@@ -208,37 +209,37 @@ def _log_digest_mismatch(query: Query) -> None:
     _log.warning("response not cached because of a digest mismatch", extra={"algorithm": algorithm})
 
 
-def _list_fetch_settings(site: Site, settings: EdgeSettings) -> tuple[object, ...]:
-    """Return the members of `FetchSettings` in zig/src/rules/fetch_settings.zig."""
+def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object]:
+    """Return the members of `FetchSettings` in zig/src/rules/fetch_settings.zig, in order."""
     policy = site.policy
     routes = zip(site.origins.sets, site.rules.config.origin_sets, strict=True)
-    return (
-        [(origins.native.number, config.origin_host or "") for origins, config in routes],
-        tuple(
+    return {
+        "routes": [(origins.native.number, config.origin_host or "") for origins, config in routes],
+        "policy": tuple(
             _to_encodable(value, is_optional=value is policy.heuristic) for value in policy.native
         ),
-        policy.rules_digest,
-        site.rules.config.peer_scope == "cluster",
-        site.rules.edited_patterns,
-        settings.limits.collapse_wait_ms,
-        [recorder.every] if (recorder := get_recorder()) else [],
-        policy.vary_names_max,
-        policy.variants_max,
-        site.rules.config.images.timeout_ms,
-        settings.listen.request_buffering,
-        settings.listen.tunnels_max,
-        settings.listen.tunnel_idle_timeout_ms,
-        policy.revalidates_on_other_etag,
-        site.cdn_id,
-        bool(settings.trusted_proxies),
-        policy.has_adaptive_ttl,
-        site.rules.config.early_hints,
-        site.has_staleness_budget,
-        policy.slice_bytes,
-        policy.combines_without_validator,
-        settings.limits.fills_max,
-        settings.limits.background_max,
-    )
+        "rules_digest": policy.rules_digest,
+        "is_cluster_wide": site.rules.config.peer_scope == "cluster",
+        "edited_names": site.rules.edited_patterns,
+        "collapse_wait_ms": settings.limits.collapse_wait_ms,
+        "trace_every": [recorder.every] if (recorder := get_recorder()) else [],
+        "vary_names_max": policy.vary_names_max,
+        "variants_max": policy.variants_max,
+        "image_timeout_ms": site.rules.config.images.timeout_ms,
+        "request_buffering": settings.listen.request_buffering,
+        "tunnels_max": settings.listen.tunnels_max,
+        "tunnel_idle_ms": settings.listen.tunnel_idle_timeout_ms,
+        "revalidates_on_other_etag": policy.revalidates_on_other_etag,
+        "cdn_id": site.cdn_id,
+        "is_behind_proxies": bool(settings.trusted_proxies),
+        "has_adaptive_ttl": policy.has_adaptive_ttl,
+        "has_early_hints": site.rules.config.early_hints,
+        "has_staleness_budget": site.has_staleness_budget,
+        "slice_bytes": policy.slice_bytes,
+        "combines_without_validator": policy.combines_without_validator,
+        "fills_max": settings.limits.fills_max,
+        "background_slots": settings.limits.background_max,
+    }
 
 
 def _to_encodable(value: object, *, is_optional: bool) -> object:
