@@ -25,7 +25,7 @@ HISTOGRAM_SUB_BITS = SUB_BITS
 cdef enum:
     FAILED_STATUS, FAILED_RESPONSE, FAILED_BROKEN, FAILED_TIMEOUT, FAILURES
 
-FAILURE_NAMES = ("status", "answer", "broken", "timeout")
+FAILURE_NAMES = ("status", "invalid", "broken", "timeout")
 
 cdef struct Request:
     const uint8_t *data
@@ -153,7 +153,7 @@ cdef class _Stats:
                 if self.counts[i * BUCKETS + b]
             }
             targets.append({
-                "answered": self.responses[i],
+                "responses": self.responses[i],
                 "hits": self.hits[i],
                 "bytes": self.bytes[i],
                 "refused": self.refused[i],

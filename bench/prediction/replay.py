@@ -41,7 +41,7 @@ def compare(log: Path, options: ReplayOptions) -> dict[str, Any]:
         sides, late_s = replay(plan_replay(log, options), options, Path(directory))
     replayed = to_document(sides, options, late_s)
     rows = []
-    for row, side in zip(simulated, replayed["sides"], strict=True):
+    for row, side in zip(simulated, replayed["runs"], strict=True):
         expected, found = 100 * row["hit_ratio"], 100 * side["hit_ratio"]
         rows.append(
             {

@@ -9,7 +9,7 @@ origin. Query parameters control the response:
     delay=MS    Delay before the response.
     gzip=1      Use gzip if the client accepts it. The length stays almost the same.
 
-A request with a matching If-None-Match gets a 304. `/_figures` returns the number of requests
+A request with a matching If-None-Match gets a 304. `/_stats` returns the number of requests
 received and body bytes sent, excluding its own.
 """
 
@@ -26,7 +26,7 @@ from functools import lru_cache
 from typing import Final, cast
 from urllib.parse import parse_qs, urlsplit
 
-STATS_PATH: Final = "/_figures"
+STATS_PATH: Final = "/_stats"
 _TTL_S: Final = 3_600
 _BYTES_MAX: Final = 256 << 20
 _DELAY_MS_MAX: Final = 60_000

@@ -4,7 +4,7 @@ LocalClusterError               local_cluster
 ├── PortsTaken                  ports_taken
 ├── NoSuchCluster               no_such_cluster
 ├── NotReady                    cluster_not_ready
-└── Unsupported                 not_possible_here
+└── Unsupported                 unsupported
 """
 
 from __future__ import annotations
@@ -40,4 +40,4 @@ class NotReady(LocalClusterError):
 class Unsupported(LocalClusterError):
     """The requested operation is not supported by this cluster or host."""
 
-    code = "not_possible_here"
+    code = "unsupported"

@@ -110,7 +110,7 @@ class ReplayResult:
                 f"p{percent}_ms": round(ordered[(len(ordered) - 1) * percent // 100], 2)
                 for percent in (50, 90, 99)
             },
-            "fetched_ahead": fetched,
+            "prefetched": fetched,
             "precision": used / max(1, used + wasted),
             "wasted_bytes_ratio": self.outcomes.get("wasted_bytes", 0) / max(1, self.bytes),
             "errors": self.errors,
@@ -309,5 +309,5 @@ def to_document(
         "options": {**asdict(options), "speed": options.pace},
         "extra_requests_ratio": extra / max(1, on.requests),
         "late_s": round(late_s, 2),
-        "sides": [result.to_document() for result in results],
+        "runs": [result.to_document() for result in results],
     }

@@ -73,14 +73,14 @@ def test_responses_hits_and_bytes_are_counted_for_each_target() -> None:
         load = LoadGenerator([(LOOPBACK, one), (LOOPBACK, other)], [REQUEST], [0], connections=4)
         found = load.run(duration_ns=SHORT_NS)
     first, second = found["targets"]
-    assert first["answered"] > 10
-    assert first["hits"] == first["answered"]
-    assert first["bytes"] == 5 * first["answered"]
-    assert sum(first["counts"].values()) == first["answered"]
-    assert second["answered"] > 10
+    assert first["responses"] > 10
+    assert first["hits"] == first["responses"]
+    assert first["bytes"] == 5 * first["responses"]
+    assert sum(first["counts"].values()) == first["responses"]
+    assert second["responses"] > 10
     assert second["hits"] == 0
     assert not failures(first)
-    assert load.progress() == (first["answered"] + second["answered"], 0)
+    assert load.progress() == (first["responses"] + second["responses"], 0)
 
 
 @pytest.mark.slow
@@ -96,7 +96,7 @@ def test_a_rate_is_kept_and_latency_counts_from_when_a_request_was_due() -> None
         load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         found = load.run(duration_ns=1_000_000_000, rate_per_s=100)
     target = found["targets"][0]
-    assert 100 - 2 <= target["answered"] <= 100
+    assert 100 - 2 <= target["responses"] <= 100
     assert found["unsent"] == 0
     # A generator that measures from the write would see 20 ms each time.
     assert target["longest_ns"] > 500_000_000
@@ -106,7 +106,7 @@ def test_a_rate_that_the_server_can_serve_is_met() -> None:
     with serving_response(RESPONSE) as port:
         load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=8)
         found = load.run(duration_ns=500_000_000, rate_per_s=400, warm_ns=100_000_000)
-    assert 200 - 2 <= found["targets"][0]["answered"] + found["unsent"] <= 201
+    assert 200 - 2 <= found["targets"][0]["responses"] + found["unsent"] <= 201
 
 
 def test_requests_go_out_in_their_order_and_only_once() -> None:
@@ -123,23 +123,23 @@ def test_requests_go_out_in_their_order_and_only_once() -> None:
         load = LoadGenerator([(LOOPBACK, port)], requests, order, connections=1, is_looping=False)
         found = load.run(duration_ns=10_000_000_000)
     assert seen == [b"/%d" % number for number in order]
-    assert found["targets"][0]["answered"] == len(order)
+    assert found["targets"][0]["responses"] == len(order)
 
 
 @pytest.mark.parametrize(
     ("response", "why"),
     [
         (b"HTTP/1.1 503 Full\r\nContent-Length: 0\r\n\r\n", "status"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nabc", "answer"),
-        (b"SSH-2.0-OpenSSH_9.2 Debian\r\n\r\n", "answer"),
-        (b"HTTP/1.1 200 OK\r\n\r\n", "answer"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nabc", "invalid"),
+        (b"SSH-2.0-OpenSSH_9.2 Debian\r\n\r\n", "invalid"),
+        (b"HTTP/1.1 200 OK\r\n\r\n", "invalid"),
     ],
 )
 def test_a_wrong_response_is_a_failure_of_its_kind(response: bytes, why: str) -> None:
     with serving_response(response) as port:
         load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=2)
         found = load.run(duration_ns=SHORT_NS)["targets"][0]
-    assert found["answered"] == 0
+    assert found["responses"] == 0
     assert failures(found).keys() == {why}
 
 
@@ -151,7 +151,7 @@ def test_a_cut_response_is_a_failure_and_the_next_connection_is_tried() -> None:
     with serving(cut) as port:
         load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         found = load.run(duration_ns=SHORT_NS)["targets"][0]
-    assert found["answered"] == 0
+    assert found["responses"] == 0
     assert failures(found)["broken"] > 1
 
 
@@ -190,8 +190,8 @@ def test_a_chunked_response_may_come_in_any_pieces(size: int) -> None:
     with serving(respond_in_pieces) as port:
         load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         found = load.run(duration_ns=SHORT_NS)["targets"][0]
-    assert found["answered"] > 1
-    assert found["bytes"] == 31 * found["answered"]
+    assert found["responses"] > 1
+    assert found["bytes"] == 31 * found["responses"]
     assert not failures(found)
 
 
@@ -202,7 +202,7 @@ def test_frames_need_their_marker() -> None:
             frame = b"\0\0\0\x02{}"
             load = LoadGenerator([(LOOPBACK, port)], [frame], [0], connections=1, marker=b"ok:yes")
             found = load.run(duration_ns=SHORT_NS)["targets"][0]
-        assert bool(found["answered"]) == bool(count)
+        assert bool(found["responses"]) == bool(count)
         assert bool(failures(found)) != bool(count)
 
 

@@ -91,7 +91,7 @@ def test_status_has_a_row_for_each_node_and_one_leader(shell: Shell) -> None:
 
 def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
     document = json.loads(shell.run("test", "--quick", "--seed", "7", "-o", "json"))
-    results = {check["name"]: check["verdict"] for check in document["checks"]}
+    results = {check["name"]: check["result"] for check in document["checks"]}
     assert document["passed"]
     assert "FAIL" not in results.values()
     assert results["store: watch"] == results["edge: purge by tag"] == "PASS"
@@ -212,7 +212,7 @@ def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
         rows = [row for look in looks[: document["samples"]] for row in look if row["id"] == number]
         assert len(rows) == document["samples"]
         assert told["ok"] == sum(row["health"] == "ok" for row in rows) > 0
-        assert told["no_answer"] == sum(row["role"] is None for row in rows)
-    assert nodes[2]["no_answer"] > nodes[1]["no_answer"]
+        assert told["unreachable"] == sum(row["role"] is None for row in rows)
+    assert nodes[2]["unreachable"] > nodes[1]["unreachable"]
     assert nodes[1]["rss_max"] > 10 << 20
     assert "is not being monitored" in shell.run("monitor", "stop", code=1)

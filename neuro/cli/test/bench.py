@@ -139,7 +139,7 @@ def print_report(report: LoadReport) -> None:
 
 _FAILURES: Final = {
     "status": "responses with a status below 200 or above 399",
-    "answer": "incomplete or incorrect responses",
+    "invalid": "incomplete or incorrect responses",
     "broken": "connections lost before the response",
     "timeout": "requests that timed out",
     "unsent": "requests not sent because no connection was free",

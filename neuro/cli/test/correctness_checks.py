@@ -43,9 +43,9 @@ def check_cluster(
         checks = (*kv_store.CHECKS, *http_cache.CHECKS, *fault_checks, kv_store.CLEAN)
         is_json = output == "json"
         outcomes = run_checks(run, checks, (lambda _: None) if is_json else print_outcome)
-    failed = [outcome for outcome in outcomes if outcome.verdict == FAIL]
-    passed = sum(outcome.verdict == PASS for outcome in outcomes)
-    skipped = sum(outcome.verdict == SKIP for outcome in outcomes)
+    failed = [outcome for outcome in outcomes if outcome.result == FAIL]
+    passed = sum(outcome.result == PASS for outcome in outcomes)
+    skipped = sum(outcome.result == SKIP for outcome in outcomes)
     if is_json:
         document = {
             "schema_version": 1,
@@ -72,4 +72,6 @@ def make_run(cluster: LocalCluster, seed: int) -> Run:
 
 def print_outcome(outcome: Outcome) -> None:
     """Print the result of one check."""
-    print(f"{outcome.verdict}  {outcome.name} ({outcome.took_s:.1f} s): {outcome.told}", flush=True)
+    print(
+        f"{outcome.result}  {outcome.name} ({outcome.took_s:.1f} s): {outcome.message}", flush=True
+    )

@@ -86,7 +86,7 @@ def _print_summary(document: dict[str, Any]) -> None:
             {
                 "id": node["id"],
                 "healthy": f"{node['ok']}/{count}",
-                "unreachable": node["no_answer"],
+                "unreachable": node["unreachable"],
                 "leader": f"{node['led']}/{count}",
                 "max lag": node["lag_max"],
                 "max memory": format_size_rounded(node["rss_max"]),

@@ -93,31 +93,31 @@ def replay_log(
         tempfile.TemporaryDirectory(prefix="neurocache-replay-") as directory,
         showing_progress(length_s, "replay") as on_progress,
     ):
-        sides, late_s = replay(planned, wanted, Path(directory), on_progress)
-    document = to_document(sides, wanted, late_s)
+        results, late_s = replay(planned, wanted, Path(directory), on_progress)
+    document = to_document(results, wanted, late_s)
     if output == "json":
         print(json.dumps(document, indent=2))
     else:
-        print_rows("table", _COLUMNS, [_make_row(side) for side in document["sides"]])
+        print_rows("table", _COLUMNS, [_make_row(result) for result in document["runs"]])
         extra = 100 * document["extra_requests_ratio"]
         print(f"extra origin requests: {extra:.1f} per 100 client requests")
     if late_s > LATE_S_MAX:
         print_progress(
             f"requests were up to {late_s:.1f} s late; use a `--speed` below {wanted.pace:g}"
         )
-    if any(side.errors for side in sides):
+    if any(result.errors for result in results):
         raise typer.Exit(exit_codes.FAILED)
 
 
-def _make_row(side: dict[str, Any]) -> dict[str, str]:
+def _make_row(result: dict[str, Any]) -> dict[str, str]:
     cells = {
-        "prediction": side["prediction"],
-        "hit ratio": f"{100 * side['hit_ratio']:.1f}%",
-        "byte hit ratio": f"{100 * side['byte_hit_ratio']:.1f}%",
-        "origin requests": str(side["origin_requests"]),
-        "origin bytes": format_size_rounded(side["origin_bytes"]),
-        "prefetched": str(side["fetched_ahead"]),
-        "used": f"{100 * side['precision']:.0f}%" if side["fetched_ahead"] else "-",
-        "wasted bytes": f"{100 * side['wasted_bytes_ratio']:.1f}%",
+        "prediction": result["prediction"],
+        "hit ratio": f"{100 * result['hit_ratio']:.1f}%",
+        "byte hit ratio": f"{100 * result['byte_hit_ratio']:.1f}%",
+        "origin requests": str(result["origin_requests"]),
+        "origin bytes": format_size_rounded(result["origin_bytes"]),
+        "prefetched": str(result["prefetched"]),
+        "used": f"{100 * result['precision']:.0f}%" if result["prefetched"] else "-",
+        "wasted bytes": f"{100 * result['wasted_bytes_ratio']:.1f}%",
     }
-    return cells | {f"p{part} ms": f"{side[f'p{part}_ms']:.1f}" for part in (50, 90, 99)}
+    return cells | {f"p{part} ms": f"{result[f'p{part}_ms']:.1f}" for part in (50, 90, 99)}

@@ -281,7 +281,7 @@ CHECKS: Final = (
 class HistoryImpossible(NeuroCacheError):
     """The client history of `key` is not linearizable."""
 
-    code = "history_impossible"
+    code = "not_linearizable"
     key: str = ""
 
 

@@ -80,7 +80,7 @@ async def collapse(run: Run) -> str:
     run.require_demo_origin()
     before, origin_requests = await count_origin_requests(run), 0
     for node in run.node_ids:
-        path = f"/{run.tag}/crowd/{node}?bytes={BODY_BYTES}&delay={_SLOW_MS}"
+        path = f"/{run.tag}/collapsed/{node}?bytes={BODY_BYTES}&delay={_SLOW_MS}"
         responses = await asyncio.gather(*(get(run, node, path) for _ in range(CONCURRENT_CLIENTS)))
         for response in responses:
             _check_body(response, path, f"node {node}")

@@ -65,8 +65,8 @@ class Outcome:
     """The result of one check: PASS, FAIL or SKIP, with a message and the duration."""
 
     name: str
-    verdict: str
-    told: str
+    result: str
+    message: str
     took_s: float
 
     def to_document(self) -> dict[str, Any]:

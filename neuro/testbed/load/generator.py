@@ -125,7 +125,7 @@ class NodeStats:
 
     def add(self, values: dict[str, Any]) -> None:
         """Add the statistics that one worker process reported for this node."""
-        self.responses += values["answered"]
+        self.responses += values["responses"]
         self.hits += values["hits"]
         self.bytes += values["bytes"]
         self.refused_connections += values["refused"]
@@ -174,10 +174,10 @@ class LoadReport:
         return {
             "schema_version": 1,
             "workload": self.workload,
-            "asked_for": self.description,
+            "description": self.description,
             "connections": self.connections,
             "workers": self.workers,
-            "rate_wanted": self.target_rate or None,
+            "target_rate": self.target_rate or None,
             "latency_from": "due" if self.target_rate else "sent",
             "elapsed_s": round(self.elapsed_s, 3),
             "generator_ceiling_per_s": round(self.ceiling_per_s),
@@ -352,9 +352,9 @@ def _gather(
             continue
         if document is None:
             raise LocalClusterError(f"load generator worker {number + 1} exited without results")
-        if "figures" in document:
-            stats[number] = document["figures"]
+        if "stats" in document:
+            stats[number] = document["stats"]
             continue
-        progress[number] = (document["answered"], document["failed"])
+        progress[number] = (document["responses"], document["failed"])
         on_progress(sum(each[0] for each in progress), sum(each[1] for each in progress))
     return [stats[number] for number in range(count)]

@@ -63,14 +63,14 @@ def run_load(source: BinaryIO, target: TextIO) -> int:
     finished.set()
     reporter.join()
     stats["elapsed_s"] = max(0.0, took_s)
-    _emit(target, {"figures": stats})
+    _emit(target, {"stats": stats})
     return 0
 
 
 def _report_progress(load: LoadGenerator, target: TextIO, finished: threading.Event) -> None:
     while not finished.wait(PROGRESS_S):
         responses, failed = load.progress()
-        _emit(target, {"answered": responses, "failed": failed})
+        _emit(target, {"responses": responses, "failed": failed})
 
 
 def run_stub_server(source: BinaryIO, target: TextIO) -> int:

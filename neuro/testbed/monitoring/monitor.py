@@ -68,10 +68,10 @@ class Summary:
         for row in rows:
             known = self.nodes.setdefault(
                 row["id"],
-                {"id": row["id"], "ok": 0, "no_answer": 0, "led": 0, "lag_max": 0, "rss_max": 0},
+                {"id": row["id"], "ok": 0, "unreachable": 0, "led": 0, "lag_max": 0, "rss_max": 0},
             )
             known["ok"] += row["health"] == "ok"
-            known["no_answer"] += row["role"] is None
+            known["unreachable"] += row["role"] is None
             known["led"] += row["id"] == leader
             known["lag_max"] = max(known["lag_max"], row["lag"] or 0)
             known["rss_max"] = max(known["rss_max"], row.get("rss_bytes") or 0)
