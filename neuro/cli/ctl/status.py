@@ -177,7 +177,7 @@ def _print_summary(address: Address, document: dict[str, Any]) -> None:
     if not document["ready"]:
         health = f"not ready ({', '.join(document['reasons'])})"
     if len(members) > 1:
-        up_count = sum(member["state"] == "up" for member in members)
+        up_count = sum(member["state"] not in ("down", "unknown") for member in members)
         print(f"{health}: {up_count} of {len(members)} members up\n")
         rows = [_format_member(member) for member in members]
         print_rows("table", tuple(rows[0]), rows)

@@ -30,3 +30,11 @@ test("numbers have three significant digits and a unit", () => {
   assert.equal(tick("1.00 ms"), "1 ms");
   assert.equal(tick("100 ms"), "100 ms");
 });
+
+test("a node without a quorum counts itself as up, and the others as unknown", () => {
+  const members = ["lagging", "unknown", "unknown"].map((state) => ({ state }));
+  assert.equal(format.membersUp(members), "1 of 3");
+  assert.equal(format.memberProblems(members), "1 lagging, 2 unknown");
+  assert.equal(format.membersUp([{ state: "up" }, { state: "down" }]), "1 of 2");
+  assert.equal(format.memberProblems([{ state: "up" }]), "");
+});

@@ -94,3 +94,14 @@ function threeDigits(value: number): string {
   if (value >= 100) return INTEGER.format(value);
   return value >= 10 ? value.toFixed(1) : value.toFixed(2);
 }
+
+/** Return how many members are known to run, as in "2 of 3". A lagging or draining member counts. */
+export function membersUp(members: { state: string }[]): string {
+  return `${members.filter(({ state }) => state !== "down" && state !== "unknown").length} of ${members.length}`;
+}
+
+/** Count the members in each state other than `up`, as in "1 lagging, 2 unknown". */
+export function memberProblems(members: { state: string }[]): string {
+  const states = members.map(({ state }) => state.replace("_", " ")).filter((state) => state !== "up");
+  return [...new Set(states)].map((state) => `${states.filter((each) => each === state).length} ${state}`).join(", ");
+}

@@ -3,7 +3,7 @@
 import { useEffect, useState } from "react";
 import { callApi } from "../logic/admin_api_client.ts";
 import type { MemberHealth, NewJoinToken, RoundTrips, Status, Store } from "../logic/api_types.ts";
-import { age, bytes, clock, count, latency, NONE, plural } from "../logic/format.ts";
+import { age, bytes, clock, count, latency, memberProblems, membersUp, NONE, plural } from "../logic/format.ts";
 import { useSession } from "../logic/session.ts";
 import { Command, LoginHint } from "../components/cli_command.tsx";
 import { type Action, ActionDialog, Dialog } from "../components/confirm_action.tsx";
@@ -26,12 +26,13 @@ export function Cluster({ live: { status, now } }: PageProps) {
   const [done, setDone] = useState("");
   const { can_operate } = useSession();
   const measured = usePoll<RoundTrips>("members/round-trips", 5_000).data?.members ?? [];
+  const problems = memberProblems(members);
   const roundTrips = new Map(measured.map(({ node, rtt_s }) => [node, rtt_s]));
   return (
     <>
       <p className={done ? "notice good" : "hidden"} role="status">{done}</p>
       <Table
-        caption="Nodes" note={`${members.filter(({ state }) => state === "up").length} of ${members.length} up`}
+        caption="Nodes" note={`${membersUp(members)} up${problems && ` (${problems})`}`}
         action={store && <button type="button" className="main" onClick={() => setAdding(true)}>Add a node</button>}
         columns={["Node", "State", "Role", "Region", "Version", "DNS", "Round trip", "Last seen", ...(can_operate ? ["Actions"] : [])]}
         textColumns={[1, 2, 3, 4, 5]} wideColumns={[2, 4, 5, 6, 7]} isProse empty=""

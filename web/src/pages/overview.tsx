@@ -1,7 +1,7 @@
 // The Overview page: alerts, and the traffic of the selected sites and nodes.
 
 import type { Alert, Analytics, History, MemberHealth, Traffic } from "../logic/api_types.ts";
-import { bandwidth, bytes, capitalize, count, latency, NONE, percent, plural, rate } from "../logic/format.ts";
+import { bandwidth, bytes, capitalize, count, latency, memberProblems, membersUp, NONE, percent, plural, rate } from "../logic/format.ts";
 import { makeHref } from "../logic/hash_router.ts";
 import { RANGES } from "../logic/scope.ts";
 import { siteFlag } from "../logic/shell_quote.ts";
@@ -122,7 +122,7 @@ function summarizeAnalytics(data: Analytics): Summary {
 
 function SummaryTiles({ summary: { total, p50, p99 }, members }: { summary: Summary; members: MemberHealth[] }) {
   const others = members.filter(({ state }) => state !== "up");
-  const problem = others.length === 1 ? `node ${others[0]!.node}: ${others[0]!.state.replace("_", " ")}` : `${others.length} need attention`;
+  const problem = others.length === 1 ? `node ${others[0]!.node}: ${others[0]!.state.replace("_", " ")}` : memberProblems(members);
   return (
     <Tiles
       tiles={[
@@ -131,7 +131,7 @@ function SummaryTiles({ summary: { total, p50, p99 }, members }: { summary: Summ
         ["Bytes sent", bytes(total.bytes), "to clients"],
         ["Latency p50", p50, `p99 ${p99}`],
         ["Server errors", percent(ratio(total.status_5xx, total.requests)), `5xx responses: ${count(total.status_5xx)}`],
-        ["Nodes up", `${members.length - others.length} of ${members.length}`, others.length ? problem : "now", others.length > 0],
+        ["Nodes up", membersUp(members), others.length ? problem : "now", others.length > 0],
       ]}
     />
   );
