@@ -305,7 +305,7 @@ def to_document(
     off, on = results
     extra = on.origin.get("requests", 0) - off.origin.get("requests", 0)
     return {
-        "schema_version": 1,
+        "schema_version": 2,
         "options": {**asdict(options), "speed": options.pace},
         "extra_requests_ratio": extra / max(1, on.requests),
         "late_s": round(late_s, 2),

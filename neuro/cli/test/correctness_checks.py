@@ -48,7 +48,7 @@ def check_cluster(
     skipped = sum(outcome.result == SKIP for outcome in outcomes)
     if is_json:
         document = {
-            "schema_version": 1,
+            "schema_version": 2,
             "passed": not failed,
             "seed": run.seed,
             "checks": [outcome.to_document() for outcome in outcomes],

@@ -172,7 +172,7 @@ class LoadReport:
     def to_document(self) -> dict[str, Any]:
         """Return the report as a JSON-serializable dict."""
         return {
-            "schema_version": 1,
+            "schema_version": 2,
             "workload": self.workload,
             "description": self.description,
             "connections": self.connections,

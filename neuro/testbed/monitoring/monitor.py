@@ -80,7 +80,7 @@ class Summary:
     def to_document(self) -> dict[str, Any]:
         """Return the summary as a JSON-serializable dict."""
         return {
-            "schema_version": 1,
+            "schema_version": 2,
             "since": self._since.isoformat(timespec="seconds"),
             "interval_s": self._interval_s,
             "samples": self.samples,
