@@ -143,7 +143,6 @@ cdef class Engine:
     # Keeps the arena mapped while engine threads may read it.
     cdef Slab slab
     cdef bint is_stopped
-    cdef readonly uint32_t thread_count
     # Schedules a callback on the event loop. If None, each command wakes its thread at once.
     cdef object schedule
     cdef bint is_wake_due
@@ -185,7 +184,6 @@ cdef class Engine:
             raise OSError(error, os.strerror(error))
         is_present(status, "creating the engine")
         self.slab = slab
-        self.thread_count = options.thread_count
         try:
             self.listen(listen.host, listen.port, inherited)
         except BaseException:
@@ -327,13 +325,6 @@ cdef class Engine:
             f"setting the {name}")
         self.credentials = wanted
 
-    def inform(self, uint64_t request, uint16_t status, bytes headers not None):
-        """Send a 1xx response. Returns False if the client has disconnected."""
-        return self.check_command(
-            api.inform(self.pointer, request, status, <const uint8_t *>PyBytes_AS_STRING(headers),
-                       <uint32_t>PyBytes_GET_SIZE(headers)),
-            "informing")
-
     def read(self, uint64_t request, uint64_t count):
         """Grant credit for `count` request body bytes. Returns False after a disconnect."""
         return self.check_command(api.read(self.pointer, request, count), "reading")
@@ -405,14 +396,6 @@ cdef class Engine:
         """Run an NC_CONTROL_* operation and return its result."""
         return api.control(self.pointer, operation, number, <const uint8_t *>PyBytes_AS_STRING(key),
                                <uint64_t>PyBytes_GET_SIZE(key))
-
-    def notify_fill(self, uint64_t handle):
-        """Wake the readers of a fill. Call after advance, publish, complete and abort."""
-        api.notify_fill(self.pointer, handle)
-
-    def set_joinable(self, uint64_t handle, bint is_open):
-        """Enable or disable serving plain GETs natively from this fill (read-while-write)."""
-        api.set_joinable(self.pointer, handle, is_open)
 
     def defer_wakes(self, schedule):
         """Batch wake-ups, so that engine threads are woken once per event loop iteration.

@@ -119,11 +119,6 @@ def is_token(bytes value not None):
     return length > 0 and is_all(PyBytes_AS_STRING(value), length, TOKEN)
 
 
-def is_header_value(bytes value not None):
-    """Whether `value` is a valid, trimmed header value (RFC 9110 section 5.5)."""
-    return is_trimmed_value(value)
-
-
 cpdef list split_list(bytes value):
     """Split a comma-separated list into trimmed, non-empty members, respecting quotes.
 

@@ -194,9 +194,6 @@ class Fill:
     def handle(self) -> int: ...
     @property
     def filled(self) -> int: ...
-    @property
-    def reader_count(self) -> int:
-        """The number of pins other than the writer's, such as clients that read while it fills."""
     def write(self, data: bytes | bytearray | memoryview, *, may_wait: bool = True) -> None:
         """Append bytes to the body. After an error, `filled` shows how much was written."""
     def compact(self, *, may_wait: bool = True) -> None:

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
         FrameDecoder,
         FrameEncoder,
     )
-    from neuro._core.headers import Headers, is_header_value, is_token, split_list
+    from neuro._core.headers import Headers, is_token, split_list
     from neuro._core.load_generator import (
         FAILURE_NAMES,
         HISTOGRAM_BUCKETS,
@@ -104,7 +104,7 @@ if TYPE_CHECKING:
     )
     from neuro._core.wal_fsync_thread import SyncThread
 
-ABI_VERSION = 14
+ABI_VERSION = 15
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
@@ -137,7 +137,7 @@ _MODULE_OF_NAME = {
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
-    "neuro._core.headers": "Headers is_header_value is_token split_list",
+    "neuro._core.headers": "Headers is_token split_list",
     "neuro._core.frame": (
         "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK STRING_BYTES_MAX "
         "FrameDecoder FrameEncoder"

@@ -5,10 +5,9 @@ cdef extern from "neurocache.h" nogil:
     enum:
         NC_EVENT_REQUEST, NC_EVENT_BODY, NC_EVENT_WRITABLE, NC_EVENT_CLOSED
         NC_EVENT_FETCH, NC_EVENT_REPORT
-        NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY, NC_EVENT_EXPECTS_100
-        NC_EVENT_STALE_HIT, NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
+        NC_EVENT_LAST, NC_EVENT_OBJECT_API, NC_EVENT_HAS_BODY
+        NC_EVENT_PEER_LOOPBACK, NC_EVENT_UPGRADE, NC_EVENT_RELAYED
         NC_EVENT_FROM_NODE
-        NC_EVENT_REFUSED
         NC_SCHEME_HTTPS
         NC_OUTCOME_HIT, NC_OUTCOME_MISS, NC_OUTCOME_REVALIDATED, NC_OUTCOME_STALE
         NC_OUTCOME_COLLAPSED, NC_OUTCOME_BYPASS, NC_OUTCOME_ERROR, NC_OUTCOME_OBJECT_API
@@ -37,7 +36,7 @@ cdef extern from "neurocache.h" nogil:
         nc_request request
         const uint8_t *data
         const nc_header *headers
-        uint64_t data_length, content_length, received_ms, serial
+        uint64_t data_length, content_length, serial
         uint32_t header_count, method_offset, method_length, target_offset, target_length
         uint32_t authority_offset, authority_length, key_offset, key_length
         uint16_t kind, flags
@@ -143,14 +142,11 @@ cdef extern from "neurocache.h" nogil:
         void (*destroy)(nc_engine *) noexcept nogil
         uint32_t (*poll)(nc_engine *, nc_event **, uint32_t) noexcept nogil
         void (*event_free)(nc_engine *, nc_event *) noexcept nogil
-        nc_status (*inform)(
-            nc_engine *, nc_request, uint16_t, const uint8_t *, uint32_t) noexcept nogil
         nc_status (*read)(nc_engine *, nc_request, uint64_t) noexcept nogil
         nc_status (*respond)(nc_engine *, nc_request, const nc_response *) noexcept nogil
         nc_status (*write)(nc_engine *, nc_request, const uint8_t *, uint64_t) noexcept nogil
         nc_status (*finish)(nc_engine *, nc_request) noexcept nogil
         nc_status (*abort)(nc_engine *, nc_request) noexcept nogil
-        nc_status (*notify_fill)(nc_engine *, nc_object) noexcept nogil
         uint32_t (*poll_access)(nc_engine *, nc_access *, uint32_t) noexcept nogil
         void (*read_stats)(nc_engine *, nc_engine_stats *) noexcept nogil
         uint64_t (*poll_access_text)(nc_engine *, uint8_t *, uint64_t) noexcept nogil
@@ -158,7 +154,6 @@ cdef extern from "neurocache.h" nogil:
         nc_status (*sites_settled)(nc_engine *) noexcept nogil
         nc_status (*write_object)(
             nc_engine *, nc_request, nc_object, uint64_t, uint64_t) noexcept nogil
-        nc_status (*set_joinable)(nc_engine *, nc_object, uint8_t) noexcept nogil
         void (*defer_wakes)(nc_engine *, uint8_t) noexcept nogil
         void (*wake)(nc_engine *) noexcept nogil
         nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t) noexcept nogil
@@ -174,8 +169,6 @@ cdef extern from "neurocache.h" nogil:
         nc_origin_set *(*origin_set_create)(
             nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t
         ) noexcept nogil
-        uint8_t (*origin_set_is_unresponsive)(
-            nc_origin_set *, uint64_t) noexcept nogil
         void (*member_set_health)(
             nc_origin_set *, uint32_t, uint8_t, uint64_t) noexcept nogil
         void (*member_read_state)(

@@ -22,20 +22,16 @@ cdef class RequestEvent:
     cdef readonly int minor_version
     cdef readonly object content_length
     cdef readonly bint has_body
-    cdef readonly bint expects_continue
     cdef readonly bint is_object_api
-    cdef readonly bint is_stale_hit
     cdef readonly bint is_upgrade
     cdef readonly bint peer_is_loopback
     cdef readonly bint is_relayed
     cdef readonly bint is_from_node
     cdef readonly bytes scheme
     cdef readonly int peer_port
-    cdef readonly uint64_t received_ms
     cdef readonly uint64_t serial
     cdef readonly bint is_report
     cdef readonly bytes payload
-    cdef readonly bint is_refused
     cdef public object decision
     cdef uint8_t families[2]
     cdef uint8_t peer[16]
@@ -131,20 +127,16 @@ cdef RequestEvent request_event(const nc_event *event):
     else:
         self.content_length = event.content_length
     self.has_body = event.flags & NC_EVENT_HAS_BODY != 0
-    self.expects_continue = event.flags & NC_EVENT_EXPECTS_100 != 0
     self.is_object_api = event.flags & NC_EVENT_OBJECT_API != 0
-    self.is_stale_hit = event.flags & NC_EVENT_STALE_HIT != 0
     self.is_upgrade = event.flags & NC_EVENT_UPGRADE != 0
     self.peer_is_loopback = event.flags & NC_EVENT_PEER_LOOPBACK != 0
     self.is_from_node = event.flags & NC_EVENT_FROM_NODE != 0
     self.is_relayed = event.flags & NC_EVENT_RELAYED != 0
     self.scheme = b"https" if event.scheme == NC_SCHEME_HTTPS else b"http"
     self.peer_port = event.peer_port
-    self.received_ms = event.received_ms
     self.serial = event.serial
     self.is_report = event.kind == NC_EVENT_REPORT
     self.payload = slice_of(event.payload, 0, event.payload_length)
-    self.is_refused = event.flags & NC_EVENT_REFUSED != 0
     self.families[0] = event.peer_family
     self.families[1] = event.client_family
     memcpy(self.peer, event.peer_address, 16)

@@ -103,10 +103,6 @@ cdef class OriginSet:
         """The ID that identifies this set in events and site tables."""
         return <size_t>self.pointer
 
-    def is_unresponsive(self, uint64_t now_ms):
-        """Whether a member hangs, and all others hang or are down."""
-        return api.origin_set_is_unresponsive(self.pointer, now_ms) != 0
-
     def set_health(self, uint32_t index, uint8_t health, uint64_t now_ms):
         """Publish the NC_HEALTH_* of a member."""
         api.member_set_health(self.pointer, self.check(index), health, now_ms)

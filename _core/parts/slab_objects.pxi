@@ -254,17 +254,6 @@ cdef class Fill:
     def filled(self):
         return self.written
 
-    @property
-    def reader_count(self):
-        """The number of pins other than the writer's, such as clients that read while it fills."""
-        cdef nc_object_info info
-        self.check_open("count the readers")
-        check_status(nc_object_pin(self.slab.pointer, self.object_handle), "pin")
-        status = nc_object_describe(self.slab.pointer, self.object_handle, &info)
-        nc_object_unpin(self.slab.pointer, self.object_handle)
-        check_status(status, "describe")
-        return info.pins - 2  # exclude the writer's pin and this method's
-
     def write(self, data, *, bint may_wait=True):
         cdef nc_slab *slab = self.slab.pointer
         cdef Py_buffer source

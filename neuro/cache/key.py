@@ -11,8 +11,6 @@ from __future__ import annotations
 from typing import Final
 
 from neuro import native
-from neuro.http.caching.vary import SelectingValues
-from neuro.native import call_caching_rule
 
 SITE_PREFIX: Final = b"http://"
 SITE_PREFIXES: Final = (SITE_PREFIX, b"https://")
@@ -121,14 +119,6 @@ def primary_of(key: bytes) -> bytes:
         if at == len(key):
             return key[colon + 1 :]
     return key
-
-
-def variant_suffix(names: tuple[bytes, ...], values: SelectingValues) -> bytes:
-    """Encode the header names and values that select a variant, as part of its cache key.
-
-    Each item is length-prefixed, so that no value can imitate a separator.
-    """
-    return bytes(call_caching_rule("variant_suffix", names, values))
 
 
 def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:

@@ -171,11 +171,6 @@ class OriginsSettings:
         """Maximum number of attempts after the first."""
         return RETRIES_DEFAULT if self.retry.attempts_max is None else self.retry.attempts_max
 
-    def is_failure(self, status: int) -> bool:
-        """Whether a response with this status counts as an origin failure."""
-        statuses = self.retry.statuses
-        return statuses is not None and any(low <= status <= high for low, high in statuses)
-
 
 @dataclass(frozen=True, slots=True)
 class SiteSettings:

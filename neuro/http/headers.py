@@ -9,8 +9,8 @@ lookups. `tests/http/reference_headers.py` is a reference implementation in Pyth
 
 from __future__ import annotations
 
-from neuro.native import Headers, is_header_value, is_token, split_list
+from neuro.native import Headers, is_token, split_list
 
-__all__ = ["Header", "Headers", "is_header_value", "is_token", "split_list"]
+__all__ = ["Header", "Headers", "is_token", "split_list"]
 
 Header = tuple[bytes, bytes]

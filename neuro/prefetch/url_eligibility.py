@@ -118,11 +118,6 @@ class UrlTracker:
         found, self._new_subresources = self._new_subresources, []
         return found
 
-    def get_subresources(self, url: str) -> tuple[str, ...]:
-        """Return the known subresource URLs of a page."""
-        page = self._by_url.get(url)
-        return () if page is None else page.subresources
-
     def forget(self, prefix: str) -> None:
         """Remove all tracked URLs with this prefix."""
         self.sequences.forget(prefix)

@@ -19,7 +19,7 @@ from neuro.proxy.request_spans import record_span
 from neuro.telemetry.spans import get_recorder
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from neuro.engine.settings import EdgeSettings
     from neuro.native import FetchEvent, RequestEvent
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from neuro.upstream.pool import Upstreams
 
 _log = logging.getLogger("neuro.edge")
+_ACME_PATH: Final = b"/.well-known/acme-challenge/"  # RFC 8555 section 8.3
 _SERVER_ERRORS: Final = 500
 
 
@@ -112,6 +113,13 @@ class EngineFetches:
         methods = self._router.purge_methods
         bits = 1 | (b"PURGE" in methods) << 1 | (b"BAN" in methods) << 2
         self._engine.control(Control.SET_ROUTING, number=bits)
+
+    def publish_acme_challenges(self, by_token: Mapping[bytes, bytes]) -> None:
+        """Replace the HTTP-01 challenges that the engine passes to the router."""
+        pending = {_ACME_PATH + token: text for token, text in by_token.items()}
+        for target in pending.keys() ^ self._router.acme_challenges.keys():
+            self._engine.control(Control.SET_ACME_TARGET, target, number=target in pending)
+        self._router.acme_challenges = pending
 
     def publish_site(self, site: Site, settings: EdgeSettings) -> None:
         """Let the engine fetch for a site. Must be repeated for each new site table."""

@@ -1,7 +1,7 @@
 """Routes the requests that the node serves itself, instead of a site's cache or origin.
 
 These are the object API, ACME challenges, readiness probes, purges, speculation rules and requests
-for unknown hosts. The engine has already applied the site's access rules.
+for unknown hosts. The engine selects them (zig/src/proxy/phases.zig).
 """
 
 from __future__ import annotations
@@ -16,12 +16,10 @@ from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.headers import Headers
 from neuro.http.proxying.proxy_status import (
     DESTINATION_NOT_FOUND,
-    HTTP_REQUEST_DENIED,
     PROXY_STATUS,
     proxy_status,
 )
-from neuro.proxy.synthetic_responses import send_synthetic, send_text, text_headers
-from neuro.rules.rule_table import SyntheticResponse
+from neuro.proxy.synthetic_responses import send_text, text_headers
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -34,12 +32,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.edge")
 
-ACME_PATH: Final = b"/.well-known/acme-challenge/"
-"""Path prefix of ACME HTTP-01 challenges (RFC 8555 section 8.3)."""
 READY_PATH: Final = b"/.well-known/neurocache-ready"
 """`/readyz` on the public port, for health checks such as a DNS provider's."""
 _ASCII: Final = bytes(range(0x21, 0x7F))
-_METHODS: Final = (b"Allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
 
 RULES_PATH: Final = b"/.neurocache/next/"
 """Path prefix of a site's speculation rules, followed by the path of the page that they are for."""
@@ -78,7 +73,8 @@ class Router:
         self._has_warned = False
         self.objects_require_https = False
         """Whether object API reads are redirected to HTTPS. Writers have a token or are local."""
-        self.find_challenge_response: Callable[[bytes], bytes | None] = lambda _token: None
+        self.acme_challenges: dict[bytes, bytes] = {}
+        """The key authorization of each pending HTTP-01 challenge, by request target."""
         self.serve_speculation_rules: Callable[[ClientExchange, int], None] = lambda *_: None
         self.handle_peer_request: Callable[[ClientExchange], Awaitable[None]] | None = None
         self.get_unready_reasons: Callable[[], Sequence[str]] | None = None
@@ -91,7 +87,6 @@ class Router:
     def register(self, queries: Queries) -> None:
         """Handle the messages of zig/src/fetch/routing.zig."""
         queries.register("open-site", self._open_site)
-        queries.register("acme-challenge", self._reply_with_challenge)
         queries.register("untrusted-proxy", lambda query: self._warn_of_proxy(query.request))
 
     def _open_site(self, query: Query) -> None:
@@ -99,10 +94,6 @@ class Router:
             self.sites.find(query.request.authority)
         finally:
             query.reply()
-
-    def _reply_with_challenge(self, query: Query) -> None:
-        token = query.request.target.removeprefix(ACME_PATH)
-        query.reply(self.find_challenge_response(token) or b"")
 
     async def __call__(self, exchange: ClientExchange) -> None:
         """Route one request and send its response."""
@@ -119,7 +110,9 @@ class Router:
         if request.is_object_api:
             await self._handle_object(exchange)
             return
-        if request.target.startswith(ACME_PATH) and self._serve_acme_challenge(exchange):
+        if authorization := self.acme_challenges.get(request.target):
+            exchange.reason, text = "acme-challenge", authorization.decode("ascii")
+            send_text(exchange, 200, text, now_s=self._clock.wall_s(), outcome=Outcome.BYPASS)
             return
         if self.get_unready_reasons and request.target.partition(b"?")[0] == READY_PATH:
             status, text = (503, "not ready") if self.get_unready_reasons() else (200, "ready")
@@ -129,31 +122,25 @@ class Router:
         if self._purge_method is not None and request.method in self._purge_method.methods:
             await self._purge_method.handle(exchange)
             return
-        if request.is_refused:
-            response = SyntheticResponse.from_bytes(request.payload)
-            send_synthetic(exchange, response, now_s=self._clock.wall_s())
-            return
-        if request.method in (b"CONNECT", b"TRACE"):
-            # CONNECT would make this an open proxy, and TRACE would reveal internal headers.
-            self._reject(exchange, 405, "Method not allowed", b"method", HTTP_REQUEST_DENIED)
-            return
         site = self.sites.find(request.authority)
         if site is None:
-            self._reject(
+            exchange.reason = "unknown-host"
+            send_text(
                 exchange,
                 # Browsers reuse a connection for every name in its certificate. After a 421 they
                 # retry on a new one, which may reach another server (RFC 9110 section 15.5.20).
                 421 if request.scheme == b"https" else 404,
                 "No site is configured for this host; start NeuroCache with `--origin URL` or "
                 "add the host to its configuration",
-                b"unknown-host",
-                DESTINATION_NOT_FOUND,
+                now_s=self._clock.wall_s(),
+                cache_status=CacheStatus(detail=b"unknown-host"),
+                extra_headers=[(PROXY_STATUS, proxy_status(DESTINATION_NOT_FOUND))],
             )
         elif site.rules.config.speculation_rules and request.target.startswith(RULES_PATH):
             exchange.shows_outcome = site.rules.x_cache
             self.serve_speculation_rules(exchange, self._clock.wall_s())
         else:
-            # A reload has overtaken the request.
+            # A reload, or the end of a challenge, has overtaken the request.
             exchange.reason = "failure"
             send_text(exchange, 503, "Please try again", now_s=self._clock.wall_s())
 
@@ -189,18 +176,6 @@ class Router:
         headers = headers.without(b"content-type")
         exchange.send_bytes(308, headers, b"", outcome=Outcome.BYPASS, close=close)
 
-    def _serve_acme_challenge(self, exchange: ClientExchange) -> bool:
-        """Respond to an ACME challenge of this cluster; return False if the token is unknown."""
-        key_authorization = self.find_challenge_response(
-            exchange.request.target.removeprefix(ACME_PATH)
-        )
-        if key_authorization is None:
-            return False
-        exchange.reason = "acme-challenge"
-        text, now_s = key_authorization.decode("ascii"), self._clock.wall_s()
-        send_text(exchange, 200, text, now_s=now_s, outcome=Outcome.BYPASS)
-        return True
-
     def _warn_of_proxy(self, request: RequestEvent) -> None:
         """Warn once about forwarded headers from an untrusted local proxy, a cause of redirect
         loops.
@@ -215,20 +190,4 @@ class Router:
                 "proxy": peer,
                 "fix": f"if this is your proxy, start the node with `--trusted-proxies {peer}`",
             },
-        )
-
-    def _reject(
-        self, exchange: ClientExchange, status: int, text: str, detail: bytes, error: bytes
-    ) -> None:
-        exchange.reason = detail.decode("ascii")
-        headers = [(PROXY_STATUS, proxy_status(error))]
-        if status == 405:
-            headers.append(_METHODS)
-        send_text(
-            exchange,
-            status,
-            text,
-            now_s=self._clock.wall_s(),
-            cache_status=CacheStatus(detail=detail),
-            extra_headers=headers,
         )

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from neuro.http.headers import Header
     from neuro.proxy.client_exchange import ClientExchange
-    from neuro.rules.rule_table import SyntheticResponse
 
 
 def text_headers(now_s: int, status: CacheStatus, extra_headers: Iterable[Header] = ()) -> Headers:
@@ -44,11 +43,3 @@ def send_text(
     headers = text_headers(now_s, cache_status or CacheStatus(), extra_headers)
     body = text.encode("utf-8") + b"\n"
     exchange.send_bytes(status, headers, body, outcome=outcome)
-
-
-def send_synthetic(exchange: ClientExchange, response: SyntheticResponse, *, now_s: int) -> None:
-    """Send the response of a site rule, for a request that the engine did not respond to itself."""
-    exchange.reason = response.reason
-    headers = response.headers.append(b"Date", format_date(now_s))
-    outcome = Outcome.ERROR if response.status >= 400 else Outcome.BYPASS
-    exchange.send_bytes(response.status, headers, response.body, outcome=outcome)

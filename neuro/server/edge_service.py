@@ -181,9 +181,9 @@ class EdgeService:
         """The engine's TLS interface, for installing certificates and ticket keys."""
         return self._engine
 
-    def serve_acme_challenges(self, find_challenge: Callable[[bytes], bytes | None]) -> None:
-        """Serve ACME HTTP-01 challenges, using a callback that maps a token to its response."""
-        self._handler.find_challenge_response = find_challenge
+    def serve_acme_challenges(self, by_token: Mapping[bytes, bytes]) -> None:
+        """Replace the key authorizations that are served for ACME HTTP-01 challenges."""
+        self._engine_fetches.publish_acme_challenges(by_token)
 
     def serve_readiness(self, find_unready_reasons: Callable[[], Sequence[str]]) -> None:
         """Serve readiness checks on the edge port, using a callback that lists unready reasons."""

@@ -6,12 +6,13 @@ them. DNS-01 is delegated to the DNS service.
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.settings import Certificate
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.dns.service import DnsService
     from neuro.engine.settings import TlsEngine
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
 PREFIX: Final = "proof/"
 _HTTP: Final = "proof/http/"
 _TLS: Final = "proof/tls/"
-_TOKEN = re.compile(rb"[A-Za-z0-9_-]{1,128}")  # RFC 8555 section 8.3
 _KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
 
 
@@ -28,9 +28,14 @@ class ChallengeResponses:
     """The ACME challenge responses that this node currently serves. Event loop only."""
 
     def __init__(
-        self, secret_store: SecretStore, engine: TlsEngine, dns: DnsService | None = None
+        self,
+        secret_store: SecretStore,
+        engine: TlsEngine,
+        dns: DnsService | None = None,
+        serve_http: Callable[[dict[bytes, bytes]], None] = lambda _: None,
     ) -> None:
         self._dns = dns
+        self._serve_http = serve_http
         self._secret_store = secret_store
         self._engine = engine
         self._published: dict[str, bytes] = {}
@@ -63,14 +68,9 @@ class ChallengeResponses:
         for name in self._secret_store.items(PREFIX):
             await self._secret_store.put(name, None)
 
-    def find(self, token: bytes) -> bytes | None:
-        """Return the HTTP-01 key authorization for a token, or None if the token is unknown."""
-        if _TOKEN.fullmatch(token) is None:
-            return None
-        name = _HTTP + token.decode("ascii")
-        return self._secret_store.items(name).get(name)
-
     def _on_store_change(self) -> None:
+        pending = self._secret_store.items(_HTTP).items()
+        self._serve_http({name.removeprefix(_HTTP).encode(): text for name, text in pending})
         published = self._secret_store.items(_TLS)
         if published != self._published:
             self._published = published

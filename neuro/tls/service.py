@@ -19,7 +19,7 @@ from neuro.tls.certificate_store import CertificateStore, PreparedCertificates
 from neuro.tls.session_tickets import TicketKeys
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.cluster.secrets.local_store import SecretStore
@@ -45,7 +45,7 @@ class TlsEdge(Protocol):
     @property
     def overload(self) -> AdmissionRegistry: ...
 
-    def serve_acme_challenges(self, find_challenge: Callable[[bytes], bytes | None]) -> None: ...
+    def serve_acme_challenges(self, by_token: Mapping[bytes, bytes]) -> None: ...
 
 
 class Control(Protocol):
@@ -108,8 +108,9 @@ class HttpsService:
             dns: The DNS service that publishes DNS-01 challenge responses.
         """
         self._secret_store = self._open_secret_store(control)
-        self._challenges = ChallengeResponses(self._secret_store, self._edge.tls, dns)
-        self._edge.serve_acme_challenges(self._challenges.find)
+        self._challenges = ChallengeResponses(
+            self._secret_store, self._edge.tls, dns, self._edge.serve_acme_challenges
+        )
         plane = None if control is None else control.plane
         self._tickets.start(self._secret_store, None if plane is None else plane.secrets)
         self._certificates.start()

@@ -99,11 +99,6 @@ class OriginSet:
         """The first origin, for messages; empty if there is none."""
         return self.settings.members[0].origin.url if self.members else ""
 
-    @property
-    def is_unresponsive(self) -> bool:
-        """Whether a request would probably wait for a timeout, because the origins hang."""
-        return self.native.is_unresponsive(self._clock.monotonic_ms())
-
     def check_clock(self, pool: object, headers: Headers) -> None:
         """Check the clock of the origin behind `pool` against a response."""
         for member in self.members:

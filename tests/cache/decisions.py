@@ -87,3 +87,8 @@ def decide_on_failure(
     """Return whether the response is served if the origin is unreachable, and the reason code."""
     arguments = (stored.freshness, None, NOW_S + after_s, policy.native)
     return cast("tuple[bool, str]", call_caching_rule("decide_on_failure", *arguments))
+
+
+def variant_suffix(names: tuple[bytes, ...], values: tuple[bytes | None, ...]) -> bytes:
+    """Encode the header names and values that select a variant, as part of its cache key."""
+    return bytes(call_caching_rule("variant_suffix", names, values))

@@ -21,7 +21,8 @@ from neuro.cache import (
     variant_key,
 )
 from neuro.cache.http_messages import PREFETCHED, TIME_MAX_S
-from neuro.cache.key import KEY_BYTES_MAX, all_keys, variant_suffix
+from neuro.cache.key import KEY_BYTES_MAX, all_keys
+from tests.cache.decisions import variant_suffix
 
 KEY = b"http://h/x"
 

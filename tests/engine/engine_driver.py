@@ -21,6 +21,7 @@ from neuro._core.engine import (
     WritableEvent,
 )
 from neuro._core.slab import Slab
+from neuro.engine.abi_constants import Control
 from neuro.engine.settings import ListenSettings
 from neuro.units import Address
 
@@ -233,6 +234,13 @@ class EngineDriver:
         fill.write(body)
         fill.publish().release()
         return body
+
+    def set_joinable(self, handle: int, is_open: bool) -> None:
+        """Set whether new requests may read a fill that the test writes."""
+        self.engine.control(Control.OPEN_FILL if is_open else Control.CLOSE_FILL, number=handle)
+
+    def notify_fill(self, handle: int) -> None:
+        self.engine.control(Control.NOTIFY_FILL, number=handle)
 
     def poll(self) -> list[Event]:
         """Return the pending events. An engine without origins emits only request events."""

@@ -77,10 +77,10 @@ def test_a_piece_of_a_fill_is_sent_as_it_arrives(driver: EngineDriver) -> None:
     driver.engine.finish(request)
     assert client.read_head().status == 206
     fill.write(body[:30_010])
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert client.read_exactly(30_000) == body[10:30_010]
     fill.write(body[30_010:])
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert client.read_exactly(20_004) == body[30_010:50_010] + b"tail"
     fill.publish().release()
 
@@ -99,12 +99,12 @@ def test_a_fill_that_fails_aborts_the_response(driver: EngineDriver) -> None:
     client, request = start(driver, 1000)
     driver.engine.write_object(request, fill.handle, 0, 1000)
     fill.write(b"x" * 100)
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert client.read_head().get(b"Content-Length") == b"1000"
     assert client.read_exactly(100) == b"x" * 100
     handle = fill.handle
     fill.abort()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     client.assert_cut()
 
 

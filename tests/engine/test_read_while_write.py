@@ -26,7 +26,7 @@ def begin(
         expires=now_s + lifetime_s,
         flags=flags,
     )
-    driver.engine.set_joinable(fill.handle, True)
+    driver.set_joinable(fill.handle, True)
     return fill
 
 
@@ -38,7 +38,7 @@ def test_clients_join_a_fill_and_get_every_byte(driver: EngineDriver, is_known: 
     for client in clients[:10]:
         client.get("/fill")
     fill.write(body[:100_000])
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     for client in clients[10:]:
         client.get("/fill")
     for client in clients:  # A client has joined once it has the headers.
@@ -46,9 +46,9 @@ def test_clients_join_a_fill_and_get_every_byte(driver: EngineDriver, is_known: 
         assert head.get(b"Cache-Status") == b"NeuroCache; fwd=uri-miss; collapsed"
     fill.write(body[100_000:])
     handle = fill.handle
-    driver.engine.set_joinable(handle, False)
+    driver.set_joinable(handle, False)
     fill.publish().release()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     for client in clients:
         assert (client.read_exactly(len(body)) if is_known else read_chunks(client)) == body
     driver.assert_no_event()
@@ -61,16 +61,16 @@ def test_object_is_stored_once_its_reader_has_the_last_byte(driver: EngineDriver
     client.get("/fill")
     client.read_head()
     fill.write(b"x" * 10_000)
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert client.read_exactly(9_999) == b"x" * 9_999
     client.socket.settimeout(0.2)
     with pytest.raises(TimeoutError):
         client.read_exactly(1)
     client.socket.settimeout(10)
     handle = fill.handle
-    driver.engine.set_joinable(handle, False)
+    driver.set_joinable(handle, False)
     fill.publish().release()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     assert client.read_exactly(1) == b"x"
     client.get("/fill")
     head = client.read_head()
@@ -112,14 +112,14 @@ def test_head_is_left_to_python(driver: EngineDriver) -> None:
 
 def test_a_fill_that_is_not_open_is_not_joined(driver: EngineDriver) -> None:
     fill = begin(driver, 10)
-    driver.engine.set_joinable(fill.handle, False)
+    driver.set_joinable(fill.handle, False)
     driver.client().get("/fill")
     driver.next_request()
     fill.abort()
     for unfit in (begin(driver, 10, lifetime_s=0), begin(driver, 10, flags=NO_DIRECT_HIT)):
         driver.client().get("/fill")
         driver.next_request()
-        driver.engine.set_joinable(unfit.handle, False)
+        driver.set_joinable(unfit.handle, False)
         unfit.abort()
     driver.client().get("/fill")
     driver.next_request()
@@ -130,20 +130,20 @@ def test_those_who_joined_a_fill_that_fails_are_aborted(driver: EngineDriver) ->
     client = driver.client()
     client.get("/fill")
     fill.write(b"x" * 10)
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert client.read_head().get(b"Content-Length") == b"1000"
     assert client.read_exactly(10) == b"x" * 10
     handle = fill.handle
-    driver.engine.set_joinable(handle, False)
+    driver.set_joinable(handle, False)
     fill.abort()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     client.assert_cut()
 
 
 def test_full_fill_table_falls_back_to_python(driver: EngineDriver) -> None:
     fills = [begin(driver, 10) for _ in range(12)]
     for fill in fills:
-        driver.engine.set_joinable(fill.handle, False)
+        driver.set_joinable(fill.handle, False)
         fill.abort()
     fill = begin(driver, 10)
     client = driver.client()
@@ -152,7 +152,7 @@ def test_full_fill_table_falls_back_to_python(driver: EngineDriver) -> None:
     client.read_head()
     fill.write(b"0123456789")
     handle = fill.handle
-    driver.engine.set_joinable(handle, False)
+    driver.set_joinable(handle, False)
     fill.publish().release()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     assert client.read_exactly(10) == b"0123456789"

@@ -39,8 +39,8 @@ def test_request_event_says_everything_about_the_request(driver: EngineDriver) -
         (b"Expect", b"100-Continue"),
     ]
     assert (event.minor_version, event.content_length) == (1, 3)
-    assert event.has_body and event.expects_continue and event.peer_is_loopback
-    assert not event.is_object_api and not event.is_stale_hit
+    assert event.has_body and event.peer_is_loopback
+    assert not event.is_object_api
     assert event.peer_address == "127.0.0.1"
     assert event.peer_port == client.socket.getsockname()[1]
 
@@ -217,8 +217,6 @@ def test_wrong_responses_are_rejected_and_the_request_lives_on(driver: EngineDri
         )
     with pytest.raises(WrongState):
         engine.write(request, b"before the header")
-    with pytest.raises(InvalidArgument):
-        engine.inform(request, 101, b"")
     engine.respond(request, 200, b"", length=None, outcome=OUTCOME_MISS)
     with pytest.raises(WrongState):
         engine.respond(request, 200, b"", length=0, outcome=OUTCOME_MISS)
@@ -254,16 +252,6 @@ def test_abort_aborts_the_connection_in_the_middle_of_a_body(driver: EngineDrive
     driver.engine.abort(request)
     assert not driver.next_event(ClosedEvent, request).is_complete
     assert not client.read_rest().endswith(b"0\r\n\r\n")
-
-
-def test_informational_responses_come_before_the_final_one(driver: EngineDriver) -> None:
-    client = driver.client()
-    client.get("/miss")
-    request = driver.next_request().request
-    assert driver.engine.inform(request, 103, b"Link: </a.css>\r\n")
-    assert client.read_response().get(b"Link") == b"</a.css>"
-    driver.respond_in_full(request)
-    assert client.read_response().status == 200
 
 
 def test_client_that_leaves_is_reported_once(driver: EngineDriver) -> None:

@@ -77,7 +77,7 @@ def test_readers_receive_a_fill_while_it_runs(
     at = 0
     for step in steps:
         fill.write(body[at:step])
-        driver.engine.notify_fill(fill.handle)
+        driver.notify_fill(fill.handle)
         if step == 65536:
             late.get("/fill")
             _follow(driver, fill, length)
@@ -86,7 +86,7 @@ def test_readers_receive_a_fill_while_it_runs(
             early[0].read_head()
     handle = fill.handle
     stored = fill.publish() if ending == "publish" else fill.complete_unindexed()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     if not promised:
         received = b""
         while size := int(early[0].read_line(), 16):
@@ -114,12 +114,12 @@ def test_each_step_of_a_fill_reaches_a_reader_at_once(driver: EngineDriver) -> N
     client.read_head()
     for i in range(300):
         fill.write(bytes([i % 256]))
-        driver.engine.notify_fill(fill.handle)
+        driver.notify_fill(fill.handle)
         assert client.read_exactly(1) == bytes([i % 256])
     fill.write(b"!")
     handle = fill.handle
     fill.publish().release()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     assert client.read_exactly(1) == b"!"
     driver.next_event(ClosedEvent)
 
@@ -130,7 +130,7 @@ def test_range_of_a_fill_ends_before_the_fill_does(driver: EngineDriver) -> None
     client.get("/fill")
     request = _follow(driver, fill, 50, offset=10)
     fill.write(bytes(range(100)))
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert client.read_response().body == bytes(range(10, 60))
     assert driver.next_event(ClosedEvent, request).is_complete
     fill.abort()
@@ -144,11 +144,11 @@ def test_aborted_fill_aborts_its_readers(driver: EngineDriver, promised: bool) -
     client.get("/fill")
     request = _follow(driver, fill, length)
     fill.write(b"x" * 400)
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert client.read_head().status == 200
     handle = fill.handle
     fill.abort()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     assert not driver.next_event(ClosedEvent, request).is_complete
     assert not client.read_rest().endswith(b"0\r\n\r\n")
 
@@ -171,7 +171,7 @@ def _leave_while_following(driver: EngineDriver) -> None:
     fill.write(b"x" * 1000)
     handle = fill.handle
     fill.complete_unindexed().release()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     for _ in range(20):
         driver.next_event(ClosedEvent)
 

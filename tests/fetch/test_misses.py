@@ -165,5 +165,4 @@ async def test_unusual_requests_are_handled_in_the_engine(origin: Origin, edge: 
         ((b"GET", b"/a", b"CDN-Loop: neurocache-1"), 508),
     ):
         assert (await edge.request(*request)).status == status, request[:2]
-    # Only the ACME token needs a query.
-    assert (len(origin.requests), edge.count("slow_path")) == (4, 1)
+    assert (len(origin.requests), edge.count("slow_path")) == (4, 0)

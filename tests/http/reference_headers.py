@@ -34,11 +34,6 @@ def is_token(value: bytes) -> bool:
     return _TOKEN.fullmatch(value) is not None
 
 
-def is_field_value(value: bytes) -> bool:
-    """Whether the bytes are a field value without outer blanks. Source: RFC 9110 section 5.5."""
-    return _VALUE.fullmatch(value) is not None
-
-
 def split_list(value: bytes) -> list[bytes]:
     """The members of a comma list, trimmed, without empty ones; commas in quotes do not split.
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.cache_control import response_directives
 from neuro.http.caching.vary import best_language
-from neuro.http.headers import Headers, is_header_value, is_token, split_list
+from neuro.http.headers import Headers, is_token, split_list
 from neuro.native import call_caching_rule
 from tests.http.caching_rules import GROUP_BYTES_MAX, GROUPS_MAX, is_deceptive, parse_groups
 from tests.ranges import Span, parse_content_range, parse_range
@@ -77,14 +77,10 @@ def test_lists_split_at_commas_outside_quotes(value: bytes, expected: list[bytes
     assert split_list(value) == expected
 
 
-def test_tokens_and_values() -> None:
+def test_tokens() -> None:
     assert is_token(b"a-b!")
     assert not is_token(b"")
     assert not is_token(b"a b")
-    assert is_header_value(b"")
-    assert is_header_value(b"a\tb \xff")
-    assert not is_header_value(b" a")
-    assert not is_header_value(b"a\n")
 
 
 # -- Arbitrary header values are either parsed or treated as absent, and never raise.

@@ -88,4 +88,3 @@ def test_line_validation_matches_the_reference(lines: list[tuple[bytes, bytes]])
 def test_value_validation_and_splitting_match_the_reference(value: bytes) -> None:
     assert native.split_list(value) == pure.split_list(value)
     assert native.is_token(value) == pure.is_token(value)
-    assert native.is_header_value(value) == pure.is_field_value(value)

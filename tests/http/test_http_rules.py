@@ -6,7 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.cache import CacheRequest, EntryMalformed, EntryMeta, SharedCachePolicy
-from neuro.cache.key import variant_suffix
 from neuro.cache.reply import build_reply
 from neuro.cache.request_plan import Action
 from neuro.errors import InvalidHeaderError
@@ -19,7 +18,7 @@ from neuro.http.headers import Headers, is_token, split_list
 from neuro.http.proxying.forwarding_headers import Hop
 from neuro.http.structured_fields import serialize_string
 from neuro.native import call_caching_rule
-from tests.cache.decisions import KEY, NOW_S, decide, decide_on_failure, evaluate
+from tests.cache.decisions import KEY, NOW_S, decide, decide_on_failure, evaluate, variant_suffix
 from tests.http.caching_rules import (
     compute_freshness,
     is_loop,

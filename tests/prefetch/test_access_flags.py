@@ -112,14 +112,14 @@ def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
         flags=ANY_COOKIE,
     )
     handle = fill.handle
-    driver.engine.set_joinable(handle, True)
+    driver.set_joinable(handle, True)
     client = driver.client()
     client.get("/clip", BROWSER, "Cookie: a=b")
     client.read_head()
     fill.write(b"hello")
-    driver.engine.set_joinable(handle, False)
+    driver.set_joinable(handle, False)
     fill.publish().release()
-    driver.engine.notify_fill(handle)
+    driver.notify_fill(handle)
     assert client.read_exactly(5) == b"hello"
     driver.wait_for_stat("access_recorded", 1)
     assert driver.engine.poll_access()[55] == OPEN | COOKIE

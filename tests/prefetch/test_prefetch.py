@@ -268,7 +268,8 @@ async def test_a_site_that_was_built_again_hints_at_its_new_scripts(
                 while script not in hinted:
                     await edge.get(b"/page", AGENT)
                     await asyncio.sleep(0.3)
-                    hinted = " ".join(pages.get_subresources("http://site.test/page")).encode()
+                    page = pages._by_url.get("http://site.test/page")
+                    hinted = " ".join(page.subresources if page else ()).encode()
     assert b"/old.js" not in hinted
 
 

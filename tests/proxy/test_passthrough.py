@@ -187,6 +187,7 @@ async def test_continue_comes_from_the_origin_and_a_rejection_without_it(
     client.close()
 
 
+@pytest.mark.needs("curl")
 async def test_early_hints_are_passed_on_before_the_response(edge: Any, origin: Any) -> None:
     @origin.on(b"/hints")
     async def respond(request: Any) -> None:
@@ -195,6 +196,18 @@ async def test_early_hints_are_passed_on_before_the_response(edge: Any, origin: 
 
     reply = await edge.get(b"/hints")
     assert (reply.informed, reply.body) == ([103], b"page")
+    url = f"http://127.0.0.1:{edge.service.port}/hints"
+    curl = await asyncio.create_subprocess_exec(
+        "curl",
+        "-si",
+        "--noproxy",
+        "*",
+        "--http2-prior-knowledge",
+        url,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    output, _ = await curl.communicate()
+    assert output.startswith(b"HTTP/2 103 \r\nlink: </a.css>; rel=preload\r\n\r\nHTTP/2 200")
 
 
 @pytest.mark.parametrize(

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from neuro.cache.key import primary_of, variant_key, variant_suffix
+from neuro.cache.key import primary_of, variant_key
 from neuro.cache.purge_rule import PurgeInvalid, parse_selector
 from neuro.cli.ctl.purge import _print_result
 from neuro.http.caching.surrogate_headers import parse_tags
 from neuro.http.headers import Headers
 from neuro.purge.request_parser import parse_document, parse_method
+from tests.cache.decisions import variant_suffix
 
 RESPONSE = {"sequence": 7, "soft": False, "dry_run": False, "objects": 0, "bytes": 0, "sample": []}
 

@@ -9,9 +9,10 @@ import pytest
 
 from neuro._core.slab import SOFT_PURGED, TAGGED, TIME_NEVER, Slab, purge_enforce, purge_sweep
 from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.key import primary_of, variant_key, variant_suffix
+from neuro.cache.key import primary_of, variant_key
 from neuro.cache.purge_rule import PackedRules, Purge, Selector, pack_rules, parse_selector
 from neuro.errors import InvalidArgument
+from tests.cache.decisions import variant_suffix
 
 MIB = 1 << 20
 HOSTS = ("a.example", "a.example:8080", "ab.example", "b.example")

@@ -88,7 +88,8 @@ def test_route_inherits_only_timeouts_and_retries() -> None:
     (route,) = site.routes
     (member,) = route.members
     assert (member.origin.timeouts.connect_ms, member.origin.timeouts.first_byte_ms) == (1000, 3000)
-    assert (route.retries_max, route.is_failure(503)) == (0, True)
+    assert route.retries_max == 0
+    assert any(low <= 503 <= high for low, high in route.retry.statuses or ())
     assert (member.origin.host_header, route.health) == (None, None)
 
 

@@ -43,12 +43,13 @@ async def test_a_denied_client_cannot_flood_python(origin: Origin) -> None:
     async with run_edge(origin.url, rules=read_site('access.deny = ["127.0.0.0/8"]')) as edge:
         assert (await edge.get(b"/\xc3\xa4")).status == 403
         assert edge.service.stats()["slow_path"] == 0
+        edge.service.serve_acme_challenges({b"a": b"proof"})
         client, sent = await edge.connect(), 0
         # Python gets a burst of 2,000, and then 100 a second.
         while edge.service.stats()["slow_path"] == sent and sent < 20_000:
             for _ in range(100):
                 client.send(b"GET", b"/.well-known/acme-challenge/a")
-            assert [(await client.read()).status for _ in range(100)] == [403] * 100
+            assert {(await client.read()).status for _ in range(100)} <= {200, 403}
             sent += 100
         client.close()
         assert edge.service.stats()["slow_path"] < sent
@@ -68,3 +69,25 @@ async def test_an_address_header_is_trusted_only_where_a_rule_sets_it(origin: Or
 def test_a_rule_for_no_path_is_rejected(table: str) -> None:
     with pytest.raises(ValueError, match="path: the list is empty"):
         read_site(f"{table} = [{{ path = [] }}]")
+
+
+@pytest.mark.parametrize(
+    ("site", "status"),
+    [
+        ("", 200),
+        ('access.deny = ["127.0.0.0/8"]', 403),
+        ('respond = [{ path = ["/*"], status = 204 }]', 204),
+    ],
+)
+async def test_only_pending_acme_challenges_skip_the_site(
+    origin: Origin, site: str, status: int
+) -> None:
+    path = b"/.well-known/acme-challenge/"
+    origin.gives(path + b"a", b"origin", b"Cache-Control: no-store")
+    async with run_edge(origin.url, rules=read_site(site)) as edge:
+        edge.service.serve_acme_challenges({b"a": b"a.key"})
+        assert (await edge.get(path + b"a")).body == b"a.key\n"
+        edge.service.serve_acme_challenges({b"b": b"b.key"})
+        assert (await edge.get(path + b"b")).body == b"b.key\n"
+        assert (await edge.get(path + b"a")).status == status
+        assert edge.count("slow_path") == 2

@@ -61,7 +61,8 @@ async def test_stale_responses_do_not_wait_for_a_hung_origin(origin: Origin, evi
         origin.paths[b"/a"] = hang
         if evidence == "request":
             assert (await edge.get(b"/hang")).status == 504
-        await wait_for(lambda: edge.service._origins[settings].is_unresponsive)
+        else:
+            await wait_for(lambda: not edge.service._origins[settings].members[0].probes.is_up)
         assert [(await edge.get(b"/a")).body for _ in range(10)] == [b"old"] * 10
         assert origin.counts[b"/a"] < 10  # The clients did not each wait for a timeout.
         has_recovered.set()

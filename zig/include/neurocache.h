@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 14u
+#define NC_ABI_VERSION 15u
 
 uint32_t nc_abi_version(void);
 
@@ -211,14 +211,6 @@ nc_status nc_fill_begin(nc_slab *slab, const nc_fill_spec *spec, int32_t may_wai
  */
 nc_status nc_fill_write(nc_slab *slab, nc_object fill, const uint8_t *bytes, uint64_t length, int32_t may_wait,
                         uint64_t *out_count);
-/*
- * Return writable space in the mapping for the next body bytes. This is a zero-copy alternative to
- * nc_fill_write for threads that may block. *out_length is at least 1, and may be less than the
- * rest of the body.
- */
-nc_status nc_fill_buffer(nc_slab *slab, nc_object fill, uint8_t **out, uint64_t *out_length);
-/* Commit `count` bytes written to the space from nc_fill_buffer, making them readable. */
-nc_status nc_fill_advance(nc_slab *slab, nc_object fill, uint64_t count);
 /*
  * Copy a finished body of unknown length into slots of the right size. *out is a second fill, which
  * the caller must pass to nc_fill_publish or abort. It is 0 if a copy is not worthwhile or there is
@@ -665,17 +657,10 @@ enum { /* nc_event.flags */
     NC_EVENT_LAST = 1u << 0,
     NC_EVENT_OBJECT_API = 1u << 1,    /* the request is for the object API (/cache/) */
     NC_EVENT_HAS_BODY = 1u << 2,      /* Content-Length above 0 or chunked */
-    NC_EVENT_EXPECTS_100 = 1u << 3,
-    NC_EVENT_STALE_HIT = 1u << 4,     /* the key is cached, but cannot be served natively */
     NC_EVENT_PEER_LOOPBACK = 1u << 5, /* the peer's address is 127.0.0.0/8 or ::1 */
     NC_EVENT_UPGRADE = 1u << 6,       /* WebSocket upgrade; the connection's last request */
     NC_EVENT_RELAYED = 1u << 7,       /* the peer is a trusted proxy */
     NC_EVENT_FROM_NODE = 1u << 11,    /* the request arrived on the peer port */
-    /*
-     * REQUEST: a site rule responds, unless the request is for the node itself. The payload is that
-     * response (format: `describe` in proxy/synthetic.zig). FETCH: the origin got no request.
-     */
-    NC_EVENT_REFUSED = 1u << 10,
 };
 enum { NC_SCHEME_HTTP = 0, NC_SCHEME_HTTPS = 1 }; /* nc_event.scheme */
 #define NC_WRITE_HIGH_BYTES 262144u
@@ -692,7 +677,6 @@ typedef struct nc_event {
     const nc_header *headers; /* REQUEST: in order, names as sent, values trimmed */
     uint64_t data_length;
     uint64_t content_length;  /* REQUEST: NC_LENGTH_UNKNOWN when chunked */
-    uint64_t received_ms;     /* wall clock */
     uint64_t serial;          /* REQUEST: see nc_access */
     uint64_t hash[2];         /* hash of the cache key */
     uint32_t header_count;
@@ -761,8 +745,6 @@ typedef struct nc_response {
  * and 304; `length` is then the Content-Length to send, or NC_LENGTH_UNKNOWN for none.
  */
 
-/* Send an interim (1xx) response other than 101. Ignored for HTTP/1.0 clients. */
-nc_status nc_request_inform(nc_engine *engine, nc_request request, uint16_t status, const uint8_t *headers, uint32_t headers_length);
 /* Grant credit for `count` request body bytes. The first grant sends 100 Continue if expected. */
 nc_status nc_request_read(nc_engine *engine, nc_request request, uint64_t count);
 /*
@@ -784,13 +766,6 @@ nc_status nc_request_write_object(nc_engine *engine, nc_request request, nc_obje
 nc_status nc_request_finish(nc_engine *engine, nc_request request);
 /* Abort the response, so that the client can tell that the body is incomplete. */
 nc_status nc_request_abort(nc_engine *engine, nc_request request);
-/* Wake the readers of a fill. Call after advance, publish, complete and abort. */
-nc_status nc_engine_notify_fill(nc_engine *engine, nc_object fill);
-/*
- * Enable or disable read-while-write: serving plain GETs natively from a FILLING object. The caller
- * must hold the fill when enabling it. If the table of fills is full, such requests are misses.
- */
-nc_status nc_engine_set_joinable(nc_engine *engine, nc_object fill, uint8_t is_open);
 /*
  * Batch wake-ups. While deferred, the calling thread's commands do not wake engine threads; the
  * caller issues several and then calls nc_engine_wake once.
@@ -1037,8 +1012,6 @@ typedef struct nc_member_state {
 
 /* Copies its arguments. `count` is at most NC_MEMBERS_MAX. Returns NULL if out of memory. */
 nc_origin_set *nc_origin_set_create(nc_engine *engine, const nc_origin_set_options *options, const nc_member_options *members, uint32_t count);
-/* Whether a member hangs, and all others hang or are down. */
-uint8_t nc_origin_set_is_unresponsive(nc_origin_set *set, uint64_t now_ms);
 void nc_member_set_health(nc_origin_set *set, uint32_t index, uint8_t health, uint64_t now_ms);
 void nc_member_read_state(nc_origin_set *set, uint32_t index, uint64_t now_ms, nc_member_state *out);
 /* Return the number of failures that a RETRIED event stands for, and enable the next event. */
@@ -1105,6 +1078,10 @@ enum {
     /* Fills in progress (shared/active_fills.zig). */
     NC_CONTROL_FIND_FILL,            /* returns the readable fill with this key, or -1 */
     NC_CONTROL_COUNT_FILLS,          /* returns their number for this primary key */
+    NC_CONTROL_OPEN_FILL,            /* for tests: let requests read the fill `number` */
+    NC_CONTROL_CLOSE_FILL,           /* for tests: admit no further readers */
+    NC_CONTROL_NOTIFY_FILL,          /* for tests: wake its readers */
+    NC_CONTROL_SET_ACME_TARGET,      /* key: a request target; number: whether its challenge is pending */
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */
     NC_CONTROL_SET_PRELOAD_LINKS,
@@ -1148,20 +1125,17 @@ typedef struct nc_engine_api {
     void (*destroy)(nc_engine *);
     uint32_t (*poll)(nc_engine *, nc_event **, uint32_t);
     void (*event_free)(nc_engine *, nc_event *);
-    nc_status (*inform)(nc_engine *, nc_request, uint16_t, const uint8_t *, uint32_t);
     nc_status (*read)(nc_engine *, nc_request, uint64_t);
     nc_status (*respond)(nc_engine *, nc_request, const nc_response *);
     nc_status (*write)(nc_engine *, nc_request, const uint8_t *, uint64_t);
     nc_status (*finish)(nc_engine *, nc_request);
     nc_status (*abort)(nc_engine *, nc_request);
-    nc_status (*notify_fill)(nc_engine *, nc_object);
     uint32_t (*poll_access)(nc_engine *, nc_access *, uint32_t);
     void (*read_stats)(nc_engine *, nc_engine_stats *);
     uint64_t (*poll_access_text)(nc_engine *, uint8_t *, uint64_t);
     nc_status (*set_sites)(nc_engine *, const uint8_t *, uint64_t);
     nc_status (*sites_settled)(nc_engine *);
     nc_status (*write_object)(nc_engine *, nc_request, nc_object, uint64_t, uint64_t);
-    nc_status (*set_joinable)(nc_engine *, nc_object, uint8_t);
     void (*defer_wakes)(nc_engine *, uint8_t);
     void (*wake)(nc_engine *);
     nc_status (*set_credentials)(nc_engine *, const uint8_t *, uint64_t);
@@ -1173,7 +1147,6 @@ typedef struct nc_engine_api {
     nc_status (*origin_use_bucket)(nc_origin *, const char *);
     void (*origin_read_stats)(const nc_origin *, nc_origin_stats *);
     nc_origin_set *(*origin_set_create)(nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t);
-    uint8_t (*origin_set_is_unresponsive)(nc_origin_set *, uint64_t);
     void (*member_set_health)(nc_origin_set *, uint32_t, uint8_t, uint64_t);
     void (*member_read_state)(nc_origin_set *, uint32_t, uint64_t, nc_member_state *);
     uint32_t (*member_take_unreported)(nc_origin_set *, uint32_t, uint8_t);

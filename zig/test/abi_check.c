@@ -59,13 +59,10 @@ static void store(nc_slab *slab, const char *key, const char *body, uint64_t len
         .body_length = length, .etag_offset = 6, .etag_length = 3, .born = 1, .expires = 2, .status = 200,
     };
     nc_object fill = 0, stored = 0;
-    uint8_t *buffer = NULL;
-    uint64_t buffer_length = 0;
+    uint64_t written = 0;
     EXPECT(nc_fill_begin(slab, &spec, 1, &fill) == NC_OK);
-    EXPECT(nc_fill_buffer(slab, fill, &buffer, &buffer_length) == NC_OK);
-    EXPECT(buffer_length >= strlen(body));
-    memcpy(buffer, body, strlen(body));
-    EXPECT(nc_fill_advance(slab, fill, strlen(body)) == NC_OK);
+    EXPECT(nc_fill_write(slab, fill, (const uint8_t *)body, strlen(body), 1, &written) == NC_OK);
+    EXPECT(written == strlen(body));
     nc_object copy = 0;
     EXPECT(nc_fill_compact(slab, fill, 1, &copy) == NC_OK);
     EXPECT(nc_fill_publish(slab, fill, copy, &stored) == NC_OK);

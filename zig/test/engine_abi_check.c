@@ -10,13 +10,13 @@
 
 static_assert(sizeof(nc_engine_options) == 112, "nc_engine_options");
 static_assert(sizeof(nc_header) == 16, "nc_header");
-static_assert(sizeof(nc_event) == 176, "nc_event");
-static_assert(offsetof(nc_event, hash) == 56, "nc_event.hash");
-static_assert(offsetof(nc_event, header_count) == 72, "nc_event.header_count");
-static_assert(offsetof(nc_event, kind) == 108, "nc_event.kind");
-static_assert(offsetof(nc_event, peer_address) == 116, "nc_event.peer_address");
-static_assert(offsetof(nc_event, peer_port) == 132, "nc_event.peer_port");
-static_assert(offsetof(nc_event, client_address) == 136, "nc_event.client_address");
+static_assert(sizeof(nc_event) == 168, "nc_event");
+static_assert(offsetof(nc_event, hash) == 48, "nc_event.hash");
+static_assert(offsetof(nc_event, header_count) == 64, "nc_event.header_count");
+static_assert(offsetof(nc_event, kind) == 100, "nc_event.kind");
+static_assert(offsetof(nc_event, peer_address) == 108, "nc_event.peer_address");
+static_assert(offsetof(nc_event, peer_port) == 124, "nc_event.peer_port");
+static_assert(offsetof(nc_event, client_address) == 128, "nc_event.client_address");
 static_assert(sizeof(nc_response) == 40, "nc_response");
 static_assert(offsetof(nc_response, status) == 36, "nc_response.status");
 static_assert(sizeof(nc_access) == 64, "nc_access");
@@ -30,4 +30,4 @@ static_assert(sizeof(nc_origin_stats) == 50 * 8, "nc_origin_stats");
 static_assert(sizeof(nc_origin_set_options) == 620, "nc_origin_set_options");
 static_assert(sizeof(nc_member_options) == 32, "nc_member_options");
 static_assert(sizeof(nc_member_state) == 8, "nc_member_state");
-static_assert(sizeof(nc_engine_api) == 46 * sizeof(void *), "nc_engine_api");
+static_assert(sizeof(nc_engine_api) == 42 * sizeof(void *), "nc_engine_api");

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 PROXY_STATUS: Final = b"Proxy-Status"
 
 DESTINATION_NOT_FOUND: Final = b"destination_not_found"
-HTTP_REQUEST_DENIED: Final = b"http_request_denied"
 
 
 _START: Final = CACHE_NAME + b"; error="

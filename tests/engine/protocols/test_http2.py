@@ -277,16 +277,16 @@ def test_requests_join_a_fill(driver: EngineDriver) -> None:
         expires=4_000_000_000,
     )
     fill.write(LARGE[:100])
-    driver.engine.set_joinable(fill.handle, True)
+    driver.set_joinable(fill.handle, True)
     client = connect(driver)
     streams = [client.send_request("/f") for _ in range(3)]
     while not all(len(client.responses[stream].body) == 100 for stream in streams):
         client.read_frame()
     fill.write(LARGE[100:])
-    driver.engine.notify_fill(fill.handle)
-    driver.engine.set_joinable(fill.handle, False)
+    driver.notify_fill(fill.handle)
+    driver.set_joinable(fill.handle, False)
     fill.publish().release()
-    driver.engine.notify_fill(fill.handle)
+    driver.notify_fill(fill.handle)
     assert all(client.read_stream(stream).body == LARGE for stream in streams)
 
 

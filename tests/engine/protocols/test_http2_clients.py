@@ -63,13 +63,11 @@ def test_curl_sees_every_head(driver: EngineDriver, certificate_file: Path) -> N
     ) as process:
         request = driver.next_request()
         assert request.scheme == b"https"
-        driver.engine.inform(request.request, 103, b"Link: </a.css>; rel=preload\r\n")
         assert driver.read_body(request.request) == b"body"
         driver.respond_in_full(request.request, b"done")
         assert process.stdout is not None
         text = process.stdout.read().decode()
     heads = text.split("\r\n\r\n")
-    assert heads[0].split("\r\n") == ["HTTP/2 103 ", "link: </a.css>; rel=preload"]
     also = f'alt-svc: h3=":{driver.engine.port}"; ma=86400'
     assert heads[-2].split("\r\n") == ["HTTP/2 200 ", "content-length: 4", "x-from: python", also]
     assert heads[-1] == "done"
@@ -102,7 +100,7 @@ def test_curl_sees_what_came_of_a_body_that_broke_off(
             )
             handle = fill.handle
             fill.abort()
-            driver.engine.notify_fill(handle)
+            driver.notify_fill(handle)
             assert process.stdout is not None
             assert process.stdout.read() == b"half200"
         assert not driver.next_event(ClosedEvent, request.request).is_complete

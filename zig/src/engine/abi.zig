@@ -116,16 +116,6 @@ export fn nc_event_free(engine: *Engine, event: ?*types.Event) void {
     if (event) |one| engine.freeEvent(one);
 }
 
-export fn nc_request_inform(
-    engine: *Engine,
-    request: u64,
-    status: u16,
-    headers: ?[*]const u8,
-    headers_length: u32,
-) Status {
-    return engine.inform(request, status, bytesOf(headers, headers_length));
-}
-
 export fn nc_request_read(engine: *Engine, request: u64, count: u64) Status {
     return engine.read(request, count);
 }
@@ -148,16 +138,6 @@ export fn nc_request_finish(engine: *Engine, request: u64) Status {
 
 export fn nc_request_abort(engine: *Engine, request: u64) Status {
     return engine.abort(request);
-}
-
-export fn nc_engine_notify_fill(engine: *Engine, fill: u64) Status {
-    engine.notifyFill(fill);
-    return types.ok;
-}
-
-export fn nc_engine_set_joinable(engine: *Engine, fill: u64, is_open: u8) Status {
-    engine.shared.active_fills.set(engine.slab, fill, is_open != 0);
-    return types.ok;
 }
 
 export fn nc_engine_defer_wakes(engine: *Engine, is_deferred: u8) void {
@@ -224,20 +204,17 @@ const Api = extern struct {
     destroy: *const @TypeOf(nc_engine_destroy) = nc_engine_destroy,
     poll: *const @TypeOf(nc_engine_poll) = nc_engine_poll,
     event_free: *const @TypeOf(nc_event_free) = nc_event_free,
-    inform: *const @TypeOf(nc_request_inform) = nc_request_inform,
     read: *const @TypeOf(nc_request_read) = nc_request_read,
     respond: *const @TypeOf(nc_request_respond) = nc_request_respond,
     write: *const @TypeOf(nc_request_write) = nc_request_write,
     finish: *const @TypeOf(nc_request_finish) = nc_request_finish,
     abort: *const @TypeOf(nc_request_abort) = nc_request_abort,
-    notify_fill: *const @TypeOf(nc_engine_notify_fill) = nc_engine_notify_fill,
     poll_access: *const @TypeOf(nc_engine_poll_access) = nc_engine_poll_access,
     read_stats: *const @TypeOf(nc_engine_read_stats) = nc_engine_read_stats,
     poll_access_text: *const @TypeOf(nc_engine_poll_access_text) = nc_engine_poll_access_text,
     set_sites: *const @TypeOf(nc_engine_set_sites) = nc_engine_set_sites,
     sites_settled: *const @TypeOf(nc_engine_sites_settled) = nc_engine_sites_settled,
     write_object: *const @TypeOf(nc_request_write_object) = nc_request_write_object,
-    set_joinable: *const @TypeOf(nc_engine_set_joinable) = nc_engine_set_joinable,
     defer_wakes: *const @TypeOf(nc_engine_defer_wakes) = nc_engine_defer_wakes,
     wake: *const @TypeOf(nc_engine_wake) = nc_engine_wake,
     set_credentials: *const @TypeOf(nc_engine_set_credentials) = nc_engine_set_credentials,
@@ -249,7 +226,6 @@ const Api = extern struct {
     origin_use_bucket: *const @TypeOf(origins_abi.nc_origin_use_bucket) = origins_abi.nc_origin_use_bucket,
     origin_read_stats: *const @TypeOf(origins_abi.nc_origin_read_stats) = origins_abi.nc_origin_read_stats,
     origin_set_create: *const @TypeOf(origins_abi.nc_origin_set_create) = origins_abi.nc_origin_set_create,
-    origin_set_is_unresponsive: *const @TypeOf(origins_abi.nc_origin_set_is_unresponsive) = origins_abi.nc_origin_set_is_unresponsive,
     member_set_health: *const @TypeOf(origins_abi.nc_member_set_health) = origins_abi.nc_member_set_health,
     member_read_state: *const @TypeOf(origins_abi.nc_member_read_state) = origins_abi.nc_member_read_state,
     member_take_unreported: *const @TypeOf(origins_abi.nc_member_take_unreported) = origins_abi.nc_member_take_unreported,

@@ -356,17 +356,8 @@ pub const Engine = struct {
     fn send(self: *Engine, kind: CommandKind, request: u64, count: u64, bytes: []const u8) types.Status {
         const command = Command.create(kind, request, bytes) orelse return types.no_memory;
         command.count = count;
-        command.status = @truncate(count);
         self.post(self.threadOf(request).?, &command.node);
         return types.ok;
-    }
-
-    pub fn inform(self: *Engine, request: u64, status: u16, headers: []const u8) types.Status {
-        if (status < 100 or status > 199 or status == 101) return types.invalid;
-        if (headers.len > types.response_headers_bytes_max) return types.invalid;
-        const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.responded_request == request) return types.wrong_state;
-        return self.send(.inform, request, status, headers);
     }
 
     pub fn read(self: *Engine, request: u64, count: u64) types.Status {

@@ -67,10 +67,6 @@ pub export fn nc_origin_set_create(engine: *Engine, options: *const origin_set.O
     return set;
 }
 
-pub export fn nc_origin_set_is_unresponsive(set: *OriginSet, now_ms: u64) u8 {
-    return @intFromBool(set.isUnresponsive(now_ms));
-}
-
 pub export fn nc_member_set_health(set: *OriginSet, index: u32, health: origin_set.Health, now_ms: u64) void {
     set.setHealth(index, health, now_ms);
 }
@@ -133,6 +129,9 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
             return @bitCast(engine.slab.handleOf(object));
         },
         .count_fills => return shared.active_fills.countFor(engine.slab, text),
+        .open_fill, .close_fill => |which| shared.active_fills.set(engine.slab, number, which == .open_fill),
+        .notify_fill => engine.notifyFill(number),
+        .set_acme_target => shared.learned.acme_targets.set(engine.slab.hashKey(text), if (number == 0) "" else text),
         .start_background => engine.threads[@intCast(number % engine.threads.len)].commands.push(&(Command.create(.background, number, text) orelse return -1).node),
         .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
         .set_preload_links, .set_hit_count => |which| {

@@ -132,7 +132,7 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
     );
     if (loop.evaluation.decision.response != null or loop.evaluation.decision.bypasses_cache) return error.Invalid;
 
-    const event = events.createWithoutClient(loop, &request, key, loop.slab.hashKey(key)) orelse return error.OutOfMemory;
+    const event = events.createWithoutClient(&request, key, loop.slab.hashKey(key)) orelse return error.OutOfMemory;
     event.event.client_family, event.event.client_address = .{ address.family, address.bytes };
     event.event.peer_family, event.event.peer_address = .{ address.family, address.bytes };
     event.attachSnapshot(loop, &request, host.site, settings) catch |err| {

@@ -13,9 +13,6 @@ const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-/// Path prefix of ACME HTTP-01 challenges (RFC 8555 section 8.3).
-const acme_path = "/.well-known/acme-challenge/";
-const acme_timeout_ms = 5000;
 const open_timeout_ms = 60_000;
 /// Each reload during the wait can make another query necessary.
 const open_queries_max = 8;
@@ -47,17 +44,8 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     } else if (std.mem.eql(u8, method, "OPTIONS") and forwarding.maxForwards(headers) == 0) {
         // The request is addressed to this node (RFC 9110 section 7.6.2).
         try failure.send(miss, scratch, .{ .status = 204, .reason = "method", .text = "", .lines = allow });
-    } else if (std.mem.startsWith(u8, request.target, acme_path)) {
-        try control_plane.query(miss, "acme-challenge", "", acme_timeout_ms, onChallengeReply);
     } else return true;
     return false;
-}
-
-/// Send the key authorization. An unknown token goes to the origin, which may have its own ACME client.
-fn onChallengeReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
-    const text = reply orelse "";
-    if (text.len == 0) return miss.setTimer(0);
-    try failure.send(miss, scratch, .{ .status = 200, .reason = "acme-challenge", .text = text });
 }
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.

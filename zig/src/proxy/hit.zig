@@ -47,17 +47,14 @@ pub const Lookup = enum {
     served_stale,
     /// A stale response may be served, but its revalidation must wait until the site is open.
     stale,
-    /// Something is stored under the key, but it cannot be served here.
-    unusable,
-    absent,
+    miss,
 };
 
 /// Serve the request from the cache if it is a common hit. `can_fetch` says whether the site is open.
 pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: *const Site, key: []const u8, hash: Hash, serial: u64, can_fetch: bool) Lookup {
-    const found = loop.slab.find(hash, key);
-    if (!isSimple(loop, site, request)) return if (found == null) .absent else .unusable;
+    if (!isSimple(loop, site, request)) return .miss;
     if (!exchange.peer.is_node and browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return .served;
-    if (found) |primary| if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
+    if (loop.slab.find(hash, key)) |primary| if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
         .undecided => {},
         .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return .served,
         .stale => {
@@ -69,7 +66,7 @@ pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: 
     };
     // A fill that began before a reload may lack what the key now selects by.
     if (site.key.selecting_names.len == 0 and !exchange.peer.is_node and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return .served;
-    return if (found == null) .absent else .unusable;
+    return .miss;
 }
 
 /// Whether the request is for an unknown host, or for the object API without a required certificate.

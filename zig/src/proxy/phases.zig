@@ -26,6 +26,7 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Site = site_table.Site;
 const upload_window_bytes = @import("exchange.zig").upload_window_bytes;
 
+const acme_path = "/.well-known/acme-challenge/";
 const ready_path = "/.well-known/neurocache-ready";
 const speculation_rules_path = "/.neurocache/next/";
 
@@ -59,17 +60,17 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
     // Look up the cache, and apply the rules that count only misses.
     const fetch_settings = if (request.is_object_api) null else host.fetch_settings.load(.acquire);
     const may_use_cache = decision.response == null and !decision.bypasses_cache and !exchange.from_peer.lags_on_purges and exchange.from_peer.mayHit(fetch_settings, key);
-    const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null) else .absent;
+    const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null) else .miss;
     if (lookup == .served_stale) return revalidate(loop, exchange, request, key, hash, site, fetch_settings.?);
     if (lookup == .served) return;
     if (lookup != .stale) evaluation.evaluateMiss() catch return synthetic.reject(loop, exchange, 414);
 
     // Send the response of a rule, or fetch one (fetch/phases.zig).
-    if (decision.response != null and !mayBeForNode(request, decision, &limiter)) {
+    if (decision.response != null and !overridesRule(loop, request, decision, &limiter)) {
         synthetic.discardBody(exchange, request);
         return synthetic.respond(loop, exchange, decision, site.flags & site_table.Flag.x_cache != 0, serial);
     }
-    dispatch(loop, exchange, request, key, hash, site, fetch_settings, lookup != .absent, serial);
+    dispatch(loop, exchange, request, key, hash, site, fetch_settings, serial);
 }
 
 /// Identify the client. Returns false if the request is from a peer and has been refused.
@@ -114,21 +115,28 @@ fn limiterFor(loop: *const LoopContext, exchange: *const Exchange, host: *const 
     };
 }
 
-/// Whether the node may handle the request itself, whatever the site's rules say: an ACME challenge,
-/// a readiness probe, a purge, or a target that must be encoded first. Python sends the rule's
-/// response if it turns out to be none of these (neuro/proxy/router.py).
-fn mayBeForNode(request: *const Request, decision: *const Decision, limiter: *const Limiter) bool {
-    const is_well_known = std.mem.startsWith(u8, request.target, "/.well-known/acme-challenge/") or
-        std.mem.startsWith(u8, request.target, ready_path);
-    const is_purge = std.mem.eql(u8, request.head.method, "PURGE") or std.mem.eql(u8, request.head.method, "BAN");
-    if (decision.response.?.status < 400) return is_well_known or is_purge or !request.head.is_encoded;
-    return (is_well_known or is_purge) and limiter.take(&.{rejected_client_limit}) == 0;
+/// Whether the node handles the request although a site rule has a response for it. A target that must
+/// be encoded is redirected first, unless the rule rejects the request.
+fn overridesRule(loop: *const LoopContext, request: *const Request, decision: *const Decision, limiter: *const Limiter) bool {
+    if (decision.response.?.status >= 400) return isForNode(loop, request) and limiter.take(&.{rejected_client_limit}) == 0;
+    for (request.target) |byte| if (!std.ascii.isAscii(byte)) return true;
+    return isForNode(loop, request);
+}
+
+/// Whether the request is a purge, a pending ACME challenge or a readiness probe. A challenge with an
+/// unknown token belongs to the site, whose origin may have its own ACME client.
+fn isForNode(loop: *const LoopContext, request: *const Request) bool {
+    const routing = loop.shared.routing.load(.monotonic);
+    if (routing.handles_purge and std.mem.eql(u8, request.head.method, "PURGE")) return true;
+    if (routing.handles_ban and std.mem.eql(u8, request.head.method, "BAN")) return true;
+    if (std.mem.startsWith(u8, request.target, acme_path)) return loop.shared.learned.acme_targets.contains(loop.slab.hashKey(request.target));
+    return std.mem.eql(u8, std.mem.sliceTo(request.target, '?'), ready_path);
 }
 
 // ---------------------------------------------------------------- dispatch
 
 /// Pass the request to a miss or to Python.
-fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, fetch_settings: ?*FetchSettings, is_known: bool, serial: u64) void {
+fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, fetch_settings: ?*FetchSettings, serial: u64) void {
     exchange.slot = loop.shared.waiting.take(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
         return synthetic.shed(loop, exchange, request, hash, serial);
     exchange.decoder = if (request.is_chunked)
@@ -146,7 +154,7 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
     };
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
     exchange.move(.dispatch);
-    const blob = createEvent(loop, exchange, request, key, hash, site, fetch_settings, is_known) orelse {
+    const blob = createEvent(loop, exchange, request, key, hash, site, fetch_settings) orelse {
         exchange.slot.release();
         exchange.releaseDecision();
         return synthetic.reject(loop, exchange, 503);
@@ -158,38 +166,27 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
 
 /// Start a background revalidation for a stale hit. If that fails, a later hit tries again.
 fn revalidate(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: *FetchSettings) void {
-    const blob = events.createRequest(loop, exchange, request, key, hash, true) orelse return;
+    const blob = events.createRequest(loop, exchange, request, key, hash) orelse return;
     blob.attachSnapshot(loop, request, site, settings) catch return blob.destroy();
     events.sendRevalidation(loop, blob);
 }
 
 /// Create the REQUEST event, and keep what the response will need. Returns null if out of memory.
-fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: ?*FetchSettings, is_known: bool) ?*events.Blob {
+fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: ?*FetchSettings) ?*events.Blob {
     exchange.retainDecision(loop.sites) catch return null;
-    const blob = events.createRequest(loop, exchange, request, key, hash, is_known) orelse return null;
-    const decision: *const Decision = &loop.evaluation.decision;
-    if (decision.response == null) {
-        if (!isForControlPlane(loop, site, settings, request)) blob.attachSnapshot(loop, request, site, settings) catch {
-            blob.destroy();
-            return null;
-        };
-        return blob;
-    }
-    blob.event.flags |= types.EventFlag.refused;
-    blob.attachPayload(synthetic.allocate(decision, synthetic.describe) orelse {
+    const blob = events.createRequest(loop, exchange, request, key, hash) orelse return null;
+    // A request that has overridden a rule must never become a miss.
+    if (loop.evaluation.decision.response != null or isForControlPlane(loop, site, settings, request)) return blob;
+    blob.attachSnapshot(loop, request, site, settings) catch {
         blob.destroy();
         return null;
-    });
+    };
     return blob;
 }
 
 /// Whether neuro/proxy/router.py serves the request, because it is for the node itself or for no site.
 fn isForControlPlane(loop: *const LoopContext, site: *const Site, settings: ?*FetchSettings, request: *const Request) bool {
-    const routing = loop.shared.routing.load(.monotonic);
-    if (request.is_object_api or !request.head.is_encoded or hit.needsPython(loop, site, request)) return true;
-    if (settings == null and !routing.opens_sites) return true;
-    if (routing.handles_purge and std.mem.eql(u8, request.head.method, "PURGE")) return true;
-    if (routing.handles_ban and std.mem.eql(u8, request.head.method, "BAN")) return true;
-    if (std.mem.startsWith(u8, request.target, speculation_rules_path)) return site.flags & site_table.Flag.speculation_rules != 0;
-    return std.mem.eql(u8, std.mem.sliceTo(request.target, '?'), ready_path);
+    if (request.is_object_api or !request.head.is_encoded or hit.needsPython(loop, site, request) or isForNode(loop, request)) return true;
+    if (settings == null and !loop.shared.routing.load(.monotonic).opens_sites) return true;
+    return site.flags & site_table.Flag.speculation_rules != 0 and std.mem.startsWith(u8, request.target, speculation_rules_path);
 }

@@ -39,11 +39,9 @@ pub const Blob = struct {
     /// For CLOSED: the request's quota slot.
     slot: Slot = .{},
     miss: ?*anyopaque = null,
-    owns_payload: bool = false,
     snapshot: ?*Snapshot = null,
 
     pub fn destroy(self: *Blob) void {
-        if (self.owns_payload) sys.free(@constCast(self.event.payload));
         if (self.snapshot) |snapshot| {
             snapshot.decision.destroyCopy();
             snapshot.table.release();
@@ -103,13 +101,6 @@ pub const Blob = struct {
         self.event.serial = types.serial_unlogged;
     }
 
-    /// Attach a malloc'd payload, which the event then owns.
-    pub fn attachPayload(self: *Blob, payload: []const u8) void {
-        self.event.payload = payload.ptr;
-        self.event.payload_length = payload.len;
-        self.owns_payload = true;
-    }
-
     fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
         const raw = sys.malloc(@sizeOf(Blob) + extra) orelse return null;
         const self: *Blob = @ptrCast(@alignCast(raw));
@@ -140,13 +131,13 @@ pub fn sendRequest(loop: *LoopContext, exchange: *Exchange, blob: *Blob) void {
 }
 
 /// Create a REQUEST event without emitting it. Returns null if out of memory.
-pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, is_known: bool) ?*Blob {
-    const blob = createWithoutClient(loop, request, key, hash) orelse return null;
+pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash) ?*Blob {
+    const blob = createWithoutClient(request, key, hash) orelse return null;
     exchange.generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
     blob.exchange = exchange;
     const event = &blob.event;
     event.request = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | exchange.generation;
-    event.flags = flagsOf(exchange, request, is_known);
+    event.flags = flagsOf(exchange, request);
     event.serial = exchange.account.access.serial;
     event.peer_family = exchange.peer.client.address.family;
     event.peer_address = exchange.peer.client.address.bytes;
@@ -157,7 +148,7 @@ pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Re
 }
 
 /// Like `createRequest`, but without an exchange and addresses.
-pub fn createWithoutClient(loop: *const LoopContext, request: *const Request, key: []const u8, hash: Hash) ?*Blob {
+pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash) ?*Blob {
     const head = request.head;
     const header_table_bytes = head.headers.len * @sizeOf(Field);
     const authority = request.authority.slice();
@@ -187,7 +178,6 @@ pub fn createWithoutClient(loop: *const LoopContext, request: *const Request, ke
         .headers = @ptrCast(@alignCast(tail.ptr)),
         .header_count = @intCast(head.headers.len),
         .content_length = request.content_length,
-        .received_ms = loop.wallUs() / 1000,
         .hash = .{ hash.lo, hash.hi },
         .method_length = @intCast(head.method.len),
         .target_offset = @intCast(target_at),
@@ -216,14 +206,12 @@ fn rebaseRequest(parsed: *Request, event: *const types.Event) void {
     };
 }
 
-fn flagsOf(exchange: *const Exchange, request: *const Request, is_known: bool) u16 {
+fn flagsOf(exchange: *const Exchange, request: *const Request) u16 {
     const Flag = types.EventFlag;
     var flags: u16 = 0;
     if (request.is_object_api) flags |= Flag.object_api;
     if (request.hasBody()) flags |= Flag.has_body;
-    if (request.expects_continue) flags |= Flag.expects_100;
     if (request.is_upgrade) flags |= Flag.upgrade;
-    if (is_known) flags |= Flag.stale_hit;
     if (sys.isLoopback(exchange.peer.client.address.family, &exchange.peer.client.address.bytes)) flags |= Flag.peer_loopback;
     if (exchange.peer.is_node) flags |= Flag.from_node;
     if (exchange.is_relayed) flags |= Flag.relayed;

@@ -46,7 +46,7 @@ pub fn open(
     if (cursor.isDone()) return part;
     const settings = loop.sites.findHost(request.authority.slice()).fetch_settings.load(.acquire);
     const key = purge.primaryOf(manifest.key());
-    const event = events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key), true) orelse return null;
+    const event = events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key)) orelse return null;
     defer if (part.walk == null) event.destroy();
     event.attachSnapshot(loop, request, site, settings) catch return null;
     const walk: *Walk = @ptrCast(@alignCast(sys.malloc(@sizeOf(Walk)) orelse return null));

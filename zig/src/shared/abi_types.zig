@@ -80,6 +80,10 @@ pub const ControlOperation = enum(u32) {
     read_peer_counter,
     find_fill,
     count_fills,
+    open_fill,
+    close_fill,
+    notify_fill,
+    set_acme_target,
     start_background,
     set_preload_links,
     set_hit_count,
@@ -108,12 +112,9 @@ pub const EventFlag = struct {
     pub const last: u16 = 1 << 0;
     pub const object_api: u16 = 1 << 1;
     pub const has_body: u16 = 1 << 2;
-    pub const expects_100: u16 = 1 << 3;
-    pub const stale_hit: u16 = 1 << 4;
     pub const peer_loopback: u16 = 1 << 5;
     pub const upgrade: u16 = 1 << 6;
     pub const relayed: u16 = 1 << 7;
-    pub const refused: u16 = 1 << 10;
     pub const from_node: u16 = 1 << 11;
 };
 
@@ -123,7 +124,6 @@ pub const Event = extern struct {
     headers: ?[*]const Field = null,
     data_length: u64 = 0,
     content_length: u64 = 0,
-    received_ms: u64 = 0,
     serial: u64 = 0,
     hash: [2]u64 = .{ 0, 0 },
     header_count: u32 = 0,
@@ -267,13 +267,13 @@ pub fn bump(counter: *u64, amount: u64) void {
 comptime {
     std.debug.assert(@sizeOf(Options) == 112);
     std.debug.assert(@sizeOf(Field) == 16);
-    std.debug.assert(@sizeOf(Event) == 176);
-    std.debug.assert(@offsetOf(Event, "hash") == 56);
-    std.debug.assert(@offsetOf(Event, "header_count") == 72);
-    std.debug.assert(@offsetOf(Event, "kind") == 108);
-    std.debug.assert(@offsetOf(Event, "peer_address") == 116);
-    std.debug.assert(@offsetOf(Event, "peer_port") == 132);
-    std.debug.assert(@offsetOf(Event, "client_address") == 136);
+    std.debug.assert(@sizeOf(Event) == 168);
+    std.debug.assert(@offsetOf(Event, "hash") == 48);
+    std.debug.assert(@offsetOf(Event, "header_count") == 64);
+    std.debug.assert(@offsetOf(Event, "kind") == 100);
+    std.debug.assert(@offsetOf(Event, "peer_address") == 108);
+    std.debug.assert(@offsetOf(Event, "peer_port") == 124);
+    std.debug.assert(@offsetOf(Event, "client_address") == 128);
     std.debug.assert(@sizeOf(Response) == 40);
     std.debug.assert(@offsetOf(Response, "status") == 36);
     std.debug.assert(@sizeOf(Access) == 64);

@@ -17,10 +17,12 @@ pub const LearnedValues = struct {
     preload_links: Table = .{},
     /// The hits during an object's last freshness lifetime, by its key (fetch/learning/adaptive_ttl.zig).
     hit_counts: Table = .{},
+    /// The request targets of pending ACME HTTP-01 challenges, from neuro/proxy/engine_fetches.py.
+    acme_targets: Table = .{},
     early_hints_sent: std.atomic.Value(u64) = .init(0),
 
     pub fn deinit(self: *LearnedValues) void {
-        for ([_]*Table{ &self.preload_links, &self.hit_counts }) |table| {
+        for ([_]*Table{ &self.preload_links, &self.hit_counts, &self.acme_targets }) |table| {
             for (table.entries.values()) |value| allocator.free(value);
             table.entries.deinit(allocator);
         }
@@ -44,6 +46,12 @@ const Table = struct {
         const copy = allocator.dupe(u8, value) catch return;
         self.entries.put(allocator, key, copy) catch return allocator.free(copy);
         self.bytes += value.len + entry_overhead_bytes;
+    }
+
+    pub fn contains(self: *Table, key: Hash) bool {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        return self.entries.contains(key);
     }
 
     /// Return a copy of the value of a key, which is empty if there is none.

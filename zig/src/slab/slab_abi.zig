@@ -210,21 +210,6 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: 
     return .ok;
 }
 
-export fn nc_fill_buffer(slab: *Slab, fill: u64, out: *[*]u8, out_length: *u64) Status {
-    out_length.* = 0;
-    const object = pinned(slab, fill) orelse return .not_found;
-    const target = fill_module.buffer(slab, object, .waits) catch |reason| return statusOf(reason);
-    out.* = target.ptr;
-    out_length.* = target.len;
-    return .ok;
-}
-
-export fn nc_fill_advance(slab: *Slab, fill: u64, count: u64) Status {
-    const object = pinned(slab, fill) orelse return .not_found;
-    fill_module.advance(slab, object, count) catch |reason| return statusOf(reason);
-    return .ok;
-}
-
 export fn nc_fill_write(slab: *Slab, fill: u64, bytes: ?[*]const u8, length: u64, may_wait: i32, out_count: *u64) Status {
     out_count.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
