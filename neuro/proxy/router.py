@@ -12,13 +12,8 @@ from urllib.parse import quote_from_bytes
 
 from neuro.cache import Outcome
 from neuro.cache.key import OBJECT_PATH, is_blob_key
-from neuro.http.caching.cache_status import CacheStatus
+from neuro.http.caching.cache_status import CACHE_NAME, CacheStatus
 from neuro.http.headers import Headers
-from neuro.http.proxying.proxy_status import (
-    DESTINATION_NOT_FOUND,
-    PROXY_STATUS,
-    proxy_status,
-)
 from neuro.proxy.synthetic_responses import send_text, text_headers
 
 if TYPE_CHECKING:
@@ -134,7 +129,7 @@ class Router:
                 "add the host to its configuration",
                 now_s=self._clock.wall_s(),
                 cache_status=CacheStatus(detail=b"unknown-host"),
-                extra_headers=[(PROXY_STATUS, proxy_status(DESTINATION_NOT_FOUND))],
+                extra_headers=[(b"Proxy-Status", CACHE_NAME + b"; error=destination_not_found")],
             )
         elif site.rules.config.speculation_rules and request.target.startswith(RULES_PATH):
             exchange.shows_outcome = site.rules.x_cache

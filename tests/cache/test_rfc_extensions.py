@@ -10,11 +10,9 @@ import pytest
 from neuro.cache.request_plan import Action
 from neuro.http.headers import Headers
 from neuro.http.proxying.forwarding_headers import Hop
-from neuro.http.proxying.proxy_status import proxy_status
 from neuro.native import call_caching_rule
 from tests.cache.decisions import decide, get, make, store
 from tests.http.caching_rules import is_loop, origin_request_fields
-from tests.http.structured_values import Item, Token, parse_list
 
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")
 
@@ -60,13 +58,6 @@ def test_8246_2_immutable_does_not_prolong_freshness_and_stays_in_the_response()
     assert stored.fields.get(b"cache-control") == b"max-age=9, immutable"
     assert decide(get(), stored, 8) is Action.SERVE_FRESH
     assert decide(get(), stored, 9) is Action.REVALIDATE
-
-
-def test_9209_2_the_header_is_a_list_whose_members_name_the_proxy() -> None:
-    (member,) = parse_list(proxy_status(b"connection_timeout", 'took "too" long')) or ()
-    assert isinstance(member, Item)
-    assert member.value == Token("NeuroCache")
-    assert member.parameters == {"error": Token("connection_timeout"), "details": 'took "too" long'}
 
 
 def digest(body: bytes, algorithm: str = "sha-256") -> str:

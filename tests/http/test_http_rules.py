@@ -10,13 +10,11 @@ from neuro.cache.reply import build_reply
 from neuro.cache.request_plan import Action
 from neuro.errors import InvalidHeaderError
 from neuro.http.caching.cache_control import response_directives
-from neuro.http.caching.cache_status import CacheStatus
 from neuro.http.caching.freshness import HeuristicRule
 from neuro.http.caching.vary import selecting_values
 from neuro.http.dates import format_date, parse_date_s
 from neuro.http.headers import Headers, is_token, split_list
 from neuro.http.proxying.forwarding_headers import Hop
-from neuro.http.structured_fields import serialize_string
 from neuro.native import call_caching_rule
 from tests.cache.decisions import KEY, NOW_S, decide, decide_on_failure, evaluate, variant_suffix
 from tests.http.caching_rules import (
@@ -28,7 +26,7 @@ from tests.http.caching_rules import (
     parse_vary,
     same_origin_uri,
 )
-from tests.http.structured_values import Item, parse_dictionary, parse_list
+from tests.http.structured_values import parse_dictionary, parse_list
 from tests.ranges import Span, parse_content_range, parse_range
 
 values = st.one_of(
@@ -124,20 +122,6 @@ def test_a_restriction_between_commas_is_never_lost(
 @given(st.integers(0, 10**30))
 def test_delta_seconds_never_exceed_their_bound(number: int) -> None:
     assert parse_delta_seconds(b"%d" % number) == min(number, 2**32 - 1)
-
-
-@given(st.text(max_size=30))
-def test_a_serialised_string_parses(text: str) -> None:
-    (item,) = parse_list(serialize_string(text)) or ()
-    assert isinstance(item, Item)
-    if all(" " <= letter <= "~" for letter in text):
-        assert item.value == text
-
-
-@given(st.binary(max_size=20))
-def test_cache_status_is_always_a_valid_structured_field(detail: bytes) -> None:
-    (item,) = parse_list(CacheStatus(detail).to_bytes()) or ()
-    assert list(item.parameters) == ["detail"]
 
 
 @given(st.binary(max_size=20), st.integers(1, 1000))

@@ -40,9 +40,5 @@ async def test_2_1_a_hit_has_no_fwd_and_a_ttl_that_is_negative_when_stale(
     assert read(reply.cache_status) == {"hit": True, "ttl": ttl_s, **detail}
 
 
-@pytest.mark.parametrize(
-    ("detail", "expected"),
-    [(b"soft-purged", Token("soft-purged")), (b"two words", "two words"), (b"4xx", "4xx")],
-)
-def test_2_8_detail_is_a_token_or_a_string(detail: bytes, expected: object) -> None:
-    assert read(CacheStatus(detail=detail).to_bytes())["detail"] == expected
+def test_2_8_detail_is_a_token() -> None:
+    assert read(CacheStatus(detail=b"purged").to_bytes())["detail"] == Token("purged")

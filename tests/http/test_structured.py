@@ -7,7 +7,6 @@ from decimal import Decimal
 import pytest
 
 from neuro.http.dates import format_date, parse_date_s
-from neuro.http.structured_fields import is_structured_token, serialize_string
 from tests.http.structured_values import (
     Date,
     DisplayString,
@@ -60,13 +59,6 @@ def test_an_empty_dictionary_is_valid() -> None:
 )  # fmt: skip
 def test_one_syntax_error_invalidates_the_whole_value(value: bytes) -> None:
     assert parse_dictionary(value) is None
-
-
-def test_strings_are_escaped_and_kept_printable() -> None:
-    assert serialize_string('a"b\\c\n') == b'"a\\"b\\\\c?"'
-    assert is_structured_token(b"stale-while-revalidate")
-    assert not is_structured_token(b"a b")
-    assert not is_structured_token(b"1a")
 
 
 # -- HTTP-date: three formats are parsed, and one is generated.
