@@ -197,3 +197,12 @@ pub fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const
     const event = &miss.event.event;
     return sys.writeAddress(event.client_family, &event.client_address, (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes]);
 }
+
+test "slices: the requested coding stays valid after its manifest is freed" {
+    var buffer: [256]u8 = undefined;
+    var scratch = Scratch.init(&buffer);
+    var manifest = "gzip".*;
+    const headers = try withStoredCoding(&scratch, .{}, &.{ .vary_names = &.{vary.accept_encoding}, .vary_values = &.{&manifest} });
+    @memset(&manifest, 'x');
+    try std.testing.expectEqualStrings("gzip", headers.first(vary.accept_encoding).?);
+}

@@ -73,3 +73,38 @@ pub fn isStalledAt(transfer: *const Transfer, position: u64) bool {
     const is_next = transfer.file.numberAt(position) == transfer.file.numberAt(transfer.parts[0].span.offset);
     return if (transfer.head) |head| is_next or head.response.status == 200 else is_next and transfer.isWritable();
 }
+
+test "slices: a gap that can no longer be stored is not sent before the response head" {
+    const std = @import("std");
+    const Miss = @import("../miss.zig").Miss;
+    var worker: @import("../../downstream/thread_state.zig").Worker = undefined;
+    worker.exchanges, worker.loop.now_ms, worker.loop.now_us = .{ .{}, 0, 0 };
+    var context = @import("../miss.zig").Context{ .worker = &worker, .fetches = undefined, .nonce = 0, .scratch_buffer = &.{} };
+    var exchange = @import("../../proxy/exchange.zig").Exchange{ .request = 1 };
+    var miss = Miss{ .context = &context, .id = 1, .exchange = &exchange, .request_id = 1, .is_background = false, .event = undefined, .snapshot = undefined };
+    var received = "abcd".*;
+    miss.body.output = .fromOwnedSlice(&received);
+    const head = try miss.command(.respond, "");
+    defer head.destroy();
+    head.response.status = 200;
+    const whole = Span{ .offset = 0, .length = 8 };
+    var parts = [_]@import("../../http/caching/reply.zig").Part{.{ .framing = "", .span = whole }};
+    var transfer = Transfer{
+        .miss = &miss,
+        .file = .{ .loop = &worker.loop, .manifest = undefined, .layout = .{ .total_bytes = 8, .slice_bytes = 4, .nonce = 0 } },
+        .head = head,
+        .parts = &parts,
+        .stream = .{ .at = 0, .end = 4 },
+        .has_followers = true,
+        .budget_bytes = 8,
+        .started_ms = 0,
+        .used_ms = 0,
+    };
+
+    const gap = findNext(&transfer).?;
+    // This has the same effect on `canStore` as a purge by another thread at this moment.
+    transfer.budget_bytes = 0;
+    var scratch = context.scratch();
+    try std.testing.expect(try transfer.fillGap(&scratch, gap));
+    try std.testing.expectEqual(whole, parts[0].span);
+}

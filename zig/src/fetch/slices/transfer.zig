@@ -322,10 +322,13 @@ pub const Transfer = struct {
         if (self.fill != null) return self.continueFill();
         if (self.stream) |*stream| if (stream.isExhausted(self.miss)) return self.endStream();
         if (self.stream != null and try self.supplyFollowers(scratch)) return true;
-        const gap = gaps.findNext(self) orelse {
-            if (self.stream == null) self.setLock(null);
-            return false;
-        };
+        if (gaps.findNext(self)) |gap| return self.fillGap(scratch, gap);
+        if (self.stream == null) self.setLock(null);
+        return false;
+    }
+
+    /// Request the bytes of a gap, or take some from the open response. Returns false if that has to wait.
+    pub fn fillGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!bool {
         const slice = self.file.spanOf(gap.number);
         if (!gaps.isComing(self, gap) or slice.offset -| self.stream.?.at > skip_bytes_max) return self.requestGap(scratch, gap);
 
