@@ -5,7 +5,9 @@ from __future__ import annotations
 import base64
 import functools
 import hashlib
+import time
 from dataclasses import replace
+from email.utils import formatdate
 from typing import Any
 
 import pytest
@@ -18,6 +20,7 @@ from neuro.http.headers import Headers
 from neuro.images.converter import IMAGE_BYTES_MAX
 from neuro.proxy.explain_query_parser import ExplainQuery
 from tests.images.samples import CACHEABLE, PHOTO, decode
+from tests.nodes.edge import poll_until
 from tests.nodes.peer_cluster import SITE_KEY, run_cluster
 
 IMAGES = ImagesConfig(path=("/*",), widths=(100, 200), timeout_ms=60_000)
@@ -133,3 +136,27 @@ async def test_repeated_fetch_does_not_get_the_image_of_the_first(
     async with start_edge(origin.url, rules=site) as edge:
         reply = await edge.get(b"/a.jpg", WEBP, b"Range: bytes=0-9")
         assert (reply.status, reply.get(b"neurocache-image"), reply.body) == (410, None, b"gone")
+
+
+async def test_repeated_fetch_does_not_continue_the_digest_of_the_first(
+    start_edge: Any, origin: Any
+) -> None:
+    """The first response expires and breaks while it is buffered, and the second is shorter."""
+    digest = b"Content-Digest: sha-256=:%b:" % base64.b64encode(hashlib.sha256(b"new").digest())
+
+    @origin.on(b"/a.jpg")
+    async def respond(request: Any) -> None:
+        if request.get(b"range"):
+            await request.respond(b"new", JPEG, CACHEABLE, digest)
+            return
+        expires_s = int(time.time() + 1.5)
+        expires = b"Expires: " + formatdate(expires_s, usegmt=True).encode()
+        head = b"HTTP/1.1 200 OK\r\nContent-Length: 200\r\n%b\r\n%b\r\n\r\n" % (JPEG, expires)
+        await request.send(head + bytes(100))
+        # The engine's clock may lag by a tick.
+        await poll_until(lambda: time.time() > expires_s + 0.1)
+        request.cut()
+
+    async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
+        reply = await edge.get(b"/a.jpg", WEBP, b"Range: bytes=0-1")
+        assert (reply.status, reply.body) == (206, b"ne")

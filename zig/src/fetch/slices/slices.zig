@@ -16,6 +16,7 @@ const catalog = @import("../../slab/object_registration.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const background = @import("../background.zig");
 const failure = @import("../failure.zig");
+const image = @import("../storing/image.zig");
 const origin_request = @import("../origin_request.zig");
 const origin_response = @import("../origin_response.zig");
 const report = @import("../report.zig");
@@ -249,7 +250,7 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool 
     miss.releaseLock(.retry_lookup);
     report.endAttempt(miss);
     miss.body.deinit();
-    miss.image.result = null;
+    image.reset(miss);
     miss.endFetch();
     if (miss.hasClient()) try origin_request.send(miss, scratch) else miss.finish();
     return true;

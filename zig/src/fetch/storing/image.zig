@@ -113,6 +113,12 @@ pub fn release(miss: *Miss) void {
     miss.image.charged_bytes = 0;
 }
 
+/// Forget the response, because the request is sent again.
+pub fn reset(miss: *Miss) void {
+    release(miss);
+    miss.image.result = null;
+}
+
 fn variantOf(miss: *const Miss) []const u8 {
     return miss.request.message.headers.first("accept") orelse original_variant;
 }
