@@ -112,6 +112,9 @@ fn releaseContents(worker: *Worker, socket: *Socket) void {
 
 /// Close the descriptor and free the record of a socket that carries nothing any more.
 pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
+    // A child process shares the socket until it calls exec. Closing alone would leave it in the epoll set,
+    // and its events would reach the next client that gets this record.
+    sys.unwatch(worker.epoll, socket.descriptor.fd);
     _ = sys.close(socket.descriptor.fd);
     _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
     if (socket.peer.is_node) worker.loop.shared.cluster.count(.connections_closed, 1);
