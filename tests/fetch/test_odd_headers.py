@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from tests.nodes.edge import Origin
 
 CASE_COUNT = 300
-COMPRESSION = '[site.compression]\nencodings = ["gzip"]'
+RESPONSE_DELIMITERS_MAX = 512
+TTL_RULE = '[[site.ttl]]\nttl = "1h"\nmode = "cap"'
 MODIFIED = b"Sun, 06 Nov 1994 08:49:59 GMT"
 DATES = (
     *(MODIFIED, MODIFIED.lower(), MODIFIED + b"; length=4", b"Sun, 06 Nov 1994 08:49:60 GMT"),
@@ -114,16 +115,41 @@ async def test_response_that_exhausts_the_working_memory_counts_as_an_origin_fai
     origin: Origin, has_stale: bool
 ) -> None:
     lines = (b"Cache-Control: max-age=1, stale-if-error=9000", b"Age: 900")
-    endless_vary = b"Vary: " + b"a," * 24_000
-    async with run_edge(origin.url, rules=read_site(COMPRESSION)) as edge:
+    # The TTL rule and the caching rules each parse this list.
+    endless_list = b"CDN-Cache-Control: max-age=9, a=(%b)" % (b'"a" a a ' * 6000)
+    async with run_edge(origin.url, rules=read_site(TTL_RULE)) as edge:
         has_failed = asyncio.Event()
         edge.service._engine_fetches.queries.register("step-failed", lambda _: has_failed.set())
         if has_stale:
             origin.gives(b"/a", b"old", *lines)
             await edge.get(b"/a")
-        origin.gives(b"/a", bytes(9000), *lines, b"Content-Type: text/html", endless_vary)
-        reply = await edge.get(b"/a", b"X-Custom: 1", b"Accept-Encoding: gzip")
+        origin.gives(b"/a", b"unusable", *lines, endless_list)
+        reply = await edge.get(b"/a")
         assert (reply.body == b"old") if has_stale else (reply.status == 502)
         await asyncio.wait_for(has_failed.wait(), 30)
         origin.gives(b"/a", b"new")
         assert (await edge.get(b"/a")).body == b"new"
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        b"Vary: %b",
+        b"Connection: %b",
+        b'Cache-Control: private="%b"',
+        b"CDN-Cache-Control: %b",
+        b"Surrogate-Control: %b",
+        b"Content-Digest: %b",
+        b"Cache-Groups: %b",
+    ],
+)
+async def test_response_with_too_many_list_members_is_rejected(
+    origin: Origin, template: bytes
+) -> None:
+    half = template % (b"a," * (RESPONSE_DELIMITERS_MAX // 2))
+    unparsed = b"Link: " + b"</a>;rel=next," * 1000
+    origin.gives(b"/most", b"body", half, half, unparsed)
+    origin.gives(b"/more", b"body", half, half, template % b"a;b")
+    async with run_edge(origin.url) as edge:
+        assert (await edge.get(b"/most")).status == 200
+        assert (await edge.get(b"/more")).status == 502

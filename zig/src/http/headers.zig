@@ -114,6 +114,15 @@ pub const Headers = struct {
         return false;
     }
 
+    /// Return the lines of each name in `set`, in the order of the set. One lookup per name would take
+    /// quadratic time.
+    pub fn groupBy(self: Headers, scratch: *Scratch, set: NameSet) Scratch.Error![]std.ArrayList(Header) {
+        const groups = try scratch.alloc(std.ArrayList(Header), set.names.len);
+        @memset(groups, .empty);
+        for (self.lines) |line| try scratch.append(&groups[set.find(line.name) orelse continue], line);
+        return groups;
+    }
+
     pub fn extend(self: Headers, scratch: *Scratch, more: []const Header) Scratch.Error!Headers {
         if (more.len == 0) return self;
         const lines = try scratch.alloc(Header, self.lines.len + more.len);
@@ -222,7 +231,12 @@ pub const NameSet = struct {
 
     /// Whether the set has `name`, in any case.
     pub fn has(self: NameSet, name: []const u8) bool {
-        return std.sort.binarySearch([]const u8, self.names, name, std.ascii.orderIgnoreCase) != null;
+        return self.find(name) != null;
+    }
+
+    /// Return the position of `name`, in any case.
+    pub fn find(self: NameSet, name: []const u8) ?usize {
+        return std.sort.binarySearch([]const u8, self.names, name, std.ascii.orderIgnoreCase);
     }
 };
 

@@ -1,4 +1,4 @@
-//! Limits on the number of items in a request: list members, cookies, query parameters and path segments.
+//! Limits on the number of items in a message: list members, cookies, query parameters and path segments.
 //!
 //! Parsing costs time per item, not per byte, and HPACK or QPACK can repeat 4 KiB of items with one byte. The byte
 //! limits of request_parser.zig alone would let a request of 26 bytes cost 26 ms. These limits are checked for every protocol,
@@ -7,6 +7,7 @@
 
 const std = @import("std");
 const Head = @import("request_parser.zig").Head;
+const scan = @import("char_scan.zig");
 
 /// Delimiters per header in `parsed_lists`, over all its lines: enough for 64 weighted members.
 /// Browsers send about 10.
@@ -21,6 +22,8 @@ pub const other_commas_max = 2048;
 /// PHP and Django accept 1,000.
 pub const query_parameters_max = 1024;
 pub const path_segments_max = 512;
+/// Delimiters in all parsed lists of a response together. Origins send about 10.
+pub const response_delimiters_max = 512;
 
 /// Members, parameters and escapes in quoted strings.
 const list_delimiters = ",;\\";
@@ -30,6 +33,20 @@ const parsed_lists = [_][]const u8{
     "accept",   "accept-encoding", "accept-language", "cache-control", "cdn-loop", "connection",      "forwarded",
     "if-match", "if-none-match",   "pragma",          "te",            "via",      "x-forwarded-for",
 };
+
+/// The response headers whose members are sorted or hashed, apart from Cache-Control and its targeted forms.
+/// Surrogate keys have their own limit; see caching/tags.zig.
+const parsed_response_lists = [_][]const u8{
+    "cache-group-invalidation", "cache-groups", "connection", "content-digest", "repr-digest", "surrogate-control", "vary",
+};
+
+/// Return how much a header line counts toward `response_delimiters_max`.
+pub fn countResponseDelimiters(name: []const u8, value: []const u8) usize {
+    const is_parsed = for (parsed_response_lists) |known| {
+        if (scan.equalsIgnoringCase(name, known)) break true;
+    } else std.ascii.endsWithIgnoreCase(name, "cache-control");
+    return if (is_parsed) countAny(value, list_delimiters) else 0;
+}
 
 /// Returns 0 if the request is within the limits, 414 if its target is not, and 431 if its headers are not.
 pub fn check(head: *const Head) u16 {

@@ -5,6 +5,7 @@
 //! identical lengths. Anything ambiguous is rejected.
 
 const std = @import("std");
+const list_limits = @import("item_count_limits.zig");
 const scan = @import("char_scan.zig");
 
 pub const Limits = struct {
@@ -31,6 +32,7 @@ pub const ParseError = error{
     HeaderLine,
     HeaderCount,
     HeadLength,
+    ListLength,
     Length,
     LengthAndCoding,
     Coding,
@@ -46,6 +48,7 @@ pub fn describe(err: ParseError) []const u8 {
         error.HeaderLine => "malformed header line",
         error.HeaderCount => "too many headers",
         error.HeadLength => "headers too large",
+        error.ListLength => "too many list members in headers such as Vary, Connection and Cache-Control",
         error.Length => "invalid Content-Length, expected a single 63-bit integer",
         error.LengthAndCoding => "both Content-Length and Transfer-Encoding",
         error.Coding => "invalid or unsupported Transfer-Encoding",
@@ -78,6 +81,7 @@ pub fn parse(bytes: []const u8, limits: Limits, out: []u8) ParseError!Head {
     var codings = Codings{};
     var at: usize = 0;
     var count: u32 = 0;
+    var delimiters: usize = 0;
     while (true) {
         const line = try reader.line();
         if (line.len == 0) break;
@@ -93,6 +97,8 @@ pub fn parse(bytes: []const u8, limits: Limits, out: []u8) ParseError!Head {
             const more = scan.trim(try reader.line());
             if (more.len > 0) end += put(out[end..], &.{ if (end > start) " " else "", more });
         }
+        delimiters += list_limits.countResponseDelimiters(name, out[start..end]);
+        if (delimiters > list_limits.response_delimiters_max) return error.ListLength;
         const kept = try recordFraming(&head, &codings, name, out[start..end]) orelse continue;
         at = start + kept + put(out[start + kept ..], &.{"\r\n"});
     }

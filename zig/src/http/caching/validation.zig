@@ -134,18 +134,14 @@ pub fn merge(scratch: *Scratch, stored: Headers, update: Headers, targets: []con
     const old = try stored.without(scratch, .{ unstorable, age });
 
     var merged = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, old.lines.len + new.lines.len));
-    const is_placed = try scratch.alloc(bool, new.lines.len);
-    @memset(is_placed, false);
-    for (old.lines) |line| {
-        var is_replaced = false;
-        for (new.lines, is_placed) |replacement, *placed| {
-            if (!std.ascii.eqlIgnoreCase(replacement.name, line.name)) continue;
-            if (!placed.*) merged.appendAssumeCapacity(replacement);
-            placed.* = true;
-            is_replaced = true;
-        }
-        if (!is_replaced) merged.appendAssumeCapacity(line);
-    }
-    for (new.lines, is_placed) |line, placed| if (!placed) merged.appendAssumeCapacity(line);
+    const names = try scratch.alloc([]const u8, new.lines.len);
+    for (new.lines, names) |line, *name| name.* = line.name;
+    const replaced = try http.NameSet.init(scratch, &.{names});
+    const unplaced = try new.groupBy(scratch, replaced);
+    for (old.lines) |line| if (replaced.find(line.name)) |index| {
+        merged.appendSliceAssumeCapacity(unplaced[index].items);
+        unplaced[index] = .empty;
+    } else merged.appendAssumeCapacity(line);
+    for (new.lines) |line| if (unplaced[replaced.find(line.name).?].items.len > 0) merged.appendAssumeCapacity(line);
     return .{ .lines = merged.items };
 }

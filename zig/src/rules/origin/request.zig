@@ -105,9 +105,10 @@ pub fn collapseKey(scratch: *Scratch, request: CacheRequest) Scratch.Error![]con
     var names: std.ArrayList([]const u8) = .empty;
     var values: std.ArrayList(?[]const u8) = .empty;
     const implicit: Names = if (message.has_implicit_vary) &implicit_vary.header_names else &.{};
-    for ((try http.NameSet.init(scratch, &.{ request.unkeyed, implicit })).names) |name| {
+    const selecting = try http.NameSet.init(scratch, &.{ request.unkeyed, implicit });
+    for (selecting.names, try message.headers.groupBy(scratch, selecting)) |name, lines| {
         try scratch.append(&names, name);
-        try scratch.append(&values, try vary.normalize(scratch, name, message.headers));
+        try scratch.append(&values, try vary.normalize(scratch, name, .{ .lines = lines.items }));
     }
     if (message.has_session_cookie) {
         try scratch.append(&names, "cookie");
