@@ -22,6 +22,7 @@ const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
 const peer_serving = @import("peers/serving.zig");
+const peer_writes = @import("peers/writes.zig");
 const Error = @import("miss.zig").Error;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
@@ -59,9 +60,15 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
     return .handled;
 }
 
-/// Returns null if another thread has changed the object in the meantime.
+/// Returns null if the object has changed in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     const found, const decision = try findAndDecide(miss, scratch);
+    if (peer_writes.isOutdated(miss, &found)) {
+        if (try peer_serving.declineIfCacheOnly(miss)) return .handled;
+        peer_writes.adopt(miss);
+        miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
+        return null;
+    }
     // Serving a sliced file may need the origin.
     if (found.meta.slice_bytes > 0 and try peer_serving.declineIfCacheOnly(miss)) return .handled;
     const stale = if (decision.action == .fetch) null else found.object;

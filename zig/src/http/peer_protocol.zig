@@ -42,6 +42,10 @@ pub const Request = struct {
     /// Whether the client came through a trusted proxy.
     is_relayed: bool,
     client_address: []const u8,
+    /// The time since an unsafe request changed the URL, if one did. An older copy must not be sent,
+    /// unless its ETag has this hash. See fetch/peers/writes.zig.
+    write_age_s: ?u32 = null,
+    etag_hash: ?u32 = null,
 };
 
 /// The first word of a response.
@@ -97,7 +101,7 @@ pub fn parse(comptime T: type, text: []const u8) ?T {
     var result: T = undefined;
     inline for (@typeInfo(T).@"struct".field_names) |name| {
         const Member = @FieldType(T, name);
-        const word = words.next() orelse return null;
+        const word = words.next() orelse if (@typeInfo(Member) == .optional) "-" else return null;
         @field(result, name) = switch (@typeInfo(Member)) {
             .int => std.fmt.parseUnsigned(Member, word, 10) catch return null,
             .bool => (std.fmt.parseUnsigned(u1, word, 10) catch return null) == 1,
@@ -110,7 +114,7 @@ pub fn parse(comptime T: type, text: []const u8) ?T {
 }
 
 test "the format of the peer header is unchanged" {
-    inline for (.{ .{ Request, " fetch 2 7 99 https 1 2001:db8::1" }, .{ Entry, " 30 10 70 5 6 4 - lAQ=" } }) |sample| {
+    inline for (.{ .{ Request, " fetch 2 7 99 https 1 2001:db8::1 30 -" }, .{ Entry, " 30 10 70 5 6 4 - lAQ=" } }) |sample| {
         var buffer: [64]u8 = undefined;
         var out = std.Io.Writer.fixed(&buffer);
         try write(parse(sample[0], sample[1] ++ " later").?, &out);

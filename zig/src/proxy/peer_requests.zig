@@ -39,6 +39,14 @@ pub const State = struct {
     has_own_headers: bool = false,
     node: u16 = 0,
     digest: u64 = 0,
+    /// See `protocol.Request`.
+    write_age_s: ?u32 = null,
+    etag_hash: u32 = 0,
+
+    /// Whether only fetch/lookup.zig can decide if a cached response is recent enough for the sender.
+    pub fn mayBeOutdated(self: *const State) bool {
+        return self.lags_on_purges or self.write_age_s != null;
+    }
 
     /// Return the rules that do not apply; see `Tag` in neuro/rules/compiler.py. The sender has admitted
     /// the client, and a cacheable request matched no client-specific rule there.
@@ -70,6 +78,7 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     }
     request.is_object_api = header.operation == .object or header.operation == .control;
     exchange.from_peer = .{ .operation = header.operation, .lags_on_purges = lags_on_purges, .node = header.node, .digest = header.digest, .result = if (request.is_object_api) .plain else .declined };
+    exchange.from_peer.write_age_s, exchange.from_peer.etag_hash = .{ header.write_age_s, header.etag_hash orelse 0 };
     return true;
 }
 

@@ -59,7 +59,7 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
 
     // Look up the cache, and apply the rules that count only misses.
     const fetch_settings = if (request.is_object_api) null else host.fetch_settings.load(.acquire);
-    const may_use_cache = decision.response == null and !decision.bypasses_cache and !exchange.from_peer.lags_on_purges and exchange.from_peer.mayHit(fetch_settings, key);
+    const may_use_cache = decision.response == null and !decision.bypasses_cache and !exchange.from_peer.mayBeOutdated() and exchange.from_peer.mayHit(fetch_settings, key);
     const lookup = if (may_use_cache) hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null) else .miss;
     if (lookup == .served_stale) return revalidate(loop, exchange, request, key, hash, site, fetch_settings.?);
     if (lookup == .served) return;

@@ -4,6 +4,7 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const binary = @import("binary_reader.zig");
+const WriteHistory = @import("write_history.zig").WriteHistory;
 
 pub const NodeId = u16;
 /// The SHA-256 digest of a certificate.
@@ -136,6 +137,7 @@ pub const State = struct {
     known_position: Atomic(u64) = .init(position_unknown),
     previous_owners: PreviousOwners = .{},
     popularity: Popularity = .{},
+    writes: WriteHistory = .{},
     counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),
 
     pub fn read(self: *State, name: []const u8) ?u64 {

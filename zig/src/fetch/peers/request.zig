@@ -25,6 +25,7 @@ const upload = @import("../upload.zig");
 const response = @import("response.zig");
 const sources_of = @import("sources.zig");
 const tracing = @import("../tracing.zig");
+const writes = @import("writes.zig");
 const Error = @import("../miss.zig").Error;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
@@ -38,6 +39,7 @@ const replaced_headers = http.staticNames(&.{ "host", "content-length", "expect"
 pub const State = struct {
     sources: sources_of.Sources = .{},
     listing: sources_of.Listing = .{},
+    writes: writes.State = .{},
     has_used_fallbacks: bool = false,
     /// Why the origin has failed, if that is the reason for trying peers.
     origin_failure: ?failure.Cause = null,
@@ -173,7 +175,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: prot
     const settings = miss.snapshot.settings;
     const loop = miss.loop();
     var value = std.Io.Writer.fixed(try scratch.alloc(u8, peer_header_bytes_max));
-    protocol.write(protocol.Request{
+    var header = protocol.Request{
         .operation = operation,
         .node = loop.cluster.own,
         .purge_position = loop.shared.cluster.known_position.load(.seq_cst),
@@ -181,7 +183,9 @@ fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: prot
         .scheme = request.scheme,
         .is_relayed = !miss.is_background and miss.event.event.flags & types.EventFlag.relayed != 0,
         .client_address = if (miss.is_background) request_rules.anonymous_address else try origin_request.clientAddress(miss, scratch),
-    }, &value) catch unreachable;
+    };
+    writes.describe(miss, &header);
+    protocol.write(header, &value) catch unreachable;
 
     var headers = if (miss.is_background) miss.request.message.headers else try hop_by_hop.remove(scratch, try origin_request.clientHeaders(miss, scratch));
     headers = try headers.without(scratch, .{replaced_headers});

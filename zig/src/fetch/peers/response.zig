@@ -27,6 +27,7 @@ const passthrough = @import("../passthrough.zig");
 const report = @import("../report.zig");
 const request = @import("request.zig");
 const sources = @import("sources.zig");
+const writes = @import("writes.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const Counter = @import("../../shared/cluster.zig").Counter;
 const Error = @import("../miss.zig").Error;
@@ -180,6 +181,8 @@ fn readCopy(miss: *const Miss, scratch: *Scratch, words: []const u8, headers: He
     };
     const meta = &copy.meta;
     meta.request_time_s, meta.response_time_s = .{ copy.shift(meta.request_time_s), copy.shift(meta.response_time_s) };
+    // A slow transfer looks like skew, and must not make the copy appear newer than a write.
+    if (copy.skew_s != 0) meta.request_time_s -|= (miss.loop().now_us -| miss.fetch.?.started_us) / std.time.us_per_s;
 
     const status = miss.fetch.?.reading.head.status;
     const message = &miss.request.message;
@@ -198,6 +201,10 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
         // Only the node that has contacted the origin can decide that a stale response will do.
         const is_stale_lookup = self.source.?.operation == .lookup and copy.entry.expires_s <= copy.entry.now_s;
         if (is_stale_lookup or !std.mem.eql(u8, copy.meta.rules_digest, miss.snapshot.settings.rules_digest)) return discard(miss, scratch, .sent_miss);
+        if (try writes.detectInvalidatedGroup(miss, scratch, &copy.meta)) {
+            self.sources.repeat();
+            return discard(miss, scratch, .sent_miss);
+        }
         try beginVerification(miss, copy);
     }
     // The body may also have ended while a fill was waiting for the disk.
@@ -228,7 +235,7 @@ fn shouldStore(miss: *const Miss) bool {
         .size_bytes = size_bytes,
         .request_count = count,
         .is_predicted = miss.is_background,
-        .is_needed = is_repeated or miss.peer.sources.is_owner or request.isForRange(miss),
+        .is_needed = is_repeated or miss.peer.sources.is_owner or request.isForRange(miss) or writes.isWithinMargin(miss),
         .is_far = sources.contains(request.routeOf(miss).far, miss.peer.source.?.node),
     });
 }

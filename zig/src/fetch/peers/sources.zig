@@ -70,6 +70,11 @@ pub const Sources = struct {
         return self.items[self.taken_count];
     }
 
+    /// Make `next` return its last source again.
+    pub fn repeat(self: *Sources) void {
+        self.taken_count -= 1;
+    }
+
     fn add(self: *Sources, node: NodeId, operation: Operation) void {
         self.items[self.count] = .{ .node = node, .operation = operation };
         self.count += 1;

@@ -10,6 +10,7 @@ const catalog = @import("../../slab/object_registration.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const cache_entry = @import("cache_entry.zig");
 const control_plane = @import("../control_plane.zig");
+const peer_writes = @import("../peers/writes.zig");
 const phases = @import("../phases.zig");
 const Headers = @import("../../http/headers.zig").Headers;
 const Job = @import("../../shared/thread_pool.zig").Job;
@@ -39,7 +40,10 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
     const loop = miss.loop();
     const status = miss.fetch.?.reading.head.status;
     const found = try rules.find(scratch, miss.request.method, miss.primaryKey(), miss.request.message.headers, status, response);
-    const keys = try listKeys(miss, scratch, found, rules.currentEntityTag(miss.request.method, status, response));
+    const current_etag = rules.currentEntityTag(miss.request.method, status, response);
+    // This comes first, so that a peer fetch either states the write or is invalidated below.
+    if (!found.is_redirected) for (found.uris, 0..) |uri, index| peer_writes.record(miss, uri, if (index == 0) current_etag else null);
+    const keys = try listKeys(miss, scratch, found, current_etag);
     if (keys.len + found.groups.len == 0) return;
     var needs_flush = false;
     for (keys) |key| needs_flush = invalidateKey(loop.shared, loop.slab, key) or needs_flush;
@@ -54,6 +58,7 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
     var flush = Flush{ .miss = miss, .shared = loop.shared, .slab = loop.slab, .group_count = found.groups.len };
     for (found.groups, 0..) |name, index| {
         const group = try qualifyGroup(miss, scratch, name);
+        peer_writes.record(miss, group, null);
         loop.shared.purge_history.record(loop.slab, .{ .groups = &.{group} });
         flush.group_hashes[index] = loop.slab.hashKey(group).lo;
     }
@@ -76,7 +81,7 @@ pub fn joinGroups(miss: *const Miss, scratch: *Scratch, names: []const []const u
 }
 
 /// Prefix a group's name with the origin, which is its scope (RFC 9875 section 2.1).
-fn qualifyGroup(miss: *const Miss, scratch: *Scratch, name: []const u8) Scratch.Error![]const u8 {
+pub fn qualifyGroup(miss: *const Miss, scratch: *Scratch, name: []const u8) Scratch.Error![]const u8 {
     const uri = Reference.parse(miss.primaryKey());
     return scratch.concat(&.{ uri.scheme orelse "", "://", uri.authority orelse "", " ", name });
 }
@@ -101,7 +106,7 @@ fn listKeys(miss: *const Miss, scratch: *Scratch, found: rules.Invalidation, cur
 ///
 /// Fetches are checked first, because each stores its response before it ends. Other keys stay out of the
 /// purge history and the journal, so that a flood of POST requests fills neither.
-fn invalidateKey(shared: *Shared, slab: *Slab, key: []const u8) bool {
+pub fn invalidateKey(shared: *Shared, slab: *Slab, key: []const u8) bool {
     const hash = slab.hashKey(key);
     if (shared.cache_locks.isFetching(.{ .collapse = hash.lo, .url = hash.lo })) {
         shared.recordPurge(slab, .{ .keys = &.{key} });
