@@ -39,7 +39,7 @@ class BootstrapOptions:
 
     `initial_members` is the configuration of a new cluster, or None to join an existing one.
     `empty_state` returns the snapshot chunks of an empty state machine. `incarnation` is the
-    initial start counter; peers reject a member whose incarnation is lower than one they have seen.
+    initial start counter; peers reject a member whose incarnation is below a connected one.
     """
 
     cluster_id: str

@@ -44,9 +44,11 @@ class TransportLimits:
     members_seen_max: int = 1_024
     """Maximum number of current and former members whose incarnation is remembered."""
     incarnation_memory_ms: int = 600_000
-    """How long a disconnected peer's incarnation is remembered. The first one comes from the wall
-    clock, so if that clock was ahead, a member that lost its disk would otherwise be rejected
-    forever.
+    """How long a disconnected peer's incarnation is remembered, to detect its restart."""
+    incarnation_hold_ms: int = 5_000
+    """How long older incarnations stay rejected after a peer has disconnected. This exceeds
+    `backoff_ms_max`, so that a running peer reconnects first. It is short because the older one may
+    be the real member, displaced by a misconfigured process or by a clock that was ahead.
     """
 
 

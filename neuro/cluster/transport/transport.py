@@ -284,14 +284,14 @@ class MemberTransport:
         """Accept a peer's handshake and close its older channels of the same type.
 
         Raises:
-            PeerRejected: The peer is blocked, or a later incarnation of it has connected.
+            PeerRejected: The peer is blocked, or a later incarnation of it is still present.
         """
         peer, incarnation = hello.member.node, hello.member.incarnation
         if peer in self._block_nodes:
             text = f"the join token of node {peer} was revoked"
             raise PeerRejected(text, reason="certificate", peer=peer)
         self._forget_silent()
-        if incarnation < self._incarnations.get(peer, 0):
+        if incarnation < self._incarnations.get(peer, 0) and self._is_present(peer):
             raise PeerRejected(
                 f"node {peer} connected with an older incarnation than before: two nodes share "
                 "this ID, or it started from an old copy of its data",
@@ -301,8 +301,9 @@ class MemberTransport:
         is_known = peer in self._addresses or peer in self._incarnations
         if not is_known and len(self._incarnations) >= self.limits.members_seen_max:
             raise PeerRejected("too many unknown peers have connected", reason="busy", peer=peer)
-        is_restarted = incarnation > self._incarnations.get(peer, incarnation)
+        is_restarted = incarnation != self._incarnations.get(peer, incarnation)
         self._incarnations[peer] = incarnation
+        self._left_s.pop(peer, None)
         for older in tuple(self._inbound):
             if older.hello is None or older.peer != peer:
                 continue
@@ -323,6 +324,11 @@ class MemberTransport:
         if peer and all(other.peer != peer for other in self._inbound):
             self._learned.pop(peer, None)
             self._left_s[peer] = asyncio.get_running_loop().time()
+
+    def _is_present(self, peer: NodeId) -> bool:
+        """Whether a known peer is connected, or may be about to reconnect."""
+        since_s = asyncio.get_running_loop().time() - self.limits.incarnation_hold_ms / 1_000
+        return peer not in self._left_s or self._left_s[peer] > since_s
 
     def _forget_silent(self) -> None:
         """Forget the incarnations of peers that have been disconnected for a long time."""

@@ -274,6 +274,20 @@ async def test_an_earlier_incarnation_is_heard_once_the_later_one_is_long_gone(n
         await one.close()
 
 
+async def test_a_member_is_accepted_again_after_a_process_with_its_id_has_left(net: Net) -> None:
+    two, driver_two = await net.member(2, limits=dataclasses.replace(QUICK, incarnation_hold_ms=0))
+    member, driver = await net.member(1, incarnation=3)
+    stranger, _ = await net.member(1, incarnation=2**62)
+    for sender in (member, stranger):
+        sender.set_peers({2: str(two.address)})
+    await keep_sending(stranger, heartbeat(1, 2, 1), lambda: driver_two.messages)
+    await keep_sending(member, heartbeat(1, 2, 2), lambda: driver.unreachable)
+    await stranger.close()
+    message = heartbeat(1, 2, 3)
+    await keep_sending(member, message, lambda: message in driver_two.messages)
+    assert driver_two.restarted == [1]
+
+
 async def test_another_cluster_is_rejected(net: Net) -> None:
     one, driver_one = await net.member(1, cluster_id="beef")
     two, driver_two = await net.member(2)
