@@ -19,6 +19,7 @@ from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import OriginSettings, SiteSettings
 from neuro.peers.settings import SharingRules
+from neuro.peers.topology import PeerRoute
 from neuro.rules.cache_rules_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
 from tests.nodes.edge import CALM
@@ -68,6 +69,22 @@ async def test_object_is_served_although_its_owner_cannot_reach_the_origin(
             reply = await cluster[node].edge.get(b"/a")
             assert (reply.status, reply.body) == (200, b"hello")
         assert origin.counts[b"/a"] == 1
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_misses_go_to_a_peer_first_after_one_connect_timeout(
+    start_edge: Any, origin: Any
+) -> None:
+    options = {1: {"timeouts": replace(CALM, connect_ms=100)}}
+    with black_hole() as url:
+        urls = {1: url, 2: origin.url}
+        async with run_cluster(start_edge, urls.get, count=2, own_options=options) as cluster:
+            cluster[1].set_route(PeerRoute((1,), (2,)))
+            edge = cluster[1].edge
+            for target in (b"/a", b"/b", b"/c"):
+                origin.gives(target, b"hello", FRESH)
+                assert (await edge.get(target)).body == b"hello"
+            assert edge.service.upstream_stats()[url]["requests"] == 1
 
 
 async def test_owner_that_cannot_connect_releases_the_peer_early(

@@ -21,6 +21,9 @@ const loop_detected = 508;
 /// How long a timeout marks an origin as hung, in addition to its first-byte timeout. The next
 /// request that times out then renews the mark before it expires.
 const hung_ms = 10_000;
+/// How long a connect timeout makes misses try peers first. By then, the test connections of
+/// neuro/server/reports/origin_health.py have a result.
+const cut_off_ms = 15_000;
 
 /// Mirrors `nc_origin_set_options`.
 pub const Options = extern struct {
@@ -110,6 +113,7 @@ pub const Member = struct {
     is_reachable: bool = true,
     responded_ms: u64 = 0,
     hung_until_ms: u64 = 0,
+    cut_off_until_ms: u64 = 0,
     /// Round-robin state.
     credit: i64 = 0,
     /// Failures that the engine retried and Python has yet to count.
@@ -169,6 +173,18 @@ pub const OriginSet = struct {
             has_hung = has_hung or is_hung;
         }
         return has_hung;
+    }
+
+    /// Whether no member is reachable, and connecting to one has recently timed out.
+    pub fn isCutOff(self: *OriginSet, now_ms: u64) bool {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        var has_timed_out = false;
+        for (self.members) |*member| {
+            if (member.is_reachable) return false;
+            has_timed_out = has_timed_out or now_ms < member.cut_off_until_ms;
+        }
+        return has_timed_out;
     }
 
     pub fn setHealth(self: *OriginSet, index: usize, health: Health, now_ms: u64) void {
@@ -322,7 +338,10 @@ pub const Attempts = struct {
             if (!self.set.isFailureStatus(status)) return member.breaker.succeed(self.is_trial);
         }
         // If the origin served other requests in the meantime, only this URL is slow.
-        if (outcome.isHang() and member.responded_ms <= self.started_ms) member.markHung(now_ms);
+        if (outcome.isHang() and member.responded_ms <= self.started_ms) {
+            member.markHung(now_ms);
+            if (outcome == .connect_timeout) member.cut_off_until_ms = now_ms + cut_off_ms;
+        }
         if (!member.breaker.fail(self.is_trial, now_ms)) return;
         member.origin.count(.breaker_opens);
         if (!self.is_trial) member.trip_count +%= 1;

@@ -122,7 +122,10 @@ fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!voi
         .is_new = miss.stale == null and loop.shared.cluster.previous_owners.areQueried(loop.now_ms),
         .accepts_slow = is_warming,
     });
-    if (route.is_origin_unreachable and !is_warming and !miss.isForPeer()) addFallbacks(miss);
+    const origins: *origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
+    // A streamed upload could not go to the origin after a peer has failed.
+    const prefers_peers = route.is_origin_unreachable or (miss.upload.inlineBody() != null and origins.isCutOff(loop.now_ms));
+    if (prefers_peers and !is_warming and !miss.isForPeer()) addFallbacks(miss);
     try sendToNext(miss, scratch);
 }
 
