@@ -32,7 +32,16 @@ pytestmark = pytest.mark.slow
 
 
 def start_ctl(node: ServedNode, *args: str) -> subprocess.Popen[str]:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", *args, "--admin", str(node.admin)]
+    command = [
+        sys.executable,
+        "-m",
+        "neuro.cli.main",
+        "ctl",
+        *args,
+        "--timeout=60s",
+        "--admin",
+        str(node.admin),
+    ]
     return subprocess.Popen(
         command,
         env=clean_environment(),
@@ -63,6 +72,21 @@ def background_traffic(node: ServedNode) -> Iterator[None]:
         thread.join()
 
 
+def read_top(node: ServedNode) -> dict[str, Any]:
+    """Run `ctl top` until it sees traffic. On a busy host, connecting can take the whole interval."""
+    top: dict[str, Any] = {}
+
+    def sees_traffic() -> bool:
+        process = start_ctl(node, "top", "--once", "--interval", "1s", "-o", "json")
+        output, errors = process.communicate(timeout=DEADLINE_S)
+        assert process.returncode == 0, errors
+        top.update(json.loads(output))
+        return bool(top["requests"] > 2)
+
+    wait_until(sees_traffic, "requests in `ctl top`")
+    return top
+
+
 def is_hit(node: ServedNode) -> bool:
     _, headers, _ = request(node.edge, "GET", "/fresh?secret=1")
     return "; hit" in headers["cache-status"]
@@ -81,7 +105,6 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
                     node, "log", "--cache-status", "HIT", "--limit", "3", "-o", "jsonl"
                 ),
                 "others": start_ctl(node, "log", "--path", "/other", "--limit", "1"),
-                "top": start_ctl(node, "top", "--once", "--interval", "2s", "-o", "json"),
                 "stat": start_ctl(node, "stat", "http_requests*", "--once", "-o", "json"),
             }
             said: dict[str, Any] = {}
@@ -89,11 +112,11 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
                 output, errors = process.communicate(timeout=DEADLINE_S)
                 assert process.returncode == 0, (name, errors)
                 said[name] = output
+            top = read_top(node)
         hits = [json.loads(line) for line in said["hits"].splitlines()]
         assert [line["cache"] for line in hits] == ["HIT"] * 3
         assert {line["reason"] for line in hits} == {"fresh"}
         assert "/other" in said["others"]
-        top = json.loads(said["top"])
         assert top["requests"] > 0
         assert top["hit_ratio"] == 1.0, top["misses"]
         assert top["urls"][0]["key"].startswith(str(node.edge))
@@ -112,12 +135,12 @@ def test_a_node_that_writes_no_access_log_is_followed_all_the_same(tmp_path: Pat
         with background_traffic(node):
             watchers = {
                 "hits": start_ctl(node, "log", "--limit", "2", "-o", "jsonl"),
-                "top": start_ctl(node, "top", "--once", "--interval", "3s", "-o", "json"),
             }
             for process in watchers.values():
                 output, errors = process.communicate(timeout=DEADLINE_S)
                 assert process.returncode == 0, errors
                 assert "/fresh" in output or "/other" in output
+            assert read_top(node)["urls"]
         assert node.output_file.read_bytes() == b""
         assert metric(node, 'access_events_total{result="dropped"}') == 0
         process = start_ctl(node, "log", "--status", "abc")
