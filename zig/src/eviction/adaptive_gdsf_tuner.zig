@@ -64,7 +64,7 @@ pub const Tuner = struct {
     /// A key is sampled if these bits of its mixed hash are all 0.
     sample_mask: u64,
     accesses: u64,
-    awaitedId: u32,
+    active_expert: u32,
     history: u32,
     region: memory.Region,
 
@@ -91,7 +91,7 @@ pub const Tuner = struct {
             .scores = @splat(.{}),
             .sample_mask = (@as(u64, 1) << shift) - 1,
             .accesses = 0,
-            .awaitedId = 0,
+            .active_expert = 0,
             .history = settings.history_permille,
             .region = region,
         };
@@ -121,7 +121,7 @@ pub const Tuner = struct {
     }
 
     pub fn knobs(self: *const Tuner) Knobs {
-        return knobsOf(experts[self.awaitedId], self.history);
+        return knobsOf(experts[self.active_expert], self.history);
     }
 
     fn collect(self: *Tuner) void {
@@ -150,11 +150,11 @@ pub const Tuner = struct {
             const bytes = best_bytes - ratioPpm(score.hit_bytes, score.bytes);
             loss.* = @max(objects * object_share, bytes * byte_share) / 1000;
         }
-        var best = self.awaitedId;
+        var best = self.active_expert;
         for (losses, 0..) |loss, at| {
             if (loss < losses[best]) best = @intCast(at);
         }
-        if (losses[best] + margin_ppm < losses[self.awaitedId]) self.awaitedId = best;
+        if (losses[best] + margin_ppm < losses[self.active_expert]) self.active_expert = best;
     }
 };
 
