@@ -25,6 +25,7 @@ from neuro.cluster.transport import (
     make_transport,
 )
 from neuro.cluster.transport.codec import decode_message, encode_message
+from neuro.cluster.transport.settings import TransportLimits
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
 from neuro.units import Address
@@ -35,6 +36,10 @@ ENTRY_COUNT = 64
 ROUND_TRIPS = 50
 APPENDS = 64
 SNAPSHOT_BYTES = 2 << 20
+# Both members share one thread, so on a busy host the default timeouts can expire.
+LIMITS = TransportLimits(
+    connect_timeout_ms=120_000, idle_timeout_ms=120_000, snapshot_step_timeout_ms=120_000
+)
 
 
 def make_append(number: int) -> Message:
@@ -52,6 +57,7 @@ class Echo(RecordingDriver):
 
     transport: MemberTransport
     wanted = 0
+    is_delivered = False
     came: asyncio.Event
 
     def receive(self, messages: Any, version: int = 0) -> None:  # noqa: ARG002
@@ -69,8 +75,7 @@ class Echo(RecordingDriver):
             self.came.set()
 
     def report_snapshot(self, peer: int, is_delivered: bool) -> None:
-        assert is_delivered
-        assert peer == 2
+        self.is_delivered = is_delivered and peer == 2
         self.came.set()
 
 
@@ -84,11 +89,15 @@ class Pair:
         if kind != "plain":
             ca.init_ca(directory)
             files = {node: ca.issue_node(directory, node) for node in (1, 2)}
-        carrier = TransportProtocol.QUIC if kind == "quic" else TransportProtocol.TCP
+        protocol = TransportProtocol.QUIC if kind == "quic" else TransportProtocol.TCP
         self.members = tuple(
             make_transport(
                 TransportSettings(
-                    Member("bench", node, 1), Address("127.0.0.1", 0), tls=tls, protocol=carrier
+                    Member("bench", node, 1),
+                    Address("127.0.0.1", 0),
+                    tls=tls,
+                    protocol=protocol,
+                    limits=LIMITS,
                 )
             )
             for node, tls in files.items()
@@ -131,6 +140,7 @@ class Pair:
         driver.came.clear()
         self.members[0].send_snapshot(MemorySource(1, 2, bytes(SNAPSHOT_BYTES)))
         await driver.came.wait()
+        assert driver.is_delivered
         self.drivers[1].held.clear()
         self.drivers[1].finished.clear()
 
