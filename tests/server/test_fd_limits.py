@@ -64,8 +64,10 @@ def test_the_last_admin_connection_of_a_burst_is_not_closed_as_idle(tmp_path: Pa
                 # While the node is stopped, the connections queue up to be accepted together.
                 node.process.send_signal(signal.SIGSTOP)
                 stack.callback(node.process.send_signal, signal.SIGCONT)
-                for _ in range(16):  # Twice the connection limit, and within the backlog.
-                    last = stack.enter_context(socket.create_connection(node.admin, DEADLINE_S))
+                *_, last = [
+                    stack.enter_context(socket.create_connection(node.admin, DEADLINE_S))
+                    for _ in range(16)  # Twice the connection limit, and within the backlog.
+                ]
                 last.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
                 node.process.send_signal(signal.SIGCONT)
                 assert last.recv(100).startswith(b"HTTP/1.1 200")

@@ -138,8 +138,11 @@ pub const Endpoint = struct {
         self.tls.deinit();
         self.pool.deinit();
         memory.free(self.head_buffer);
-        _ = sys.close(self.timer);
-        _ = sys.close(self.fd);
+        for ([_]c_int{ self.timer, self.fd }) |fd| {
+            // close() alone leaves a descriptor in the epoll set while a starting child shares it.
+            sys.unwatch(self.worker.epoll, fd);
+            _ = sys.close(fd);
+        }
         memory.destroy(self);
     }
 
