@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -174,6 +175,18 @@ def test_killing_the_worker_fails_no_request(site: ImageSite) -> None:
         os.kill(worker, signal.SIGKILL)
         results = sorted((each["neurocache-image"], decode(data)[0]) for each, data in responses)
     assert results == [("converted", "AVIF")] * 12 + [("failed", "JPEG")] * 3
+
+
+@pytest.mark.slow
+def test_requests_stay_collapsed_during_a_slow_conversion(site: ImageSite) -> None:
+    wait_for_hit(site, "/uploads/first.jpg")
+    os.kill(worker := site.worker_pid, signal.SIGSTOP)
+    with ThreadPoolExecutor(5) as pool:
+        responses = pool.map(site.get, ["/uploads/slow.jpg?width=16"] * 5)
+        time.sleep(4)  # Longer than `cold_wait_ms` in zig/src/shared/cache_lock.zig.
+        os.kill(worker, signal.SIGCONT)
+        assert {headers["neurocache-image"] for headers, _ in responses} == {"converted"}
+    assert [each.target for each in site.origin.requests].count(b"/uploads/slow.jpg") == 1
 
 
 def test_worker_that_hangs_is_replaced(site: ImageSite) -> None:

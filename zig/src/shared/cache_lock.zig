@@ -94,6 +94,14 @@ pub const Lock = struct {
         return true;
     }
 
+    /// Let all waiters keep waiting, because the response has turned out to be cacheable.
+    pub fn stopPromotions(self: *Lock) void {
+        self.bucket.mutex.lock();
+        defer self.bucket.mutex.unlock();
+        self.promotion_ms.store(std.math.maxInt(u64), .monotonic);
+        self.pending_promotions = 0;
+    }
+
     /// Stop holding the lock, which may free it. Returns whether the caller must wake the waiters.
     pub fn release(self: *Lock, result: Result) bool {
         self.bucket.mutex.lock();

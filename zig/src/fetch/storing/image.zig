@@ -144,6 +144,7 @@ fn receive(miss: *Miss, scratch: *Scratch) Error!?Result {
     miss.image.charged_bytes = body.len;
     if (miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic) + body.len > queue_bytes_max) return .busy;
     miss.stage = .buffering;
+    if (miss.has_lock) miss.collapsing.lock.?.stopPromotions();
     switch (fetch.phase) {
         .failed => try failure.respond(miss, scratch, fetch.cause()),
         .done => {
