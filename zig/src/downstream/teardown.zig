@@ -41,6 +41,7 @@ fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
 fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     const pipe = exchange.tunnel orelse return;
     for (&pipe.flows) |*flow| flow.pending.deinit();
+    sys.unwatch(worker.epoll, pipe.origin_fd); // See `releaseSocket`.
     UpgradedSocket.of(pipe).close();
     accounting.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
     sys.free(pipe);
