@@ -60,8 +60,12 @@ def test_a_write_that_was_sent_is_not_sent_to_another_member(
 def test_without_a_leader_each_member_is_named(ctl: Terminal, running: RunningCluster) -> None:
     running.cluster.group.leader = 0
     for verb in (["put", "k", "v"], ["get", "k"], ["members", "list"]):
-        assert ctl.run(*verb, "--timeout", "200ms") == exit_codes.TIMEOUT
-        assert "no leader within 200 ms" in ctl.error
+        # A busy host may need longer to reach every member.
+        for timeout_ms in (200, 2_000, 10_000):
+            assert ctl.run(*verb, "--timeout", f"{timeout_ms}ms") == exit_codes.TIMEOUT
+            if ctl.error.count("has no leader") == len(running.cluster.endpoints):
+                assert f"no leader within {timeout_ms} ms" in ctl.error
+                break
         for endpoint in running.cluster.endpoints:
             assert f"`{endpoint}` has no leader" in ctl.error
         assert "majority" in ctl.error

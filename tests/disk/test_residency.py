@@ -11,7 +11,7 @@ import threading
 
 import pytest
 
-from neuro._core.slab import Slab
+from neuro._core.slab import Fill, Slab
 from neuro.errors import InvalidArgument, ObjectCorrupt, SlabFull, WrongState
 from neuro.storage import ObjectStore, async_slab_io
 from neuro.storage.async_slab_io import is_resident
@@ -299,10 +299,21 @@ def test_a_fill_may_be_aborted_while_a_thread_writes_it(path: str) -> None:
 
 async def test_cancellation_during_eviction_leaks_no_fill(path: str) -> None:
     store = ObjectStore.open(96 * MIB, path=path, memory_bytes=MEMORY_BYTES)
-    task = asyncio.create_task(store.begin_async(b"a", HEAD, 100))
-    await asyncio.sleep(0)
-    assert task.cancel()
+    has_begun, is_cancelled = threading.Event(), threading.Event()
+
+    def begin_after_eviction(*, may_wait: bool) -> Fill:
+        if not may_wait:
+            raise BlockingIOError
+        has_begun.set()
+        is_cancelled.wait()
+        return begin(store.slab, b"a", 100)
+
+    task = asyncio.create_task(store.transfers.begin(begin_after_eviction))
+    await asyncio.to_thread(has_begun.wait)
+    task.cancel()
     await asyncio.wait([task])
+    is_cancelled.set()
+    assert task.cancelled()
     store.close()  # This raises if a fill is still open.
 
 

@@ -81,6 +81,7 @@ class Network:
         self.cut: set[tuple[NodeId, NodeId]] = set()
         self.interrupt_snapshot_at = 0
         self.snapshot_part_s = 0.0
+        self.holds_snapshots = False
         self.offsets_requested: list[int] = []
         self.damage_snapshots = False
         self.loses: Callable[[Message], bool] = lambda _: False
@@ -171,6 +172,8 @@ class MemoryTransport:
         self._network.offsets_requested.append(offset)
         while offset < offer.size_bytes:
             await asyncio.sleep(self._network.snapshot_part_s)
+            if self._network.holds_snapshots:
+                continue
             receiver = self._reach(offer.message.to)
             limit = self._network.interrupt_snapshot_at
             if receiver is None or (limit and offset >= limit):

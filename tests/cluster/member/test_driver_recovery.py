@@ -186,9 +186,13 @@ async def test_long_snapshot_transfer_completes_without_restarting() -> None:
         await leader.propose(random.randbytes(10_000))
     await wait_for(lambda: leader.node.first_index > 30)
     group.network.snapshot_part_s = 0.1
+    group.network.holds_snapshots = True
     await group.start(victim)
     await wait_for(lambda: group.network.offsets_requested)
     first_index = leader.node.first_index
+    for _ in range(SETTINGS.snapshot_entry_count + 1):
+        await leader.propose(b"meanwhile")
+    group.network.holds_snapshots = False
     while not group.items(victim):
         await leader.propose(b"meanwhile")
         await asyncio.sleep(0.005)
