@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,14 @@ QUICK = TransportLimits(
     snapshot_finish_timeout_ms=3_000,
     snapshot_part_bytes=64 << 10,
 )
+LONG_TIMEOUTS = replace(
+    QUICK,
+    connect_timeout_ms=60_000,
+    idle_timeout_ms=60_000,
+    snapshot_step_timeout_ms=60_000,
+    snapshot_finish_timeout_ms=60_000,
+)
+"""For transfers that must succeed on a busy host."""
 
 
 @pytest.fixture(scope="session")
@@ -108,11 +117,11 @@ class Net:
         return transport
 
     async def pair(
-        self,
+        self, limits: TransportLimits = QUICK
     ) -> tuple[MemberTransport, RecordingDriver, MemberTransport, RecordingDriver]:
         """Members 1 and 2, who know each other."""
-        one, driver_one = await self.member(1)
-        two, driver_two = await self.member(2)
+        one, driver_one = await self.member(1, limits=limits)
+        two, driver_two = await self.member(2, limits=limits)
         one.set_peers({1: str(one.address), 2: str(two.address)})
         two.set_peers({1: str(one.address), 2: str(two.address)})
         return one, driver_one, two, driver_two

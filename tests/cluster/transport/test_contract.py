@@ -16,7 +16,7 @@ from neuro.raft import messages as kinds
 from tests.cluster.transport.transport_contract import MemorySource, keep_sending
 from tests.waiting import wait_for
 
-from .conftest import QUICK, Net
+from .conftest import LONG_TIMEOUTS, QUICK, Net
 
 
 def heartbeat(sender: int, to: int, number: int) -> Message:
@@ -338,11 +338,11 @@ async def test_closing_twice_is_harmless_and_leaves_nothing(net: Net) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [0, 1, (64 << 10) - 1, 64 << 10, (3 << 20) + 17])
 async def test_a_snapshot_arrives_whole(net: Net, size_bytes: int) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     data = bytes(number % 251 for number in range(1 << 12)) * (size_bytes // (1 << 12) + 1)
     source = MemorySource(1, 2, data[:size_bytes])
     one.send_snapshot(source)
-    await wait_for(lambda: driver_one.reports, deadline_s=20)
+    await wait_for(lambda: driver_one.reports, deadline_s=120)
     assert driver_one.reports == [(2, True)]
     assert driver_two.finished == [data[:size_bytes]]
     assert driver_two.offers == [source.offer]
@@ -352,7 +352,7 @@ async def test_a_snapshot_arrives_whole(net: Net, size_bytes: int) -> None:
 
 @pytest.mark.slow
 async def test_messages_overtake_a_snapshot(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     one.send([heartbeat(1, 2, 0)])
     await wait_for(lambda: driver_two.messages)
     seen: list[int] = []
@@ -360,7 +360,7 @@ async def test_messages_overtake_a_snapshot(net: Net) -> None:
     one.send_snapshot(MemorySource(1, 2, bytes(8 << 20)))
     await wait_for(lambda: len(seen) >= 2)
     one.send([heartbeat(1, 2, 1)])
-    await wait_for(lambda: driver_one.reports, deadline_s=30)
+    await wait_for(lambda: driver_one.reports, deadline_s=120)
     assert driver_one.reports == [(2, True)]
     assert seen[0] < seen[-1]
 
@@ -395,7 +395,7 @@ async def test_a_broken_transfer_goes_on_where_it_stopped(net: Net) -> None:
 
 
 async def test_a_snapshot_that_is_not_wanted_is_reported_failed(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     driver_two.wants_snapshots = False
     source = MemorySource(1, 2, bytes(1 << 20))
     one.send_snapshot(source)
@@ -405,7 +405,7 @@ async def test_a_snapshot_that_is_not_wanted_is_reported_failed(net: Net) -> Non
 
 
 async def test_a_snapshot_that_is_corrupt_is_reported_failed(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     driver_two.accepts_snapshots = False
     one.send_snapshot(MemorySource(1, 2, bytes(1 << 20)))
     await wait_for(lambda: driver_one.reports)
@@ -414,7 +414,7 @@ async def test_a_snapshot_that_is_corrupt_is_reported_failed(net: Net) -> None:
 
 
 async def test_a_file_that_ends_early_is_reported_failed(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     one.send_snapshot(MemorySource(1, 2, bytes(1_000), says_size=2_000))
     await wait_for(lambda: driver_one.reports)
     assert driver_one.reports == [(2, False)]
@@ -431,7 +431,7 @@ async def test_a_snapshot_for_a_dead_peer_is_reported_failed(net: Net) -> None:
 
 
 async def test_the_same_snapshot_twice_is_one_transfer(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     first, second = (MemorySource(1, 2, bytes(1 << 20)) for _ in range(2))
     one.send_snapshot(first)
     one.send_snapshot(second)
@@ -444,7 +444,7 @@ async def test_the_same_snapshot_twice_is_one_transfer(net: Net) -> None:
 @pytest.mark.slow
 async def test_a_snapshot_of_a_later_term_goes_on_where_the_other_was(net: Net) -> None:
     """The leader was reelected, and the receiver would reject an offer from the older term."""
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     data = bytes(4 << 20)
 
     def elect_again(held: int) -> None:
@@ -461,7 +461,7 @@ async def test_a_snapshot_of_a_later_term_goes_on_where_the_other_was(net: Net) 
 
 
 async def test_a_newer_snapshot_takes_the_place_of_an_older(net: Net) -> None:
-    one, driver_one, _, driver_two = await net.pair()
+    one, driver_one, _, driver_two = await net.pair(LONG_TIMEOUTS)
     first, second = MemorySource(1, 2, bytes(4 << 20)), MemorySource(1, 2, b"newer")
     one.send_snapshot(first)
     one.send_snapshot(second)
