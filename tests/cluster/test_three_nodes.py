@@ -160,6 +160,7 @@ async def test_a_node_with_a_store_of_its_own_is_no_member_until_it_is_emptied(
 ) -> None:
     """A node started without `--join` has no peers, so its Raft port is closed."""
     group.spawn(4, is_standalone=True)
+    await group.wait_for_leader(4)
     async with group.client(4) as client:
         for number in range(30):
             await client.put(f"own/{number}", b"1")

@@ -136,15 +136,23 @@ class ProcessCluster:
         )
 
     async def wait_until_equal(self, *nodes: int) -> None:
-        """Wait until the members have applied the same entries, and assert that their states match."""
+        """Wait until the members have applied the same entries, and assert that their states match.
+
+        Nodes keep writing their own metadata, so they may report the same index at different times.
+        """
+        hashes_by_index: dict[int, dict[int, str]] = {}
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 self._check_alive()
-                found = [await self.status(node) for node in nodes]
-                if all(found) and len({s["applied_index"] for s in found if s}) == 1:
-                    hashes = {s["state_hash"] for s in found if s}
-                    assert len(hashes) == 1, found
-                    return
+                found = await asyncio.gather(*map(self.status, nodes))
+                for node, status in zip(nodes, found, strict=True):
+                    if status is None:
+                        continue
+                    hashes = hashes_by_index.setdefault(status["applied_index"], {})
+                    hashes[node] = status["state_hash"]
+                    if len(hashes) == len(nodes):
+                        assert len(set(hashes.values())) == 1, hashes
+                        return
                 await asyncio.sleep(0.05)
 
     async def wait_until_caught_up(self, *nodes: int) -> None:
