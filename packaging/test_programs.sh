@@ -8,25 +8,25 @@ set -euo pipefail
 
 # program or library | Debian package | what is not tested without it
 programs=(
-    "curl|curl|the README's commands and 100-continue with a client of the world"
-    "nginx|nginx-light|a real nginx as origin, and as peer of the comparison"
+    "curl|curl|the README's commands, and 100-continue with a real client"
+    "nginx|nginx-light|nginx as an origin and in benchmarks"
     "haproxy|haproxy|the PROXY protocol from a real sender"
-    "h2load|nghttp2-client|HTTP/2 with a client of the world"
+    "h2load|nghttp2-client|HTTP/2 with a real client"
     "wrk|wrk|tests under load, and the comparison with other servers"
-    "varnishd|varnish|Varnish as peer of the comparison"
-    "traffic_server|trafficserver|Traffic Server as peer of the comparison"
-    "libjemalloc.so.2|libjemalloc2|jemalloc as peer of the slab"
-    "libmimalloc.so.2|libmimalloc2.0|mimalloc as peer of the slab"
-    "etcd|etcd-server|nodes that agree in etcd, and etcd as peer of the comparison of stores"
-    "etcdctl|etcd-client|nodes that agree in etcd, and etcd as peer of the comparison of stores"
+    "varnishd|varnish|Varnish in benchmarks"
+    "traffic_server|trafficserver|Traffic Server in benchmarks"
+    "libjemalloc.so.2|libjemalloc2|jemalloc in the slab benchmark"
+    "libmimalloc.so|libmimalloc-dev|mimalloc in the slab benchmark"
+    "etcd|etcd-server|etcd as the log store and in benchmarks"
+    "etcdctl|etcd-client|etcd as the log store and in benchmarks"
     "pebble|pebble|certificates from Let's Encrypt's own test server"
-    "dig|bind9-dnsutils|the zone as a client of the world reads it"
+    "dig|bind9-dnsutils|the DNS server with a real client"
     "zsh|zsh|completions in zsh"
     "fish|fish|completions in fish"
-    "ip|iproute2|nodes in network namespaces, parted and deaf"
-    "promtool|prometheus|the rules for Prometheus as it reads them"
+    "ip|iproute2|network partitions between namespaces"
+    "promtool|prometheus|the Prometheus alert rules"
     "chromium|chromium|the dashboard in a real browser"
-    "nft|nftables|nodes in network namespaces, parted and deaf"
+    "nft|nftables|network partitions between namespaces"
 )
 
 # Debian does not package these. micromamba installs them into build/out/programs/DIRECTORY.
@@ -59,12 +59,32 @@ missing_rows() {
     local row libraries
     libraries=$(ldconfig -p 2>/dev/null || true)
     for row in "${programs[@]}"; do
-        [[ $libraries == *$'\t'"${row%%|*} "* ]] || command -v "${row%%|*}" >/dev/null || printf '%s\n' "$row"
+        [[ $libraries == *$'\t'"${row%%|*}"[\ .]* ]] || command -v "${row%%|*}" >/dev/null || printf '%s\n' "$row"
     done
 }
 
+apt_install() {
+    apt-get install -qq -y --no-install-recommends "$@" </dev/null >/dev/null
+}
+
+# Debian 13 has no Traffic Server. This leaves the host's apt sources and package lists unchanged.
+install_from_debian_12() {
+    local directory mirror options
+    directory=$(mktemp -d)
+    chmod 755 "$directory"
+    mkdir "$directory/lists"
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' | grep -m 1 '/debian/$' || true)
+    {
+        cat /etc/apt/sources.list 2>/dev/null || true
+        printf '\ndeb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] %s bookworm main\n' "$mirror"
+    } >"$directory/sources.list"
+    options=(-o "Dir::Etc::SourceList=$directory/sources.list" -o "Dir::State::Lists=$directory/lists")
+    apt-get "${options[@]}" update -qq </dev/null && apt_install "${options[@]}" --no-remove "$@" || true
+    rm -rf "$directory"
+}
+
 install_packages() {
-    local guard=""
+    local guard="" package names available=() unavailable=()
     # policy-rc.d keeps Debian packages from starting their services. An existing one is left unchanged.
     if [[ ! -e /usr/sbin/policy-rc.d ]]; then
         guard=/usr/sbin/policy-rc.d
@@ -73,7 +93,17 @@ install_packages() {
         trap 'rm -f /usr/sbin/policy-rc.d' EXIT
     fi
     export DEBIAN_FRONTEND=noninteractive
-    apt-get update -qq </dev/null && apt-get install -qq -y --no-install-recommends "$@" </dev/null >/dev/null || true
+    apt-get update -qq </dev/null || true
+    # apt installs nothing if one package is unknown.
+    names=$(apt-cache pkgnames)
+    for package; do
+        if grep -qxF "$package" <<<"$names"; then available+=("$package"); else unavailable+=("$package"); fi
+    done
+    apt_install "${available[@]}" || true
+    # Mix releases only where every test must run.
+    if ((${#unavailable[@]})) && [[ ${NEUROCACHE_REQUIRE_ALL:-} == 1 ]]; then
+        install_from_debian_12 "${unavailable[@]}"
+    fi
     if [[ -n $guard ]]; then
         rm -f "$guard"
         trap - EXIT

@@ -28,7 +28,7 @@ SIZE_LIMITS = (65_536, 8_388_608)
 ARENA_BYTES = 1 << 30
 LIBRARY_DIRECTORIES = (Path("/usr/lib/x86_64-linux-gnu"), Path("/usr/lib/aarch64-linux-gnu"))
 PARTS = ("pairs", "lookups", "fills")
-PRELOADS = {"jemalloc": "libjemalloc.so.2", "mimalloc": "libmimalloc.so.2"}
+PRELOADS = {"jemalloc": "libjemalloc.so.2", "mimalloc": "libmimalloc.so"}
 LOOKUP_NS_MAX = 100
 METADATA_BYTES_MAX = 100
 PATTERNS = {
@@ -85,7 +85,7 @@ def find_contenders(*, require_all: bool) -> dict[str, Path | None]:
     """Map each allocator to its LD_PRELOAD library; None for the slab and for libc's malloc."""
     found: dict[str, Path | None] = {"slab": None, "glibc": None}
     for name, library in PRELOADS.items():
-        paths = [place / library for place in LIBRARY_DIRECTORIES if (place / library).exists()]
+        paths = [path for place in LIBRARY_DIRECTORIES for path in place.glob(f"{library}*")]
         if paths:
             found[name] = paths[0]
         elif require_all:
