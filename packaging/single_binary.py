@@ -80,8 +80,8 @@ def _fetch_zstd() -> Path:
         only = ("--no-deps", "--no-build-isolation", "--no-binary=zstandard")
         wanted = name.replace("-", "==")
         subprocess.run([*pip, *only, f"--dest={WORK}", wanted], check=True)
-        with tarfile.open(WORK / f"{name}.tar.gz") as archive:
-            archive.extractall(WORK, filter="data")
+        # The tarfile module of Debian 12's Python 3.11.2 has no extraction filters.
+        subprocess.run(["tar", "--no-same-owner", "-xf", f"{name}.tar.gz"], cwd=WORK, check=True)
     return folder
 
 

@@ -61,7 +61,7 @@ def test_source_archive_has_every_source(source_archive: Path) -> None:
 def test_wheel_builds_from_the_source_archive_without_a_c_compiler(
     source_archive: Path, tmp_path: Path
 ) -> None:
-    shutil.unpack_archive(source_archive, tmp_path)
+    subprocess.run(["tar", "--no-same-owner", "-xf", source_archive, "-C", tmp_path], check=True)
     (source,) = (path for path in tmp_path.iterdir() if path.is_dir())
     flags = source / "build" / "extensions.py"
     text = flags.read_text()

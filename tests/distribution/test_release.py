@@ -162,8 +162,8 @@ def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:
     for name in ("one.tar.gz", "two.tar.gz"):
         image.build(base, tmp_path / "frozen", tmp_path / name)
     assert (tmp_path / "one.tar.gz").read_bytes() == (tmp_path / "two.tar.gz").read_bytes()
-    with tarfile.open(tmp_path / "one.tar.gz") as archive:
-        archive.extractall(tmp_path / "image", filter="data")
+    (tmp_path / "image").mkdir()
+    subprocess.run(["tar", "-xf", "one.tar.gz", "-C", "image"], cwd=tmp_path, check=True)
     (manifest,) = json.loads((tmp_path / "image" / "manifest.json").read_text())
     config = json.loads((tmp_path / "image" / manifest["Config"]).read_text())
     for layer, named in zip(manifest["Layers"], config["rootfs"]["diff_ids"], strict=True):
