@@ -223,7 +223,7 @@ def _describe_typed_dict(annotation: Any, known: dict[str, Schema]) -> Schema:
     members = get_type_hints(annotation, include_extras=True)
     return {
         "type": "object",
-        "description": (annotation.__doc__ or "").partition("\n\n")[0].replace("\n", " "),
+        "description": " ".join((annotation.__doc__ or "").partition("\n\n")[0].split()),
         "properties": {name: make_schema(member, known) for name, member in members.items()},
         # `__required_keys__` is wrong when annotations are stored as strings.
         "required": [

@@ -19,7 +19,7 @@ export interface Advice {
   lines: string[];
 }
 
-/** Cached bytes by object size (rows) and age (columns). The last row and column have no upper     bound. */
+/** Cached bytes by object size (rows) and age (columns). The last row and column have no upper bound. */
 export interface AgeGrid {
   /** Upper bounds of the rows, in bytes */
   sizes: number[];
@@ -230,7 +230,7 @@ export interface Expert {
   top10: number;
 }
 
-/** A hypothetical request. It is not sent to an origin and does not count against rate     limits. */
+/** A hypothetical request. It is not sent to an origin and does not count against rate limits. */
 export interface ExplainRequest {
   /** Absolute URL: `http://HOST/PATH?QUERY` */
   url: string;
@@ -560,7 +560,7 @@ export interface LogLine {
   headers: ([string, string])[];
 }
 
-/** A Raft member as seen by this node. Only the leader knows the replication progress of other     members. */
+/** A Raft member as seen by this node. Only the leader knows the replication progress of other members. */
 export interface Member {
   node: number;
   kind: "voter" | "learner" | "witness";
@@ -989,7 +989,7 @@ export interface Reload {
   warnings: string[];
 }
 
-/** Requests that the predictor learned from since the node started, and those it skipped, by     reason. */
+/** Requests that the predictor learned from since the node started, and those it skipped, by reason. */
 export interface RequestCounts {
   learned: number;
   /** Had a session cookie */
@@ -1485,7 +1485,7 @@ export interface Tier {
   points: number[][];
 }
 
-/** The most requested URLs and hosts of the last minutes, estimated from a sample. Totals cover     all sites. */
+/** The most requested URLs and hosts of the last minutes, estimated from a sample. Totals cover all sites. */
 export interface Top {
   schema_version: number;
   /** Length of the period */
