@@ -18,6 +18,18 @@ from cryptography.x509.oid import AuthorityInformationAccessOID, NameOID
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
+CA_KEY_USAGE = x509.KeyUsage(
+    digital_signature=True,
+    key_cert_sign=True,
+    crl_sign=True,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    encipher_only=False,
+    decipher_only=False,
+)
+
 
 @dataclass(frozen=True)
 class Issued:
@@ -66,6 +78,16 @@ def issue(
         .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
     )
+    # Since Python 3.13, clients require these extensions (RFC 5280 section 4.2.1).
+    signer = (issuer.key if issuer else key).public_key()
+    builder = builder.add_extension(
+        x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False
+    )
+    builder = builder.add_extension(
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(signer), critical=False
+    )
+    if is_authority:
+        builder = builder.add_extension(CA_KEY_USAGE, critical=True)
     if names:
         alternative = x509.SubjectAlternativeName([_general_name(name) for name in names])
         builder = builder.add_extension(alternative, critical=False)

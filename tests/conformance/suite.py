@@ -140,7 +140,8 @@ def _unpack(tarball: Path, digest: str, target: Path) -> None:
     if found != digest:
         raise SuiteUnavailable(f"{tarball.name} has SHA-512 {found}, pinned is {digest}")
     staging = target.with_name(target.name + ".part")
-    shutil.unpack_archive(tarball, staging)
+    staging.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "--no-same-owner", "-xf", tarball, "-C", staging], check=True)
     (staging / "package").rename(target)
     staging.rmdir()
     tarball.unlink()

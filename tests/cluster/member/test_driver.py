@@ -339,7 +339,8 @@ async def test_a_member_whose_state_differs_raises_an_alarm_and_serves_nothing(
     await leader.propose(b"x")
     await group.members[bad].read_barrier()
     group.members[bad].applier.machine.apply(0, 0, b"cosmic ray")
-    await asyncio.gather(*(leader.propose(b"%d" % n) for n in range(1100)))
+    for _ in range(22):  # On a busy host, one large batch would outlast the election timeout.
+        await asyncio.gather(*(leader.propose(b"%d" % n) for n in range(50)))
     await wait_for(lambda: Alarm(bad, AlarmKind.CORRUPT) in leader.alarms())
     with pytest.raises(StateCorrupt):
         await group.members[bad].read_barrier()
