@@ -273,6 +273,7 @@ class Node:
         stack.push_async_callback(monitor.stop)
         status.list_members = monitor.list_members
         status.is_unregistered = lambda: monitor.is_unregistered
+        status.is_report_pending = lambda: monitor.is_report_pending
         if self._edge is not None and (topology := self._edge.topology) is not None:
             topology.read_reports = monitor.read_origin_reports
             stack.callback(keep_running(topology.run, "topology").cancel)

@@ -109,6 +109,7 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         assert "; hit" in first.get("/before")
         said = second.run("join", for_second, "--region", "us")
         assert "node 2 is a voter" in said
+        assert not second.get_json()["report_pending"]
         assert "--witness" in said
         assert "used by another host, as node 2" in spare.run("join", for_second, code=1)
         assert "already node 2 of a cluster" in second.run("join", unused, code=1)

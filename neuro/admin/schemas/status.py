@@ -98,6 +98,9 @@ class Status(TypedDict):
     ready: bool
     reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
     members: Annotated[list[MemberHealth], "All members of the cluster, including this node"]
+    report_pending: NotRequired[
+        Annotated[bool, "Whether the cluster has yet to store this node's region and version"]
+    ]
     alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
     failures: NotRequired[Failures | None]
     edge: Edge

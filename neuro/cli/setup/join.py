@@ -110,6 +110,8 @@ def _join(home: Home, host: str, token: JoinToken) -> None:
     if status is None:
         message = f"node {node} has not joined after {JOIN_S:.0f} s and is still trying"
         fail(message, service.log_hint, exit_codes.TIMEOUT)
+    # If this host fails, `ctl members replace` needs the region from its report.
+    service.wait_for(lambda status: not status.get("report_pending"), CONTACT_S)
     kinds = {each["node"]: each["kind"] for each in status["store"]["members"]}
     print(f"node {node} is a {kinds[node]} in a cluster of {len(kinds)} members")
     if replaces:

@@ -117,6 +117,7 @@ class NodeStatus:
         self.describe_failures: Callable[[], Mapping[str, Any] | None] = lambda: None
         self.begin_restart: Callable[[str], Awaitable[int]] | None = None
         self.list_members: Callable[[], list[MemberHealth]] = list
+        self.is_report_pending: Callable[[], bool] = lambda: False
         self.is_unregistered: Callable[[], bool] = lambda: False
         self._started_wall_ms = clock.wall_ms()
         self._started_ms = clock.monotonic_ms()
@@ -472,6 +473,7 @@ class NodeStatus:
             "ready": not reasons,
             "reasons": list(reasons),
             "members": self.list_members(),
+            "report_pending": self.is_report_pending(),
             "failures": self.describe_failures(),
             "edge": {"address": self.edge_address, **copy_stats(Edge, engine)},
             "https": self.describe_https(),

@@ -103,6 +103,11 @@ class MemberMonitor:
             await self._report_leaving(self._plane)
 
     @property
+    def is_report_pending(self) -> bool:
+        """Whether the cluster has yet to store this node's first report, which has its region."""
+        return self._plane is not None and self._node not in self._plane.read_reports()
+
+    @property
     def is_unregistered(self) -> bool:
         """Whether the cluster may still count this node as having left.
 

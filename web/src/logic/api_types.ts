@@ -1322,6 +1322,8 @@ export interface Status {
   reasons: string[];
   /** All members of the cluster, including this node */
   members: MemberHealth[];
+  /** Whether the cluster has yet to store this node's region and version */
+  report_pending?: boolean;
   /** Current problems of this node and the cluster, errors first */
   alerts: Alert[];
   failures?: Failures | null;
