@@ -142,9 +142,9 @@ class Topology:
         urls = [[member.origin.url for member in each.members] for each in origin_sets]
         return choose_route(self._view, urls, is_cluster_wide=is_cluster_wide)
 
-    def list_reachable_peers(self) -> list[int]:
-        """Return the live peers, except those that did not accept the last test connection."""
-        return [node for node, at in self._list_peers().items() if not self._get(at).has_failed]
+    def get_peer_reachability(self) -> dict[int, bool]:
+        """Return for each live peer whether it accepted the last test connection, if any."""
+        return {node: not self._get(at).has_failed for node, at in self._list_peers().items()}
 
     def refresh(self) -> None:
         """Read the membership and the health reports now, instead of at the next poll."""

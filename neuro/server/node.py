@@ -249,9 +249,8 @@ class Node:
 
     def _cannot_fetch(self, edge: EdgeService) -> bool:
         """Whether other nodes reach the origins, and this node reaches neither origins nor them."""
-        relays = set() if self._monitor is None else self._monitor.list_origin_relays()
-        peers = () if edge.topology is None else edge.topology.list_reachable_peers()
-        return bool(relays) and relays.isdisjoint(peers)
+        peers = {} if edge.topology is None else edge.topology.get_peer_reachability()
+        return self._monitor is not None and self._monitor.cannot_fetch(peers)
 
     def _monitor_members(
         self,

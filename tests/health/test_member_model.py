@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cluster.control_plane.member_reports import MemberReport
 from neuro.server.reports import origin_health
-from neuro.server.reports.member_health import ClusterView, evaluate_members
+from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
 from neuro.server.reports.origin_health import FAILURES_MIN, WINDOW_SAMPLES, OriginHealth
 from tests.telemetry.samples import upstream_stats
 from tests.waiting import wait_for
@@ -113,3 +113,36 @@ async def test_an_origin_stays_down_without_traffic(monkeypatch: pytest.MonkeyPa
     await wait_for(lambda: not is_down())
     probing.cancel()
     assert probed == {"o"}
+
+
+@pytest.mark.parametrize(
+    ("origin_at_peers", "reachable", "expected"),
+    [
+        ("up up", [2], False),
+        ("up up", [], True),
+        ("up down", [2], True),
+        ("up", [], True),
+        ("untested untested", [], True),
+        ("untested down", [], True),
+        ("untested untested", [1], False),
+        ("untested down", [2], False),
+        ("down down", [], False),
+        ("untested", [], False),
+        ("", [], False),
+    ],
+)
+def test_node_without_origin_leaves_rotation_only_if_other_nodes_can_fetch(
+    origin_at_peers: str, reachable: list[int], expected: bool
+) -> None:
+    urls = ("http://o",)
+    reports = {
+        "up": MemberReport(origins_up=urls),
+        "down": MemberReport(origins_down=urls),
+        "untested": MemberReport(),
+    }
+    peers = {node: reports[state] for node, state in enumerate(origin_at_peers.split(), 1)}
+    assert is_cut_off(urls, peers, {node: node in reachable for node in peers}) is expected
+
+
+def test_node_that_does_not_share_its_cache_is_not_isolated() -> None:
+    assert not is_cut_off(("http://o",), {1: MemberReport(), 2: MemberReport()}, {})

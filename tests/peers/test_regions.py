@@ -83,3 +83,15 @@ def test_a_node_without_a_route_to_the_origin_serves_through_its_peers(tmp_path:
             deployment.network.set_link(host, 3, 0)
         deployment.wait_for_states("up", "up", "up")
         wait_for_readiness(deployment, 3, 200)
+
+
+def test_a_node_that_loses_the_origin_and_its_peers_at_once_is_not_ready(tmp_path: Path) -> None:
+    with deploy(tmp_path, LAN_MS) as deployment:
+        for host in (0, 1, 2):
+            deployment.network.set_link(host, 3, None)
+        assert deployment.request(3, "/page").status in (502, 504)
+        wait_for_readiness(deployment, 3, 503)
+        assert [deployment.request(host, READY_PATH).status for host in (1, 2)] == [200, 200]
+
+        deployment.network.set_link(0, 3, 0)
+        wait_for_readiness(deployment, 3, 200)

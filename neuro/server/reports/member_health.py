@@ -92,6 +92,28 @@ def evaluate_members(view: ClusterView) -> list[MemberHealth]:
     return rows
 
 
+def is_cut_off(
+    origins: Collection[str], reports: Mapping[int, MemberReport], reachable: Mapping[int, bool]
+) -> bool:
+    """Whether a node that reaches none of its origins should leave its traffic to other nodes.
+
+    If the origins are down for all nodes, each must stay in rotation to serve from its cache.
+
+    Args:
+        origins: The URLs of the node's origins.
+        reports: The last known report of each running node, by ID.
+        reachable: Whether the node can connect to each peer that shares its cache, by ID.
+    """
+    urls = set(origins)
+    if relays := {node for node, report in reports.items() if urls.intersection(report.origins_up)}:
+        return not any(reachable.get(node) for node in relays)
+    # An isolated node receives no more reports, and assumes that the fault is its own. A single
+    # peer is too little evidence for that: it may have failed together with the origin.
+    if len(reachable) <= 1 or any(reachable.values()):
+        return False
+    return any(urls.difference(reports.get(node, _NO_REPORT).origins_down) for node in reachable)
+
+
 def _find_absence(view: ClusterView, node: int, leader_report: MemberReport) -> MemberState | None:
     """Return `down` or `unknown`, or None if the member is known to be running."""
     if node == view.own:

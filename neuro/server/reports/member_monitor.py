@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, cast
 import neuro
 from neuro.cluster.control_plane.member_reports import MemberReport
 from neuro.errors import NeuroCacheError
-from neuro.server.reports.member_health import ClusterView, evaluate_members
+from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
 from neuro.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -142,12 +142,11 @@ class MemberMonitor:
         current = {n: each for n, each in reports if n in leases and each.epoch == leases[n].epoch}
         return current | {self._node: MemberReport(origins_down=tuple(sorted(self._origins.down)))}
 
-    def list_origin_relays(self) -> set[int]:
-        """If this node reaches none of its origins, return the members that reach one of them."""
-        if not self._origins.are_all_down:
-            return set()
-        down, reports = set(self._origins.down), self.read_origin_reports()
-        return {node for node, report in reports.items() if down.intersection(report.origins_up)}
+    def cannot_fetch(self, reachable: Mapping[int, bool]) -> bool:
+        """Whether this node reaches neither its origins nor a peer that does; see `is_cut_off`."""
+        return self._origins.are_all_down and is_cut_off(
+            self._origins.down, self.read_origin_reports(), reachable
+        )
 
     def _list_roles(self) -> dict[int, MemberRole]:
         roles: dict[int, MemberRole] = {self._node: "node"}
