@@ -33,6 +33,7 @@ class _Origin(Nginx):
   log_format path $request_uri;
   server {{
     listen {self.port}; access_log {self.folder}/requests path;
+    location = /barrier {{ access_log off; return 200 "{{}}"; }}
     location /no-store/ {{ add_header Cache-Control no-store; {respond} }}
     location / {{ add_header Cache-Control max-age=3600; {respond} }}
   }}"""
@@ -111,6 +112,9 @@ class Deployment:
 
     def count_origin_requests(self, prefix: str) -> int:
         """Return how many requests for paths with this prefix the origin has received."""
+        # nginx logs after it responds. Its single worker has done so when it serves this request.
+        with self.network.enter(0):
+            fetch_json(ORIGIN_PORT, "/barrier")
         paths = (self.directory / "origin" / "requests").read_text().splitlines()
         return sum(path.startswith(prefix) for path in paths)
 
