@@ -12,6 +12,8 @@ programs=(
     "nginx|nginx-light|nginx as an origin and in benchmarks"
     "haproxy|haproxy|the PROXY protocol from a real sender"
     "h2load|nghttp2-client|HTTP/2 with a real client"
+    "cc|gcc|the HTTP/3 load generator"
+    "mkfs.ext4|e2fsprogs|full, frozen and read-only file systems"
     "wrk|wrk|tests under load, and the comparison with other servers"
     "varnishd|varnish|Varnish in benchmarks"
     "traffic_server|trafficserver|Traffic Server in benchmarks"
