@@ -18,6 +18,7 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench.compiler import find_c_compiler
 from tests.ports import reserve_port
 
 HERE = Path(__file__).resolve().parent
@@ -138,27 +139,17 @@ class Ceiling(Server):
 
     @classmethod
     def missing(cls) -> str:
-        """Report a missing C compiler."""
-        return "" if _c_compiler() else "no C compiler (`gcc`, `cc` or the ziglang package)"
+        """Return an empty string, because the build installs a C compiler."""
+        return ""
 
     def command(self) -> list[str]:
         """Compile ceiling.c and return the command that runs it."""
         binary = self.folder / "ceiling"
         subprocess.run(
-            [*_c_compiler(), "-O2", "-pthread", "-o", str(binary), str(HERE / "ceiling.c")],
+            [*find_c_compiler(), "-O2", "-pthread", "-o", str(binary), str(HERE / "ceiling.c")],
             check=True,
         )
         return [str(binary), str(self.port), "1", *map(str, self.sizes)]
-
-
-def _c_compiler() -> list[str]:
-    for name in ("gcc", "cc", "clang"):
-        if found := shutil.which(name):
-            return [found]
-    probe = [sys.executable, "-m", "ziglang", "version"]
-    if subprocess.run(probe, capture_output=True, check=False).returncode == 0:
-        return [sys.executable, "-m", "ziglang", "cc"]
-    return []
 
 
 class Nginx(Server):

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from dataclasses import dataclass
@@ -18,6 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bench.compiler import find_c_compiler
 from bench.hits.measure import cpu_time_us
 
 if TYPE_CHECKING:
@@ -57,13 +56,11 @@ def compile_load(folder: Path) -> Path:
     """Compile the load generator and return its path.
 
     Raises:
-        RuntimeError: No C compiler is installed.
+        RuntimeError: Compilation fails.
     """
     program = folder / "load"
-    compiler = shutil.which("cc") or shutil.which("gcc")
-    command = [compiler] if compiler else [sys.executable, "-m", "ziglang", "cc"]
     done = subprocess.run(
-        [*command, "-O2", "-o", str(program), str(HERE / "load.c")],
+        [*find_c_compiler(), "-O2", "-o", str(program), str(HERE / "load.c")],
         capture_output=True,
         text=True,
         check=False,

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 import struct
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from bench.compiler import find_c_compiler
 from tests.nodes.node_process import request, running_origin, served
 
 DAY_S = 86_400
@@ -20,9 +19,9 @@ def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The file that sets the clocks of nodes that are started from here on."""
     library = tmp_path / "clock.so"
     source = Path(__file__).with_name("stepped_clock.c")
-    compiler = shutil.which("cc")
-    words = [compiler] if compiler else [sys.executable, "-m", "ziglang", "cc"]
-    subprocess.run([*words, "-shared", "-fPIC", "-o", str(library), str(source)], check=True)
+    subprocess.run(
+        [*find_c_compiler(), "-shared", "-fPIC", "-o", str(library), str(source)], check=True
+    )
     control = tmp_path / "clock"
     control.write_bytes(bytes(16))
     monkeypatch.setenv("STEPPED_CLOCK", str(control))

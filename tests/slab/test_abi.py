@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from bench.compiler import find_c_compiler
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -22,18 +23,12 @@ def zig_archive(monkeypatch: pytest.MonkeyPatch) -> object:
         sys.modules.pop(name, None)
 
 
-def c_compiler(zig_archive: object) -> list[str]:
-    """Return the system's C compiler, which other users of the header have, or else Zig's."""
-    system = shutil.which("cc")
-    return [system] if system else [*zig_archive.zig_command(), "cc"]  # type: ignore[attr-defined]
-
-
 def test_c_program_agrees_with_the_library(zig_archive: object, tmp_path: Path) -> None:
     program = tmp_path / "abi_check"
     archive = zig_archive.build_archive()  # type: ignore[attr-defined]
     subprocess.run(
         [
-            *c_compiler(zig_archive),
+            *find_c_compiler(),
             *("-std=c11", "-Wall", "-Wextra", "-Werror", "-Izig/include"),
             *("zig/test/abi_check.c", str(archive)),
             *zig_archive.protocol_libraries.link_inputs(),  # type: ignore[attr-defined]

@@ -8,16 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import signal
 import struct
 import subprocess
-import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from bench.compiler import find_c_compiler
 from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
@@ -301,10 +300,8 @@ def _build_slow_sync(directory: Path) -> Path | None:
     """The library in front of fdatasync; None where it can not be built."""
     library = directory / "slow_sync.so"
     source = Path(__file__).with_name("slow_sync.c")
-    compiler = shutil.which("cc") or shutil.which("gcc")
-    words = [compiler] if compiler else [sys.executable, "-m", "ziglang", "cc"]
     done = subprocess.run(
-        [*words, "-shared", "-fPIC", "-O1", "-o", str(library), str(source)],
+        [*find_c_compiler(), "-shared", "-fPIC", "-O1", "-o", str(library), str(source)],
         capture_output=True,
         check=False,
     )
