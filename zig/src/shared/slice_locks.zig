@@ -36,9 +36,12 @@ pub const SliceLock = struct {
         return self.slot().cmpxchgStrong(.{}, self.held(false), .seq_cst, .seq_cst) == null;
     }
 
-    pub fn release(self: SliceLock) void {
+    /// Returns whether another request was waiting.
+    pub fn release(self: SliceLock) bool {
         self.responseEnd().store(0, .seq_cst);
-        if (self.slot().swap(.{}, .seq_cst).is_awaited) self.wakeAll();
+        const was_awaited = self.slot().swap(.{}, .seq_cst).is_awaited;
+        if (was_awaited) self.wakeAll();
+        return was_awaited;
     }
 
     /// Whether the lock is held and another request waits for it.

@@ -1,6 +1,8 @@
 //! Finds the slices that a transfer needs and the cache lacks.
 
 const read_ahead_bytes_max = @import("transfer.zig").read_ahead_bytes_max;
+const skip_bytes_max = @import("transfer.zig").skip_bytes_max;
+const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
 const Transfer = @import("transfer.zig").Transfer;
 
@@ -26,7 +28,7 @@ pub fn findFirst(transfer: *const Transfer) ?Gap {
             left -= 1;
             const gap = gapAt(transfer, number, part.span) orelse continue;
             if (isComing(transfer, gap) or gap.at < covered_end) continue;
-            const lock = transfer.findLock(gap);
+            const lock = findLock(transfer, gap);
             covered_end = lock.responseEnd().load(.seq_cst);
             if (gap.at >= covered_end or !lock.wait()) return gap;
         }
@@ -59,6 +61,16 @@ pub fn findNext(transfer: *Transfer) ?Gap {
         if (gapAt(transfer, transfer.checked_number, span)) |gap| return gap;
     }
     return null;
+}
+
+/// Return the lock to wait for. A response that has the gap may be paused a few cached slices before it.
+pub fn findLock(transfer: *const Transfer, gap: Gap) SliceLock {
+    for (0..@min(gap.number, transfer.file.numberAt(skip_bytes_max)) + 1) |distance| {
+        const lock = transfer.lockOf(gap.number - distance);
+        if (distance > 0 and transfer.find(lock.number) == null) break;
+        if (lock.responseEnd().load(.seq_cst) > gap.at) return lock;
+    }
+    return transfer.lockOf(gap.number);
 }
 
 /// Whether the open response has the start of the gap.

@@ -70,7 +70,7 @@ pub const State = struct {
     /// Release the slice lock, and try to take another one.
     pub fn setLock(self: *State, wanted: ?SliceLock) void {
         if (std.meta.eql(self.lock, wanted)) return;
-        if (self.lock) |held| held.release();
+        if (self.lock) |held| _ = held.release();
         self.lock = if (wanted != null and wanted.?.tryAcquire()) wanted else null;
     }
 };

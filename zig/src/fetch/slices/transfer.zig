@@ -43,7 +43,7 @@ const Span = @import("../../http/caching/range.zig").Span;
 /// leaves has then cost the origin at most about twice what it got.
 pub const read_ahead_bytes_max = 16 << 20;
 /// Discarding more than this from an open response takes longer than a new request.
-const skip_bytes_max = 4 << 20;
+pub const skip_bytes_max = 4 << 20;
 /// Bytes queued in one event loop iteration, which bounds the delay to other clients.
 const burst_bytes_max = 4 << 20;
 /// Consecutive origin responses that may break without yielding a slice.
@@ -356,14 +356,18 @@ pub const Transfer = struct {
     /// Begin the next slice of the open response if other requests need it. Returns whether it did.
     fn supplyFollowers(self: *Transfer, scratch: *Scratch) error{OutOfMemory}!bool {
         if (self.isFollowed()) {
-            self.has_followers = true;
-            // Otherwise each of the other clients would need its own origin request.
-            self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
+            self.recordFollower();
         } else if (!self.has_followers or self.miss.slices.lock != null) return false;
         // Followers cannot wake a transfer that has no lock, so it reads on until it gets one.
         const number = self.file.numberAt(self.stream.?.at);
         if (self.canStore(number)) try self.beginFill(scratch, number) else self.setLock(null);
         return self.fill != null;
+    }
+
+    /// Keep storing slices for a waiting request, which would otherwise need its own origin request.
+    fn recordFollower(self: *Transfer) void {
+        self.has_followers = true;
+        self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
     }
 
     /// Whether any other request could use a new slice.
@@ -391,23 +395,13 @@ pub const Transfer = struct {
         if (self.stream) |stream| if (self.miss.slices.lock) |lock| lock.responseEnd().store(stream.end, .seq_cst);
     }
 
-    fn lockOf(self: *const Transfer, number: u64) SliceLock {
+    pub fn lockOf(self: *const Transfer, number: u64) SliceLock {
         return .of(self.file.loop.shared, self.file.layout.nonce, number);
-    }
-
-    /// Return the lock to wait for. A response that has the gap may be paused a few cached slices before it.
-    pub fn findLock(self: *const Transfer, gap: Gap) SliceLock {
-        for (0..@min(gap.number, self.file.numberAt(skip_bytes_max)) + 1) |distance| {
-            const lock = self.lockOf(gap.number - distance);
-            if (distance > 0 and self.find(lock.number) == null) break;
-            if (lock.responseEnd().load(.seq_cst) > gap.at) return lock;
-        }
-        return self.lockOf(gap.number);
     }
 
     /// Wait for the request that has locked the slice of a gap. Returns false if there is none or it is late.
     fn awaitHolder(self: *Transfer, gap: Gap) bool {
-        const lock = self.findLock(gap);
+        const lock = gaps.findLock(self, gap);
         const now_ms = self.file.loop.now_ms;
         if (std.meta.eql(self.miss.slices.lock, lock) or now_ms >= (self.stalled_since_ms orelse now_ms) + lock_timeout_ms or !lock.wait()) return false;
         if (self.stalled_since_ms == null and gaps.isStalledAt(self, gap.at)) self.stalled_since_ms = now_ms;
@@ -558,11 +552,10 @@ pub const Transfer = struct {
         const fill = &self.fill.?;
         const previous = self.miss.slices.lock;
         if (previous != null and previous.?.number == fill.number + 1) return fill.notifyReaders();
-        if (self.isFollowed()) self.has_followers = true;
         self.miss.slices.lock = null;
         if (self.file.spanOf(fill.number).end() < self.stream.?.end) self.setLock(fill.number + 1);
         fill.notifyReaders();
-        if (previous) |lock| lock.release();
+        if (previous) |lock| if (lock.release()) self.recordFollower();
     }
 
     // ------------------------------------------------------------ the thread pool
