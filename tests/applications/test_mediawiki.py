@@ -125,6 +125,8 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
         await alice.click("#mw-content-text [type=submit]")
     cookies = {each["name"] for each in await alice.context.cookies()}
     assert "my_wikiUserName" in cookies
+    # With these cookies, MediaWiki makes a user bypass the cache for 10 s after an edit.
+    await alice.context.clear_cookies(name=re.compile("^(UseDC|UseCDNCache)$"))
     response = await alice.goto(ARTICLE)
     assert response is not None and "; hit" in response.headers["cache-status"]
     assert "Bob" in await read(bob, ARTICLE)
