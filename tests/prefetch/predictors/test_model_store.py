@@ -20,7 +20,7 @@ from neuro.prefetch.predictors.model_card import (
     write_card,
 )
 from neuro.prefetch.predictors.model_store import FILES_MAX, ModelStore
-from neuro.train.gpt.onnx_export import Message
+from neuro.train.gpt.protobuf import Message
 
 
 def make_model(url: str) -> bytes:
