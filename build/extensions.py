@@ -43,8 +43,6 @@ IS_DRAFT = os.environ.get("NEUROCACHE_DRAFT") == "1"
 """Set by `make serve` to compile missing extensions without optimization, in 1/3 of the time. Hits
 are unaffected, because they run entirely in Zig. Any other build replaces these extensions.
 """
-NOT_IN_DRAFTS = ("load",)
-"""Loaded only by `neurocache test`, never by a node."""
 VERSION_SCRIPT = ROOT / "build" / "exports.map"
 """Version script that exports only PyInit_*. Both gcc's linker and Zig's support it."""
 LINK_FLAGS = (
@@ -83,8 +81,7 @@ def stage_declarations() -> Path:
 
 def extension_modules() -> list[Extension]:
     """Return an `Extension` named `neuro._core.<stem>` for each _core/*.pyx, before cythonizing."""
-    files = sorted(CORE.glob("*.pyx"))
-    return [_extension(file) for file in files if not (IS_DRAFT and file.stem in NOT_IN_DRAFTS)]
+    return [_extension(file) for file in sorted(CORE.glob("*.pyx"))]
 
 
 class BuildExtensions(build_ext):
@@ -167,7 +164,6 @@ def link_archive(extension: Extension, archive: Path) -> None:
     path = str(archive.relative_to(ROOT))
     extension.extra_objects += [path, *protocol_libraries.link_inputs()]
     extension.libraries.append("m")  # Brotli calls log2.
-    extension.libraries.append("m")
     extension.depends += [*extension.extra_objects, *_relative(zig_archive.zig_sources())]
     # After a change of the optimization mode, the archive can be older than the extension.
     choice = zig_archive.OUT / "linked_archive"
@@ -226,7 +222,3 @@ def _write_if_changed(path: Path, content: bytes) -> None:
     """Write a file only if its content changes, because Cython and distutils compare timestamps."""
     if not path.exists() or path.read_bytes() != content:
         path.write_bytes(content)
-
-
-if __name__ == "__main__":
-    translate(extension_modules())

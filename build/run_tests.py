@@ -31,27 +31,26 @@ class Step:
 
     Attributes:
         name: Label in the progress output and the summary.
-        targets: Make targets. Up to two run at a time.
+        targets: Make targets. Up to three run at a time.
     """
 
     name: str
     targets: tuple[str, ...]
 
 
-BUILD = Step("Build", ("test-programs", "tools", "test-torch"))
 DEFAULT = (
-    Step("Zig tests", ("test-zig",)),
+    Step("Build and Zig tests", ("tools", "test-torch", "test-zig")),
     Step("Python tests", ("test-python",)),
 )
 EXTENDED = (
-    Step("Single binary, thread sanitizer", ("program", "test-race", "test-zig-bench")),
-    Step("Slow Python tests", ("test-python-slow",)),
+    Step("Build and test programs", ("test-programs", "tools", "test-torch")),
+    Step(
+        "Single binary, optimized Zig tests",
+        ("program", "test-zig-release", "test-race", "test-zig-bench"),
+    ),
+    Step("Extended Python tests", ("test-python-extended",)),
 )
-SUITES = {
-    "default": (BUILD, *DEFAULT),
-    "extended": (BUILD, *EXTENDED),
-    "all": (BUILD, *DEFAULT, *EXTENDED),
-}
+SUITES = {"default": DEFAULT, "extended": EXTENDED, "all": (*DEFAULT, *EXTENDED)}
 
 
 @dataclass
@@ -87,7 +86,7 @@ def run_step(step: Step, directory: Path) -> Result:
     """Run one step. If it runs pytest, the JUnit report goes to the file named by `TEST_REPORT`."""
     report = directory / REPORTS / f"{step.targets[0]}.xml"
     report.unlink(missing_ok=True)
-    make = ["make", "--no-print-directory", "--jobs=2", "--keep-going"]
+    make = ["make", "--no-print-directory", "--jobs=3", "--keep-going"]
     command = [*make, *step.targets, f"TEST_REPORT={report}"]
     started_s = time.monotonic()
     code = subprocess.run(command, cwd=directory, check=False).returncode

@@ -105,6 +105,7 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
     if archive.exists() and stamp.exists() and stamp.read_text() == state:
         return
     stamp.unlink(missing_ok=True)
+    print("  compiling the engine, which takes 1 to 3 minutes", file=sys.stderr, flush=True)
     object_file = archive.with_name("neurocache_native.o")
     run_zig(
         "build-obj",
@@ -140,7 +141,10 @@ def run_tests(*, race: bool = False, names: Sequence[str] = ()) -> None:
         subprocess.CalledProcessError: A test failed.
         SystemExit: The combined test program omits a test file.
     """
-    flags = ("-O", "safe", "-lc", "-mcpu=baseline", *(("-fsanitize-thread",) if race else ()))
+    mode = "safe" if race else optimize_mode()
+    flags = ["-O", mode, "-lc", *(DEBUG_FLAGS if mode == "debug" else ["-mcpu=baseline"])]
+    if race:
+        flags.append("-fsanitize-thread")
     library = str((SOURCES / "root.zig").relative_to(ROOT))
     programs = {library: (library,)} if not race and (not names or "root" in names) else {}
     for file in _test_files("race" if race else "test", names):
@@ -155,12 +159,13 @@ def run_tests(*, race: bool = False, names: Sequence[str] = ()) -> None:
     link_inputs = protocol_libraries.link_inputs()
 
     def run_program(path: str) -> None:
-        print(f"zig test {path}{' (thread sanitizer)' if race else ''}", flush=True)
         command = [*zig_command(), "test", *flags, *programs[path], *link_inputs]
         done = subprocess.run(
             command, cwd=ROOT, env=zig_environment(), stderr=subprocess.PIPE, text=True, check=False
         )
-        print(done.stderr, end="", flush=True)  # One write, so that outputs do not interleave.
+        report = done.stderr if done.returncode else done.stderr.splitlines()[-1]
+        # One write, so that outputs do not interleave.
+        print(f"zig test {path} ({mode}): {report}\n", end="", flush=True)
         done.check_returncode()
 
     # Each compilation uses one core. All programs run to completion, even if one fails.

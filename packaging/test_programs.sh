@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the external programs that some tests need if permitted, and otherwise reports what stays untested.
+# Installs the external programs of `make test-all` if permitted, and otherwise reports what stays untested.
 # Services that the Debian packages would start are kept stopped.
 # With NEUROCACHE_REQUIRE_ALL=1 a missing program is an error.
 #
@@ -9,6 +9,7 @@ set -euo pipefail
 # program or library | Debian package | what is not tested without it
 programs=(
     "curl|curl|the README's commands, and 100-continue with a real client"
+    "openssl|openssl|TLS with a real client, and certificates of other authorities"
     "nginx|nginx-light|nginx as an origin and in benchmarks"
     "haproxy|haproxy|the PROXY protocol from a real sender"
     "h2load|nghttp2-client|HTTP/2 with a real client"
@@ -45,7 +46,6 @@ if [[ ${1:-} == kubernetes ]]; then
         "runc|runc|the chart on a real cluster"
         "/usr/lib/cni/bridge|containernetworking-plugins|the chart on a real cluster"
         "iptables|iptables|the chart on a real cluster"
-        "openssl|openssl|the chart on a real cluster"
         "debootstrap|debootstrap|the container image"
     )
     conda_programs+=(

@@ -27,6 +27,10 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
+      # .ci/run installs everything else, but Debian does not package Helm.
+      - uses: azure/setup-helm@v4
+        with:
+          version: v4.2.0
       - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4
