@@ -31,6 +31,7 @@ cdef extern from "neurocache.h" nogil:
         uint32_t fail_allocation
         uint64_t scrub_bytes_per_s
         uint64_t memory_bytes
+        uint64_t skip_residency_audit
 
     ctypedef struct nc_recovery:
         uint64_t objects, bytes, torn, superseded, duration_us

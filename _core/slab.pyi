@@ -46,6 +46,7 @@ class Slab:
         fail_allocation: int = 0,
         scrub_bytes_per_s: int = 0,
         memory_bytes: int = 0,
+        skip_residency_audit: bool = False,
     ) -> None: ...
     def acquire(self, key: bytes, touch: bool = True) -> Object | None: ...
     def pin(self, handle: int) -> Object | None:

@@ -188,7 +188,8 @@ cdef class Slab:
         self.calls = 0
 
     def __init__(self, arena_bytes, *, path=None, object_bytes_max=0, hash_key=(0, 0),
-                 reader_count_max=0, fail_allocation=0, scrub_bytes_per_s=0, memory_bytes=0):
+                 reader_count_max=0, fail_allocation=0, scrub_bytes_per_s=0, memory_bytes=0,
+                 skip_residency_audit=False):
         cdef nc_slab_options options
         cdef int32_t error = 0
         cdef nc_status status
@@ -206,6 +207,7 @@ cdef class Slab:
         options.fail_allocation = fail_allocation
         options.scrub_bytes_per_s = scrub_bytes_per_s
         options.memory_bytes = memory_bytes
+        options.skip_residency_audit = skip_residency_audit
         with nogil:
             status = nc_slab_open(&options, &self.pointer, &error)
         if status == NC_SYSTEM:

@@ -1,4 +1,4 @@
-"""Marks the benchmarks as slow: `make test-all` runs each once as a smoke test."""
+"""Marks the benchmarks as extended: `make test-all` runs each once as a smoke test."""
 
 from __future__ import annotations
 
@@ -7,4 +7,4 @@ import pytest
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark every item below this directory."""
-    item.add_marker("slow")
+    item.add_marker("extended")

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import gc
 import logging
 import os
 import re
 import resource
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -20,12 +21,14 @@ import uvloop
 from hypothesis import settings
 
 from tests import seeds
-from tests.programs import find_program
+from tests.programs import find_program, is_extended
 
 settings.load_profile("free" if seeds.IS_FREE else "repeating")
+# The threads of torch spin while they wait for each other, which is very slow on shared cores.
+os.environ.setdefault("OMP_NUM_THREADS", "1")
 
-pytest_plugins = ("tests.nodes.edge", "tests.nodes.attack_target")
-STARTS_PROCESSES = re.compile(r"tests\.(nodes|soak)|import subprocess")
+pytest_plugins = ("tests.nodes.edge", "tests.nodes.attack_target", "tests.nodes.child_processes")
+STARTS_PROCESSES = r"tests\.(nodes|soak)|import subprocess"
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are applied if the file name contains them."""
 
@@ -34,6 +37,25 @@ def pytest_configure() -> None:
     """Raise the soft limit on open files: a login shell has 1,024, and some tests need more."""
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exempt modules and test items from garbage collection, which would pause tests to scan them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def _no_proxy(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep clients from using the host's HTTP proxy. Extended tests may need it for downloads."""
+    if not request.node.get_closest_marker("extended"):
+        monkeypatch.setenv("no_proxy", "*")
 
 
 @pytest.fixture(autouse=True)
@@ -46,7 +68,9 @@ def _log_level() -> Iterator[None]:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Skip a test whose required program is missing. The CI gate forbids such skips."""
+    """Skip a test that lacks root or a program. In the CI gate, a missing program is an error."""
+    if item.get_closest_marker("root") and os.geteuid() != 0:
+        pytest.skip("needs root")
     for marker in item.iter_markers("needs"):
         for program in marker.args:
             if find_program(program) is not None:
@@ -58,11 +82,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark each test by technique, so that `-m` selects it in any directory."""
+    """Mark each test by suite and technique, so that `-m` selects it in any directory."""
+    if any(map(is_extended, item.iter_markers())):
+        item.add_marker("extended")
     for technique in TECHNIQUES:
         if f"_{technique}" in item.path.stem:
             item.add_marker(technique)
-    if has_edge(item) or STARTS_PROCESSES.search(read_source(item.path)):
+    if has_edge(item) or source_matches(item.path, STARTS_PROCESSES):
         item.add_marker("integration")
 
 
@@ -78,10 +104,10 @@ def pytest_asyncio_loop_factories(
 def has_edge(item: pytest.Item) -> bool:
     """Whether an edge runs in the test's own process."""
     fixtures = getattr(item, "fixturenames", ())
-    is_imported = re.search(r"tests\.nodes\.(edge|peer_cluster)", read_source(item.path))
-    return "edge" in fixtures or "start_edge" in fixtures or is_imported is not None
+    is_imported = source_matches(item.path, r"tests\.nodes\.(edge|peer_cluster)")
+    return "edge" in fixtures or "start_edge" in fixtures or is_imported
 
 
 @functools.cache
-def read_source(file: Path) -> str:
-    return file.read_text()
+def source_matches(file: Path, pattern: str) -> bool:
+    return re.search(pattern, file.read_text()) is not None

@@ -1,7 +1,7 @@
 """Locates the external programs that tests run.
 
-Debian installs servers in /usr/sbin, which is not in every user's PATH. Helm is installed in the
-build directory by packaging/test_programs.sh.
+Debian installs servers in /usr/sbin, which is not in every user's PATH. Helm and etcd are in the
+build directory; see packaging/test_programs.sh and the Makefile.
 """
 
 from __future__ import annotations
@@ -10,9 +10,30 @@ import os
 import shutil
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-_HELM = Path(__file__).resolve().parent.parent / "build/out/programs/helm/bin"
-SEARCH_PATH = os.pathsep.join([str(_HELM), os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
+if TYPE_CHECKING:
+    import pytest
+
+_FETCHED = Path(__file__).resolve().parent.parent / "build/out/programs"
+SEARCH_PATH = (
+    f"{_FETCHED}/helm/bin:{_FETCHED}/etcd/usr/bin:{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
+)
+BASE_PROGRAMS = frozenset(
+    (
+        *("prlimit", "setsid", "sh"),  # Essential packages of Debian.
+        *("curl", "git", "make", "nm"),  # The README's prerequisites.
+        *("etcd", "etcdctl"),  # Unpacked into the build directory.
+    )
+)
+"""The system programs that `make test` may use. Any other moves a test to `make test-all`."""
+
+
+def is_extended(marker: pytest.Mark) -> bool:
+    """Whether a marker moves a test from `make test` to `make test-all`."""
+    if marker.name == "needs":
+        return not BASE_PROGRAMS.issuperset(marker.args)
+    return marker.name in ("slow", "root")
 
 
 def find_program(name: str) -> str | None:

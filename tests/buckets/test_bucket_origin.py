@@ -92,6 +92,7 @@ def test_stale_object_is_served_after_a_bucket_error(site: BucketSite, server: S
 
 
 @pytest.mark.parametrize("fast_path", ["true", "false"])
+@pytest.mark.slow
 def test_client_can_neither_open_the_breaker_nor_keep_it_closed(
     tmp_path: Path, fast_path: str
 ) -> None:

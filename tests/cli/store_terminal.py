@@ -12,6 +12,7 @@ import pytest
 
 from neuro.cli.main import main
 from tests.cluster.api.api_harness import Cluster
+from tests.waiting import DEADLINE_S
 
 
 class RunningCluster:
@@ -31,7 +32,7 @@ class RunningCluster:
         return cluster
 
     def do(self, work: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(work, self.loop).result(10)
+        return asyncio.run_coroutine_threadsafe(work, self.loop).result(DEADLINE_S)
 
     @property
     def endpoints(self) -> str:

@@ -17,6 +17,7 @@ from neuro.cluster.api.server import ClientApi
 from neuro.cluster.kv import Op, make_payload
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node, make_server_context
 from tests.cli.store_terminal import RunningCluster, Terminal
+from tests.waiting import DEADLINE_S
 
 
 @pytest.fixture
@@ -122,7 +123,7 @@ def test_a_watch_outlives_the_restart_of_its_only_member(
     assert ctl.run(*args, "--endpoints", cluster.endpoints[0]) == exit_codes.OK
     assert [json.loads(line)["value"] for line in ctl.out.splitlines()] == ["1", "2"]
     assert "resumes when a member responds" in ctl.error
-    restarting.result(10)
+    restarting.result(DEADLINE_S)
 
 
 def test_what_is_too_large_is_not_sent_and_the_limit_is_named(

@@ -19,6 +19,7 @@ from neuro.raft import PeerStatus, ProgressState
 from neuro.raft.configuration import leave_joint
 from tests.cli.store_terminal import RunningCluster, Terminal
 from tests.cluster.member.memory_replica import MemoryCluster
+from tests.waiting import DEADLINE_S
 
 
 def test_put_get_and_del_keep_bytes_as_they_are(ctl: Terminal) -> None:
@@ -158,7 +159,7 @@ def test_watch_prints_each_change_and_continues_at_another_member(
     args = ["watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
     assert ctl.run(*args) == exit_codes.OK
     assert [json.loads(line)["revision"] for line in ctl.out.splitlines()] == [4, 5]
-    moving.result(10)
+    moving.result(DEADLINE_S)
 
 
 def test_lease_commands_work(ctl: Terminal) -> None:

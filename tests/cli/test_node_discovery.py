@@ -74,7 +74,7 @@ def test_a_named_file_that_cannot_be_read_does_not_lead_to_another_node(ctl: Ter
     assert "missing.toml: cannot be read" in ctl.error
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+@pytest.mark.root
 def test_file_of_another_user_is_trusted_only_if_named(ctl: Terminal, tmp_path: Path) -> None:
     file = tmp_path / "neurocache.toml"
     file.write_text('[admin]\nbind = "127.0.0.1:1"\n')

@@ -16,8 +16,6 @@ from neuro.cluster.replica_interfaces import format_member_address
 from neuro.testbed.checks.faults import History
 from tests.nodes.cluster_processes import DEADLINE_S, NODES, ProcessCluster, running_cluster
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(params=["tcp", "quic"])
 async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[ProcessCluster]:
@@ -49,6 +47,7 @@ async def test_acknowledged_writes_survive_kill_9_of_the_leader(group: ProcessCl
         assert (await client.get("after/19"))["value"] == b"19"
 
 
+@pytest.mark.slow
 async def test_the_history_is_linearizable_while_members_fail(group: ProcessCluster) -> None:
     """Kill -9 of the leader, a pause of the next, a one-way cut of the third, all under load."""
     history = History(seed=20_11)
@@ -87,6 +86,7 @@ async def test_the_history_is_linearizable_while_members_fail(group: ProcessClus
 
 
 @pytest.mark.parametrize("group", ["quic"], indirect=True)
+@pytest.mark.slow
 async def test_certificates_can_be_rotated_while_the_cluster_runs(
     group: ProcessCluster,
 ) -> None:
@@ -106,6 +106,7 @@ async def test_certificates_can_be_rotated_while_the_cluster_runs(
 
 
 @pytest.mark.parametrize("group", ["tcp"], indirect=True)
+@pytest.mark.slow
 async def test_minority_and_untrusted_client_are_not_served(group: ProcessCluster) -> None:
     files, group.client_tls = group.client_tls, None
     async with group.client(timeout_ms=1_500) as client:
@@ -131,6 +132,7 @@ async def test_minority_and_untrusted_client_are_not_served(group: ProcessCluste
 
 
 @pytest.mark.parametrize("group", ["quic"], indirect=True)
+@pytest.mark.slow
 async def test_a_fourth_member_joins_through_a_follower_and_catches_up(
     group: ProcessCluster,
 ) -> None:
@@ -155,6 +157,7 @@ async def test_a_fourth_member_joins_through_a_follower_and_catches_up(
 
 
 @pytest.mark.parametrize("group", ["tcp"], indirect=True)
+@pytest.mark.slow
 async def test_a_node_with_a_store_of_its_own_is_no_member_until_it_is_emptied(
     group: ProcessCluster,
 ) -> None:

@@ -15,6 +15,8 @@ from tests.conformance.report import count_passed, missed, score
 from tests.conformance.suite import HTTP1, Row, SuiteUnavailable, install, run_on_node
 from tests.lint.repository import ROOT
 
+pytestmark = pytest.mark.slow
+
 GATE = {"strict": "h3", "permissive": HTTP1}
 """One protocol per profile. `python -m tests.conformance` runs all combinations."""
 

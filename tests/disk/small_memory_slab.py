@@ -12,9 +12,21 @@ from tests.slab.slab_driver import MIB, put
 MEMORY_BYTES = 16 * MIB
 
 
-def open_scarce(path: str, mib: int = 96, memory_bytes: int = MEMORY_BYTES) -> Slab:
-    """Open a slab with little memory and wait for its recovery scan."""
-    slab = Slab(mib * MIB, path=path, hash_key=(3, 4), memory_bytes=memory_bytes)
+def open_scarce(
+    path: str, mib: int = 96, memory_bytes: int = MEMORY_BYTES, *, is_audited: bool = False
+) -> Slab:
+    """Open a slab with little memory and wait for its recovery scan.
+
+    The kernel may evict pages at any time. Unless `is_audited` is set, the slab does not check for
+    that, so its residency and its counters depend only on the test.
+    """
+    slab = Slab(
+        mib * MIB,
+        path=path,
+        hash_key=(3, 4),
+        memory_bytes=memory_bytes,
+        skip_residency_audit=not is_audited,
+    )
     wait_until(lambda: not slab.recovery()["is_scanning"], "the scan ends")
     return slab
 

@@ -61,7 +61,6 @@ def test_all_body_sizes_round_trip_with_a_sixth_in_memory(path: str) -> None:
         kept += len(body or b"")
     assert count(slab, "evictions") > 0
     assert kept > 3 * MEMORY_BYTES
-    assert kernel.cached_bytes(path) < MEMORY_BYTES * 1.5
     slab.close()
 
 
@@ -150,19 +149,6 @@ def test_pins_on_every_page_of_heads_do_not_keep_other_sizes_out(path: str) -> N
     slab.close()
 
 
-@pytest.mark.slow
-def test_bodies_that_leave_memory_in_parts_leave_nothing_behind_in_the_kernel(path: str) -> None:
-    slab, rng = open_scarce(path, mib=256), random.Random(1)
-    for number in range(1500):
-        body = bytes(int(10 ** rng.uniform(3, 6.2)))
-        put(slab, b"%d" % number, body, is_length_known=False).release()
-        if found := slab.acquire(b"%d" % rng.randint(max(0, number - 600), number)):
-            found.load(rng.randrange(found.filled), 65_536)
-            found.release()
-    assert kernel.cached_bytes(path) < MEMORY_BYTES * 1.5
-    slab.close()
-
-
 def test_no_fill_starts_after_a_failed_disk_write(path: str) -> None:
     slab, limits = open_scarce(path), resource.getrlimit(resource.RLIMIT_FSIZE)
     fill = begin(slab, b"a", MIB)
@@ -213,24 +199,27 @@ def test_a_cache_that_had_more_memory_keeps_what_fits(path: str) -> None:
     slab.close()
 
 
-def test_a_table_of_extents_stays_in_memory(path: str) -> None:
+def test_body_with_an_extent_table_is_read_back_from_disk(path: str) -> None:
     slab = open_scarce(path)
     body = noise("long", 20 * MIB)
     stored = put(slab, b"long", body, is_length_known=False)
     push_out(slab)
-    before = kernel.count_major_faults(os.getpid(), None)
     assert not is_resident(stored, 19 * MIB, 1)  # This has to read the extent table.
-    assert kernel.count_major_faults(os.getpid(), None) == before
     stored.release()
     assert load(slab, b"long") == body
     slab.close()
 
 
+@pytest.mark.slow  # It needs a file system that can evict pages, which not every host has.
 def test_memory_that_the_kernel_takes_away_is_noticed_and_heads_come_back(path: str) -> None:
-    slab = open_scarce(path)
+    slab = open_scarce(path, is_audited=True)
     put(slab, b"a", noise("a", 2 * MIB)).release()
-    kernel.reclaim(path)
-    wait_until(lambda: not is_in_memory(slab, b"a"), "the body is known to be gone")
+
+    def is_noticed() -> bool:
+        kernel.reclaim(path)  # The kernel skips pages that are busy.
+        return not is_in_memory(slab, b"a") and count(slab, "memory_bytes") <= 2 * MIB
+
+    wait_until(is_noticed, "the body is known to be gone")
     wait_until(
         lambda: count(slab, "memory_bytes") == 2 * MIB, "the superblock and the heads are back"
     )

@@ -90,6 +90,7 @@ def small_disk(folder: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
+@pytest.mark.root
 async def test_full_disk_warns_once_until_space_is_freed(
     small_disk: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -201,7 +201,6 @@ def test_a_corrupt_file_says_so(program: Path, tmp_path: Path, fault: str) -> No
 
 
 OTHER_UID = 65_534
-only_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
 
 
 @pytest.fixture
@@ -224,7 +223,7 @@ def give_away(*paths: Path) -> None:
         os.chown(path, OTHER_UID, OTHER_UID)
 
 
-@only_root
+@pytest.mark.root
 @pytest.mark.parametrize("place", ["all", "above", "link", "build", "group", "others"])
 def test_other_users_cannot_plant_a_program(program: Path, trap: Path, place: str) -> None:
     """A user who owns or can write a parent directory could replace the unpacked one."""
@@ -248,7 +247,7 @@ def test_other_users_cannot_plant_a_program(program: Path, trap: Path, place: st
     assert "NEUROCACHE_CACHE_DIR=" in error
 
 
-@only_root
+@pytest.mark.root
 def test_sticky_directory_gets_a_private_subdirectory(program: Path, trap: Path) -> None:
     """As in /tmp or in a container's tmpfs."""
     trap.chmod(0o1777)
@@ -259,7 +258,7 @@ def test_sticky_directory_gets_a_private_subdirectory(program: Path, trap: Path)
     assert "is not this user's alone" in run(program, trap)[2]
 
 
-@only_root
+@pytest.mark.root
 @pytest.mark.parametrize("name", ["HOME", "XDG_CACHE_HOME"])
 def test_root_uses_its_own_home_instead_of_another_users(
     program: Path, trap: Path, name: str

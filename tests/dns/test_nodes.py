@@ -166,6 +166,15 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
         wait_for_named(port, (2,), (2,))
 
 
+def test_standalone_node_responds_with_its_own_address(tmp_path: Path) -> None:
+    server = ("127.0.0.1", reserve_port())
+    write(tmp_path / "neurocache.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
+    with served(tmp_path, "--no-cluster", "--dns-bind", f"127.0.0.1:{server[1]}"):
+        wait_until(
+            lambda: read_values(send_query(server, pack_query())) == ["127.0.0.1"], "an answer"
+        )
+
+
 @pytest.mark.needs("dig")
 def test_standalone_node_serves_once_it_has_a_zone_and_its_port(tmp_path: Path) -> None:
     server = ("127.0.0.1", reserve_port())

@@ -9,6 +9,7 @@ import pytest
 
 from neuro._core.engine import OUTCOME_MISS, BodyEvent, ClosedEvent
 from tests.engine.engine_driver import Client, EngineDriver
+from tests.waiting import DEADLINE_S
 
 
 @pytest.mark.parametrize("size", [1, 65536, 65537, 3_000_000])
@@ -49,7 +50,7 @@ def test_request_body_arrives_exactly_and_the_next_request_follows(
                 request = event.request
                 driver.engine.read(request, 100_000)
     assert received == body
-    client.socket.settimeout(10)
+    client.socket.settimeout(DEADLINE_S)
     client.send(data[sent:])
     driver.respond_in_full(request)
     assert client.read_response().body == b"from python"

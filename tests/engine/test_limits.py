@@ -17,6 +17,7 @@ from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, SlabBusy
 from neuro.rules.host_routing import encode_sites
 from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
+from tests.waiting import DEADLINE_S
 
 TEXT = b"PROXY TCP4 192.0.2.7 127.0.0.1 4660 80\r\n"
 ADDRESSES = (
@@ -336,7 +337,7 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, before)
             for descriptor in spare:
                 os.close(descriptor)
-        waiting.settimeout(10)
+        waiting.settimeout(DEADLINE_S)
         assert waiting.recv(100).startswith(b"HTTP/1.1 200")
         waiting.close()
 

@@ -9,6 +9,7 @@ import pytest
 
 from neuro._core.slab import NO_DIRECT_HIT, Fill
 from tests.engine.engine_driver import FIELDS, HOST, Client, EngineDriver
+from tests.waiting import DEADLINE_S
 
 
 def begin(
@@ -66,7 +67,7 @@ def test_object_is_stored_once_its_reader_has_the_last_byte(driver: EngineDriver
     client.socket.settimeout(0.2)
     with pytest.raises(TimeoutError):
         client.read_exactly(1)
-    client.socket.settimeout(10)
+    client.socket.settimeout(DEADLINE_S)
     handle = fill.handle
     driver.set_joinable(handle, False)
     fill.publish().release()

@@ -27,6 +27,7 @@ from neuro.rules.site_rules import SiteRules
 from neuro.telemetry.access_log_format import AccessJoiner
 from tests.engine.engine_driver import HOST, Client, EngineDriver
 from tests.http.caching_rules import needs_implicit_vary
+from tests.waiting import DEADLINE_S
 
 LABEL = st.sampled_from(["a", "b", "c", "example", "org"])
 NAMES = st.lists(LABEL, min_size=1, max_size=4).map(".".join)
@@ -72,7 +73,7 @@ def normalize_query(key: KeyConfig, target: str) -> str:
 
 def install(driver: EngineDriver, encoded: bytes) -> None:
     driver.engine.set_sites(encoded)
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + DEADLINE_S
     while not driver.engine.are_sites_settled():
         assert time.monotonic() < deadline
 
@@ -172,6 +173,7 @@ LINES = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 def test_implicit_vary_matches_python() -> None:
     with EngineDriver() as driver:
         client = driver.client()
@@ -398,6 +400,7 @@ def test_tables_change_under_load_without_a_wrong_response() -> None:
     assert failures == []
 
 
+@pytest.mark.slow
 def test_idle_threads_pick_up_every_table() -> None:
     with EngineDriver(thread_count=2) as driver:
         for index in range(5_000):  # A lost wakeup used to appear within a few thousand iterations.
@@ -417,7 +420,7 @@ def test_every_request_leaves_a_text_that_its_record_finds() -> None:
         client.read_response()
         client.send(b"BROKEN\r\n\r\n")
         client.read_response()
-        deadline = time.monotonic() + 10
+        deadline = time.monotonic() + DEADLINE_S
         records = b""
         while len(records) < 3 * 64:
             assert time.monotonic() < deadline

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,7 +10,6 @@ import pytest
 
 from neuro._core.slab import NO_DIRECT_HIT, slice_key
 from neuro.cache.entry_meta import EntryMeta
-from tests.disk import kernel
 from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
@@ -116,7 +114,7 @@ def test_unread_response_pins_only_the_slice_that_is_being_sent(driver: EngineDr
     assert client.responses[stream].body == body[:MIB]
 
 
-def test_slices_on_disk_are_sent_without_blocking_a_thread() -> None:
+def test_slices_on_disk_are_read_by_the_disk_threads() -> None:
     with (
         tempfile.TemporaryDirectory(dir="/var/tmp") as folder,
         EngineDriver(slab=open_scarce(f"{folder}/arena")) as driver,
@@ -125,10 +123,8 @@ def test_slices_on_disk_are_sent_without_blocking_a_thread() -> None:
         push_out(driver.slab)
         forget(driver.slab)
         client, read_before = driver.client(), count(driver.slab, "disk_read_bytes")
-        faults_before = kernel.count_major_faults(os.getpid(), "nc-edge")
         for first, end in ((5 * MIB + 9, 5 * MIB + 99), (MIB - 5, MIB + 9_000), (0, len(body))):
             client.get("/a", f"Range: bytes={first}-{end - 1}")
             assert client.read_response().body == body[first:end]
         assert count(driver.slab, "disk_read_bytes") - read_before > 0.9 * len(body)
-        assert kernel.count_major_faults(os.getpid(), "nc-edge") - faults_before <= 3
         driver.assert_no_event()

@@ -34,6 +34,7 @@ from tests.cache.decisions import variant_suffix
 from tests.engine.engine_driver import HOST, Client, EngineDriver, Response
 from tests.engine.test_sites import install
 from tests.http.caching_rules import select_headers
+from tests.waiting import DEADLINE_S
 
 CODINGS = st.lists(st.sampled_from(["gzip", "br", "zstd"]), max_size=3, unique=True)
 ITEM = st.sampled_from(
@@ -131,27 +132,27 @@ def has_repeats(sent: Headers) -> bool:
 
 
 def respond_or_read_hit(driver: EngineDriver, client: Client, body: bytes) -> None:
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + DEADLINE_S
     client.socket.settimeout(0.002)
     try:
         while time.monotonic() < deadline:
             driver.waiting.extend(driver.poll())
             if driver.waiting:
-                client.socket.settimeout(10)
+                client.socket.settimeout(DEADLINE_S)
                 driver.respond_in_full(driver.next_request().request)
                 driver.next_any()
                 assert client.read_response().body == b"from python"
                 return
             try:
                 if client._fill():
-                    client.socket.settimeout(10)
+                    client.socket.settimeout(DEADLINE_S)
                     assert client.read_response().body == body
                     return
             except TimeoutError:
                 continue
         raise AssertionError("neither a response nor an event")
     finally:
-        client.socket.settimeout(10)
+        client.socket.settimeout(DEADLINE_S)
 
 
 def test_a_variant_that_is_not_stored_or_no_marker_goes_to_python() -> None:

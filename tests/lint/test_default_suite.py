@@ -1,36 +1,35 @@
-"""`make test` must keep at least one end-to-end test of every feature, however long it takes."""
+"""`make test` must keep at least one end-to-end test of every feature, however long it takes.
+
+The exception is ACME, whose end-to-end tests need a certificate authority from a system package.
+"""
 
 from __future__ import annotations
 
-import re
+import importlib
 
 import pytest
 
-from tests.lint.repository import ROOT
+from tests.programs import is_extended
 
 # Feature: file below tests/, and the start of the test's name after `test_`.
 FEATURES = {
     "access log": ("server/test_node", "the_access_log_has_a_line"),
-    "ACME": ("tls/test_acme_node", "a_name_is_proven_by_http_or_by_tls"),
     "admin API": ("server/test_node", "status_has_the_same_values_in_every_format"),
     "analytics": ("telemetry/test_site_rollups", "each_node_has_the_sums"),
     "buffer budget": ("server/test_buffer_budget", "paused_download_survives"),
-    "cache conformance suite": (
-        "conformance/test_http_cache_tests",
-        "failures_match_the_known_failures",
-    ),
     "cache persistence": ("server/test_restart", "hits_go_on_and_removed_objects_stay_away"),
     "caching proxy": ("server/test_node", "the_second_request_is_a_hit"),
     "canary rollback": ("rollout/test_canary", "a_broken_site_is_rolled_back"),
     "cluster join": ("cli/test_join", "join_commands_of_an_insecure_node_are_marked"),
-    "compression": ("rules/test_sites_nginx", "pages_are_compressed_once_for_each_encoding"),
+    "compression": ("rules/test_site_rules", "compressed_variant_is_revalidated"),
     "configuration reload": ("server/test_reload_node", "a_reload_changes_what_is_stored"),
+    "CORS": ("rules/test_site_rules", "cors_headers_match"),
     "dashboard": ("server/test_node", "the_status_page_is_served"),
     "disk cache": (
         "disk/test_node",
         "objects_that_are_put_go_through_the_disk_and_a_full_cache_continues",
     ),
-    "DNS": ("dns/test_nodes", "standalone_node_serves_once_it_has_a_zone_and_its_port"),
+    "DNS": ("dns/test_nodes", "standalone_node_responds_with_its_own_address"),
     "etcd": ("cluster/test_etcd", "nodes_share_and_purge_through_etcd"),
     "explain": ("explain/test_explain_command", "the_life_of_a_url_is_reported"),
     "GPT-2 inference": ("prefetch/test_trained_model", "active_model_is_queried"),
@@ -49,30 +48,34 @@ FEATURES = {
         "node_that_starts_during_a_surge_detects_and_reports_it",
     ),
     "peer sharing": ("peers/test_sharing", "objects_and_pages_of_one_node_are_had_from_any"),
+    "PPO in a node": ("stale/test_learned_decisions", "learned_policy_serves_stale"),
+    "PPO reference": ("train/test_ppo_reference", "compiled_update_equals_the_reference"),
     "prefetch": ("prefetch/test_prefetch", "next_page_is_prefetched_before_it_is_requested"),
     "purge": ("purge/test_node", "each_kind_of_purge_takes_out"),
+    "Raft over TCP and QUIC": ("cluster/test_three_nodes", "acknowledged_writes_survive"),
     "Raft simulation": ("sim/test_simulator", "fresh_seeds_pass"),
-    "rate limiting": ("rules/test_sites_nginx", "clients_over_their_rate_wait"),
-    "redirects and CORS": ("rules/test_sites_nginx", "redirects_bypasses_and_cors"),
-    "refresh-ahead": ("prefetch/test_refresh_ahead", "clients_of_a_popular_page_never_wait_again"),
+    "rate limiting": ("rules/test_site_rules", "a_client_over_its_rate_gets_429"),
+    "redirects": ("rules/test_site_rules", "redirects_come_before"),
+    "refresh-ahead": ("prefetch/test_refresh_ahead", "popular_page_is_refreshed"),
     "request collapsing": ("proxy/test_fills", "two_hundred_clients_cause_one_request"),
     "restart in place": ("server/test_handover", "a_restart_finishes_requests_in_flight"),
-    "signed URLs": ("rules/test_sites_nginx", "videos_need_a_signature_from_the_cli"),
-    "slices": ("proxy/slices/test_slices_nginx", "a_megabyte_in_the_middle"),
+    "signed URLs": ("rules/test_site_rules", "only_a_valid_signature"),
+    "slices": ("proxy/slices/test_slices", "a_range_pulls_its_slices"),
     "staleness budget": (
         "stale/test_serve_stale",
         "stale_hit_is_immediate_and_revalidation_counts_outdated_responses",
     ),
     "tracing": ("telemetry/test_spans", "a_traced_miss_names_the_origin_and_the_store"),
-    "trusted proxies": ("rules/test_behind_proxy", "a_login_works_behind_tls"),
+    "trusted proxies": ("rules/test_trusted_proxies", "https_redirect_rule_admits_forwarded"),
     "WebSocket": ("proxy/test_websocket_node", "rules_hold_and_a_reload_keeps"),
 }
 
 
 @pytest.mark.parametrize("feature", FEATURES)
-def test_feature_has_a_test_that_is_not_marked_slow(feature: str) -> None:
-    file, name = FEATURES[feature]
-    source = (ROOT / "tests" / f"{file}.py").read_text()
-    (definition,) = (block for block in source.split("\n\n\n") if f"def test_{name}" in block)
-    assert "mark.slow" not in definition
-    assert not re.search(r"^pytestmark.*mark\.slow", source, re.MULTILINE)
+def test_feature_has_a_test_in_the_default_suite(feature: str) -> None:
+    file, start = FEATURES[feature]
+    module = importlib.import_module(f"tests.{file.replace('/', '.')}")
+    (test,) = (value for name, value in vars(module).items() if name.startswith(f"test_{start}"))
+    for owner in (module, test):
+        markers = getattr(owner, "pytestmark", [])
+        assert not any(map(is_extended, markers if isinstance(markers, list) else [markers]))

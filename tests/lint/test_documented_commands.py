@@ -93,11 +93,10 @@ def run_command(args: list[str]) -> tuple[int, str]:
 
 
 @pytest.mark.slow
+@pytest.mark.root
 @pytest.mark.needs("ip")
 def test_documented_commands_succeed(tmp_path: Path) -> None:
     """Runs in its own network namespace, so that the node can use the documented ports."""
-    if os.geteuid() != 0:
-        pytest.skip("only root can make a network")
     (tmp_path / "neurocache.toml").write_text(SETTINGS)
     (tmp_path / "signing.key").write_text("a-secret-for-ctl-sign-url\n")
     script = SCRIPT.format(python=sys.executable)

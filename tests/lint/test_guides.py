@@ -28,11 +28,10 @@ for attempt in $(seq 600); do neurocache ctl health >/dev/null 2>&1 && break; sl
 
 
 @pytest.mark.slow
+@pytest.mark.root
 @pytest.mark.needs("ip", "curl")
 def test_quickstart_works_when_pasted(tmp_path: Path) -> None:
     """Runs in its own network namespace, because the guide's ports may be in use on this host."""
-    if os.geteuid() != 0:
-        pytest.skip("only root can make a network")
     blocks = re.findall(r"```sh\n(.*?)\n```", PAGE.read_text(), re.DOTALL)
     _build, origin, serve, requests, purge, save = blocks
     script = SITE.format(origin=origin, serve=serve, requests=requests, purge=purge, save=save)

@@ -6,12 +6,15 @@ import-linter checks the layer order in pyproject.toml. These tests cover what i
 from __future__ import annotations
 
 import ast
+import functools
 import re
 import subprocess
 import sys
 import tomllib
 from collections import defaultdict
 from pathlib import Path
+
+import pytest
 
 from tests.lint.repository import ROOT, name_of, sources
 from tests.programs import environment_program
@@ -80,7 +83,9 @@ def is_within(name: str, package: str) -> bool:
     return name == package or name.startswith(f"{package}.")
 
 
-PRODUCT = {file: imports_of(file) for file in sources(".py") if file.is_relative_to(NEURO)}
+@functools.cache
+def find_product_imports() -> dict[Path, set[str]]:
+    return {file: imports_of(file) for file in sources(".py") if file.is_relative_to(NEURO)}
 
 
 def test_layer_contracts_hold() -> None:
@@ -97,13 +102,15 @@ def test_layer_contracts_hold() -> None:
 def test_every_module_has_a_layer() -> None:
     contract = PROJECT["tool"]["importlinter"]["contracts"][0]
     layered = set(re.findall(r"\w+", " ".join(contract["layers"])))
-    present = {file.relative_to(NEURO).parts[0].removesuffix(".py") for file in PRODUCT}
+    present = {
+        file.relative_to(NEURO).parts[0].removesuffix(".py") for file in find_product_imports()
+    }
     assert present - {"__init__"} <= layered
 
 
 def test_packages_are_imported_only_where_allowed() -> None:
     strays = []
-    for file, names in PRODUCT.items():
+    for file, names in find_product_imports().items():
         place = str(file.relative_to(NEURO))
         for package, slots in ALLOWED_IMPORTERS.items():
             allowed = place in slots or place.split("/", maxsplit=1)[0] in slots
@@ -120,7 +127,7 @@ def test_dependencies_are_declared_and_used() -> None:
         name = re.split(r"[<>=!~\[; ]", requirement)[0]
         declared.add(PUBLIC_PACKAGES.get(name, name))
     used = defaultdict(set)
-    for file, names in PRODUCT.items():
+    for file, names in find_product_imports().items():
         for name in names:
             top = name.split(".")[0]
             if top not in sys.stdlib_module_names and top != "neuro":
@@ -135,11 +142,12 @@ def narrows_a_type(test: ast.expr) -> bool:
     return text.startswith("isinstance(") or text.endswith(" is not None")
 
 
+@pytest.mark.slow
 def test_product_code_asserts_only_what_types_cannot_say() -> None:
     """`python -O` removes assert statements; invariants are for checks.check(), which stays."""
     found = [
         f"{name_of(file)}:{node.lineno}"
-        for file in PRODUCT
+        for file in find_product_imports()
         for node in ast.walk(ast.parse(file.read_text()))
         if isinstance(node, ast.Assert) and not narrows_a_type(node.test)
     ]

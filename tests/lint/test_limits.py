@@ -28,6 +28,7 @@ def test_files_are_short() -> None:
     assert not long
 
 
+@pytest.mark.slow
 def test_functions_are_short() -> None:
     long = {
         f"{name_of(file)}:{function.line} {function.name}": function.line_count

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 import run_tests
 from run_tests import Step
@@ -26,6 +29,7 @@ def test_namespace(): pytest.skip("needs root")
 """
 
 
+@pytest.mark.usefixtures("capfd")  # Hides the expected errors of make.
 def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(tmp_path: Path) -> None:
     (tmp_path / "Makefile").write_text(MAKEFILE)
     (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = --disable-plugin-autoload\n")
@@ -55,6 +59,24 @@ def test_gate_runs_every_step_of_test_all_and_no_test_twice() -> None:
     )
 
     def tests_of(target: str) -> list[Step]:
-        return [step for step in run_tests.SUITES[suite_of[target]] if step != run_tests.BUILD]
+        return list(run_tests.SUITES[suite_of[target]])
 
     assert [step for target in targets for step in tests_of(target)] == tests_of("test-all")
+
+
+def test_default_suite_installs_no_system_packages() -> None:
+    targets = [target for step in run_tests.DEFAULT for target in step.targets]
+    command = ["make", "--dry-run", "--always-make", *targets]
+    recipes = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    assert "pytest" in recipes
+    assert "test_programs.sh" not in recipes and "apt-get" not in recipes
+
+
+def test_workflow_installs_the_programs_that_debian_lacks() -> None:
+    script = (ROOT / "packaging/test_programs.sh").read_text()
+    (rows,) = re.findall(r"^conda_programs=\(([^)]*)\)", script, re.MULTILINE)
+    programs = re.findall(r'"(\w+)\|\w+\|[\w-]+=([\d.]+)', rows)
+    workflow = (ROOT / ".github/workflows/ci.yml").read_text()
+    assert programs
+    for program, version in programs:
+        assert re.search(rf"setup-{program}@.*\n +with:\n +version: v{version}\n", workflow)

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-TAIL_LINE_COUNT: Final = 12
-"""Enough for an error with its hint, or for the end of a traceback."""
+TAIL_LINE_COUNT: Final = 40
+"""Enough for an error with its hint, or for a traceback."""
 
 
 def find_ended(processes: Mapping[int, subprocess.Popen[bytes]]) -> list[int]:
@@ -25,13 +25,17 @@ def describe_cluster(
     """Describe each member: whether it runs, its status and its last log lines."""
     parts = []
     for node in sorted(processes):
-        code = processes[node].poll()
-        state = "runs" if code is None else f"has ended with status {code}"
-        parts.append(f"node {node} {state}")
+        parts.append(f"node {node} {describe_process(processes[node])}")
         if statuses is not None:
             parts.append(f"  status: {json.dumps(statuses.get(node), sort_keys=True)}")
         parts += [f"  | {line}" for line in read_tail(logs[node])]
     return "\n".join(parts)
+
+
+def describe_process(process: subprocess.Popen[bytes]) -> str:
+    """Say whether a process runs, or how it has ended."""
+    code = process.poll()
+    return "is running" if code is None else f"has exited with status {code}"
 
 
 def read_tail(log: Path) -> list[str]:

@@ -9,6 +9,7 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import subprocess
 import threading
 import time
@@ -164,6 +165,13 @@ class ServedNode:
     def get(self, path: str, *, admin: bool = False) -> tuple[int, dict[str, str], bytes]:
         """Send a GET and return status, headers (with lowercase names) and body."""
         return request(self.admin if admin else self.edge, "GET", path)
+
+    def read_metric(self, name: str) -> float:
+        """Return the sum of all samples of a metric, given without the `neurocache_` prefix."""
+        text = self.get("/metrics", admin=True)[2].decode()
+        values = re.findall(rf"^neurocache_{name}(?:\{{.*\}})? (\S+)$", text, re.MULTILINE)
+        assert values, f"the node has no metric {name}"
+        return sum(map(float, values))
 
     def get_json(self, path: str) -> tuple[int, Any]:
         """Return the status and JSON body of an admin API request."""

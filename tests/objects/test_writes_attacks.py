@@ -12,6 +12,7 @@ import pytest
 
 from tests.engine.engine_driver import Response
 from tests.nodes.attack_target import LOCAL, Target, is_hit
+from tests.waiting import DEADLINE_S
 
 Start = Callable[..., contextlib.AbstractContextManager[Target]]
 
@@ -34,7 +35,7 @@ def own_address() -> str | None:
 
 def send_from_remote(address: str, port: int, data: bytes) -> bytes:
     with socket.create_connection(
-        (address, port), timeout=10, source_address=(address, 0)
+        (address, port), timeout=DEADLINE_S, source_address=(address, 0)
     ) as client:
         client.sendall(data)
         response = b""

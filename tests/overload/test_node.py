@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -43,10 +43,9 @@ async def flood(node: ServedNode, stack: contextlib.ExitStack) -> None:
                 return
 
 
-@pytest.mark.needs("chromium")
-async def test_node_that_starts_during_a_surge_detects_and_reports_it(
-    origin: Origin, tmp_path: Path
-) -> None:
+@pytest.fixture
+def node(origin: Origin, tmp_path: Path) -> Iterator[ServedNode]:
+    """Yield a node whose origin has one worker and used to be 10 times as fast."""
     worker = asyncio.Lock()
 
     @origin.on(b"/slow")
@@ -57,23 +56,35 @@ async def test_node_that_starts_during_a_surge_detects_and_reports_it(
 
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "quiet").write_text(json.dumps({origin.url: [0.01, 0]}))
-    with served(tmp_path, "--origin", origin.url, "--no-cluster") as node:
-        async with open_browser() as browser:
-            page = await open_page(browser, f"http://{node.admin}/", width=390)
-            with contextlib.ExitStack() as stack:
-                await flood(node, stack)
-            await page.get_by_text("is overloaded:").wait_for()
-            await page.goto(f"http://{node.admin}/#/traffic")
-            panel = page.get_by_role("region", name="Overload protection for 127.0.0.1")
-            await panel.get_by_text("got the waiting page").wait_for()
-            assert not await find_accessibility_violations(page)
-        assert "overloaded since" in (said := ctl(node, "overload"))
-        assert "with the waiting page" in said
-        assert (
-            b'neurocache_origin_overloaded{origin="%b"} 1' % origin.url.encode()
-            in (node.get("/metrics", admin=True)[2])
-        )
-        assert any("origin overloaded" in line["event"] for line in node.log())
+    with served(tmp_path, "--origin", origin.url, "--no-cluster") as running:
+        yield running
+
+
+async def test_node_that_starts_during_a_surge_detects_and_reports_it(
+    origin: Origin, node: ServedNode
+) -> None:
+    with contextlib.ExitStack() as stack:
+        await flood(node, stack)
+    assert "overloaded since" in (said := ctl(node, "overload"))
+    assert "with the waiting page" in said
+    assert (
+        b'neurocache_origin_overloaded{origin="%b"} 1' % origin.url.encode()
+        in (node.get("/metrics", admin=True)[2])
+    )
+    assert any("origin overloaded" in line["event"] for line in node.log())
+
+
+@pytest.mark.needs("chromium")
+async def test_dashboard_shows_a_surge(node: ServedNode) -> None:
+    async with open_browser() as browser:
+        page = await open_page(browser, f"http://{node.admin}/", width=390)
+        with contextlib.ExitStack() as stack:
+            await flood(node, stack)
+        await page.get_by_text("is overloaded:").wait_for()
+        await page.goto(f"http://{node.admin}/#/traffic")
+        panel = page.get_by_role("region", name="Overload protection for 127.0.0.1")
+        await panel.get_by_text("got the waiting page").wait_for()
+        assert not await find_accessibility_violations(page)
 
 
 @pytest.mark.slow
@@ -117,11 +128,10 @@ async def test_nodes_sharing_secrets_accept_each_others_queue_cookies(
         await rotator.close()
 
 
+@pytest.mark.root
 @pytest.mark.needs("ip")
 def test_search_engine_is_verified_by_dns(tmp_path: Path) -> None:
     """Runs in its own network namespace, where the system resolver uses the test's DNS server."""
-    if os.geteuid() != 0:
-        pytest.skip("only root can make a network")
     (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
     script = (
         f"ip link set lo up && mount --bind {tmp_path}/resolv.conf /etc/resolv.conf && "

@@ -49,6 +49,7 @@ def test_a_surge_of_non_browser_clients_is_not_taken_for_long_polls() -> None:
     assert simulate(SURGES["100/s, as programs"], 2).nodes[0].controller.counts.requests > 50
 
 
+@pytest.mark.slow
 def test_an_origin_that_is_slow_by_itself_is_not_starved() -> None:
     world = simulate(SURGES["60/s, a large origin 10 times slower"], 70)
     assert world.nodes[0].controller.limiter.limit > 67 * 2  # All concurrent clients, at 2 s each.

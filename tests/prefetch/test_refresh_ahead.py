@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from neuro.engine.settings import PredictionSettings
+from tests.nodes.edge import Reply
+from tests.waiting import DEADLINE_S, wait_for
 
 TTL_S = 3
 OWN = (b"neurocache-purpose", b"prefetch")
@@ -51,27 +54,35 @@ async def visit(edge: Any, target: bytes, seconds: float, *lines: bytes) -> list
     return found
 
 
-def count_misses(responses: list[bytes]) -> int:
-    """Count misses. The first response is one, and a 1 s host stall may cause another."""
-    return sum(b"; hit" not in response for response in responses)
+async def visit_until(edge: Any, target: bytes, is_done: Callable[[Reply], object]) -> list[Reply]:
+    """Send 10 requests/s until a response satisfies `is_done`, and return all responses."""
+    responses = [await edge.get(target)]
+    async with asyncio.timeout(DEADLINE_S):
+        while not is_done(responses[-1]):
+            await asyncio.sleep(0.1)
+            responses.append(await edge.get(target))
+    return responses
 
 
-async def test_clients_of_a_popular_page_never_wait_again(origin: Any, start_edge: Any) -> None:
+def is_prefetched(response: Reply) -> bool:
+    return b"; hit" in response.cache_status and b"detail=prefetched" in response.cache_status
+
+
+async def test_popular_page_is_refreshed_before_it_expires(origin: Any, start_edge: Any) -> None:
     serve_pages(origin, b"/popular", b"/private")
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
-        responses = await visit(edge, b"/popular", 1.7 * TTL_S)
+        responses = await visit_until(edge, b"/popular", is_prefetched)
+        await wait_for(lambda: edge.service.prediction.describe()["refresh"]["confirmed"])
         state = edge.service.prediction.describe()
-    assert b"fwd=uri-miss" in responses[0]
-    assert count_misses(responses) <= 2
-    assert sum(b"detail=prefetched" in response for response in responses) >= 1
+    assert b"fwd=uri-miss" in responses[0].cache_status
     requested = background_requests(origin, b"/popular")
-    assert 1 <= len(requested) <= 4
+    assert 1 <= len(requested) < len(responses)
     for request in requested:
         assert request.get(b"if-none-match") == b'"1"'
         assert request.get(b"cookie") is None
         assert request.get(b"x-forwarded-for") != b"127.0.0.1"
-    assert len(origin.requests) == 1 + len(requested)
-    assert state["refresh"]["confirmed"] >= 1
+    miss_count = sum(b"; hit" not in response.cache_status for response in responses)
+    assert len(origin.requests) <= miss_count + len(requested)
     assert state["refresh"]["fetched_bytes"] == 0
 
 
@@ -89,9 +100,8 @@ async def test_a_page_that_has_changed_is_there_before_its_next_client(
         await request.respond(b"news %d" % count, tag, b"Cache-Control: max-age=%d" % TTL_S)
 
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
-        responses = await visit(edge, b"/blog", TTL_S)
-        assert (await edge.get(b"/blog")).body > b"news 1"
-    assert count_misses(responses) <= 2
+        responses = await visit_until(edge, b"/blog", is_prefetched)
+    assert responses[-1].body > b"news 1"
 
 
 @pytest.mark.slow
@@ -118,7 +128,8 @@ async def test_rejected_background_requests_do_not_affect_clients(
             await request.respond(b"page", *lines)
 
     async with start_edge(origin.url, prediction=PredictionSettings()) as edge:
-        await visit(edge, b"/a", 1.3 * TTL_S)
+        await visit_until(edge, b"/a", lambda _: background_requests(origin, b"/a"))
+        await visit(edge, b"/a", TTL_S / 2)
         assert (await edge.get(b"/a")).body == b"page"
         (pace,) = edge.service.prediction.describe()["queue"]["origins"]
     assert len(background_requests(origin, b"/a")) == 1

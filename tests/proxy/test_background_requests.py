@@ -20,6 +20,7 @@ from tests.nodes.peer_cluster import run_cluster
 from tests.prefetch.test_prefetch import AGENT, GENEROUS
 from tests.programs import find_program
 from tests.proxy.test_nginx import Nginx, wait_for
+from tests.waiting import DEADLINE_S
 
 STAFF, OUTSIDER = "127.0.0.1", "127.0.0.50"
 FRESH = b"Cache-Control: max-age=600"
@@ -64,7 +65,7 @@ def nginx(tmp_path: Path) -> Iterator[Nginx]:
         yield server
     finally:
         process.terminate()
-        process.wait(10)
+        process.wait(DEADLINE_S)
 
 
 async def request_from(edge: Any, address: str, target: bytes, *lines: bytes) -> Any:

@@ -17,6 +17,7 @@ from tests.nodes.edge import Client, Edge, Origin, OriginRequest
 from tests.ports import reserve_port
 from tests.programs import find_program
 from tests.proxy.test_websocket import WAIT_S, run_chat, say
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.needs("nginx")
 
@@ -63,7 +64,7 @@ def run_nginx(folder: Path, configuration: str) -> Iterator[None]:
         yield
     finally:
         process.terminate()
-        process.wait(10)
+        process.wait(DEADLINE_S)
 
 
 async def wait_for(port: int) -> None:

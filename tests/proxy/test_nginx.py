@@ -14,6 +14,7 @@ import pytest
 from tests.nodes.node_process import read_nginx_log
 from tests.ports import reserve_port
 from tests.programs import find_program
+from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.needs("nginx")
 
@@ -73,7 +74,7 @@ def run_nginx(folder: Path) -> Iterator[Nginx]:
         yield server
     finally:
         process.terminate()
-        process.wait(10)
+        process.wait(DEADLINE_S)
 
 
 async def wait_for(port: int) -> None:

@@ -102,6 +102,7 @@ def purge(node: ServedNode, token: str = TOKEN, **document: Any) -> tuple[int, d
     return status, json.loads(body)
 
 
+@pytest.mark.slow
 def test_purge_removes_implicit_vary_variants(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
@@ -153,6 +154,7 @@ def test_each_kind_of_purge_takes_out_what_it_names_and_nothing_else(
         assert "surrogate-key" not in node.get("/a/1")[1]
 
 
+@pytest.mark.slow
 def test_a_url_is_purged_with_all_its_variants(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
@@ -204,6 +206,7 @@ def test_purge_requires_the_token(origin: TaggingOrigin, words: list[str], tmp_p
         assert curl(f"http://{node.edge}/x", "-X", "PURGE")[0] == 403
 
 
+@pytest.mark.slow
 def test_allowed_addresses_purge_without_a_token_and_cannot_be_spoofed(
     origin: TaggingOrigin, tmp_path: Path
 ) -> None:

@@ -65,6 +65,7 @@ def read(node: ServedNode, offset: int, *more: str) -> bytes:
     return body.encode()
 
 
+@pytest.mark.slow
 def test_a_purge_of_any_kind_takes_the_slices_with_their_manifest(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
@@ -90,6 +91,7 @@ def test_a_purge_of_any_kind_takes_the_slices_with_their_manifest(
             assert purge(node, all=True)[0] == 200
 
 
+@pytest.mark.slow
 def test_a_soft_purge_lets_the_manifest_be_validated_and_keeps_the_slices(
     origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:

@@ -103,6 +103,7 @@ def run_step(group: Cluster, random: Random) -> None:
             group.pump(message.to)
 
 
+@pytest.mark.slow
 def test_false_messages_never_raise() -> None:
     first_seed = choose_seed(0)
     for seed in range(first_seed, first_seed + RUN_COUNT):

@@ -26,6 +26,7 @@ from cryptography.x509.oid import NameOID
 from tests.nodes.node_process import ServedNode, clean_environment, served, wait_until
 from tests.ports import reserve_port
 from tests.programs import find_program
+from tests.waiting import DEADLINE_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -121,7 +122,7 @@ def running(command: list[str], port: int) -> Iterator[None]:
         yield
     finally:
         process.terminate()
-        process.wait(10)
+        process.wait(DEADLINE_S)
 
 
 def browser(folder: Path) -> httpx.Client:

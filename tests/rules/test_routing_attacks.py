@@ -139,6 +139,7 @@ def test_two_nodes_that_point_at_each_other_stop(tmp_path: Path) -> None:
             assert sum(origin["requests"] for origin in document["origins"]) <= 4
 
 
+@pytest.mark.slow
 def test_two_installations_in_a_row_are_no_loop(target: Target, tmp_path: Path) -> None:
     """Both have a node 1."""
     with served(tmp_path, "--id", "1", "--origin", f"http://{target.node.edge}") as front:

@@ -23,6 +23,7 @@ from tests.nodes.node_process import (
 )
 from tests.ports import reserve_port
 from tests.programs import find_program
+from tests.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.needs("nginx"), pytest.mark.needs("curl")]
 
@@ -73,7 +74,7 @@ class Shop:
     def stop_nginx(self) -> None:
         if self.nginx is not None:
             self.nginx.terminate()
-            self.nginx.wait(10)
+            self.nginx.wait(DEADLINE_S)
             self.nginx = None
 
     def _responses(self) -> bool:

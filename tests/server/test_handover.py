@@ -356,6 +356,7 @@ def test_an_activated_socket_queues_clients_between_two_processes(
                 assert node.wait() == 0
 
 
+@pytest.mark.slow
 def test_an_activated_socket_for_another_address_is_rejected(tmp_path: Path) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,

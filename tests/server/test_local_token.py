@@ -39,6 +39,7 @@ def run_ctl(node: ServedNode, *words: str, token_file: str = "") -> tuple[int, s
     return done.returncode, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> None:
     objects = ("--object-hosts", "127.0.0.1")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *objects) as node:

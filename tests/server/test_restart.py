@@ -71,6 +71,7 @@ def test_hits_go_on_and_removed_objects_stay_away(tmp_path: Path, number: signal
             assert request(node, "GET", "/cache/removed")[0] == 404
 
 
+@pytest.mark.slow
 def test_a_byte_that_changed_in_memory_is_not_served_but_fetched_again(tmp_path: Path) -> None:
     with running_origin() as origin, running(tmp_path, origin, "only") as node:
         assert fetch(node) == (200, BODY)
@@ -85,6 +86,7 @@ def test_a_byte_that_changed_in_memory_is_not_served_but_fetched_again(tmp_path:
         assert b"objects_corrupt_total 1" in metrics
 
 
+@pytest.mark.slow
 def test_a_longer_body_that_changed_in_memory_is_not_served_for_long(tmp_path: Path) -> None:
     body = b"".join(b"%d, " % number for number in range(20_000))
     with running_origin() as origin, running(tmp_path, origin, "only", "--threads", "1") as node:

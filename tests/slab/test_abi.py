@@ -23,6 +23,7 @@ def zig_archive(monkeypatch: pytest.MonkeyPatch) -> object:
         sys.modules.pop(name, None)
 
 
+@pytest.mark.slow
 def test_c_program_agrees_with_the_library(zig_archive: object, tmp_path: Path) -> None:
     program = tmp_path / "abi_check"
     archive = zig_archive.build_archive()  # type: ignore[attr-defined]

@@ -144,6 +144,7 @@ def test_the_adaptive_policy_follows_its_goal() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 30])
+@pytest.mark.slow
 def test_the_adaptive_policy_learns_to_remember_where_popularity_stays(count: int) -> None:
     """Frequencies grow without end, and so do ranks: the sums must not overflow."""
     rng = random.Random(11)

@@ -45,6 +45,9 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
         "--rest-while", type=Path, metavar="FILE",
         help="clients rest while this file exists, and the time does not count",
     )  # fmt: skip
+    parser.add_argument(
+        "--no-memory-check", action="store_true", help="do not limit resident memory"
+    )
     parser.add_argument("--write", action="store_true", help="put the page into docs/benchmarks")
     return parser.parse_args(words)
 
@@ -103,7 +106,8 @@ class Soak:
                 for visitor in visitors:
                     group.create_task(self._visit(visitor))
                 await self._watch(node, visitors)
-            self.record.check_memory()
+            if not self._options.no_memory_check:
+                self.record.check_memory()
             faults = await node.stop()
             assert not faults, "the node's log: " + "\n".join(faults[:20])
         except (AssertionError, ExceptionGroup) as error:
@@ -122,7 +126,7 @@ class Soak:
         if self._options.write:
             PAGE.write_text(page, encoding="utf-8")
         resident = self.record.samples[-1].resident_bytes >> 20
-        print(f"PASSED: {self._position} responses correct, memory flat at {resident} MiB")
+        print(f"PASSED: {self._position} responses correct, resident memory {resident} MiB")
         return 0
 
     def _stop(self) -> None:

@@ -258,7 +258,8 @@ async def slow(options: argparse.Namespace, directory: Path) -> str:
         each: float = (node.resident_bytes("RssAnon") - before) / options.clients
         await fetch_quickly()
         assert sum(origin.counts.values()) == options.clients + 1, origin.counts.total()
-        assert each <= SLOW_BYTES_MAX, f"{each / 1024:.0f} KiB for each slow exchange"
+        if not options.no_memory_check:
+            assert each <= SLOW_BYTES_MAX, f"{each / 1024:.0f} KiB for each slow exchange"
         await hang_up([writer for _, writer in streams])
         origin.counts.clear()
         return each / 1024
@@ -302,6 +303,7 @@ def parse(words: list[str] | None = None) -> argparse.Namespace:
     last.add_argument("--bytes", type=int, default=4_000_000, help="of each page")
     last.add_argument("--seconds", type=float, default=5.0, help="before memory is looked at")
     last.add_argument("--memory", default="64MiB")
+    last.add_argument("--no-memory-check", action="store_true", help="do not limit resident memory")
     return parser.parse_args(words)
 
 

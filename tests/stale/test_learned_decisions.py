@@ -62,7 +62,6 @@ async def browse_shop(origin: Origin, mode: Mode) -> tuple[int, Learner]:
         return stale, learner
 
 
-@pytest.mark.slow
 async def test_learned_policy_serves_stale_where_the_baseline_waits(origin: Origin) -> None:
     random = Random(0)
     origin.gives(b"/a", b"article", *EXPIRED)

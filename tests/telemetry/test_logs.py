@@ -19,6 +19,7 @@ from neuro.telemetry.logging_setup import (
     JsonFormatter,
     start_logs,
 )
+from tests.waiting import DEADLINE_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -119,7 +120,7 @@ def test_a_slow_stream_loses_lines_and_never_blocks(monkeypatch: pytest.MonkeyPa
 
     class Stuck(io.StringIO):
         def write(self, text: str) -> int:
-            gate.wait(10)
+            gate.wait(DEADLINE_S)
             return super().write(text)
 
     pipe = start_logs("info", "json", node_id=1, stream=Stuck())

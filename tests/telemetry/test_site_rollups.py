@@ -85,6 +85,7 @@ def test_nothing_is_lost_by_a_clock_that_goes_back_or_with_the_minutes_of_a_gone
     assert Rollup(values, 0).list_stale(START_S + 400 * DAY_S) == list(values)
 
 
+@pytest.mark.slow
 def test_a_year_of_twenty_sites_on_ten_nodes_fits_into_two_mebibytes() -> None:
     chance, values, time_s = random.Random(1), dict[str, bytes](), START_S
     for count, step_s in ((13, 31 * DAY_S), (32, DAY_S), (25, HOUR_S), (60, 60)):

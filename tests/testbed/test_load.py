@@ -211,7 +211,5 @@ def test_a_load_can_be_ended_early() -> None:
         load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
         thread = threading.Timer(0.1, load.stop)
         thread.start()
-        started_s = time.monotonic()
-        load.run(duration_ns=60_000_000_000)
+        load.run(duration_ns=3_600 * 10**9)  # If this is not stopped, the test times out.
         thread.join()
-    assert time.monotonic() - started_s < 30

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests.nodes.child_processes import log_directories
 from tests.nodes.node_process import clean_environment, wait_until
 from tests.web.browser import (
     PAGES,
@@ -68,6 +69,7 @@ class Shell:
 @pytest.fixture(scope="module")
 def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
     found = Shell(tmp_path_factory.mktemp("clusters"))
+    log_directories.add(found.place)
     out = found.run("start", "-n", "3", "--auto-ports", "--faults", "--memory", "16MiB")
     try:
         assert [line.split()[:4] for line in out.splitlines()[:3]] == [
@@ -164,7 +166,7 @@ def test_leftovers_of_a_crash_do_not_block_a_new_start(shell: Shell) -> None:
 
 def _find_status(port: int) -> int:
     """Return the dashboard's HTTP status, or 0 if it is unreachable."""
-    connection = http.client.HTTPConnection("localhost", port, timeout=5)
+    connection = http.client.HTTPConnection("localhost", port, timeout=DEADLINE_S)
     try:
         connection.request("GET", "/")
         return connection.getresponse().status

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import http.client
-import shutil
 import signal
 import socket
 import ssl
@@ -146,7 +145,8 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
 # -- Clients that have to show a certificate, at a real node: by curl, and with no way round.
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is missing")
+@pytest.mark.needs("curl")
+@pytest.mark.slow
 def test_only_clients_with_a_certificate_get_in(tmp_path: Path) -> None:
     root = issue("Clients", is_authority=True)
     client = issue("me", root)

@@ -111,6 +111,7 @@ def test_a_corrupt_file_is_rejected_by_name() -> None:
         OnnxModel(model, name="0" * 64)
 
 
+@pytest.mark.slow
 def test_it_learns_what_counts_of_pairs_cannot_see() -> None:
     """Each visit repeats its first request after three others: the last two say nothing about it."""
     torch.set_num_threads(1)

@@ -54,6 +54,7 @@ def test_comparison_depends_on_clipping_and_entropy(
     assert compare_updates() > 1e-5
 
 
+@pytest.mark.slow
 def test_reference_learns_a_rule_that_is_not_linear() -> None:
     samples = make_samples(4_000, scale=1)
     policy = Policy(DECISION.feature_count, Learner(DECISION).network.get_weights())

@@ -30,6 +30,7 @@ def traffic() -> dict[str, dict[int, Traffic]]:
     return {"site": annotate(_visit_site())}
 
 
+@pytest.mark.slow
 def test_prefetching_is_rewarded_for_predictable_sessions(
     traffic: dict[str, dict[int, Traffic]],
 ) -> None:

@@ -59,6 +59,7 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
             ctl(node, "config", "reload")
 
 
+@pytest.mark.slow
 def test_node_starts_with_the_weights_files_of_an_older_version(tmp_path: Path) -> None:
     (tmp_path / "neurocache.toml").write_text('[policy]\nweights_file = "weights.json"\n')
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:

@@ -45,6 +45,7 @@ def sites(folder: Path, origin: str, lines: dict[str, str]) -> tuple[str, ...]:
     return ("--config", str(folder / "sites.toml"), "--no-cluster")
 
 
+@pytest.mark.slow
 def test_an_address_is_called_by_the_name_that_its_certificate_has(tmp_path: Path) -> None:
     own = issue("site.test", names=("site.test",))
     file = write(tmp_path / "origin.pem", own.pem, own.key_pem())
@@ -70,6 +71,7 @@ def test_an_address_is_called_by_the_name_that_its_certificate_has(tmp_path: Pat
         assert "Set `tls_server_name`" in node.log_file.read_text()
 
 
+@pytest.mark.slow
 def test_a_unix_socket_is_an_origin(tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:  # its path is short
         url = f"unix:{folder}/App.sock"

@@ -13,6 +13,7 @@ from tests.nodes.node_process import ServedNode, request, served, wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.ports import reserve_port
 from tests.programs import find_program
+from tests.waiting import DEADLINE_S
 
 STORED = b"Cache-Control: max-age=600"
 
@@ -29,6 +30,7 @@ def metrics(node: ServedNode) -> dict[str, float]:
     return {line.rpartition(" ")[0]: float(line.rpartition(" ")[2]) for line in lines}
 
 
+@pytest.mark.slow
 def test_weights_share_misses_and_a_dead_origin_is_never_seen(tmp_path: Path) -> None:
     dead = f"http://127.0.0.1:{reserve_port()}"
     with ExitStack() as stack:
@@ -148,4 +150,4 @@ statuses = ["503"]
             assert 1 <= len(faulty.requests) <= 5  # then its breaker was open
     finally:
         nginx.terminate()
-        nginx.wait(10)
+        nginx.wait(DEADLINE_S)

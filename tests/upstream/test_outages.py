@@ -12,7 +12,7 @@ from neuro.config.sites.origins import HealthConfig, RetryConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.nodes.edge import CALM, Origin, OriginRequest, origin, run_edge
 from tests.nodes.recording_origin import RecordingOrigin, build_response
-from tests.waiting import wait_for
+from tests.waiting import DEADLINE_S, wait_for
 
 __all__ = ["origin"]
 
@@ -26,7 +26,7 @@ async def test_misses_get_new_connections_while_python_is_blocked(
     monkeypatch.setattr("neuro.upstream.pool.ADDRESS_TTL_MS", 0)  # As after a stall of any length.
 
     def get(port: int) -> bytes:
-        with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
+        with socket.create_connection(("127.0.0.1", port), timeout=DEADLINE_S) as client:
             client.sendall(b"GET /a HTTP/1.1\r\nHost: site.test\r\n\r\n")
             return client.recv(1_000)[:12]
 

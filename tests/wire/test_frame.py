@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -309,15 +310,13 @@ def test_limits_below_one_are_rejected(native_type: Any, limit: str) -> None:
 
 
 def test_memory_of_a_length_bomb_grows_with_what_came_not_with_what_was_promised() -> None:
-    import resource
-
-    def resident_peak_kib() -> int:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-
-    before = resident_peak_kib()
-    bombs = [FrameDecoder(frame_bytes_max=2**31) for _ in range(200)]
-    for decoder in bombs:
+    decoder = FrameDecoder(frame_bytes_max=2**31)
+    tracemalloc.start()
+    try:
         decoder.feed(b"\x7f\xff\xff\xff\x81")
         assert list(decoder) == []
-        assert decoder.pending_bytes == 5
-    assert resident_peak_kib() - before < 50_000
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert decoder.pending_bytes == 5
+    assert peak_bytes < 1 << 20

@@ -165,6 +165,7 @@ def test_both_decoders_agree_on_any_stream(pieces: list[bytes], bounds: dict[str
 
 @given(st.text(alphabet='{}[]",:\\u0d8cDeE19.-+ tfnNaI\u00e9\U0001f600', max_size=60), limits)
 @settings(max_examples=300)
+@pytest.mark.slow
 def test_both_decoders_accept_the_same_json(tail: str, bounds: dict[str, int]) -> None:
     payload = b"{" + tail.encode()
     frame = [len(payload).to_bytes(4, "big") + payload]

@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 15u
+#define NC_ABI_VERSION 16u
 
 uint32_t nc_abi_version(void);
 
@@ -120,6 +120,8 @@ typedef struct nc_slab_options {
      * heads are always resident.
      */
     uint64_t memory_bytes;
+    /* For tests: nonzero makes residency independent of what the kernel evicts from its cache. */
+    uint64_t skip_residency_audit;
 } nc_slab_options;
 
 /*

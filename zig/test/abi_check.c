@@ -16,7 +16,7 @@
 
 SIZE(nc_status, 4);
 SIZE(nc_object, 8);
-SIZE(nc_slab_options, 64);
+SIZE(nc_slab_options, 72);
 SIZE(nc_recovery, 48);
 OFFSET(nc_slab_options, hash_key, 24);
 OFFSET(nc_slab_options, fail_allocation, 44);

@@ -133,6 +133,7 @@ def test_a_restored_machine_goes_on_as_if_nothing_had_happened(
     st.none() | st.integers(0, 2**64 - 1) | st.text(max_size=3) | st.binary(max_size=3),
     lambda inner: st.lists(inner, max_size=6), max_leaves=12,
 ).map(lambda arguments: make_payload(Op.TXN, arguments)), max_size=5))  # fmt: skip
+@pytest.mark.slow
 def test_no_payload_makes_the_machine_raise(payloads: list[bytes]) -> None:
     machine = KvStateMachine()
     for index, payload in enumerate(payloads, 1):

@@ -43,6 +43,7 @@ def write_slowly(state: State, block_bytes: int) -> list[bytes]:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(COMMANDS, max_size=40), st.sampled_from([1, 50, 300, 256 << 10]))
+@pytest.mark.slow
 def test_a_snapshot_has_the_bytes_of_its_rows(
     commands: list[tuple[Any, ...]], block_bytes: int
 ) -> None:

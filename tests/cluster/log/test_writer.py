@@ -29,7 +29,7 @@ from neuro.raft import (
 )
 from neuro.raft.messages import AppendReply, PreVoteReply, VoteReply
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.waiting import wait_for
+from tests.waiting import DEADLINE_S, wait_for
 
 SEGMENT_BYTES = 8_192
 TERM = 5
@@ -239,7 +239,7 @@ async def test_closing_waits_for_the_action_under_way_and_drops_the_rest() -> No
 
     def block() -> None:
         begun.set()
-        gate.wait(10)
+        gate.wait(DEADLINE_S)
 
     thread.start(block, lambda _error: None)
     thread.start(late.set, lambda _error: None)

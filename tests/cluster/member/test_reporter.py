@@ -114,17 +114,17 @@ def make_clocks(cluster: Cluster) -> list[TickProposer]:
 
 async def test_an_unkept_lease_ends_on_all_members_and_never_early() -> None:
     async with serve(2) as cluster, Client(cluster.endpoints) as client:
-        clocks = make_clocks(cluster)
         loop = asyncio.get_running_loop()
+        requested_s = loop.time()
         lease = (await client.call("lease_grant", ttl_ms=1_000))["lease"]
-        granted_s = loop.time()
         await client.call("put", key="k", value=b"", lease=lease)
+        clocks = make_clocks(cluster)  # Until now, the lease could not expire.
         async with asyncio.timeout(30):
             async for change in client.watch("k", from_revision=2):
                 assert change["kind"] == "delete"
                 break
-        assert 1.0 <= loop.time() - granted_s < 10.0
-        assert [item.machine.lease_count for item in cluster.group.replicas] == [0, 0]
+        assert loop.time() - requested_s >= 1.0
+        await wait_for(lambda: not any(item.machine.lease_count for item in cluster.group.replicas))
         await asyncio.gather(*(clock.close() for clock in clocks))
 
 

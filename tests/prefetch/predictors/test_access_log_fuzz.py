@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import io
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -32,6 +33,7 @@ def damaged(draw: st.DrawFn) -> bytes:
 @given(st.lists(st.one_of(damaged(), st.binary(max_size=40)), max_size=5), st.booleans())
 @example([b'{"ts":1,"method":"GET","target":"/","status":NaN}'], False)
 @example([b'{"ts":1,"method":"GET","target":"/","status":Infinity}'], False)
+@pytest.mark.slow
 def test_any_bytes_are_read_to_their_end(lines: list[bytes], is_packed: bool) -> None:
     data = b"\n".join([*lines, GOOD])
     reader = AccessLogReader(io.BytesIO(gzip.compress(data, 0) if is_packed else data))

@@ -343,6 +343,7 @@ async def test_one_response_does_not_store_more_than_one_object_may(
         assert edge.slab.stats()["objects_live"] < 15
 
 
+@pytest.mark.slow
 async def test_concurrent_downloads_share_the_response_of_a_stalled_client(
     origin: Any, start_edge: Callable[..., Any]
 ) -> None:

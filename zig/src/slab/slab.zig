@@ -64,6 +64,8 @@ pub const Options = struct {
     fail_allocation: u32 = 0,
     /// Rate of background verification. 0 disables it.
     scrub_bytes_per_s: u64 = 0,
+    /// For tests: makes residency independent of what the kernel evicts from the page cache.
+    skip_residency_audit: bool = false,
     policy: eviction.Settings = eviction.Settings.of(.adaptive),
 };
 
@@ -151,7 +153,10 @@ pub const Slab = struct {
             .hash_key = hash_key,
             .checksum_seed = crc32c.of(&hash_key),
             .journal = removals,
-            .maintenance = .{ .scrub_bytes_per_s = options.scrub_bytes_per_s },
+            .maintenance = .{
+                .scrub_bytes_per_s = options.scrub_bytes_per_s,
+                .skip_residency_audit = options.skip_residency_audit,
+            },
             .object_bytes_max = if (options.object_bytes_max == 0) length / 4 else options.object_bytes_max,
             .generation = .init(arena.block.generation),
             .region = region,

@@ -59,6 +59,7 @@ pub const SlabOptions = extern struct {
     fail_allocation: u32,
     scrub_bytes_per_s: u64,
     memory_bytes: u64,
+    skip_residency_audit: u64,
 };
 
 pub const RecoveryReport = extern struct {
@@ -118,7 +119,7 @@ pub const ObjectInfo = extern struct {
 
 comptime {
     // test/abi_check.c asserts the same sizes and offsets.
-    std.debug.assert(@sizeOf(SlabOptions) == 64);
+    std.debug.assert(@sizeOf(SlabOptions) == 72);
     std.debug.assert(@sizeOf(FillSpec) == 96);
     std.debug.assert(@offsetOf(FillSpec, "status") == 88);
     std.debug.assert(@sizeOf(RecoveryReport) == 48);
@@ -144,6 +145,7 @@ export fn nc_slab_open(options: *const SlabOptions, out: *?*Slab, out_errno: *i3
         .reader_count_max = options.reader_count_max,
         .fail_allocation = options.fail_allocation,
         .scrub_bytes_per_s = options.scrub_bytes_per_s,
+        .skip_residency_audit = options.skip_residency_audit != 0,
     }, out_errno) catch |reason| return statusOf(reason);
     return .ok;
 }

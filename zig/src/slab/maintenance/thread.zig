@@ -39,6 +39,7 @@ pub const Maintenance = struct {
     thread: ?std.Thread = null,
     stop: Atomic(bool) = .init(false),
     scrub_bytes_per_s: u64 = 0,
+    skip_residency_audit: bool = false,
     /// Position of the scrubber, which visits objects in slot order.
     cursor: u64 = 0,
     /// Token bucket of bytes that may be scrubbed. Negative after a large object.
@@ -113,7 +114,7 @@ fn finishRecovery(slab: *Slab) void {
 fn maintainFile(slab: *Slab, now_us: u64) void {
     const self = &slab.maintenance;
     monotonic_clock.record(sys.wallMicroseconds(), sys.bootMicroseconds());
-    if (now_us - self.audited_us >= audit_interval_us) {
+    if (!self.skip_residency_audit and now_us - self.audited_us >= audit_interval_us) {
         slab.arena.residency.audit();
         self.audited_us = now_us;
     }
