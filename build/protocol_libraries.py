@@ -4,14 +4,17 @@ Debian 13's static libnghttp2, libngtcp2, libnghttp3, zlib, libbrotlienc and lib
 into build/out/libraries. libssl, libcrypto and libgnutls come from the host. apt runs with private
 lists and a private cache, so it needs no root and installs nothing.
 
-The Debian 13 packages are also used on Debian 12, whose libngtcp2 lets a client abort the server.
-No version is pinned, so each fetch picks up security updates; `make clean` forces a fetch. Run as a
-program, this fetches the libraries and prints their directory.
+The same packages are used on Debian 12. libngtcp2 and libnghttp3 come from Debian 13's backports,
+because the releases in both distributions let a client abort the server. No version is pinned, so
+each fetch picks up updates; `make clean` forces a fetch, and so does raising `VERSIONS_MIN`. Run as
+a program, this fetches the libraries and prints their directory.
 """
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -31,6 +34,12 @@ PACKAGES = (
     *("libnghttp2-dev", "libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libnghttp3-dev"),
     *("zlib1g-dev", "libbrotli-dev", "libzstd-dev"),
 )
+BACKPORTS = "libngtcp2-* libnghttp3-*"
+"""Packages that come from the backports, unless the suite itself has a later version."""
+VERSIONS_MIN = {"nghttp2": "1.64.0", "nghttp3": "1.15.0", "ngtcp2": "1.22.1"}
+"""The oldest releases that the engine is tested with. Raise them when a fault becomes known."""
+PACKAGE_VERSIONS = "packages.json"
+"""The versions of the fetched packages. They identify Debian's patches, which headers do not."""
 ARCHIVES = (
     *("libnghttp2.a", "libngtcp2_crypto_gnutls.a", "libngtcp2.a", "libnghttp3.a"),
     *("libz.a", "libbrotlienc.a", "libbrotlicommon.a", "libzstd.a"),
@@ -53,16 +62,51 @@ def library_folder() -> Path:
     """Return the directory with the libraries' lib/ and include/, fetching it if necessary.
 
     Raises:
-        SystemExit: The libraries are unavailable. The message suggests a fix.
+        SystemExit: The libraries are unavailable or too old. The message suggests a fix.
     """
     named = os.environ.get(FOLDER_VARIABLE)
     folder = Path(named) if named else FOLDER
-    missing = [name for name in ARCHIVES if not (folder / "lib" / name).exists()]
-    if named and missing:
-        raise SystemExit(f"{FOLDER_VARIABLE}={named}: no lib/{missing[0]} there")
-    if missing or not (named or (folder / "lib" / "pkgconfig").exists()):
+    if not named and (_find_problem(folder) or not read_package_versions(folder)):
         _fetch(folder)
+    if problem := _find_problem(folder):
+        source = f"{FOLDER_VARIABLE}={named}" if named else "the packages of the Debian mirror"
+        raise SystemExit(f"cannot use {source}: {problem}\n{_describe_own_folder()}")
     return folder
+
+
+def read_version(folder: Path, library: str) -> str | None:
+    """Return the version that the headers of a library in `VERSIONS_MIN` declare, if any."""
+    for header in (folder / "include" / library).glob("*ver*.h"):
+        if found := re.search(rf'{library.upper()}_VERSION "(\d+\.\d+\.\d+)', header.read_text()):
+            return found[1]
+    return None
+
+
+def read_package_versions(folder: Path) -> dict[str, str]:
+    """Return the version of each Debian package in `folder`, or nothing if it was not fetched."""
+    file = folder / PACKAGE_VERSIONS
+    return dict(json.loads(file.read_text())) if file.exists() else {}
+
+
+def _find_problem(folder: Path) -> str | None:
+    for name in ARCHIVES:
+        if not (folder / "lib" / name).exists():
+            return f"lib/{name} is missing"
+    for library, minimum in VERSIONS_MIN.items():
+        version = read_version(folder, library)
+        if version is None:
+            return f"include/{library} has no version header"
+        if [*map(int, version.split("."))] < [*map(int, minimum.split("."))]:
+            return f"{library} is {version}, expected {minimum} or later"
+    return None
+
+
+def _describe_own_folder() -> str:
+    versions = ", ".join(f"{library} {minimum}" for library, minimum in VERSIONS_MIN.items())
+    return (
+        f"Put {', '.join(ARCHIVES)} into DIR/lib, their headers into DIR/include, and set "
+        f"{FOLDER_VARIABLE}=DIR (at least {versions})"
+    )
 
 
 def link_inputs() -> list[str]:
@@ -87,8 +131,7 @@ def _fetch(folder: Path) -> None:
     if shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None:
         raise SystemExit(
             "the libraries for HTTP/2 and HTTP/3 come from Debian's packages: no apt-get here\n"
-            f"Put {', '.join(ARCHIVES)} into DIR/lib, their headers into DIR/include, and set "
-            f"{FOLDER_VARIABLE}=DIR (libngtcp2 1.11 or later, built with GnuTLS)"
+            + _describe_own_folder()
         )
     if not KEYRING.exists():
         raise SystemExit(f"{KEYRING} is missing\nRun `apt-get install debian-archive-keyring`")
@@ -97,17 +140,22 @@ def _fetch(folder: Path) -> None:
     with tempfile.TemporaryDirectory(dir=folder.parent, prefix="libraries-") as scratch:
         work = Path(scratch)
         _download(work)
+        versions = {}
         for package in sorted(work.glob("*.deb")):
+            name, version = _run("dpkg-deb", "--show", str(package)).split()
+            versions[name.partition(":")[0]] = version
             _run("dpkg-deb", "-x", str(package), str(work / "root"))
         staging = work / "whole"
         (staging / "lib" / "pkgconfig").mkdir(parents=True)
         for name in ARCHIVES:
             (found,) = (work / "root").rglob(name)
-            found.rename(staging / "lib" / name)
+            # With the package's date, an archive would not cause the engine to be linked again.
+            found.rename(staging / "lib" / name).touch()
         for name in DESCRIPTIONS:
             (found,) = (work / "root").rglob(name)
             found.rename(staging / "lib" / "pkgconfig" / name)
         (work / "root" / "usr" / "include").rename(staging / "include")
+        (staging / PACKAGE_VERSIONS).write_text(json.dumps(versions))
         shutil.rmtree(folder, ignore_errors=True)
         staging.rename(folder)  # Atomic, even if two builds run concurrently.
 
@@ -121,11 +169,17 @@ def _download(work: Path) -> None:
     signed = f"deb [signed-by={KEYRING}]"
     sources.write_text(
         f"{signed} {mirror} {SUITE} main\n{signed} {security} {SUITE}-security main\n"
+        f"{signed} {mirror} {SUITE}-backports main\n"
+    )
+    # 500 is the priority of the other suites, so apt selects the latest version of all three.
+    preferences = work / "preferences"
+    preferences.write_text(
+        f"Package: {BACKPORTS}\nPin: release n={SUITE}-backports\nPin-Priority: 500\n"
     )
     options = {
         "Dir::Etc::SourceList": sources,
         "Dir::Etc::SourceParts": "/dev/null",
-        "Dir::Etc::Preferences": "/dev/null",
+        "Dir::Etc::Preferences": preferences,
         "Dir::Etc::PreferencesParts": "/dev/null",
         "Dir::State::Lists": work / "lists",
         "Dir::State::status": "/dev/null",
@@ -153,7 +207,7 @@ def _mirrors() -> tuple[str, str]:
     return mirror, security
 
 
-def _run(*command: str, folder: Path = ROOT) -> None:
+def _run(*command: str, folder: Path = ROOT) -> str:
     environment = os.environ | {"LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"}
     done = subprocess.run(
         command, cwd=folder, env=environment, capture_output=True, text=True, check=False
@@ -165,6 +219,7 @@ def _run(*command: str, folder: Path = ROOT) -> None:
             "See that `apt-get update` works here, or name a folder that holds them in "
             f"{FOLDER_VARIABLE}"
         )
+    return done.stdout
 
 
 if __name__ == "__main__":

@@ -25,12 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROOT = Path(__file__).resolve().parents[2]
-VERSIONS = {
-    "nghttp2": ("nghttp2/nghttp2ver.h", "NGHTTP2_VERSION"),
-    "nghttp3": ("nghttp3/version.h", "NGHTTP3_VERSION"),
-    "ngtcp2": ("ngtcp2/version.h", "NGTCP2_VERSION"),
-}
-"""Libraries linked into the engine, and where their headers declare their versions."""
 COMPRESSORS = {
     "zlib": ("zlib.pc", "Zlib"),
     "brotli": ("libbrotlienc.pc", "MIT"),
@@ -99,13 +93,13 @@ def _packages(root: str) -> Iterator[dict[str, Any]]:
 
 
 def _linked() -> Iterator[dict[str, Any]]:
-    include = protocol_libraries.library_folder() / "include"
-    for name, (header, macro) in VERSIONS.items():
-        found = re.search(rf'{macro} "([^"]+)"', (include / header).read_text())
-        assert found is not None, f"{header} does not name its version"
-        yield _component(name, found[1], "generic", "MIT")
+    folder = protocol_libraries.library_folder()
+    for name in protocol_libraries.VERSIONS_MIN:
+        yield _component(name, str(protocol_libraries.read_version(folder, name)), "generic", "MIT")
+    for name, version in protocol_libraries.read_package_versions(folder).items():
+        yield _component(f"debian/{name}", version, "deb") | {"name": name}
     for name, (file, license_name) in COMPRESSORS.items():
-        description = (include.parent / "lib" / "pkgconfig" / file).read_text()
+        description = (folder / "lib" / "pkgconfig" / file).read_text()
         version = description.partition("Version:")[2].split()[0]
         yield _component(name, version, "generic", license_name)
 

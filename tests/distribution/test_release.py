@@ -17,6 +17,7 @@ from types import ModuleType
 import pytest
 
 import neuro
+import protocol_libraries
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -145,6 +146,10 @@ def test_the_contents_name_every_library_with_its_version(make: ModuleType, tmp_
     parts = {part["name"]: part for part in document["components"]}
     wanted = {"cpython", "h11", "cryptography", "uvloop", "nghttp2", "ngtcp2", "zstd", "react"}
     assert wanted <= parts.keys()
+    folder = protocol_libraries.library_folder()
+    assert parts["nghttp3"]["version"] == protocol_libraries.read_version(folder, "nghttp3")
+    for package, version in protocol_libraries.read_package_versions(folder).items():
+        assert parts[package]["version"] == version
     assert parts.keys() & {"libssl3", "libssl3t64"}
     assert all(part["version"] and "@" in part["purl"] for part in parts.values())
     assert not parts.keys() & {"torch", "pytest"}, "only what a node loads"
