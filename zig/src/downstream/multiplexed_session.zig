@@ -5,7 +5,12 @@
 //!
 //! Nothing here sends. Each session with pending output is flushed once, at the end of the event
 //! loop iteration.
+//!
+//! A protocol library is still using its state while it runs a callback. Code that a callback can
+//! reach therefore only records that a stream or session must end. The session resets, shuts down
+//! and frees after the library has returned; see `BaseSession.callLibrary`.
 
+const std = @import("std");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
 const Pair = @import("../http/header_list_conversion.zig").Pair;
@@ -23,8 +28,8 @@ const wide_max = 128;
 
 pub const Reset = enum { internal, refused, cancelled };
 
-/// The interface that a protocol provides to its streams. Each function may be called from within
-/// the session's own callbacks.
+/// The interface that a protocol provides to its streams. Each function except `flush` and
+/// `destroy` may be called from within the session's own callbacks.
 pub const Operations = struct {
     /// Submit interim (1xx) or final response headers; the first pair is `:status`. The bytes are
     /// valid only during the call. If `is_end` is set, no body follows and the stream record is
@@ -32,7 +37,7 @@ pub const Operations = struct {
     respond: *const fn (*BaseSession, *Stream, status: u16, pairs: []const Pair, is_end: bool) void,
     /// Signal that `pull` has data to return.
     wake: *const fn (*BaseSession, *Stream) void,
-    /// Reset the stream. The stream record is freed after this returns.
+    /// Schedule a reset of the stream. The stream record is freed after this returns.
     reset: *const fn (*BaseSession, *Stream, Reset) void,
     /// Extend the stream's receive window by this many bytes.
     credit: *const fn (*BaseSession, *Stream, usize) void,
@@ -67,6 +72,26 @@ pub const BaseSession = struct {
     moved: u64 = 0,
     is_due: bool = false,
     next_due: ?*BaseSession = null,
+    is_in_callback: bool = false,
+
+    /// Call a function of the session's library that reads, writes or handles timers, and so runs
+    /// callbacks.
+    pub inline fn callLibrary(
+        self: *BaseSession,
+        comptime function: anytype,
+        arguments: anytype,
+    ) @typeInfo(@TypeOf(function)).@"fn".return_type.? {
+        self.assertNotInCallback();
+        self.is_in_callback = true;
+        defer self.is_in_callback = false;
+        return @call(.auto, function, arguments);
+    }
+
+    /// Guard a reset, shutdown or destruction. Of the `Operations`, only `flush` and `destroy` may
+    /// lead here, and only the event loop calls those.
+    pub fn assertNotInCallback(self: *const BaseSession) void {
+        std.debug.assert(!self.is_in_callback);
+    }
 
     pub fn scheduleFlush(self: *BaseSession) void {
         if (self.is_due) return;

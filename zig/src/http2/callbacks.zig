@@ -1,7 +1,7 @@
 //! The libnghttp2 callbacks, shared by all sessions.
 //!
-//! A callback must not make the library read or write. It only submits frames, which `flush` in
-//! session.zig sends.
+//! A callback must not make the library read, write, reset a stream or terminate the session. It
+//! submits responses and window updates, and schedules everything else in session.zig.
 
 const nghttp2 = @import("nghttp2.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -64,6 +64,8 @@ fn onHeadersBegin(_: *nghttp2.Session, frame: *const nghttp2.Frame, user_data: ?
 
 fn onHeader(_: *nghttp2.Session, frame: *const nghttp2.Frame, name: [*]const u8, name_length: usize, value: [*]const u8, value_length: usize, _: u8, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = selfOf(user_data);
+    // Start no more requests from this read.
+    if (self.flood != .none) return nghttp2.error_pause;
     // Trailers are dropped, as in HTTP/1.1.
     if (frame.header.stream != self.head_stream) return 0;
     self.reserveHead(name_length + value_length + head_overhead_bytes_max);
@@ -114,9 +116,14 @@ fn onFrameSent(library: *nghttp2.Session, frame: *const nghttp2.Frame, user_data
 }
 
 /// Reset a stream whose headers cannot be sent, or its client would keep waiting.
-fn onFrameFailed(library: *nghttp2.Session, frame: *const nghttp2.Frame, _: c_int, _: ?*anyopaque) callconv(.c) c_int {
+fn onFrameFailed(
+    _: *nghttp2.Session,
+    frame: *const nghttp2.Frame,
+    _: c_int,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     if (frame.header.kind == nghttp2.Kind.headers) {
-        _ = nghttp2.nghttp2_submit_rst_stream(library, 0, frame.header.stream, nghttp2.code_internal);
+        selfOf(user_data).scheduleReset(frame.header.stream, nghttp2.code_internal);
     }
     return 0;
 }

@@ -5,7 +5,7 @@
 //! CVE-2025-8671). It refills with time and with bytes sent, so a long download can update its
 //! window freely. HTTP/3 charges only for requests that end without a response.
 //!
-//! libnghttp2 has its own limits on header size and CONTINUATION frames.
+//! It also limits the CONTINUATION frames of a header block (CVE-2024-28182).
 
 const std = @import("std");
 const nghttp2 = @import("nghttp2.zig");
@@ -22,10 +22,14 @@ const request_reward = 2;
 pub const FloodBudget = struct {
     left: u32 = capacity,
     since_ms: u64 = 0,
+    continuation_count: u32 = 0,
 
     /// Charge for a received frame. Returns false if the budget is exhausted.
     pub fn chargeFrame(self: *FloodBudget, header: *const nghttp2.FrameHeader, now_ms: u64) bool {
         if (header.kind == nghttp2.Kind.headers) self.rewardRequest();
+        const is_continuation = header.kind == nghttp2.Kind.continuation;
+        self.continuation_count = if (is_continuation) self.continuation_count + 1 else 0;
+        if (self.continuation_count > nghttp2.continuations_max) return false;
         return self.charge(switch (header.kind) {
             nghttp2.Kind.data => @intFromBool(header.length == 0 and header.flags & nghttp2.flag_end_stream == 0),
             nghttp2.Kind.headers => 0,

@@ -39,6 +39,7 @@ pub const Kind = struct {
     pub const headers = 1;
     pub const reset_stream = 3;
     pub const window_update = 8;
+    pub const continuation = 9;
 };
 
 pub const Setting = extern struct { id: i32, value: u32 };
@@ -88,6 +89,7 @@ pub extern fn nghttp2_session_callbacks_set_send_data_callback(callbacks: *Callb
 pub extern fn nghttp2_option_new(out: *?*Option) c_int;
 pub extern fn nghttp2_option_set_no_auto_window_update(option: *Option, value: c_int) void;
 pub extern fn nghttp2_option_set_max_outbound_ack(option: *Option, value: usize) void;
+pub extern fn nghttp2_option_set_max_continuations(option: *Option, value: usize) void;
 pub extern fn nghttp2_option_set_no_closed_streams(option: *Option, value: c_int) void;
 pub extern fn nghttp2_option_set_max_send_header_block_length(option: *Option, value: usize) void;
 pub extern fn nghttp2_option_set_builtin_recv_extension_type(option: *Option, kind: u8) void;
@@ -115,6 +117,8 @@ pub extern fn nghttp2_submit_rst_stream(session: *Session, flags: u8, stream: i3
 pub extern fn nghttp2_submit_shutdown_notice(session: *Session) c_int;
 pub extern fn nghttp2_submit_goaway(session: *Session, flags: u8, last_stream: i32, code: u32, data: ?[*]const u8, length: usize) c_int;
 
+/// CONTINUATION frames per header block, which is the library's default.
+pub const continuations_max = 8;
 const acknowledgements_max = 10_000;
 /// The largest response headers, plus worst-case HPACK overhead.
 const header_block_bytes_max = 1 << 18;
@@ -128,6 +132,9 @@ pub fn makeOptions() ?*Option {
     // Set above what one read can cause, so that flood_limit.zig handles floods with a proper
     // GOAWAY.
     nghttp2_option_set_max_outbound_ack(option, acknowledgements_max);
+    // The library counts a frame again for each read that contains a part of its header. So
+    // flood_limit.zig applies the limit, and this one covers the blocks that the library skips.
+    nghttp2_option_set_max_continuations(option, continuations_max * frame_header_bytes);
     // Closed streams are kept only for the obsolete priorities of RFC 7540.
     nghttp2_option_set_no_closed_streams(option, 1);
     nghttp2_option_set_max_send_header_block_length(option, header_block_bytes_max);

@@ -4,8 +4,10 @@
 //! deadlines. The library schedules streams according to RFC 9218.
 //!
 //! The library's read and write calls are not reentrant. Callbacks therefore only submit frames,
-//! and `flush` sends them at the end of the event loop iteration.
+//! and `flush` sends them at the end of the event loop iteration. Resets and termination change
+//! the state of the library's parser, so they are submitted only after the library has returned.
 
+const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
@@ -27,6 +29,7 @@ const BaseSession = edge.BaseSession;
 /// The client connection preface (RFC 9113 section 3.4).
 pub const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+const memory = std.heap.c_allocator;
 const streams_max = 128;
 /// The connection receive window. It limits bytes in flight; stream windows limit buffered bytes.
 const window_bytes = 1 << 20;
@@ -64,6 +67,11 @@ pub const Session = struct {
     /// Whether a frame arrived or a response ended, which restarts the idle timeout.
     has_activity: bool = true,
     is_closing: bool = false,
+    /// Whether the client has exhausted `flood_budget`, and GOAWAY has been submitted for that.
+    flood: enum { none, detected, terminated } = .none,
+    /// Resets for `submitScheduled`. Every read and flush empties the list, so it is bounded by the
+    /// open streams and the requests in one read.
+    resets_due: std.ArrayList(struct { id: i32, code: u32 }) = .empty,
     /// Streams awaiting a delayed reset, because the response ended before the request or was
     /// truncated (`truncated_mask`).
     early: [early_max]i32 = undefined,
@@ -113,10 +121,12 @@ pub const Session = struct {
 
     /// Free the session and its streams. The caller then closes the socket or lets it linger.
     fn destroy(self: *Session) void {
+        self.parent.assertNotInCallback();
         while (self.parent.streams) |stream| teardown.cancelStream(stream);
         self.parent.cancelFlush();
         self.releaseBuffer();
         nghttp2.nghttp2_session_del(self.library);
+        self.resets_due.deinit(memory);
         self.socket.session = null;
         sys.free(self);
     }
@@ -156,7 +166,12 @@ pub const Session = struct {
 
     /// Pass received bytes to the library. After a fatal error, `flush` closes the connection.
     pub fn take(self: *Session, bytes: []const u8) void {
-        const result = nghttp2.nghttp2_session_mem_recv2(self.library, bytes.ptr, bytes.len);
+        if (self.flood != .none) return;
+        const result = self.parent.callLibrary(
+            nghttp2.nghttp2_session_mem_recv2,
+            .{ self.library, bytes.ptr, bytes.len },
+        );
+        if (result >= 0) self.submitScheduled();
         // These are not errors to report in a frame: the input is not HTTP/2, is a flood, or
         // exhausted memory.
         const queued = nghttp2.nghttp2_session_get_outbound_queue_size(self.library);
@@ -166,6 +181,7 @@ pub const Session = struct {
     /// Start a graceful shutdown: send GOAWAY, and finish the requests that the client has already
     /// sent.
     pub fn drain(self: *Session) void {
+        self.parent.assertNotInCallback();
         if (self.is_closing) return;
         self.is_closing = true;
         _ = nghttp2.nghttp2_submit_shutdown_notice(self.library);
@@ -179,6 +195,7 @@ pub const Session = struct {
 
     /// Handle the connection's deadline: send delayed resets, drop a slow client, or send GOAWAY.
     pub fn expire(self: *Session) void {
+        self.parent.assertNotInCallback();
         const worker = self.parent.worker;
         const socket = self.socket;
         const link = &socket.link;
@@ -212,13 +229,14 @@ pub const Session = struct {
         self.early_count += 1;
     }
 
-    /// Send the scheduled resets, so that clients can stop uploading (RFC 9113 section 8.1).
+    /// End the delay of the resets, so that clients can stop uploading (RFC 9113 section 8.1).
     fn resetEarly(self: *Session) void {
         for (self.early[0..self.early_count], 0..) |id, index| {
             const is_truncated = self.truncated_mask >> @intCast(index) & 1 != 0;
             const remote_closed = nghttp2.nghttp2_session_get_stream_remote_close(self.library, id);
             if (remote_closed < 0 or (remote_closed > 0 and !is_truncated)) continue;
-            _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, id, if (is_truncated) nghttp2.code_internal else nghttp2.code_no_error);
+            const code: u32 = if (is_truncated) nghttp2.code_internal else nghttp2.code_no_error;
+            self.scheduleReset(id, code);
         }
         self.early_count = 0;
         self.truncated_mask = 0;
@@ -231,6 +249,7 @@ pub const Session = struct {
         const worker = self.parent.worker;
         const socket = self.socket;
         socket.sent_in_iteration = 0;
+        if (!socket.link.is_broken) self.submitScheduled();
         while (true) {
             const progress = output.flush(worker, socket);
             if (progress != .done) return progress;
@@ -240,8 +259,12 @@ pub const Session = struct {
             // output buffer.
             while (worker.loop.out_length < callbacks.gathered_bytes_max) {
                 var start: [*]const u8 = undefined;
-                const count = nghttp2.nghttp2_session_mem_send2(self.library, &start);
+                const count = self.parent.callLibrary(
+                    nghttp2.nghttp2_session_mem_send2,
+                    .{ self.library, &start },
+                );
                 if (count < 0) return .dead;
+                self.submitScheduled();
                 if (count == 0) break;
                 worker.loop.emit(&socket.link, start[0..@intCast(count)]);
             }
@@ -298,7 +321,7 @@ pub const Session = struct {
     pub fn beginRequest(self: *Session, id: i32, is_ended: bool) void {
         const stream = stream_input.open(&self.parent, id) orelse {
             self.releaseBuffer();
-            _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, id, nghttp2.code_refused);
+            self.scheduleReset(id, nghttp2.code_refused);
             return;
         };
         _ = nghttp2.nghttp2_session_set_stream_user_data(self.library, id, stream);
@@ -307,10 +330,35 @@ pub const Session = struct {
         self.releaseBuffer();
     }
 
+    pub fn scheduleReset(self: *Session, id: i32, code: u32) void {
+        self.resets_due.append(memory, .{ .id = id, .code = code }) catch {
+            self.socket.link.is_broken = true;
+        };
+        self.parent.scheduleFlush();
+    }
+
+    /// Schedule GOAWAY with ENHANCE_YOUR_CALM, and ignore further input.
     pub fn closeForFlood(self: *Session) void {
-        if (self.is_closing) return;
+        if (self.flood != .none) return;
+        self.flood = .detected;
         self.is_closing = true;
-        _ = nghttp2.nghttp2_session_terminate_session(self.library, nghttp2.code_calm_down);
+        self.parent.scheduleFlush();
+    }
+
+    /// Pass the scheduled resets and termination to the library.
+    fn submitScheduled(self: *Session) void {
+        self.parent.assertNotInCallback();
+        if (self.flood == .detected) {
+            self.flood = .terminated;
+            _ = nghttp2.nghttp2_session_terminate_session(self.library, nghttp2.code_calm_down);
+        }
+        if (self.resets_due.items.len == 0) return;
+        for (self.resets_due.items) |due| {
+            // The client may have reset the stream meanwhile (RFC 9113 section 5.4.2).
+            if (nghttp2.nghttp2_session_get_stream_remote_close(self.library, due.id) < 0) continue;
+            _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, due.id, due.code);
+        }
+        self.resets_due.clearAndFree(memory);
     }
 };
 
@@ -335,7 +383,7 @@ fn respond(parent: *BaseSession, stream: *Stream, status: u16, pairs: []const Pa
     if (is_end) self.forget(id);
     const provider = nghttp2.Provider{ .read = callbacks.readBody };
     const result = nghttp2.nghttp2_submit_response2(self.library, id, pairs.ptr, pairs.len, if (is_end) null else &provider);
-    if (result != 0) _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, id, nghttp2.code_internal);
+    if (result != 0) self.scheduleReset(id, nghttp2.code_internal);
 }
 
 fn wake(parent: *BaseSession, stream: *Stream) void {
@@ -347,12 +395,11 @@ fn reset(parent: *BaseSession, stream: *Stream, reason: edge.Reset) void {
     const self = sessionOf(parent);
     const id: i32 = @intCast(stream.id);
     self.forget(id);
-    _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, id, switch (reason) {
+    self.scheduleReset(id, switch (reason) {
         .internal => nghttp2.code_internal,
         .refused => nghttp2.code_refused,
         .cancelled => nghttp2.code_cancelled,
     });
-    parent.scheduleFlush();
 }
 
 fn credit(parent: *BaseSession, stream: *Stream, count: usize) void {

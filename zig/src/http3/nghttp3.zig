@@ -77,7 +77,6 @@ pub extern fn nghttp3_conn_block_stream(connection: *Connection, stream: i64) vo
 pub extern fn nghttp3_conn_unblock_stream(connection: *Connection, stream: i64) Status;
 pub extern fn nghttp3_conn_resume_stream(connection: *Connection, stream: i64) Status;
 pub extern fn nghttp3_conn_shutdown_stream_write(connection: *Connection, stream: i64) void;
-pub extern fn nghttp3_conn_shutdown_stream_read(connection: *Connection, stream: i64) Status;
 pub extern fn nghttp3_conn_close_stream(connection: *Connection, stream: i64, code: u64) Status;
 pub extern fn nghttp3_conn_set_stream_user_data(connection: *Connection, stream: i64, user_data: Any) Status;
 pub extern fn nghttp3_conn_submit_info(connection: *Connection, stream: i64, headers: [*]const Header, count: usize) Status;

@@ -59,7 +59,6 @@ pub const Vector = extern struct { base: ?[*]const u8, length: usize };
 pub const Address = extern struct { bytes: ?*anyopaque, length: u32 };
 pub const Path = extern struct { local: Address, remote: Address, user_data: ?*anyopaque = null };
 pub const PacketInfo = extern struct { ecn: u8 align(8) = 0, unused: [7]u8 = @splat(0) };
-pub const Version = extern struct { age: c_int, number: c_int, text: [*:0]const u8 };
 
 pub const Header = extern struct {
     destination: Id,
@@ -195,7 +194,8 @@ pub const Callbacks = extern struct {
     ack_datagram: Call = null,
     lost_datagram: Call = null,
     get_path_challenge_data: Call = null,
-    stream_stop_sending: ?*const fn (*Connection, i64, u64, ?*anyopaque, ?*anyopaque) callconv(.c) c_int = null,
+    /// Reports that the local side has stopped reading, not that STOP_SENDING has arrived.
+    stream_stop_sending: Call = null,
     version_negotiation: Call = null,
     recv_rx_key: Call = null,
     recv_tx_key: ?*const fn (*Connection, c_int, ?*anyopaque) callconv(.c) c_int = null,
@@ -208,7 +208,6 @@ pub const Reference = extern struct {
     user_data: ?*anyopaque,
 };
 
-pub extern fn ngtcp2_version(at_least: c_int) ?*const Version;
 pub extern fn ngtcp2_is_supported_version(version: u32) c_int;
 pub extern fn ngtcp2_pkt_decode_version_cid(out: *VersionId, bytes: [*]const u8, length: usize, short_id_length: usize) Status;
 pub extern fn ngtcp2_accept(out: *Header, bytes: [*]const u8, length: usize) Status;
@@ -237,7 +236,6 @@ pub extern fn ngtcp2_conn_open_uni_stream(connection: *Connection, out: *i64, us
 pub extern fn ngtcp2_conn_set_stream_user_data(connection: *Connection, stream: i64, user_data: ?*anyopaque) Status;
 pub extern fn ngtcp2_conn_shutdown_stream(connection: *Connection, flags: u32, stream: i64, code: u64) Status;
 pub extern fn ngtcp2_conn_shutdown_stream_read(connection: *Connection, flags: u32, stream: i64, code: u64) Status;
-pub extern fn ngtcp2_conn_shutdown_stream_write(connection: *Connection, flags: u32, stream: i64, code: u64) Status;
 pub extern fn ngtcp2_conn_extend_max_stream_offset(connection: *Connection, stream: i64, count: u64) Status;
 pub extern fn ngtcp2_conn_extend_max_offset(connection: *Connection, count: u64) void;
 pub extern fn ngtcp2_conn_extend_max_streams_bidi(connection: *Connection, count: usize) void;
@@ -273,7 +271,6 @@ pub extern fn ngtcp2_crypto_write_connection_close(to: [*]u8, size: usize, versi
 // These values must match zig/test/protocols_abi_check.c.
 comptime {
     const assert = std.debug.assert;
-    assert(@sizeOf(Version) == 16);
     assert(@sizeOf(Id) == 32);
     assert(@sizeOf(Path) == 40);
     assert(@sizeOf(PacketInfo) == 8);
@@ -289,8 +286,4 @@ comptime {
     assert(@sizeOf(Callbacks) == 320);
     assert(@offsetOf(Callbacks, "recv_stream_data") == 64);
     assert(@offsetOf(Callbacks, "recv_tx_key") == 304);
-}
-
-test "the linked libngtcp2 has the fixes for remotely triggered aborts" {
-    try std.testing.expect(ngtcp2_version(0x010b00) != null);
 }

@@ -4,6 +4,7 @@ const std = @import("std");
 const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const datagrams = @import("datagrams.zig");
+const requests = @import("requests.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
 const Session = @import("session.zig").Session;
 
@@ -59,7 +60,10 @@ pub const Run = struct {
             var vectors: [vector_count]nghttp3.Vector = undefined;
             var count: usize = 0;
             if (session.http) |http| if (ngtcp2.ngtcp2_conn_get_max_data_left(session.quic) > 0) {
-                const result = nghttp3.nghttp3_conn_writev_stream(http, &stream, &is_end, &vectors, vectors.len);
+                const result = session.parent.callLibrary(
+                    nghttp3.nghttp3_conn_writev_stream,
+                    .{ http, &stream, &is_end, &vectors, vectors.len },
+                );
                 if (result < 0) return session.failHttp(@intCast(result));
                 count = @intCast(result);
             };
@@ -68,7 +72,11 @@ pub const Run = struct {
             var taken: isize = -1;
             var info = ngtcp2.PacketInfo{};
             const space = self.nextBuffer();
-            const length = ngtcp2.ngtcp2_conn_writev_stream_versioned(session.quic, &self.path, 1, &info, space.ptr, space.len, &taken, flags, stream, @ptrCast(&vectors), count, time_ns);
+            const data: [*]const ngtcp2.Vector = @ptrCast(&vectors);
+            const length = session.parent.callLibrary(ngtcp2.ngtcp2_conn_writev_stream_versioned, .{
+                session.quic, &self.path, 1,      &info, space.ptr, space.len,
+                &taken,       flags,      stream, data,  count,     time_ns,
+            });
             if (taken >= 0 and stream >= 0) {
                 const code = nghttp3.nghttp3_conn_add_write_offset(session.http.?, stream, @intCast(taken));
                 if (code != 0) return session.failHttp(code);
@@ -76,7 +84,9 @@ pub const Run = struct {
             if (length < 0) switch (length) {
                 ngtcp2.err_write_more => continue,
                 ngtcp2.err_stream_data_blocked => nghttp3.nghttp3_conn_block_stream(session.http.?, stream),
-                ngtcp2.err_stream_shut_wr, ngtcp2.err_stream_not_found => nghttp3.nghttp3_conn_shutdown_stream_write(session.http.?, stream),
+                ngtcp2.err_stream_shut_wr, ngtcp2.err_stream_not_found => {
+                    requests.abandonResponse(session, stream);
+                },
                 else => return @intCast(length),
             } else if (length == 0) {
                 return 0;

@@ -45,6 +45,11 @@ pub const Request = struct {
     is_request_over: bool = false,
     /// Whether to send STOP_SENDING because the response ended before the request.
     is_stop_due: bool = false,
+    /// The error code of the stream's reset. Once it is set, further input is discarded.
+    reset_code: ?u64 = null,
+    is_reset_due: bool = false,
+    /// Bytes by which to extend the stream's receive window.
+    credit_due: u64 = 0,
     is_response_complete: bool = false,
     sent: send_buffer.Unacknowledged = .{},
     next: ?*Request = null,
@@ -87,19 +92,33 @@ pub const Request = struct {
         self.begin();
     }
 
-    /// Cancel the request on the client's behalf.
+    /// Free the request's saved headers and the engine's stream.
     fn cancel(self: *Request) void {
-        if (self.is_waiting) {
-            self.is_waiting = false;
-            self.dropPartial();
-        }
+        self.is_waiting = false;
+        self.dropPartial();
         const stream = self.stream orelse return;
         self.stream = null;
         teardown.cancelStream(stream);
     }
 
+    /// Schedule a reset of both directions. An immediate reset would free libngtcp2's buffer of
+    /// reordered data, which libnghttp3 may be reading.
     pub fn reset(self: *Request, code: u64) void {
-        _ = ngtcp2.ngtcp2_conn_shutdown_stream(self.session.quic, 0, self.id, code);
+        if (self.reset_code != null) return;
+        self.reset_code = code;
+        self.is_reset_due = true;
+        self.scheduleUpdate();
+    }
+
+    /// Schedule an extension of the receive window. libngtcp2 forbids one while it is assembling a
+    /// packet, which is when response bodies are read.
+    pub fn credit(self: *Request, count: usize) void {
+        self.credit_due += count;
+        self.scheduleUpdate();
+    }
+
+    fn scheduleUpdate(self: *Request) void {
+        self.session.has_updates_due = true;
         self.session.parent.scheduleFlush();
     }
 
@@ -162,9 +181,42 @@ pub fn open(session: *Session) bool {
     return true;
 }
 
-/// Send STOP_SENDING for requests whose response is complete (RFC 9114 section 4.1). Call this
-/// after the last response bytes are written, or libnghttp3 would discard them.
+/// Perform the scheduled resets and window extensions.
+pub fn applyUpdates(session: *Session) void {
+    session.parent.assertNotInCallback();
+    session.has_updates_due = false;
+    var next = session.requests;
+    while (next) |one| : (next = one.next) {
+        if (one.is_reset_due) {
+            one.cancel();
+            nghttp3.nghttp3_conn_shutdown_stream_write(session.http.?, one.id);
+            _ = ngtcp2.ngtcp2_conn_shutdown_stream(session.quic, 0, one.id, one.reset_code.?);
+        } else if (one.credit_due > 0) {
+            _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(session.quic, one.id, one.credit_due);
+        }
+        one.is_reset_due = false;
+        one.credit_due = 0;
+    }
+}
+
+/// Give up a response that libngtcp2 refuses to write, because the client has sent STOP_SENDING.
+/// There is no callback for that frame, and the stream stays open while the request is unfinished.
+pub fn abandonResponse(session: *Session, id: i64) void {
+    session.parent.assertNotInCallback();
+    nghttp3.nghttp3_conn_shutdown_stream_write(session.http.?, id);
+    if (find(session, id)) |one| one.reset(nghttp3.request_cancelled);
+}
+
+fn find(session: *Session, id: i64) ?*Request {
+    var next = session.requests;
+    while (next) |one| : (next = one.next) if (one.id == id) return one;
+    return null;
+}
+
+/// Send STOP_SENDING for requests whose response is completely submitted (RFC 9114 section 4.1).
+/// The unsent part of the response is still delivered.
 pub fn stopRequests(session: *Session) void {
+    session.parent.assertNotInCallback();
     session.has_stops_due = false;
     var next = session.requests;
     while (next) |one| : (next = one.next) if (one.is_stop_due) {
@@ -187,7 +239,6 @@ pub fn cancelAll(session: *Session) void {
 fn drop(one: *Request) void {
     const session = one.session;
     if (session.reading == one) session.reading = null;
-    if (one.partial.len > 0) one.dropPartial();
     one.cancel();
     one.sent.clear(&session.endpoint.pool);
     if (one.next) |next| next.previous = one.previous;
@@ -207,6 +258,10 @@ pub fn onStreamData(quic: *ngtcp2.Connection, flags: u32, id: i64, _: u64, bytes
     const is_request = id & 3 == 0;
     session.fed = requestOf(stream_data) orelse if (is_request) Request.create(session, id) orelse return ngtcp2.err_callback else null;
     if (session.fed) |one| {
+        if (one.reset_code != null) {
+            ngtcp2.ngtcp2_conn_extend_max_offset(quic, count);
+            return 0;
+        }
         if (bytes) |start| one.lines.read(start[0..count]);
         if (!one.is_waiting) one.resumeHead();
     }
@@ -240,25 +295,18 @@ pub fn unblock(_: *ngtcp2.Connection, id: i64, _: u64, user_data: Any, _: Any) c
     return if (code == 0) 0 else session.failHttp(code);
 }
 
+/// Handle RESET_STREAM, which may arrive before any of the stream's data. QPACK needs no Stream
+/// Cancellation, because there is no dynamic table (RFC 9204 section 2.2.2.2).
 pub fn onStreamReset(_: *ngtcp2.Connection, id: i64, _: u64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
-    const http = session.http orelse return 0;
-    const code = nghttp3.nghttp3_conn_shutdown_stream_read(http, id);
-    if (code != 0) return session.failHttp(code);
-    const one = requestOf(stream_data) orelse return 0;
-    // An incomplete request cannot be served.
-    if (!one.is_request_over and (one.stream != null or one.is_waiting)) {
+    if (session.http == null or id & 3 != 0) return 0;
+    const one = requestOf(stream_data) orelse Request.create(session, id) orelse
+        return ngtcp2.err_callback;
+    // An incomplete request cannot be served, and its stream closes only when our side has ended.
+    if (!one.is_request_over and !one.is_response_complete) {
         one.cancel();
         one.reset(nghttp3.request_cancelled);
     }
-    return 0;
-}
-
-/// Cancel a request on STOP_SENDING. libngtcp2 resets our side of the stream itself.
-pub fn onStopSending(_: *ngtcp2.Connection, id: i64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
-    const session = session_of.sessionOf(user_data);
-    if (session.http) |http| nghttp3.nghttp3_conn_shutdown_stream_write(http, id);
-    if (requestOf(stream_data)) |one| one.cancel();
     return 0;
 }
 
@@ -273,7 +321,7 @@ pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_
         const is_response_complete = one.is_response_complete;
         drop(one);
         if (!is_response_complete) session.canceled_count += 1;
-        if (session.canceled_count >= canceled_max and !session.is_draining) session.drain();
+        if (session.canceled_count >= canceled_max) session.drain();
         // The client canceled the request or provoked a reset.
         if (!is_response_complete and !session.flood_budget.chargeReset(session.parent.worker.loop.now_ms)) {
             session.http_error = nghttp3.excessive_load;
@@ -288,6 +336,8 @@ pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_
 
 // ---------------------------------------------------------------- libnghttp3 request callbacks
 
+/// `stop_sending` is not needed. For a request it accompanies `reset_stream`, and the data of an
+/// unknown stream type may be discarded instead (RFC 9114 section 6.2).
 const callbacks = nghttp3.Callbacks{
     .acked_stream_data = releaseBytes,
     .recv_data = takeBody,
@@ -295,7 +345,6 @@ const callbacks = nghttp3.Callbacks{
     .begin_headers = beginHead,
     .recv_header = onHeader,
     .end_headers = endHead,
-    .stop_sending = stopReading,
     .end_stream = endRequest,
     .reset_stream = resetStream,
 };
@@ -371,13 +420,9 @@ fn consumeLater(_: *nghttp3.Connection, id: i64, count: u64, user_data: Any, _: 
     return 0;
 }
 
-fn stopReading(_: *nghttp3.Connection, id: i64, code: u64, user_data: Any, _: Any) callconv(.c) c_int {
-    _ = ngtcp2.ngtcp2_conn_shutdown_stream_read(session_of.sessionOf(user_data).quic, 0, id, code);
-    return 0;
-}
-
+/// Reject a request that arrived after GOAWAY.
 fn resetStream(_: *nghttp3.Connection, id: i64, code: u64, user_data: Any, _: Any) callconv(.c) c_int {
-    _ = ngtcp2.ngtcp2_conn_shutdown_stream_write(session_of.sessionOf(user_data).quic, 0, id, code);
+    if (find(session_of.sessionOf(user_data), id)) |one| one.reset(code);
     return 0;
 }
 

@@ -5,7 +5,6 @@
 
 const stream_output = @import("../downstream/stream_output.zig");
 const edge = @import("../downstream/multiplexed_session.zig");
-const ngtcp2 = @import("ngtcp2.zig");
 const nghttp3 = @import("nghttp3.zig");
 const requests = @import("requests.zig");
 const Pair = @import("../http/header_list_conversion.zig").Pair;
@@ -18,7 +17,7 @@ const reader = nghttp3.Reader{ .read = readBody };
 
 fn readBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize, flags: *u32, _: Any, stream_data: Any) callconv(.c) isize {
     const one = requests.requestOf(stream_data) orelse return nghttp3.err_would_block;
-    // The stream was just reset, which libngtcp2 reports on the next write.
+    // Without the engine's stream, a reset is due.
     const stream = one.stream orelse return nghttp3.err_would_block;
     const pool = &one.session.endpoint.pool;
     const chunk = pool.take() orelse return nghttp3.err_callback;
@@ -93,8 +92,7 @@ fn resetByEngine(_: *edge.BaseSession, stream: *Stream, reason: edge.Reset) void
 }
 
 fn credit(_: *edge.BaseSession, stream: *Stream, count: usize) void {
-    const one = ofStream(stream);
-    _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(one.session.quic, one.id, count);
+    ofStream(stream).credit(count);
 }
 
 fn widen(parent: *edge.BaseSession, stream: *Stream) void {

@@ -2,8 +2,9 @@
 //!
 //! Requests are handled in requests.zig. Two invariants apply:
 //!
-//! - A session is destroyed only from the endpoint's loops or from `flush`. Inside a callback,
-//!   libngtcp2 would continue with freed memory.
+//! - Streams are reset and GOAWAY is submitted only in `flush`, and a session is destroyed only
+//!   there or in the endpoint's loops. Inside a callback, the libraries would continue with freed
+//!   memory.
 //! - Invalid client input only closes its own session. Aborting the process would also stop the
 //!   cache, the KV store and the admin server.
 
@@ -53,7 +54,10 @@ pub const Session = struct {
     fed: ?*requests.Request = null,
     /// The request whose headers are being read.
     reading: ?*requests.Request = null,
+    /// Work for `flush`: `requests.stopRequests`, `requests.applyUpdates` and GOAWAY.
     has_stops_due: bool = false,
+    has_updates_due: bool = false,
+    is_goaway_due: bool = false,
     flood_budget: FloodBudget = .{},
     /// Whether the bytes being read are 0-RTT data.
     is_early: bool = false,
@@ -180,6 +184,7 @@ pub const Session = struct {
 
     /// Free the session without notifying the client.
     fn destroy(self: *Session) void {
+        self.parent.assertNotInCallback();
         const endpoint = self.endpoint;
         requests.cancelAll(self);
         self.parent.cancelFlush();
@@ -246,12 +251,12 @@ pub const Session = struct {
         self.destroy();
     }
 
-    /// Send GOAWAY. Requests in progress continue, and new ones are rejected as safe to retry.
+    /// Schedule GOAWAY. Requests in progress continue, and new ones are rejected as safe to retry.
     pub fn drain(self: *Session) void {
         // Only once: libnghttp3 aborts if a second GOAWAY has a higher stream ID than the first.
         if (self.is_draining) return;
         self.is_draining = true;
-        if (self.http) |http| _ = nghttp3.nghttp3_conn_shutdown(http);
+        self.is_goaway_due = true;
         self.parent.scheduleFlush();
     }
 
@@ -260,14 +265,20 @@ pub const Session = struct {
     pub fn read(self: *Session, route: *const datagrams.Route, bytes: []const u8) void {
         const path = packet_batch.pathOf(route);
         const info = ngtcp2.PacketInfo{};
-        const code = ngtcp2.ngtcp2_conn_read_pkt_versioned(self.quic, &path, 1, &info, bytes.ptr, bytes.len, self.endpoint.now());
+        const code = self.parent.callLibrary(
+            ngtcp2.ngtcp2_conn_read_pkt_versioned,
+            .{ self.quic, &path, 1, &info, bytes.ptr, bytes.len, self.endpoint.now() },
+        );
         if (code == ngtcp2.err_retry) self.endpoint.requestRetry(route, bytes);
         if (code != 0) return self.fail(code);
         self.parent.scheduleFlush();
     }
 
     pub fn expire(self: *Session) void {
-        const code = ngtcp2.ngtcp2_conn_handle_expiry(self.quic, self.endpoint.now());
+        const code = self.parent.callLibrary(
+            ngtcp2.ngtcp2_conn_handle_expiry,
+            .{ self.quic, self.endpoint.now() },
+        );
         if (code != 0) return self.fail(code);
         self.flush();
     }
@@ -275,6 +286,12 @@ pub const Session = struct {
     /// Send all packets that may be sent now, and reschedule the timer. May free the session.
     pub fn flush(self: *Session) void {
         const endpoint = self.endpoint;
+        self.parent.assertNotInCallback();
+        if (self.has_updates_due) requests.applyUpdates(self);
+        if (self.is_goaway_due) {
+            self.is_goaway_due = false;
+            if (self.http) |http| _ = nghttp3.nghttp3_conn_shutdown(http);
+        }
         var run = packet_batch.Run{ .endpoint = endpoint };
         var code = run.fill(self);
         if (code == 0 and self.has_stops_due) {
@@ -325,7 +342,6 @@ const callbacks = ngtcp2.Callbacks{
     .delete_crypto_aead_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_aead_ctx_cb,
     .delete_crypto_cipher_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_cipher_ctx_cb,
     .get_path_challenge_data = &ngtcp2.ngtcp2_crypto_get_path_challenge_data_cb,
-    .stream_stop_sending = requests.onStopSending,
     .version_negotiation = &ngtcp2.ngtcp2_crypto_version_negotiation_cb,
     .recv_tx_key = handshake.onSendKey,
 };
