@@ -172,6 +172,7 @@ cdef class Engine:
         options.client_bytes_per_s_min = listen.client_bytes_per_s_min
         options.proxy_protocol = listen.proxy_protocol
         options.alt_svc_port = listen.alt_svc_port
+        options.http3 = listen.http3
         options.buffer_bytes_max = listen.buffer_bytes_max
         cdef bytes spill_directory = os.fsencode(listen.spill_directory or "")
         options.spill_directory = <const char *>spill_directory if spill_directory else NULL

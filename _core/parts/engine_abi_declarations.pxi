@@ -25,6 +25,7 @@ cdef extern from "neurocache.h" nogil:
         uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, send_timeout_ms
         uint32_t access_ring_count, access_text_bytes, client_bytes_per_s_min, proxy_protocol
         uint32_t alt_svc_port
+        uint32_t http3
         uint64_t buffer_bytes_max
         const char *spill_directory
         uint64_t spill_bytes_max, spill_body_bytes_max, spill_files_max, spill_free_bytes_min

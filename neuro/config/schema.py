@@ -97,6 +97,13 @@ class EdgeConfig:
         reason="load balancers send it only if configured to",
         default=False,
     )
+    http3: bool = option(
+        BOOLEAN,
+        "Serve HTTP/3 on the UDP port of `edge.bind`, and advertise it in the `Alt-Svc` header. "
+        "If disabled, the port stays closed and clients use HTTP/2 or HTTP/1.1",
+        reason="clients fall back to TCP if the UDP port is unreachable",
+        default=True,
+    )
     alt_svc_port: int = option(
         INTEGER,
         "UDP port that the `Alt-Svc` header advertises for HTTP/3. Set it if NAT or a container "

@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from neuro.units import Address
@@ -304,6 +305,33 @@ def test_http3_clients_are_closed_and_can_reconnect(
             for _ in range(6):
                 with contextlib.closing(QuicClient(node.edge.port)) as after:
                     assert after.get("/page").body == PAGE
+
+
+@pytest.mark.slow
+def test_restart_disables_and_enables_http3(tmp_path: Path, origin: RecordingOrigin) -> None:
+    config = tmp_path / "edge.toml"
+    config.write_text("")
+    args = ("--config", str(config), "--origin", origin.url, "--tls", "auto")
+    with restartable(tmp_path, *args) as node:
+
+        def is_advertised() -> bool:
+            url = f"https://{node.edge}/page"
+            return (
+                "alt-svc"
+                in httpx.get(url, verify=False, trust_env=False, timeout=DEADLINE_S).headers
+            )
+
+        assert is_advertised()
+        config.write_text("[edge]\nhttp3 = false\n")
+        assert run_ctl_restart(node).returncode == 0
+        assert not is_advertised()
+        with socket.socket(type=socket.SOCK_DGRAM) as other:
+            other.bind(node.edge)
+        config.write_text("")
+        restart(node)
+        assert is_advertised()
+        with contextlib.closing(QuicClient(node.edge.port)) as client:
+            assert client.get("/page").body == PAGE
 
 
 @pytest.mark.slow

@@ -605,6 +605,7 @@ typedef struct nc_engine_options {
     uint32_t client_bytes_per_s_min; /* minimum data rate over each timeout period; 0: none */
     uint32_t proxy_protocol;         /* 1: trusted proxies send a PROXY protocol header */
     uint32_t alt_svc_port;           /* HTTP/3 port advertised in Alt-Svc; 0: the bound port */
+    uint32_t http3;                  /* 0: no UDP sockets and no Alt-Svc */
     uint64_t buffer_bytes_max;       /* for all connection buffers (engine/buffer_budget_enforcement.zig) */
     /* Buffering on disk for slow clients (shared/limits/spill_space.zig). */
     const char *spill_directory;     /* copied; NULL: disabled */
@@ -639,7 +640,7 @@ nc_status nc_engine_drain(nc_engine *engine);
  */
 nc_status nc_engine_pause(nc_engine *engine);
 nc_status nc_engine_resume(nc_engine *engine);
-/* Open the UDP sockets, unless they are open or the engine drains. Returns 0 or an errno. */
+/* Open the UDP sockets, unless open, disabled or draining. Returns 0 or an errno. */
 int32_t nc_engine_open_http3(nc_engine *engine);
 /* Close the HTTP/3 connections and UDP sockets of a paused engine. */
 nc_status nc_engine_close_http3(nc_engine *engine);

@@ -76,7 +76,6 @@ comptime {
         _ = @import("slab/maintenance/eviction_simulator_abi.zig");
         _ = @import("engine/abi.zig");
         _ = @import("engine/rules_abi.zig");
-        _ = @import("http3/ngtcp2.zig");
         _ = @import("engine/caching_abi.zig");
     }
 }

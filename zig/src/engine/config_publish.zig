@@ -45,9 +45,11 @@ pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfM
 /// Open one UDP socket per thread, on the port number of the primary listener. Runs on Python's
 /// thread. Returns 0 or an errno; after an error, HTTP/3 stays off and is not advertised.
 ///
-/// Does nothing if the sockets are open, or during a drain, when the next process needs the port.
+/// Does nothing if HTTP/3 is disabled, if the sockets are open, or during a drain, when the next
+/// process needs the port.
 pub fn openHttp3(engine: *Engine) c_int {
     const threads = engine.threads;
+    if (threads[0].worker.options.http3 == 0) return 0;
     if (engine.state == .stopped or engine.is_draining.load(.monotonic)) return 0;
     if (threads[0].quic.load(.monotonic) != null) return 0;
     const address = datagrams.addressOf(threads[0].acceptor.listeners.first) orelse return sys.errno();

@@ -43,6 +43,7 @@ pub const Options = extern struct {
     client_bytes_per_s_min: u32 = 0,
     proxy_protocol: u32 = 0,
     alt_svc_port: u32 = 0,
+    http3: u32 = 1,
     buffer_bytes_max: u64,
     /// Valid only while the engine is being created.
     spill_directory: ?[*:0]const u8 = null,
