@@ -6,6 +6,7 @@ It has no event loop. The test decides what is sent, including protocol violatio
 from __future__ import annotations
 
 import random
+import select
 import socket
 import ssl
 import time
@@ -276,13 +277,15 @@ class QuicClient:
     def receive(self) -> None:
         """Wait once for datagrams and process them, without sending."""
         try:
-            data = self.socket.recv(65536)
             for _ in range(BATCH_COUNT):
+                data = self.socket.recv(65536)
                 if not self._is_lost():
                     self.quic.receive_datagram(data, self.address, now=time.monotonic())
-                data = self.socket.recv(65536, socket.MSG_DONTWAIT)
-        except BlockingIOError:
-            pass
+                # With a timeout on the socket, even MSG_DONTWAIT would wait.
+                poller = select.poll()
+                poller.register(self.socket, select.POLLIN)
+                if not poller.poll(0):
+                    break
         except TimeoutError:
             timer = self.quic.get_timer()
             if timer is not None and timer <= time.monotonic():

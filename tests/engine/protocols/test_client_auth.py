@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ssl
+import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,7 @@ from neuro.engine.settings import ClientVerification
 from neuro.errors import InvalidArgument
 from tests.certificate_files import Issued, issue, write
 from tests.certificates import make_certificate
-from tests.engine.engine_driver import HOST, EngineDriver
+from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
 from tests.engine.protocols.test_tls import SecureClient
 
@@ -128,12 +130,12 @@ def test_ticket_from_an_acme_challenge_grants_no_access(
     context.set_alpn_protocols(["acme-tls/1"])
     client = SecureClient(driver.engine.port, context=context)
     driver.clients.append(client)
-    client.socket.settimeout(0.2)
-    with pytest.raises((TimeoutError, ssl.SSLError)):
-        client.socket.recv(1)  # TLS 1.3 sends tickets after the handshake.
-    session = client.socket.session
-    assert session is not None
-    assert session.has_ticket
+    client.socket.settimeout(0.02)
+    deadline = time.monotonic() + WAIT_S
+    while not ((session := client.socket.session) and session.has_ticket):
+        assert time.monotonic() < deadline, "no session ticket has arrived"
+        with suppress(TimeoutError, ssl.SSLError):
+            client.socket.recv(1)  # TLS 1.3 sends tickets after the handshake.
     context.set_alpn_protocols(["http/1.1"])
     with pytest.raises(ssl.SSLError):
         get(driver, context, session)

@@ -36,7 +36,7 @@ from tests.engine.protocols.http2_client import (
 
 @pytest.fixture
 def driver() -> Iterator[EngineDriver]:
-    with EngineDriver(header_timeout_ms=2000, send_timeout_ms=2000) as driver:
+    with EngineDriver() as driver:
         driver.put("/a", b"hello", lifetime_s=LIFETIME_S)
         driver.put("/large", bytes(3 << 20), lifetime_s=LIFETIME_S)
         yield driver
@@ -78,6 +78,7 @@ FLOODS: dict[str, Callable[[Http2Client], bytes]] = {
     "pings": lambda _: 3000 * frame(PING, 0, 0, bytes(8)),
     "settings": lambda _: 3000 * frame(SETTINGS, 0, 0),
     "priorities": lambda _: 3000 * frame(PRIORITY, 0, 1, bytes((0, 0, 0, 3, 1))),
+    "continuations": lambda _: frame(HEADERS, 0, 1) + 9 * frame(CONTINUATION, 0, 1),
     "empty data": lambda _: (
         frame(HEADERS, END_HEADERS, 1, block(*request_headers("/up", "PUT")))
         + 3000 * frame(DATA, 0, 1)
@@ -85,7 +86,6 @@ FLOODS: dict[str, Callable[[Http2Client], bytes]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", FLOODS)
 def test_floods_get_enhance_your_calm(driver: EngineDriver, name: str) -> None:
     client = connect(driver)
@@ -93,12 +93,50 @@ def test_floods_get_enhance_your_calm(driver: EngineDriver, name: str) -> None:
     send_all(client, FLOODS[name](client))
     assert client.read_goaway() == ENHANCE_YOUR_CALM
     client.assert_cut()
+    client.close()
     # Abandoned requests have been cancelled.
     driver.wait_for_stat("connections_open", 0)
     driver.waiting.extend(driver.poll())
     events = driver.waiting
     begun = {event.request for event in events if not isinstance(event, ClosedEvent)}
     assert begun == {event.request for event in events if isinstance(event, ClosedEvent)}
+
+
+@pytest.mark.parametrize(
+    "frames",
+    [
+        frame(0x10, 0, 1, b"\0\0\0\1u=1"),
+        frame(WINDOW_UPDATE, 0, 0, bytes(4)),
+        1100 * frame(0x21, 0, 0),
+        1100 * frame(0x10, 0, 0, b"\0\0\0\1u=1"),
+    ],
+    ids=[
+        "priority on a stream",
+        "empty window",
+        "unknown flood",
+        "priority flood",
+    ],
+)
+def test_malformed_frame_after_a_fatal_error_is_ignored(
+    driver: EngineDriver, frames: bytes
+) -> None:
+    """A library that goes on parsing after it has terminated the session fails an assertion."""
+    client = connect(driver)
+    client.ping()
+    client.send(frames + frame(PING, 0, 0, b"short"))
+    assert client.read_goaway() != 0
+
+
+def test_flood_limit_also_applies_during_shutdown() -> None:
+    with EngineDriver() as driver:
+        client = connect(driver)
+        client.send_request("/miss")
+        driver.next_request()
+        driver.engine.drain()
+        client.read_goaway()
+        send_all(client, FLOODS["pings"](client))
+        while client.goaway != ENHANCE_YOUR_CALM:
+            client.read_frame()
 
 
 @pytest.mark.slow
@@ -238,19 +276,21 @@ def test_body_length_mismatch_resets_the_stream(driver: EngineDriver) -> None:
     assert not event.is_complete
 
 
-@pytest.mark.slow
-def test_client_that_never_reads_times_out(driver: EngineDriver) -> None:
-    client = connect(driver)
-    client.opens_windows = False
-    stream = client.send_request("/large")
-    assert client.read_stream(stream).reset is not None
+def test_client_that_never_reads_times_out() -> None:
+    with EngineDriver(send_timeout_ms=200) as driver:
+        driver.put("/a", b"hello")
+        client = Http2Client(driver.engine.port, settings={4: 1})  # A window of 1 byte.
+        driver.clients.append(client)
+        client.opens_windows = False
+        assert client.fetch("/a").reset is not None
 
 
-@pytest.mark.slow
-def test_incomplete_headers_time_out(driver: EngineDriver) -> None:
-    client = connect(driver)
-    client.send(frame(HEADERS, 0, 1, block(*request_headers())))
-    client.assert_cut()
+def test_incomplete_headers_time_out() -> None:
+    with EngineDriver(header_timeout_ms=200) as driver:
+        client = driver.client()
+        head = frame(HEADERS, 0, 1, block(*request_headers()))
+        client.send(PREFACE + frame(SETTINGS, 0, 0) + head)
+        client.assert_cut()
 
 
 def test_random_frames_do_not_affect_other_clients(driver: EngineDriver) -> None:

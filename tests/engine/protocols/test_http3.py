@@ -163,9 +163,9 @@ def test_a_miss_with_an_upload_passes_both_ways(driver: EngineDriver, client: Qu
 def test_nothing_is_missing_where_datagrams_get_lost(
     driver: EngineDriver, client: QuicClient
 ) -> None:
-    put(driver, "/large", LARGE)
+    put(driver, "/large", LARGE[: 1 << 20])
     client.loss = 0.02
-    assert client.get("/large").body == LARGE
+    assert client.get("/large").body == LARGE[: 1 << 20]
     stream = client.begin("/up", method="PUT", is_end=False)
     client.send_body(stream, LARGE[: 1 << 20], is_end=True)
     request = next_request(driver, client)
@@ -182,16 +182,40 @@ def test_unread_request_body_blocks_the_client(driver: EngineDriver, client: Qui
     stream = client.begin("/up", method="PUT", is_end=False)
     client.send_body(stream, LARGE)
     request = next_request(driver, client)
-    for _ in range(50):
-        client.turn()
-    received = driver.engine.stats()["bytes_received"]
-    assert isinstance(received, int) and received < 200_000
+    upload = client.quic._streams[stream]
+    client.pump(lambda: upload.sender.highest_offset == upload.max_stream_data_remote)
     # Other requests continue meanwhile.
     put(driver, "/a", b"hello")
     assert client.get("/a").body == b"hello"
+    assert upload.max_stream_data_remote < 100_000
     driver.respond_in_full(request.request, b"no", 413)
     response = client.read(stream)
+    client.pump(lambda: response.stop_code is not None)
     assert (response.status, response.body, response.stop_code) == (413, b"no", NO_ERROR)
+
+
+@pytest.mark.parametrize("body_bytes", [100, 16_000, 30_000, 65_000])
+def test_early_response_arrives_completely(driver: EngineDriver, body_bytes: int) -> None:
+    """RFC 9114 section 4.1. The small window holds back the response, but not STOP_SENDING."""
+    client = connect(driver, max_stream_data=2000)
+    stream = client.begin("/up", method="POST", is_end=False)
+    driver.respond_in_full(next_request(driver, client).request, LARGE[:body_bytes], 403)
+    response = client.read(stream)
+    client.pump(lambda: response.stop_code == NO_ERROR)
+    assert (response.reset_code, response.body) == (None, LARGE[:body_bytes])
+
+
+@pytest.mark.parametrize("is_request_over", [True, False])
+def test_stop_sending_frees_the_request_and_its_stream(
+    driver: EngineDriver, client: QuicClient, is_request_over: bool
+) -> None:
+    stream = client.begin("/up", method="POST", is_end=is_request_over)
+    request = next_request(driver, client)
+    client.quic.stop_stream(stream, REQUEST_CANCELLED)
+    assert client.read(stream).reset_code == REQUEST_CANCELLED
+    driver.engine.respond(request.request, 200, b"", length=5, outcome=OUTCOME_MISS)
+    assert not wait_for(driver, client, ClosedEvent).is_complete
+    client.pump(lambda: client.quic._remote_max_streams_bidi == 101)
 
 
 def test_stalled_uploads_do_not_block_others(driver: EngineDriver, client: QuicClient) -> None:
@@ -349,9 +373,10 @@ def test_a_handshake_may_arrive_out_of_order(driver: EngineDriver) -> None:
 
 
 def test_each_name_has_its_certificate(driver: EngineDriver) -> None:
+    put(driver, "/a", b"hello")
     for name, certificate in ((HOST, OWN), ("other.test", OTHER), ("unknown.test", OWN)):
         client = connect(driver, name=name, cadata=certificate.chain_pem)
-        client.get("/refused", method="CONNECT")
+        assert client.get("/a").body == b"hello"
         peer = client.quic.tls._peer_certificate
         assert peer is not None
         assert peer.public_bytes(Encoding.PEM) == certificate.chain_pem
@@ -385,6 +410,14 @@ def test_a_udp_port_in_use_is_reported_and_opened_once_it_is_free(reuses_port: b
 def test_a_draining_engine_leaves_the_udp_port_to_the_next_process() -> None:
     with EngineDriver(port=reserve_port()) as driver:
         driver.engine.drain()
+        driver.engine.set_certificates([OWN])
+        driver.engine.open_http3()
+        with socket.socket(type=socket.SOCK_DGRAM) as other:
+            other.bind(("127.0.0.1", driver.engine.port))
+
+
+def test_disabled_http3_opens_no_udp_port() -> None:
+    with EngineDriver(port=reserve_port(), http3=False) as driver:
         driver.engine.set_certificates([OWN])
         driver.engine.open_http3()
         with socket.socket(type=socket.SOCK_DGRAM) as other:

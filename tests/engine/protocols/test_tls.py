@@ -8,6 +8,7 @@ import shutil
 import ssl
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -275,16 +276,22 @@ def test_a_handshake_comes_byte_by_byte_too(driver: EngineDriver) -> None:
 
 
 def test_idle_connections_may_keep_quiet_behind_the_handshake() -> None:
-    with EngineDriver(header_timeout_ms=100, idle_timeout_ms=1500) as driver:
-        driver.engine.set_certificates([OWN])
-        driver.put(key=f"https://{HOST}/a".encode())
-        client = connect(driver)
-        client.socket.settimeout(0.5)
-        with pytest.raises(TimeoutError):
-            client.socket.recv(1)
-        client.socket.settimeout(WAIT_S)
-        client.get("/a")
-        assert client.read_response().status == 200
+    def outlasts(header_timeout_ms: int) -> bool:
+        with EngineDriver(header_timeout_ms=header_timeout_ms) as driver:
+            driver.engine.set_certificates([OWN])
+            driver.put(key=f"https://{HOST}/a".encode())
+            with suppress(OSError):
+                client = connect(driver)
+                # When a later handshake has timed out, the first one's deadline has passed too.
+                later = driver.client()
+                later.send(b"\x16")
+                later.assert_cut()
+                client.get("/a")
+                return client.socket.recv(12) == b"HTTP/1.1 200"
+            return False
+
+    # The timeout must be longer than the handshake, whose duration depends on the host.
+    assert any(map(outlasts, (100, 1000, 10_000)))
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is missing")
