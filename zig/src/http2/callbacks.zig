@@ -29,6 +29,7 @@ pub fn prepare() bool {
     nghttp2.nghttp2_session_callbacks_set_on_begin_frame_callback(made.?, onFrameBegin);
     nghttp2.nghttp2_session_callbacks_set_on_begin_headers_callback(made.?, onHeadersBegin);
     nghttp2.nghttp2_session_callbacks_set_on_header_callback(made.?, onHeader);
+    nghttp2.nghttp2_session_callbacks_set_on_invalid_header_callback(made.?, onInvalidHeader);
     nghttp2.nghttp2_session_callbacks_set_on_frame_recv_callback(made.?, onFrame);
     nghttp2.nghttp2_session_callbacks_set_on_frame_send_callback(made.?, onFrameSent);
     nghttp2.nghttp2_session_callbacks_set_on_frame_not_send_callback(made.?, onFrameFailed);
@@ -71,6 +72,21 @@ fn onHeader(_: *nghttp2.Session, frame: *const nghttp2.Frame, name: [*]const u8,
     self.reserveHead(name_length + value_length + head_overhead_bytes_max);
     self.head.add(name[0..name_length], value[0..value_length]);
     return 0;
+}
+
+/// Reject the request (RFC 9113 section 8.2.1). Without this callback, libnghttp2 1.64 does so too,
+/// but 1.70 does not.
+fn onInvalidHeader(
+    _: *nghttp2.Session,
+    _: *const nghttp2.Frame,
+    _: [*]const u8,
+    _: usize,
+    _: [*]const u8,
+    _: usize,
+    _: u8,
+    _: ?*anyopaque,
+) callconv(.c) c_int {
+    return nghttp2.error_stream;
 }
 
 fn onFrame(_: *nghttp2.Session, frame: *const nghttp2.Frame, user_data: ?*anyopaque) callconv(.c) c_int {

@@ -79,6 +79,10 @@ pub extern fn nghttp2_session_callbacks_new(out: *?*Callbacks) c_int;
 pub extern fn nghttp2_session_callbacks_set_on_begin_frame_callback(callbacks: *Callbacks, call: OnFrameHeader) void;
 pub extern fn nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks: *Callbacks, call: OnFrame) void;
 pub extern fn nghttp2_session_callbacks_set_on_header_callback(callbacks: *Callbacks, call: OnHeader) void;
+pub extern fn nghttp2_session_callbacks_set_on_invalid_header_callback(
+    callbacks: *Callbacks,
+    call: OnHeader,
+) void;
 pub extern fn nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks: *Callbacks, call: OnFrame) void;
 pub extern fn nghttp2_session_callbacks_set_on_frame_send_callback(callbacks: *Callbacks, call: OnFrame) void;
 pub extern fn nghttp2_session_callbacks_set_on_frame_not_send_callback(callbacks: *Callbacks, call: OnFrameFailed) void;
