@@ -32,7 +32,7 @@ RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native extensions libraries dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-torch test-zig test-zig-release test-zig-bench test-race test-python test-python-extended check check-pythons bench bench-macro bench-misses bench-configs bench-comparison bench-regions bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native extensions libraries dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-zig-bench test-race test-python test-python-extended check check-pythons bench bench-macro bench-misses bench-configs bench-comparison bench-regions bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -134,6 +134,13 @@ test-kubernetes: ## install, scale and upgrade the Helm chart on a real one-node
 
 test-programs:
 	@packaging/test_programs.sh
+
+test-etcd: build/out/programs/etcd
+
+# Without apt, the etcd tests use the host's etcd or are skipped.
+build/out/programs/etcd: | $(PYTHON)
+	@echo "test: unpacking etcd into $@"
+	-@$(PYTHON) build/debian_packages.py $@ etcd-server etcd-client
 
 test-torch: $(TOOLS_STAMP)
 	@flock $(VENV) packaging/train_packages.sh

@@ -1,8 +1,7 @@
 """Fetches and locates the TLS, HTTP/2, HTTP/3 and compression libraries that the engine links.
 
 Debian 13's static libnghttp2, libngtcp2, libnghttp3, zlib, libbrotlienc and libzstd are unpacked
-into build/out/libraries. libssl, libcrypto and libgnutls come from the host. apt runs with private
-lists and a private cache, so it needs no root and installs nothing.
+into build/out/libraries. libssl, libcrypto and libgnutls come from the host.
 
 The same packages are used on Debian 12. libngtcp2 and libnghttp3 come from Debian 13's backports,
 because the releases in both distributions let a client abort the server. No version is pinned, so
@@ -16,11 +15,12 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
 import sysconfig
 import tempfile
 from pathlib import Path
+
+import debian_packages
 
 ROOT = Path(__file__).resolve().parent.parent
 OUT = ROOT / "build" / "out"
@@ -29,13 +29,10 @@ FOLDER = OUT / "libraries"
 FOLDER_VARIABLE = "NEUROCACHE_LIBRARIES"
 """Names a directory with archives in lib/ and headers in include/, for hosts without apt."""
 
-SUITE = "trixie"
 PACKAGES = (
     *("libnghttp2-dev", "libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libnghttp3-dev"),
     *("zlib1g-dev", "libbrotli-dev", "libzstd-dev"),
 )
-BACKPORTS = "libngtcp2-* libnghttp3-*"
-"""Packages that come from the backports, unless the suite itself has a later version."""
 VERSIONS_MIN = {"nghttp2": "1.64.0", "nghttp3": "1.15.0", "ngtcp2": "1.22.1"}
 """The oldest releases that the engine is tested with. Raise them when a fault becomes known."""
 PACKAGE_VERSIONS = "packages.json"
@@ -53,9 +50,6 @@ SHARED = {
     "libgnutls.so.30": "libgnutls30",
 }
 """Shared libraries and their Debian packages. Linking by file name needs no -dev package."""
-KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
-MIRROR = "http://deb.debian.org/debian"
-SAID_CHARACTERS_MAX = 2000
 
 
 def library_folder() -> Path:
@@ -128,23 +122,17 @@ def _shared_library(name: str) -> str:
 
 
 def _fetch(folder: Path) -> None:
-    if shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None:
-        raise SystemExit(
-            "the libraries for HTTP/2 and HTTP/3 come from Debian's packages: no apt-get here\n"
-            + _describe_own_folder()
-        )
-    if not KEYRING.exists():
-        raise SystemExit(f"{KEYRING} is missing\nRun `apt-get install debian-archive-keyring`")
     print("  fetching the libraries for HTTP/2 and HTTP/3", file=sys.stderr, flush=True)
     folder.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=folder.parent, prefix="libraries-") as scratch:
         work = Path(scratch)
-        _download(work)
-        versions = {}
-        for package in sorted(work.glob("*.deb")):
-            name, version = _run("dpkg-deb", "--show", str(package)).split()
-            versions[name.partition(":")[0]] = version
-            _run("dpkg-deb", "-x", str(package), str(work / "root"))
+        try:
+            versions = debian_packages.unpack(PACKAGES, work / "root")
+        except debian_packages.PackagesUnavailable as error:
+            raise SystemExit(
+                f"cannot fetch the libraries for HTTP/2 and HTTP/3: {error}\n"
+                + _describe_own_folder()
+            ) from None
         staging = work / "whole"
         (staging / "lib" / "pkgconfig").mkdir(parents=True)
         for name in ARCHIVES:
@@ -158,68 +146,6 @@ def _fetch(folder: Path) -> None:
         (staging / PACKAGE_VERSIONS).write_text(json.dumps(versions))
         shutil.rmtree(folder, ignore_errors=True)
         staging.rename(folder)  # Atomic, even if two builds run concurrently.
-
-
-def _download(work: Path) -> None:
-    """Download the packages into `work`. apt verifies them against Debian's keys."""
-    for place in ("lists/partial", "cache/archives/partial"):
-        (work / place).mkdir(parents=True)
-    mirror, security = _mirrors()
-    sources = work / "sources.list"
-    signed = f"deb [signed-by={KEYRING}]"
-    sources.write_text(
-        f"{signed} {mirror} {SUITE} main\n{signed} {security} {SUITE}-security main\n"
-        f"{signed} {mirror} {SUITE}-backports main\n"
-    )
-    # 500 is the priority of the other suites, so apt selects the latest version of all three.
-    preferences = work / "preferences"
-    preferences.write_text(
-        f"Package: {BACKPORTS}\nPin: release n={SUITE}-backports\nPin-Priority: 500\n"
-    )
-    options = {
-        "Dir::Etc::SourceList": sources,
-        "Dir::Etc::SourceParts": "/dev/null",
-        "Dir::Etc::Preferences": preferences,
-        "Dir::Etc::PreferencesParts": "/dev/null",
-        "Dir::State::Lists": work / "lists",
-        "Dir::State::status": "/dev/null",
-        "Dir::Cache": work / "cache",
-        "APT::Default-Release": "",
-        "APT::Sandbox::User": "root",
-        "Acquire::Languages": "none",
-        "Acquire::Retries": 3,
-        "Debug::NoLocking": 1,
-    }
-    apt = ["apt-get", "-qq", *(f"-o{name}={value}" for name, value in options.items())]
-    _run(*apt, "--error-on=any", "update", folder=work)
-    _run(*apt, "download", *PACKAGES, folder=work)
-
-
-def _mirrors() -> tuple[str, str]:
-    """Return the Debian and security mirror URLs of this host's apt, or the official ones."""
-    command = ["apt-get", "indextargets", "--format", "$(REPO_URI)"]
-    listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()
-    used = [address.rstrip("/") for address in listed]
-    mirror = next((address for address in used if address.endswith("/debian")), MIRROR)
-    security = next(
-        (address for address in used if address.endswith("/debian-security")), f"{MIRROR}-security"
-    )
-    return mirror, security
-
-
-def _run(*command: str, folder: Path = ROOT) -> str:
-    environment = os.environ | {"LC_ALL": "C", "DEBIAN_FRONTEND": "noninteractive"}
-    done = subprocess.run(
-        command, cwd=folder, env=environment, capture_output=True, text=True, check=False
-    )
-    if done.returncode:
-        said = (done.stderr or done.stdout).strip()[-SAID_CHARACTERS_MAX:]
-        raise SystemExit(
-            f"{said}\nfetching the libraries for HTTP/2 and HTTP/3 failed, see above\n"
-            "See that `apt-get update` works here, or name a folder that holds them in "
-            f"{FOLDER_VARIABLE}"
-        )
-    return done.stdout
 
 
 if __name__ == "__main__":

@@ -39,7 +39,7 @@ class Step:
 
 
 DEFAULT = (
-    Step("Build and Zig tests", ("tools", "test-torch", "test-zig")),
+    Step("Build and Zig tests", ("tools", "test-torch", "test-zig", "test-etcd")),
     Step("Python tests", ("test-python",)),
 )
 EXTENDED = (

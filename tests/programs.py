@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 _FETCHED = Path(__file__).resolve().parent.parent / "build/out/programs"
 SEARCH_PATH = (
-    f"{_FETCHED}/helm/bin:{_FETCHED}/etcd/usr/bin:{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
+    f"{_FETCHED}/helm/bin:{os.environ.get('PATH', '')}:/usr/sbin:/sbin:{_FETCHED}/etcd/usr/bin"
 )
 BASE_PROGRAMS = frozenset(
     (

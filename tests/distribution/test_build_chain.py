@@ -23,7 +23,7 @@ def source_copy(tmp_path: Path) -> Path:
     copy = tmp_path / "copy"
     shutil.copytree(ROOT / "zig", copy / "zig")
     (copy / "build").mkdir()
-    for name in ("protocol_libraries.py", "zig_archive.py"):
+    for name in ("debian_packages.py", "protocol_libraries.py", "zig_archive.py"):
         shutil.copy(ROOT / "build" / name, copy / "build")
     return copy
 

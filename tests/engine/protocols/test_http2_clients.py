@@ -7,7 +7,6 @@ import hashlib
 import json
 import os
 import select
-import shutil
 import subprocess
 import time
 from collections.abc import Iterator
@@ -55,7 +54,7 @@ def curl(driver: EngineDriver, certificate: Path, path: str, *arguments: str) ->
     ]
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is missing")
+@pytest.mark.needs("curl")
 def test_curl_sees_every_head(driver: EngineDriver, certificate_file: Path) -> None:
     with subprocess.Popen(
         curl(driver, certificate_file, "/a", "-i", "-H", "Expect: 100-continue", "-d", "body"),
@@ -74,7 +73,7 @@ def test_curl_sees_every_head(driver: EngineDriver, certificate_file: Path) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is missing")
+@pytest.mark.needs("curl")
 def test_curl_sees_what_came_of_a_body_that_broke_off(
     driver: EngineDriver, certificate_file: Path
 ) -> None:
@@ -106,7 +105,7 @@ def test_curl_sees_what_came_of_a_body_that_broke_off(
         assert not driver.next_event(ClosedEvent, request.request).is_complete
 
 
-@pytest.mark.skipif(shutil.which("h2load") is None, reason="h2load is missing")
+@pytest.mark.needs("h2load")
 @pytest.mark.usefixtures("certificate_file")
 def test_h2load_gets_everything(driver: EngineDriver) -> None:
     port = driver.engine.port

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import ssl
 import subprocess
 from collections.abc import Iterator
@@ -294,7 +293,7 @@ def test_idle_connections_may_keep_quiet_behind_the_handshake() -> None:
     assert any(map(outlasts, (100, 1000, 10_000)))
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is missing")
+@pytest.mark.needs("curl")
 def test_curl_takes_both_from_one_port(driver: EngineDriver, tmp_path: Path) -> None:
     driver.put(key=f"https://{HOST}:{driver.engine.port}/a".encode(), body=LARGE)
     driver.put(key=f"http://{HOST}:{driver.engine.port}/a".encode(), body=b"clear")
