@@ -34,6 +34,7 @@ from tests.engine.protocols.tls_messages import (
 RETRY = sha256(b"HelloRetryRequest").digest()
 """Replaces the server's random value (RFC 8446 section 4.1.3)."""
 UNEXPECTED_MESSAGE, HANDSHAKE_FAILURE = 0x10A, 0x128
+ILLEGAL_PARAMETER, CRYPTO_BUFFER_EXCEEDED = 0x12F, 0x0D
 BEHIND_THE_HANDSHAKE = {
     "KeyUpdate": write(KEY_UPDATE, b"\0"),
     "KeyUpdate that requests an update": write(KEY_UPDATE, b"\1"),
@@ -113,6 +114,21 @@ def test_post_handshake_tls_messages_are_rejected(driver: EngineDriver, name: st
         say(client, Epoch.ONE_RTT, BEHIND_THE_HANDSHAKE[name])
         client.send()
         assert client.read_close() == UNEXPECTED_MESSAGE
+
+
+@pytest.mark.parametrize(
+    ("epoch", "kind"), [(Epoch.INITIAL, CLIENT_HELLO), (Epoch.HANDSHAKE, FINISHED)]
+)
+def test_oversized_tls_message_is_rejected_before_its_end(
+    driver: EngineDriver, epoch: Epoch, kind: int
+) -> None:
+    """CRYPTO frames have no flow control (RFC 9000 section 7.5)."""
+    with closing(QuicClient(driver.engine.port)) as client:
+        say(client, epoch, bytes(70_000))
+        client.quic._crypto_streams[epoch].sender._buffer[:4] = bytes((kind, 0xFF, 0xFF, 0xFF))
+        client.pump(lambda: client.quic._close_event is not None)
+        # libngtcp2 1.24 has a limit of its own, which applies first.
+        assert client.read_close() in (ILLEGAL_PARAMETER, CRYPTO_BUFFER_EXCEEDED)
 
 
 @pytest.mark.parametrize("says_on", [False, True])

@@ -18,13 +18,19 @@ const Session = session_of.Session;
 /// RFC 8446 section 6.
 const alert_unexpected_message = 10;
 const alert_handshake_failure = 40;
+const alert_illegal_parameter = 47;
 const alert_missing_extension = 109;
+
+/// Limit on a client's TLS messages at each encryption level. GnuTLS would buffer an incomplete
+/// message of up to 16 MiB, which the buffer budget does not count.
+const crypto_bytes_max = 1 << 16;
 
 pub fn onCryptoData(quic: *ngtcp2.Connection, level: c_int, offset: u64, bytes: [*]const u8, length: usize, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = session_of.sessionOf(user_data);
     // Clients must not send TLS messages after the handshake (RFC 9001 sections 4.4 and 6), but
     // GnuTLS would act on a KeyUpdate.
     if (level == ngtcp2.level_application) return reject(self, alert_unexpected_message);
+    if (offset + length > crypto_bytes_max) return reject(self, alert_illegal_parameter);
     defer anti_replay.restoreClock();
     return ngtcp2.ngtcp2_crypto_recv_crypto_data_cb(quic, level, offset, bytes, length, user_data);
 }
