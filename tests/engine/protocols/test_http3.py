@@ -205,6 +205,31 @@ def test_early_response_arrives_completely(driver: EngineDriver, body_bytes: int
     assert (response.reset_code, response.body) == (None, LARGE[:body_bytes])
 
 
+@pytest.mark.parametrize("upload", [b"", b"ab", b"abcd"])
+def test_upload_may_end_early_after_the_response_has_begun(
+    driver: EngineDriver, client: QuicClient, upload: bytes
+) -> None:
+    """curl ends its upload when it sees an error status. Only a complete body is marked as such."""
+    put(driver, "/a", b"hello")
+    stream = client.begin("/up", ("content-length", "4"), method="POST", is_end=False)
+    request = next_request(driver, client).request
+    driver.engine.read(request, 100)
+    driver.engine.respond(request, 413, b"", length=2, outcome=OUTCOME_MISS)
+    driver.engine.write(request, b"n")
+    client.pump(lambda: client.responses[stream].status == 413)
+    client.send_body(stream, upload, is_end=True)
+    assert client.get("/a").body == b"hello"
+    driver.engine.write(request, b"o")
+    driver.engine.finish(request)
+    assert client.read(stream).body == b"no"
+    client.pump(lambda: client.quic._remote_max_streams_bidi == 102)
+    parts = []
+    while isinstance(event := driver.next_any(), BodyEvent):
+        parts.append(event)
+    assert b"".join(part.data for part in parts) == upload
+    assert any(part.is_last for part in parts) == (upload == b"abcd")
+
+
 @pytest.mark.parametrize("is_request_over", [True, False])
 def test_stop_sending_frees_the_request_and_its_stream(
     driver: EngineDriver, client: QuicClient, is_request_over: bool

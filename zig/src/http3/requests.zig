@@ -43,6 +43,8 @@ pub const Request = struct {
     /// Whether the headers are complete but the request is waiting for address validation.
     is_waiting: bool = false,
     is_request_over: bool = false,
+    /// The part of the declared Content-Length that has not arrived.
+    body_bytes_left: u64 = 0,
     /// Whether to send STOP_SENDING because the response ended before the request.
     is_stop_due: bool = false,
     /// The error code of the stream's reset. Once it is set, further input is discarded.
@@ -62,6 +64,12 @@ pub const Request = struct {
         if (self.is_request_over) return;
         self.is_stop_due = true;
         self.session.has_stops_due = true;
+    }
+
+    /// Whether the final response has begun although the request body is incomplete.
+    fn hasEarlyResponse(self: *const Request) bool {
+        if (self.body_bytes_left == 0) return false;
+        return if (self.stream) |stream| stream.has_head else self.is_response_complete;
     }
 
     /// Create the state for a new request stream. Returns null if out of memory.
@@ -266,8 +274,17 @@ pub fn onStreamData(quic: *ngtcp2.Connection, flags: u32, id: i64, _: u64, bytes
         if (!one.is_waiting) one.resumeHead();
     }
     session.is_early = flags & ngtcp2.data_early != 0;
-    const used = nghttp3.nghttp3_conn_read_stream(http, id, bytes, count, @intFromBool(flags & ngtcp2.data_fin != 0));
+    // curl ends its upload when it sees an error status. libnghttp3 would close the connection
+    // because of the short body, so such a request remains unfinished instead.
+    const is_end = flags & ngtcp2.data_fin != 0;
+    const may_be_short = is_end and if (session.fed) |one| one.hasEarlyResponse() else false;
+    const fin = @intFromBool(is_end and !may_be_short);
+    const used = nghttp3.nghttp3_conn_read_stream(http, id, bytes, count, fin);
     if (used < 0) return session.failHttp(@intCast(used));
+    if (may_be_short and session.fed.?.body_bytes_left == 0) {
+        const result = nghttp3.nghttp3_conn_read_stream(http, id, null, 0, 1);
+        if (result < 0) return session.failHttp(@intCast(result));
+    }
     if (session.reading) |one| if (!one.keepHead()) one.reset(nghttp3.excessive_load);
     _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(quic, id, @intCast(used));
     ngtcp2.ngtcp2_conn_extend_max_offset(quic, @intCast(used));
@@ -362,6 +379,9 @@ fn beginHead(http: *nghttp3.Connection, id: i64, user_data: Any, _: Any) callcon
 fn onHeader(_: *nghttp3.Connection, _: i64, _: i32, name: *nghttp3.Buffer, value: *nghttp3.Buffer, _: u8, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.line_count += 1;
+    if (std.mem.eql(u8, textOf(name), "content-length")) {
+        one.body_bytes_left = std.fmt.parseInt(u64, textOf(value), 10) catch 0;
+    }
     if (one.session.reading == one) one.session.endpoint.head.add(textOf(name), textOf(value));
     return 0;
 }
@@ -398,6 +418,7 @@ fn endHead(_: *nghttp3.Connection, _: i64, is_end: c_int, _: Any, stream_data: A
 
 fn takeBody(_: *nghttp3.Connection, _: i64, bytes: [*]const u8, count: usize, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
+    one.body_bytes_left -|= count;
     // Only requests without a body can wait.
     if (one.is_waiting) one.resumeWaiting(early_data.too_early_status);
     ngtcp2.ngtcp2_conn_extend_max_offset(one.session.quic, count);
