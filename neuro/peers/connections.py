@@ -39,7 +39,7 @@ REJECTION_S: Final = 1.0
 TIMEOUTS: Final = UpstreamTimeouts(
     connect_ms=1_000, first_byte_ms=600_000, between_bytes_ms=10_000, idle_ms=50_000
 )
-"""`SharingRules` limits the wait for response headers, except for a relayed request."""
+"""`SharingRules` limits the wait for response headers. Each heartbeat restarts it."""
 _FILE_LIMIT_DIVISOR: Final = 16
 _HEADER_COUNT_MAX: Final = 1_024
 

@@ -26,6 +26,4 @@ class SharingRules:
     lookup_timeout_ms: int = 1_000
     """For a cached object. A peer that takes longer is slower than most origins."""
     silent_timeout_ms: int = 2_500
-    """For a response or a heartbeat. After this, the peer is dead, paused or partitioned."""
-    fetch_timeout_ms: int = 15_000
-    """For an owner that waits for the origin. After this, the node fetches by itself."""
+    """Between heartbeats or bytes. After this, the peer is dead, paused or partitioned."""

@@ -30,7 +30,6 @@ PATIENT = SharingRules(
     connect_timeout_ms=20_000,
     lookup_timeout_ms=20_000,
     silent_timeout_ms=20_000,
-    fetch_timeout_ms=20_000,
 )
 """Timeouts that do not expire on a busy machine."""
 

@@ -310,7 +310,7 @@ async def cutting(address: str, *, after_bytes: int) -> AsyncIterator[str]:
 async def test_a_dead_or_silent_peer_only_costs_time(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a", b"hello", FRESH)
     origin.gives(b"/b", b"world", FRESH)
-    options: dict[str, Any] = {"rules": replace(PATIENT, fetch_timeout_ms=200)}
+    options: dict[str, Any] = {"rules": replace(PATIENT, silent_timeout_ms=200)}
     async with (
         silent_server() as address,
         run_cluster(start_edge, origin.url, **options) as cluster,

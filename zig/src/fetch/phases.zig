@@ -84,6 +84,10 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
 
 /// Retry a failed attempt, or decide what to do with the origin's response once enough has arrived.
 fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
+    const fetch = miss.fetch.?;
+    if (fetch.flags.is_withdrawn and fetch.phase == .done and !fetch.hasHead()) {
+        return miss.finish();
+    }
     admission.recordHead(miss);
     if (miss.slices.transfer) |transfer| _ = try transfer.send();
     try client_response.sendInterim(miss, scratch);

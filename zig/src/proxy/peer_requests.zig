@@ -32,7 +32,10 @@ pub const State = struct {
     /// Null for a client's request.
     operation: ?protocol.Operation = null,
     result: protocol.Result = .declined,
-    has_sent_heartbeat: bool = false,
+    /// Whether the request has been declined while its fetch was connecting.
+    is_withdrawn: bool = false,
+    /// Set if the response to a background request is uncacheable, which marks no key hit-for-miss.
+    is_uncacheable: bool = false,
     /// Whether the cache must be bypassed, because it may have a response that the sender has purged.
     lags_on_purges: bool = false,
     /// Whether the client must get other headers than the stored ones, which an entry has.

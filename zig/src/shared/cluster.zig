@@ -29,7 +29,6 @@ pub const Rules = struct {
     connect_timeout_ms: u32,
     lookup_timeout_ms: u32,
     silent_timeout_ms: u32,
-    fetch_timeout_ms: u32,
 
     const Candidate = struct {
         size_bytes: ?u64,

@@ -57,6 +57,8 @@ pub const FetchFlags = struct {
     has_more_body: bool = false,
     /// Whether to only open and close a new connection, without a request.
     is_probe: bool = false,
+    /// Whether to end without a response once there is a connection, and leave that in the pool.
+    is_withdrawn: bool = false,
 };
 
 /// The reason that a fetch failed. Mirrors the constants in neurocache.h.
@@ -269,6 +271,11 @@ pub const Fetch = struct {
     pub fn step(self: *Fetch) void {
         if (self.phase == .wanting) self.findConnection() catch self.fail(.closed);
         if (self.phase == .dialing) self.continueDial() catch self.fail(.closed);
+        if (self.phase == .exchanging and self.flags.is_withdrawn and self.sent == 0) {
+            self.reading.keeps_alive = true;
+            self.step_ms = never;
+            self.finish();
+        }
         if (self.phase == .exchanging) self.send();
         const before = self.received_bytes;
         const has_refilled = self.refill();

@@ -28,8 +28,8 @@ pub const ResponseReader = struct {
     /// Unconsumed 1xx responses. Each owns its `lines`.
     interims: std.ArrayList(response_parser.Head) = .empty,
     /// All 1xx responses so far, and the short 102 responses among them.
-    interim_count: u16 = 0,
-    processing_count: u16 = 0,
+    interim_count: u64 = 0,
+    processing_count: u64 = 0,
     has_continue: bool = false,
     head: response_parser.Head = .{},
     decoder: Decoder = .{},
@@ -98,7 +98,9 @@ pub const ResponseReader = struct {
             self.interim_count += 1;
             if (head.status == 100) self.has_continue = true;
             if (head.status == 102 and bytes.len <= processing_bytes_max) self.processing_count += 1;
-            if (self.processing_count > processing_count_max) return error.Interims;
+            // A peer sends heartbeats until its own timeout for the origin ends.
+            const is_limited = options.is_peer == 0;
+            if (is_limited and self.processing_count > processing_count_max) return error.Interims;
             if (self.interim_count - self.processing_count > interim_count_max) return error.Interims;
             try self.interims.ensureUnusedCapacity(memory, 1);
         } else try self.frame(&head);

@@ -3,6 +3,9 @@
 //!
 //! A peer gets the client's own request and applies the site's rules itself. Requests whose response
 //! cannot be shared go to a peer only if this node cannot reach the origin.
+//!
+//! The peer also applies the site's timeouts, and sends heartbeats while it waits. This node gives
+//! up only on a peer that falls silent, because the origin would otherwise get the request twice.
 
 const std = @import("std");
 const types = @import("../../shared/abi_types.zig");
@@ -34,6 +37,8 @@ const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
 /// A stale copy up to this size is replaced from its owner. For a larger one, the origin's 304 is cheaper.
 const revalidation_bytes_max = 256 << 10;
 const peer_header_bytes_max = 192;
+/// No client waits for a background request, so it can wait for a busy control plane.
+const background_directory_timeout_ms = 15_000;
 const replaced_headers = http.staticNames(&.{ "host", "content-length", "expect", protocol.lowercase_name });
 
 pub const State = struct {
@@ -58,7 +63,9 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     // Peers revalidate against the owner, so no holder has a newer copy.
     if (!isShareable(miss) or miss.stale != null or !mayBeListed(miss)) return chooseSources(miss, scratch, null);
     const rules = &miss.loop().cluster.rules;
-    try control_plane.query(miss, "directory", "", if (miss.is_background) rules.fetch_timeout_ms else rules.directory_timeout_ms, chooseSources);
+    const timeout_ms =
+        if (miss.is_background) background_directory_timeout_ms else rules.directory_timeout_ms;
+    try control_plane.query(miss, "directory", "", timeout_ms, chooseSources);
 }
 
 /// Try the peers that may reach an origin that this node does not. Without any, respond with the error.
@@ -169,7 +176,7 @@ fn trySend(miss: *Miss, scratch: *Scratch, source: sources_of.Source) Error!bool
     try fetch.write(miss.upload.inlineBody() orelse "");
     origin_request.start(miss, fetch, method, false);
     miss.stage = .peering;
-    fetch.setAlarm(findTimeoutMs(miss).?);
+    fetch.setAlarm(findDeadlineMs(miss) -| loop.now_ms);
     return true;
 }
 
@@ -210,21 +217,31 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     if (fetch.phase == .failed and !miss.peer.progress.is_accepted) return fail(miss, scratch, @tagName(fetch.failure));
     fetch.alarm_ms = fetch_of.never;
     if (fetch.hasHead() and try response.handle(miss, scratch)) return;
-    const elapsed_ms = (miss.loop().now_us -| fetch.started_us) / std.time.us_per_ms;
-    const left_ms = (findTimeoutMs(miss) orelse return) -| elapsed_ms;
+    const left_ms = findDeadlineMs(miss) -| miss.loop().now_ms;
     if (left_ms > 0) fetch.setAlarm(left_ms) else try fail(miss, scratch, "timeout");
 }
 
-/// Return how long the request may take in all, or null if the peer's own timeouts apply.
-fn findTimeoutMs(miss: *const Miss) ?u64 {
+/// Return when the peer counts as dead unless it sends something.
+fn findDeadlineMs(miss: *const Miss) u64 {
     const rules = &miss.loop().cluster.rules;
     const fetch = miss.fetch.?;
-    const operation = miss.peer.source.?.operation;
-    const total_ms: ?u64 = if (miss.peer.has_used_fallbacks) null else rules.fetch_timeout_ms;
-    if (fetch.hasHead()) return total_ms;
-    if (operation == .lookup and miss.background.kind != .peer_copy) return rules.lookup_timeout_ms;
-    if (fetch.reading.interim_count == 0) return @min(rules.silent_timeout_ms, rules.fetch_timeout_ms);
-    return total_ms;
+    const started_ms = fetch.started_us / std.time.us_per_ms;
+    const is_lookup = miss.peer.source.?.operation == .lookup;
+    if (is_lookup and !fetch.hasHead() and miss.background.kind != .peer_copy) {
+        return started_ms + rules.lookup_timeout_ms;
+    }
+    if (fetch.received_bytes == 0) return started_ms + rules.silent_timeout_ms;
+    // A request that cannot go to another source gains nothing from an early failure.
+    const site_ms = if (fetch.flags.is_repeatable) 0 else findSiteTimeoutMs(miss, "first_byte_ms");
+    return fetch.moved_ms + @max(rules.silent_timeout_ms, site_ms);
+}
+
+/// Return the longest timeout of this name among the origins that the peer may use.
+pub fn findSiteTimeoutMs(miss: *const Miss, comptime name: []const u8) u64 {
+    const set: *const origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
+    var longest_ms: u64 = 0;
+    for (set.members) |*member| longest_ms = @max(longest_ms, @field(member.origin.options, name));
+    return longest_ms;
 }
 
 /// Record that the peer has failed, and try the next source if the request may be sent again.

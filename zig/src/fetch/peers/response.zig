@@ -4,7 +4,8 @@
 //! times and the tags of the original, so it expires at the same moment and matches the same purges.
 //!
 //! A small body is verified before it is used, so that the next source can replace it. The end of a
-//! large body is withheld if it fails verification.
+//! large body is withheld if it fails verification. A body that the peer is still fetching is
+//! streamed, because its pauses and failures are usually the origin's.
 
 const std = @import("std");
 const crc32c = @import("../../crc32c.zig");
@@ -15,6 +16,7 @@ const protocol = @import("../../http/peer_protocol.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const vary = @import("../../http/caching/vary.zig");
 const object_of = @import("../../arena/object_layout.zig");
+const background = @import("../background.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
 const client_response = @import("../client_response.zig");
@@ -33,7 +35,6 @@ const Counter = @import("../../shared/cluster.zig").Counter;
 const Error = @import("../miss.zig").Error;
 const Headers = http.Headers;
 const Miss = @import("../miss.zig").Miss;
-const OriginSet = @import("../../upstream/origin_set.zig").OriginSet;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
 
@@ -84,12 +85,15 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
     const headers = try (try hop_by_hop.remove(scratch, received)).without(scratch, .{framing_headers});
     const operation = miss.peer.source.?.operation;
     if (result == .entry and operation.wantsEntry()) {
-        if (fetch.phase == .exchanging and (fetch.reading.head.content_length orelse small_bytes_max + 1) <= small_bytes_max) {
+        const entry = protocol.parse(protocol.Entry, rest orelse "");
+        const is_complete = entry != null and entry.?.checksum != null;
+        const length = fetch.reading.head.content_length orelse small_bytes_max + 1;
+        if (fetch.phase == .exchanging and is_complete and length <= small_bytes_max) {
             if (fetch.window <= small_bytes_max) fetch.wake();
             fetch.window = small_bytes_max + 1;
             return false;
         }
-        if (try readCopy(miss, scratch, rest orelse "", headers)) |*copy| try useCopy(miss, scratch, copy) else try discard(miss, scratch, .sent_wrong);
+        if (try readCopy(miss, scratch, entry, headers)) |*copy| try useCopy(miss, scratch, copy) else try discard(miss, scratch, .sent_wrong);
     } else if (result == .declined or operation == .lookup) {
         try discard(miss, scratch, .sent_miss);
     } else if (result == .failed) {
@@ -98,7 +102,13 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
         miss.endFetch();
         try failure.respond(miss, scratch, if (is_timeout) .head_timeout else .invalid);
     } else if (miss.is_background) {
-        try discard(miss, scratch, .sent_plain);
+        // A cacheable response is plain if it is sliced, and must then come from the origin.
+        if (result == .plain and background.acceptsStatus(miss, fetch.reading.head.status)) {
+            try discard(miss, scratch, .sent_plain);
+        } else {
+            miss.loop().shared.cluster.count(.sent_plain, 1);
+            background.reject(miss);
+        }
     } else try passPlain(miss, scratch, headers, result == .uncacheable);
     return true;
 }
@@ -127,8 +137,9 @@ fn accept(miss: *Miss, peer_now_s: u32, reason: []const u8) void {
     loop.shared.cluster.count(if (peer_now_s != 0) .sent_entry else .sent_plain, 1);
     report.countClientResponse(miss);
     // A body that the peer is still fetching may pause for as long as the origin is allowed to.
-    const origins: *const OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
-    if (miss.peer.progress.expected_checksum == null and origins.members.len > 0) fetch.body_timeout_ms = origins.members[0].origin.options.between_bytes_ms;
+    if (miss.peer.progress.expected_checksum == null) {
+        fetch.body_timeout_ms = request.findSiteTimeoutMs(miss, "between_bytes_ms");
+    }
     if (miss.context.samplers.peer_responses.sample(loop.now_ms) == 0) return;
     report.send(miss, "peer-response", &.{ miss.peer.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s }, &.{reason});
 }
@@ -167,9 +178,9 @@ fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: 
 // ---------------------------------------------------------------- cached responses
 
 /// Returns null if the entry is malformed, or is not a complete response that may serve this request.
-fn readCopy(miss: *const Miss, scratch: *Scratch, words: []const u8, headers: Headers) Scratch.Error!?Copy {
+fn readCopy(miss: *const Miss, scratch: *Scratch, parsed: ?protocol.Entry, headers: Headers) Scratch.Error!?Copy {
     const base64 = std.base64.standard.Decoder;
-    const entry = protocol.parse(protocol.Entry, words) orelse return null;
+    const entry = parsed orelse return null;
     const encoded = try scratch.alloc(u8, base64.calcSizeForSlice(entry.metadata) catch return null);
     base64.decode(encoded, entry.metadata) catch return null;
     const skew_s = @as(i64, @intCast(miss.loop().wall_s)) - entry.now_s;

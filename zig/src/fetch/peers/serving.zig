@@ -8,13 +8,15 @@ const cache_control = @import("../../http/caching/cache_control.zig");
 const protocol = @import("../../http/peer_protocol.zig");
 const peer_requests = @import("../../proxy/peer_requests.zig");
 const background = @import("../background.zig");
+const collapsing = @import("../collapsing.zig");
 const request = @import("request.zig");
 const Context = @import("../miss.zig").Context;
 const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-/// A request that waits this long gets a 102, so that its sender does not take this node for dead.
+/// A request that has waited this long gets a 102 from every `checkWaiting`, which runs at least
+/// twice per second, so that its sender does not take this node for dead.
 const heartbeat_after_ms = 200;
 
 /// Set up a new miss for the request of its exchange.
@@ -60,7 +62,7 @@ pub fn setResult(miss: *const Miss, result: protocol.Result) void {
 pub fn recordResponse(miss: *const Miss) void {
     if (!miss.isForPeer()) return;
     const is_uncacheable = miss.uses_cache and miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) > 0;
-    setResult(miss, if (is_uncacheable) .uncacheable else .plain);
+    setResult(miss, if (is_uncacheable or miss.from_peer.is_uncacheable) .uncacheable else .plain);
 }
 
 /// Send a plain response instead of an entry if the origin has addressed any of `headers` to this client.
@@ -71,7 +73,7 @@ pub fn keepPrivateHeaders(miss: *const Miss, scratch: *Scratch, headers: Headers
 }
 
 /// Send the heartbeats that are due, and decline the requests for which this node cannot connect to the
-/// origin. Their fetches continue without a client, to find out whether the origin is down.
+/// origin. Their fetches continue to connect, to find out whether the origin is down.
 pub fn checkWaiting(context: *Context) void {
     const loop = &context.worker.loop;
     var next = if (loop.cluster.own != 0) context.all.first else null;
@@ -79,11 +81,13 @@ pub fn checkWaiting(context: *Context) void {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
         if (!miss.isForPeer() or !miss.hasClient() or miss.exchange.?.state != .dispatched) continue;
         if (miss.from_peer.operation != .relay and isStuckConnecting(miss)) {
+            // The peer now sends the request itself, so only other requests can need this one.
+            miss.from_peer.is_withdrawn = !collapsing.hasWaiters(miss);
+            miss.fetch.?.flags.is_withdrawn = miss.from_peer.is_withdrawn;
             sendDeclined(miss) catch {};
-        } else if (!miss.from_peer.has_sent_heartbeat and loop.now_us >= miss.exchange.?.account.started_us + heartbeat_after_ms * std.time.us_per_ms) {
+        } else if (loop.now_us >= miss.exchange.?.account.started_us + heartbeat_after_ms * std.time.us_per_ms) {
             const command = miss.command(.inform, "") catch continue;
             command.status = 102;
-            miss.from_peer.has_sent_heartbeat = true;
             miss.execute(command);
         }
     }
