@@ -262,7 +262,7 @@ _RESPONSE: Final = (
     Rule(
         "cookie-without-freshness",
         "docs/guides/caching/cookies.md",
-        "the request has a cookie or signature, and the response has no explicit TTL",
+        "the request has a cookie or signature, and the TTL does not come from the origin",
     ),
 )
 _DENIAL: Final = (

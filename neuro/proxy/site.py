@@ -42,6 +42,7 @@ class Site:
             minor_version=info.minor_version,
             is_relayed=info.is_relayed,
             trusts_forwarded_host=self.trusts_forwarded_host,
+            is_uncached=has_body,
         )
         decision = self.rules.decide(info)
         prepared = decision.call("prepare_request", info.method, info.key, headers, hop)

@@ -15,14 +15,19 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.config.secret import read_secret
-from neuro.config.sites.access import PASSWORD_BYTES_MIN
+from neuro.config.sites.access import (
+    PAGE_LOAD_BURST,
+    PAGE_LOAD_RATE_PER_S,
+    PASSWORD_BYTES_MIN,
+    STRICT_BURST,
+)
 from neuro.config.sites.conditions import Conditions, RequestRule, ResponseConditions
 from neuro.config.sites.rules import RESERVED_HEADERS, STORAGE_HEADERS
 from neuro.config.sites.site_value_types import Rate, StatusRange
 from neuro.config.sites.wildcard_values import CLIENT_ADDRESS_VARIABLE
 from neuro.engine.abi_constants import encode
 from neuro.http.methods_and_statuses import CONTENT_STATUSES, HEURISTIC_STATUSES
-from neuro.rules.condition_encoding import PathMode, encode_clauses
+from neuro.rules.condition_encoding import ANY_PATH, PathMode, encode_clauses
 from neuro.telemetry.access_log_format import SYNTHETIC_REASONS
 
 if TYPE_CHECKING:
@@ -43,7 +48,7 @@ if TYPE_CHECKING:
 Action = tuple[Any, ...]
 
 THROTTLE_BURST: Final = 10
-"""Requests that a `throttle` client rule admits at once before its rate applies."""
+"""Requests that a `throttle` client rule with a low rate admits at once."""
 PASSWORD_GUESSES: Final = Rate(10, 60_000)
 """Limit on one client's wrong passwords, after a burst of as many."""
 LIFETIME_HEADERS: Final = frozenset(
@@ -244,10 +249,28 @@ def _access_lists(site: SiteConfig) -> Iterator[Row]:
             yield Row("access", index, rule, action, extra=(others,))
 
 
+def _choose_burst(rule: RequestRule, rate: Rate, burst_min: int) -> int:
+    """Return a burst that admits a page load if the rule's rate is meant for browsing."""
+    is_fast = rate.events * 1_000 >= PAGE_LOAD_RATE_PER_S * rate.period_ms
+    return PAGE_LOAD_BURST if is_fast and _matches_get(rule) else burst_min
+
+
+def _matches_get(rule: RequestRule) -> bool:
+    is_excepted = any("GET" in exception.methods for exception in rule.unless)
+    return (not rule.methods or "GET" in rule.methods) and not is_excepted
+
+
+def _covers_site(rule: RequestRule) -> bool:
+    has_all_paths = not rule.path or not ANY_PATH.isdisjoint(rule.path)
+    return has_all_paths and not rule.query and _matches_get(rule)
+
+
 def _rate_limits(site: SiteConfig) -> Iterator[Row]:
     # The specific limits come first, so that what they reject does not use up the site's limit.
     for index, rule in enumerate(site.rate_limit):
-        limit = _limit(rule, rule.rate, rule.burst, is_per_client=True)
+        burst_min = PAGE_LOAD_BURST if _covers_site(rule) else STRICT_BURST
+        burst = rule.burst or _choose_burst(rule, rule.rate, burst_min)
+        limit = _limit(rule, rule.rate, burst, is_per_client=True)
         action = ("rate_limit", [limit], _too_many())
         yield Row("rate_limit", index, rule, action, is_for_misses=rule.applies_to == "misses")
     config, limits = site.limits, []
@@ -270,7 +293,8 @@ def _client_rules(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.client):
         action = ("respond", _error(403, "client-denied", text)) if rule.action == "deny" else _NONE
         if rule.rate is not None:
-            limit = _limit(rule, rule.rate, THROTTLE_BURST, is_per_client=False)
+            burst = _choose_burst(rule, rule.rate, THROTTLE_BURST)
+            limit = _limit(rule, rule.rate, burst, is_per_client=False)
             action = ("rate_limit", [limit], _too_many("client-throttled"))
         yield Row(
             *("client", index, rule, action),

@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from neuro.config.sites.site_value_types import Network
 
 _Encodable = tuple[Any, ...]
-_ANY_PATH: Final = frozenset(("*", "/*"))
+ANY_PATH: Final = frozenset(("*", "/*"))
 _ROBOTS_TXT: Final[_Encodable] = (
-    [("target", "/robots.txt"), ("methods", ["GET", "HEAD"], False)],
+    [("target", "/robots.txt"), ("methods", ["GET", "HEAD"], "all")],
     [],
     [],
 )
@@ -39,6 +39,8 @@ _MODE_OF_EXCEPTIONS: Final = {
     PathMode.STRICT: PathMode.BROAD,
 }
 """An exception errs on the opposite side of its rule, so that together they err on the rule's."""
+_METHOD_MODES: Final = {PathMode.BROAD: ("any", "all"), PathMode.STRICT: ("all", "any")}
+"""How a rule and its exceptions treat method overrides; see zig/src/rules/method_condition.zig."""
 
 
 def encode_clauses(
@@ -50,12 +52,16 @@ def encode_clauses(
         is_shared: Test the query as the cache key has it, instead of as the client sent it.
         exempts_robots_txt: Add an exception for reading `/robots.txt`.
     """
+    # An override is not in the cache key, so it must not select the rules for a shared response.
+    sees_overrides = mode in _METHOD_MODES and not is_shared
+    methods, excepted_methods = _METHOD_MODES[mode] if sees_overrides else ("real", "real")
     exceptions = [
-        _encode_clause([exception], _MODE_OF_EXCEPTIONS[mode], is_shared)
+        _encode_clause([exception], _MODE_OF_EXCEPTIONS[mode], excepted_methods, is_shared)
         for part in parts
         for exception in getattr(part, "unless", ())
     ]
-    return _encode_clause(parts, mode, is_shared), exceptions + [_ROBOTS_TXT] * exempts_robots_txt
+    when = _encode_clause(parts, mode, methods, is_shared)
+    return when, exceptions + [_ROBOTS_TXT] * exempts_robots_txt
 
 
 def encode_networks(networks: Iterable[Network]) -> list[bytes]:
@@ -63,15 +69,21 @@ def encode_networks(networks: Iterable[Network]) -> list[bytes]:
     return [bytes((item.prefixlen,)) + item.network_address.packed for item in networks]
 
 
-def _encode_clause(parts: Sequence[Conditions], mode: PathMode, is_shared: bool) -> _Encodable:
-    request = [item for part in parts for item in _encode_request(part, mode, is_shared)]
+def _encode_clause(
+    parts: Sequence[Conditions], mode: PathMode, method_mode: str, is_shared: bool
+) -> _Encodable:
+    request = [
+        item for part in parts for item in _encode_request(part, mode, method_mode, is_shared)
+    ]
     # `status` is not a condition of redirects and fixed responses.
     responses: list[Any] = [part for part in parts if hasattr(part, "content_types")]
     statuses = [tuple(item) for part in responses for item in part.status]
     return request, statuses, [name for part in responses for name in part.content_types]
 
 
-def _encode_request(rule: Conditions, mode: PathMode, is_shared: bool) -> Iterator[_Encodable]:
+def _encode_request(
+    rule: Conditions, mode: PathMode, method_mode: str, is_shared: bool
+) -> Iterator[_Encodable]:
     """Yield the conditions on the request, the cheapest first."""
     if rule.scheme is not None:
         yield "scheme", rule.scheme
@@ -79,9 +91,9 @@ def _encode_request(rule: Conditions, mode: PathMode, is_shared: bool) -> Iterat
         yield ("signed_in",)
     if rule.methods:
         names = [*rule.methods, *(["HEAD"] if "GET" in rule.methods else [])]
-        yield "methods", names, mode is PathMode.BROAD
+        yield "methods", names, method_mode
     paths = list(rule.path_patterns)
-    if paths and _ANY_PATH.isdisjoint(paths):
+    if paths and ANY_PATH.isdisjoint(paths):
         yield "path", mode, paths
     if rule.networks:
         yield "networks", encode_networks(rule.networks)

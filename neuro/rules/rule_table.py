@@ -44,6 +44,7 @@ class OriginSettings(NamedTuple):
     ignored_headers: Sequence[str] = []
     shares_apps: bool = False
     has_signed_urls: bool = False
+    bucket_routes: Sequence[int] = []
     set_cookie: str = "no_store"
     owns_cors: bool = False
     added_vary: Sequence[str] = []

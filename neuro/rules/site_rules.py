@@ -115,6 +115,11 @@ class SiteRules:
             ignored_headers=[name.lower() for name in key.ignored_headers],
             shares_apps=app in self.vary_names and app not in self.selecting_names,
             has_signed_urls=bool(config.signed.key),
+            bucket_routes=[
+                index
+                for index, each in enumerate((config, *config.route))
+                if each.bucket.is_enabled
+            ],
             set_cookie=(config.cache.set_cookie or "no-store").replace("-", "_"),
             owns_cors=self._owns_cors,
             added_vary=[

@@ -24,7 +24,7 @@ from tests.buckets.checks import (
     write_credentials,
 )
 from tests.buckets.stand_in import SECRET, StandIn, run_stand_in
-from tests.nodes.node_process import served, wait_until
+from tests.nodes.node_process import running_origin, served, wait_until
 from tests.nodes.program import SOURCES
 
 URL = "http://s3.test"
@@ -50,6 +50,31 @@ def load(file: Path, secret: str = SECRET) -> Config:
 
 class TestStandIn(BucketChecks):
     """The checks that real servers pass too."""
+
+
+@pytest.mark.slow
+def test_only_routes_to_a_bucket_ignore_session_cookies(server: StandIn, tmp_path: Path) -> None:
+    url = f"http://127.0.0.1:{server.server_port}"
+    write_credentials(tmp_path / "credentials")
+    with running_origin() as api:
+        rules = f"""name = "site"
+        [[site.route]]
+        path = ["/api/*"]
+        origins = ["{api.url}"]
+        [[site.route]]
+        path = ["/media/*"]
+        origins = ["{url}"]
+        bucket = {{ name = "site", credentials_file = "credentials" }}
+        [[site.ttl]]
+        ttl = "1h"
+        mode = "override"
+        """
+        with served(tmp_path, "--config", str(write_config(tmp_path, url, rules))) as node:
+            site = BucketSite(node, tmp_path, url, server.put)
+            for path, is_shared in (("/page", True), ("/media/a", True), ("/api/me", False)):
+                server.put(f"site{path}", b"public", "")
+                site.get(path, cookie="sid=1")
+                assert ("; hit" in str(site.get(path, cookie="sid=2").headers)) == is_shared
 
 
 def test_bucket_gets_no_query_or_client_headers(site: BucketSite, server: StandIn) -> None:

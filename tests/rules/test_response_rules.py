@@ -68,7 +68,7 @@ async def test_ttl_is_not_set_on_personal_responses(run: Any, origin: Any) -> No
             assert [response.get(name) for name in CACHING] == [expected, None, None], number
             assert response.get(b"pragma") == b"no-cache"
         origin.gives(b"/a.css", b"all", b"Content-Type: text/css")
-        assert (await edge.get(b"/a.css", b"Cookie: session=1")).get(b"cache-control") == YEAR
+        assert (await edge.get(b"/a.css", b"Cookie: session=1")).get(b"cache-control") is None
 
 
 async def test_ttl_is_set_if_a_custom_header_is_keyed(run: Any, origin: Any) -> None:

@@ -117,7 +117,9 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     for server in ("10.0.0.5:8000", "10.0.0.6:8000", "10.0.0.7:8000"):
         text = text.replace(server, f"127.0.0.1:{shop.port}")
     # The node's size comes from the flags of the test, its network from this machine.
-    (folder / "sites.toml").write_text(text.replace('exempt = ["10.0.0.0/8"]', ""))
+    (folder / "sites.toml").write_text(
+        text.replace('exempt = ["10.0.0.0/8"]', "client_burst = 100")
+    )
     shop.start_nginx()
     try:
         with served(folder, "--config", str(folder / "sites.toml"), "--no-cluster") as shop.node:

@@ -127,8 +127,7 @@ def changes_its_mind(origin: Any, *later: bytes, first: tuple[bytes, ...] = ()) 
         if request.get(b"if-none-match") == b'"v1"' and who != b"carol":
             await request.respond(b"", tag, *later, status=b"304 Not Modified")
         elif origin.counts[b"/n"] == 1:
-            static = b"Content-Type: text/css"  # This type is stored for any client.
-            await request.respond(who, tag, b"Cache-Control: max-age=0", static, *first)
+            await request.respond(who, tag, b"Cache-Control: max-age=1", b"Age: 2", *first)
         else:
             await request.respond(who, b'ETag: "%b"' % who, *later)
 

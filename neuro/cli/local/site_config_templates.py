@@ -87,6 +87,11 @@ set = {{ X-Real-IP = "$remote_addr" }}
 {_SIGNED_IN}\
 except_path = ["/assets/*", "/emoji/*", "/packs/*", "/sounds/*", "/system/*", "/sw.js"]
 
+# These files are public. Without the cookie, requests of logged-in users also fill the cache.
+[[site.request_headers]]
+path = ["/assets/*", "/emoji/*", "/packs/*", "/sounds/*", "/system/*", "/sw.js"]
+remove = ["Cookie"]
+
 # Other servers authenticate with this header, and may be shown posts that are not public.
 [[site.bypass]]
 headers = ["Signature"]
@@ -226,6 +231,7 @@ ignore_tracking_parameters = true
 # All viewers share these files, signed in or not, so the origin must not vary them by cookie.
 [[site.request_headers]]
 path = ["*.m3u8", "*.mpd", "*.ts", "*.m4s", "*.mp4", "*.webm", "*.aac", "*.vtt"]
+methods = ["GET"]
 remove = ["Cookie"]
 
 # A live playlist grows with each segment.
@@ -255,10 +261,6 @@ credentials_file = "s3.credentials"
 
 [site.key]
 ignore_tracking_parameters = true
-
-# All clients get the same objects, signed in or not.
-[[site.request_headers]]
-remove = ["Cookie"]
 
 # For objects that were uploaded without Cache-Control.
 [[site.ttl]]

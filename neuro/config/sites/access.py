@@ -22,6 +22,12 @@ from neuro.config.sites.site_value_types import RATE, Network, Rate
 from neuro.config.value_types import INTEGER, NAME, PATH, SIZE, choice
 from neuro.errors import ConfigError
 
+PAGE_LOAD_BURST = 300
+"""Requests that a browser may send at once for a large page, such as a gallery."""
+PAGE_LOAD_RATE_PER_S = 5
+"""A rule with a lower rate is taken to protect one action, such as a login or a search."""
+STRICT_BURST = 5
+"""Attempts at such an action that a user needs in quick succession."""
 PASSWORD_BYTES_MIN = 8
 _APPLIES_TO = choice("all", "misses")
 
@@ -179,8 +185,9 @@ class LimitsConfig:
     )
     client_burst: int = option(
         INTEGER,
-        "Number of requests that one client may send in a burst before `client_rate` applies",
-        default=20,
+        "Number of requests that one client may send in a burst before `client_rate` applies. "
+        "The default admits a page with all of its images and scripts",
+        default=PAGE_LOAD_BURST,
         minimum=1,
         maximum=1_000_000,
     )
@@ -198,7 +205,7 @@ class LimitsConfig:
         INTEGER,
         "Number of requests that all clients together may send in a burst before `site_rate` "
         "applies",
-        default=200,
+        default=2 * PAGE_LOAD_BURST,
         minimum=1,
         maximum=10_000_000,
     )
@@ -229,10 +236,12 @@ class RateLimitRule(RequestRule):
         default=Rate(1, 1_000),
         is_required=True,
     )
-    burst: int = option(
+    burst: int | None = option(
         INTEGER,
-        "Number of requests that one client may send in a burst before `rate` applies",
-        default=5,
+        "Number of requests that one client may send in a burst before `rate` applies. If unset, "
+        f"it is {PAGE_LOAD_BURST} for a rule that covers page loads, and otherwise {STRICT_BURST}. "
+        "A rule covers page loads if it can match `GET`, and either matches every URL or has a "
+        f"rate of at least `{PAGE_LOAD_RATE_PER_S}/s`",
         minimum=1,
         maximum=1_000_000,
     )

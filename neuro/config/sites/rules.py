@@ -90,8 +90,8 @@ class TtlRule(ResponseRule):
     The first matching rule applies. Mode `default` sets a TTL if the
     origin does not send one, `cap` limits the origin's TTL, and `override` replaces it, including
     `no-cache`. These three never cache a response marked `private` or `no-store`. Mode `force`
-    does, so use it only if every matching response is the same for all users. For requests with a
-    session cookie, `default` and `override` apply only to static files.
+    does, so use it only if every matching response is the same for all users. `default` and
+    `override` never store the response to a request with a session cookie or credentials.
 
     `stale_while_revalidate` and `stale_if_error` apply whether the rule or the origin sets the TTL,
     also with `s-maxage`. They do not apply to responses with `must-revalidate` or

@@ -18,8 +18,9 @@ class Hop(NamedTuple):
     origin_host: bytes | None = None
     is_relayed: bool = False
     trusts_forwarded_host: bool = False
+    is_uncached: bool = False
 
 
 def is_client_claim(name: bytes) -> bool:
-    """Whether a client must not send this header, so that it is never forwarded from one."""
+    """Whether a client must not send this header, at least in a request that uses the cache."""
     return cast("bool", call_caching_rule("is_client_claim", name))

@@ -76,7 +76,7 @@ const rules = struct {
     pub const with_date = freshness.withDate;
 
     pub fn compute_freshness(scratch: *Scratch, request: types.Request, response: types.Response, policy: *const types.Policy) !freshness.Freshness {
-        return freshness.compute(scratch, request, response, &try cache_control.ofResponse(scratch, response.headers, policy.targets), policy, false);
+        return freshness.compute(scratch, request, response, &try cache_control.ofResponse(scratch, response.headers, policy.targets), policy);
     }
 
     pub fn explicit_lifetime(scratch: *Scratch, headers: Headers, targets: Names, now_s: i64) !?u32 {
@@ -142,6 +142,9 @@ const rules = struct {
     pub const forward_response = forwarding.responseHeaders;
     pub const rewrite_locations = location_rewrite.apply;
     pub const is_loop = forwarding.isLoop;
+    pub fn removed_headers() []const []const []const u8 {
+        return header_classes.removed;
+    }
     pub const is_client_claim = forwarding.isClientClaim;
     pub const is_internal_header = header_classes.isInternal;
     pub const is_proxy_header = header_classes.isProxyHeader;

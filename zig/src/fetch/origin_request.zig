@@ -46,6 +46,7 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
         .minor_version = head.minor_version,
         .is_relayed = is_relayed,
         .trusts_forwarded_host = snapshot.table.trusts_forwarded_host,
+        .is_uncached = request.is_upgrade or request.hasBody(),
     });
     try image.prepareRequest(miss, scratch);
 }
@@ -129,6 +130,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
         .may_upgrade = miss.snapshot.request.is_upgrade,
         .authenticates_connection = authenticates_connection,
         .has_content = upload.hasContent(method),
+        .is_withdrawn = miss.from_peer.is_withdrawn,
     });
     miss.fetch = fetch;
     miss.stage = .fetching;

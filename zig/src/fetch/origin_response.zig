@@ -9,6 +9,7 @@ const evaluation = @import("../http/caching/evaluation.zig");
 const invalidation_rules = @import("../http/caching/invalidation.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
+const header_classes = @import("../http/proxying/header_classes.zig");
 const catalog = @import("../slab/object_registration.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
 const response_rules = @import("../rules/origin/response.zig");
@@ -164,6 +165,7 @@ fn passUncacheable(miss: *Miss, scratch: *Scratch, response: *const Transformed,
     const is_particular = background.isAnonymous(miss) or request.headers.has("authorization") or
         Lines.find(miss.origin_request.headers, "range") != null or std.mem.eql(u8, reason, caching.Reason.request_no_store.code());
     const is_definite = !is_particular and evaluation.describesResource(miss.fetch.?.reading.head.status, miss.forward == .request);
+    miss.from_peer.is_uncacheable = background.isAnonymous(miss);
     if (is_definite and !request.isPersonal()) deleteStale(miss);
     try pass(miss, scratch, response, reason, is_definite);
 }
@@ -203,7 +205,8 @@ fn applyNotModified(miss: *Miss, scratch: *Scratch, response: *const Transformed
     if (!is_for_one and (match.is_allowed or miss.snapshot.settings.revalidates_on_other_etag)) return update(miss, scratch, response, stored, match.reason.code());
     // The origin has confirmed the validators for this request, but its headers describe another response.
     if (miss.is_background) return background.reject(miss);
-    const head = try headOfRevalidated(miss, scratch, &try response.withCookies(scratch), stored, miss.stale.?.born());
+    const own = try response.withCookies(scratch);
+    const head = try headOfRevalidated(miss, scratch, &own, stored, miss.stale.?.born(), false);
     sendRevalidated(miss, head, if (is_for_one) "unkeyed-header" else match.reason.code());
 }
 
@@ -235,12 +238,18 @@ fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: 
     if (!is_storable and miss.is_background) return background.reject(miss);
     // An update describes the stored response itself, whichever client it is sent to. With a new name in
     // Vary, the response moves to another key.
-    const is_superseded = if (is_storable) !http.containsAll(meta.vary_names, updated.entry.vary_names) else updated.storability.reason != .request_no_store and !background.isAnonymous(miss);
+    const is_superseded = if (is_storable)
+        !http.containsAll(meta.vary_names, updated.entry.vary_names)
+    else switch (updated.storability.reason) {
+        .request_no_store, .cookie_without_freshness => false,
+        else => !background.isAnonymous(miss),
+    };
     if (is_superseded and miss.store_attempts == 0) deleteStale(miss);
 
     const objects, const is_head_changed = try cache_entry.update(miss, scratch, described, &updated.entry, &meta, stored);
     const spec = &objects.response;
-    const head = try headOfRevalidated(miss, scratch, response, updated.entry.headers, spec.born);
+    const headers = updated.entry.headers;
+    const head = try headOfRevalidated(miss, scratch, response, headers, spec.born, is_storable);
     if (!is_storable) return sendRevalidated(miss, head, updated.storability.reason.code());
     const condition = cache_fill.noPurgeOfStale(miss);
     if (!is_head_changed) {
@@ -250,11 +259,23 @@ fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: 
 }
 
 /// Create the head for the body of the stale response. Only this client gets the cookies that the update sets.
-fn headOfRevalidated(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: Headers, born_s: u32) Error!*Command {
+fn headOfRevalidated(
+    miss: *Miss,
+    scratch: *Scratch,
+    response: *const Transformed,
+    stored: Headers,
+    born_s: u32,
+    is_stored: bool,
+) Error!*Command {
     const stale = miss.stale.?;
     const cookies = (try response.headers.only(scratch, .{set_cookie})).lines;
     const headers = if (cookies.len == 0) stored else try (try stored.without(scratch, .{set_cookie})).extend(scratch, cookies);
-    return client_response.conditionalHead(miss, scratch, .REVALIDATED, .{ .status = stale.status(), .headers = headers, .born_s = born_s, .length = slices.completeLength(stale) }, "; stored");
+    return client_response.conditionalHead(miss, scratch, .REVALIDATED, .{
+        .status = stale.status(),
+        .headers = headers,
+        .born_s = born_s,
+        .length = slices.completeLength(stale),
+    }, if (is_stored) "; stored" else "");
 }
 
 fn sendRevalidated(miss: *Miss, head: *Command, reason: []const u8) void {
@@ -292,6 +313,9 @@ fn evaluatePost(miss: *Miss, scratch: *Scratch, response: *const Transformed) Er
     // A GET with these headers would have another key, or would not send them to the origin.
     const request = &miss.snapshot.request;
     if (request.hasNamed("x-requested-with") or implicit_vary.hasImplicitVary(request, implicit_vary.SiteFlag.any_type)) return passed;
+    for (request.head.headers) |header| {
+        if (header_classes.isKeptIfUncached(header.name(request.head.bytes))) return passed;
+    }
     if (try isForOneClient(miss, scratch, response.evaluated, &.{})) return passed;
     const outcome = try evaluate(miss, scratch, response);
     if (outcome == .pass or !outcome.store.entry.freshness.is_explicit) return passed;

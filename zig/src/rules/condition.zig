@@ -6,6 +6,7 @@
 const std = @import("std");
 const scan = @import("../http/char_scan.zig");
 const request_of = @import("../http/request_semantics.zig");
+const method_condition = @import("method_condition.zig");
 const path_of = @import("path.zig");
 const path_pattern = @import("path_pattern.zig");
 const wildcard = @import("wildcard.zig");
@@ -25,6 +26,7 @@ pub const Subject = struct {
     address: ?*const Address,
     /// Space for a decoded query parameter.
     scratch: []u8,
+    overrides: *method_condition.Overrides,
 };
 
 /// A header, cookie or query parameter, by name and value.
@@ -45,8 +47,7 @@ pub const RequestCondition = union(enum) {
     path: PathCondition,
     /// The path and query, exactly.
     target: []const u8,
-    /// Rules that deny ignore case, because some origins convert the method to upper case.
-    methods: struct { names: []const []const u8, ignores_case: bool },
+    methods: method_condition.MethodCondition,
     query: []const Pair,
     /// For rules that affect cached responses, which must depend on nothing but the key.
     key_query: []const Pair,
@@ -62,10 +63,11 @@ pub const RequestCondition = union(enum) {
         return switch (self.*) {
             .path => |path| path.matches(path.mode, subject.path),
             .target => |target| std.mem.eql(u8, request.target, target),
-            .methods => |methods| for (methods.names) |name| {
-                const method = request.head.method;
-                if (if (methods.ignores_case) std.ascii.eqlIgnoreCase(method, name) else std.mem.eql(u8, method, name)) break true;
-            } else false,
+            .methods => |methods| {
+                const overrides = subject.overrides;
+                if (methods.mode != .real) overrides.read(request, subject.query, subject.scratch);
+                return methods.matches(request.head.method, overrides);
+            },
             .query => |pairs| hasParameter(subject.query, pairs, subject.scratch),
             .key_query => |pairs| hasParameter(subject.key_query, pairs, subject.scratch),
             .headers => |pairs| hasHeader(request, pairs),
@@ -100,6 +102,16 @@ pub const Clause = struct {
             if (condition.* == .path and condition.path.mode == .broad and !condition.path.matches(.strict, path)) return false;
         }
         return true;
+    }
+
+    /// Whether the result of `matchesRequest` depends on whether the origin obeys an override.
+    pub fn dependsOnOverride(self: *const Clause, subject: *const Subject) bool {
+        const method = subject.request.head.method;
+        for (self.request) |*condition| {
+            if (condition.* != .methods) continue;
+            if (condition.methods.isAmbiguous(method, subject.overrides)) return true;
+        }
+        return false;
     }
 
     pub fn testsResponse(self: *const Clause) bool {

@@ -12,6 +12,7 @@ const condition = @import("condition.zig");
 const path_of = @import("path.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Limiter = @import("rate_limit.zig").Limiter;
+const Overrides = @import("method_condition.zig").Overrides;
 const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 
@@ -25,7 +26,7 @@ pub const Rule = struct {
     /// The rule does not apply if one of these matches.
     unless: []const condition.Clause,
     /// Of the rules with the same nonzero group, only the first that matches applies. If it is not
-    /// certain that an origin reads the path as that rule does, the next one applies too.
+    /// certain that an origin reads the path and method as that rule does, the next applies too.
     group: u5,
     /// Bits that the caller of `evaluate` can skip rules by; see `Tag` in neuro/rules/compiler.py.
     tags: u8,
@@ -45,6 +46,14 @@ pub const Rule = struct {
         }
         return exceptions;
     }
+
+    /// Whether a rule that matches does so however an origin reads the path and the method.
+    fn isCertain(self: *const Rule, subject: *const condition.Subject) bool {
+        if (!self.when.isCertain(subject.path)) return false;
+        if (!subject.overrides.is_read) return true;
+        for (self.unless) |*clause| if (clause.dependsOnOverride(subject)) return false;
+        return !self.when.dependsOnOverride(subject);
+    }
 };
 
 /// A rule whose request conditions matched.
@@ -52,7 +61,7 @@ pub const Match = packed struct(u32) {
     index: u16,
     /// One bit for each clause of `unless` that now depends on the response alone.
     exceptions: u15,
-    /// False if an origin may read the path in a way that the rule does not match.
+    /// False if an origin may read the path or the method in a way that the rule does not match.
     is_certain: bool,
 
     pub fn testsResponse(self: Match, rules: []const Rule) bool {
@@ -148,6 +157,7 @@ fn ActionIterator(comptime kind: ActionKind) type {
 pub const Scratch = struct {
     path: path_of.Path,
     signed_prefix: path_of.Path,
+    overrides: Overrides,
     matches: [rule_count_max]Match,
     lines: [response_lines_bytes_max]u8,
     rewritten: [2 * path_of.bytes_max]u8,
@@ -190,7 +200,7 @@ pub const Evaluation = struct {
             if (rule.tags & input.skipped_tags != 0 or closed_groups >> rule.group & 1 != 0) continue;
             const exceptions = (rule.matchRequest(&self.subject) catch continue) orelse continue;
             if (!rule.is_for_misses and !try self.run(rule)) continue;
-            const is_certain = rule.when.isCertain(&scratch.path);
+            const is_certain = rule.isCertain(&self.subject);
             if (rule.group != 0 and is_certain) closed_groups |= @as(u32, 1) << rule.group;
             if (rule.bypasses_cache) self.decision.bypasses_cache = true;
             scratch.matches[self.decision.matches.len] = .{ .index = @intCast(index), .exceptions = exceptions, .is_certain = is_certain };
@@ -222,6 +232,7 @@ pub const Evaluation = struct {
         const target = input.request.target;
         if (target.len > path_of.bytes_max) return error.UrlTooLong;
         scratch.path.normalize(std.mem.sliceTo(target, '?'));
+        scratch.overrides = .{};
         self.subject = .{
             .request = input.request,
             .path = &scratch.path,
@@ -229,6 +240,7 @@ pub const Evaluation = struct {
             .key_query = std.mem.trimEnd(u8, queryOf(input.key), "#"),
             .address = input.address,
             .scratch = &scratch.temporary,
+            .overrides = &scratch.overrides,
         };
         self.limiter = input.limiter;
         self.now_s = input.now_s;

@@ -62,12 +62,9 @@ pub fn evaluate(scratch: *Scratch, request: Request, response: Response, policy:
     const directives = try cache_control.ofResponse(scratch, response.headers, policy.targets);
     const decision = try decideStorability(scratch, request, response, &directives, policy);
     if (!decision.is_allowed) return .{ .pass = decision.reason };
-    const entry = try makeEntry(scratch, request, response, &directives, policy, false);
+    const entry = try makeEntry(scratch, request, response, &directives, policy);
     if (try findObstacle(scratch, request, response, &entry, policy)) |reason| return .{ .pass = reason };
-    if (request.has_session_cookie and !entry.audience.allows_any_cookie) return .{ .pass = .cookie_without_freshness };
-    if (request.headers.has("authorization")) {
-        if (!sharing.mayStoreAuthorized(lifetimeOf(entry.provenance, entry.freshness), decision.reason == .public)) return .{ .pass = .authorization };
-    }
+    if (findPersonalReason(request, &entry, decision)) |reason| return .{ .pass = reason };
     return .{ .store = .{ .reason = decision.reason, .entry = entry } };
 }
 
@@ -107,10 +104,24 @@ pub fn evaluateUpdate(scratch: *Scratch, request: Request, stored: Stored, updat
     response.status = stored.status;
     response.headers = try merged.extend(scratch, more.items);
     const directives = try cache_control.ofResponse(scratch, response.headers, policy.targets);
-    return .{
-        .storability = try decideStorability(scratch, request, response, &directives, policy),
-        .entry = try makeEntry(scratch, request, response, &directives, policy, true),
-    };
+    var decision = try decideStorability(scratch, request, response, &directives, policy);
+    const entry = try makeEntry(scratch, request, response, &directives, policy);
+    // A 304 for a logged-in user does not show that other clients still have access.
+    if (decision.is_allowed) {
+        if (findPersonalReason(request, &entry, decision)) |reason| decision = .deny(reason);
+    }
+    return .{ .storability = decision, .entry = entry };
+}
+
+/// Return why a storable response may belong to the user who requested it, or null if it is shared.
+fn findPersonalReason(request: Request, entry: *const Entry, decision: Decision) ?types.Reason {
+    const lifetime = lifetimeOf(entry.provenance, entry.freshness);
+    if (request.has_session_cookie and !sharing.mayStoreWithSession(lifetime)) {
+        return .cookie_without_freshness;
+    }
+    if (!request.headers.has("authorization")) return null;
+    const is_public = decision.reason == .public;
+    return if (sharing.mayStoreAuthorized(lifetime, is_public)) null else .authorization;
 }
 
 /// Whether a response that is not stored reports the state of its URL, so that it supersedes a stored one.
@@ -147,8 +158,6 @@ fn findObstacle(scratch: *Scratch, request: Request, response: Response, entry: 
     // The response is already stale, so it can only save a transfer after a revalidation.
     const validators = validation.Validators.of(entry.headers, response.response_time_s);
     if (!policy.stores_for_validation or !validators.allowRevalidation()) return .no_freshness_no_validator;
-    // Some origins validate the date of a template, not of the page that they rendered for this user.
-    if (entry.freshness.source == .none and !sharing.allowsHeuristic(request, entry.headers)) return .cookie_without_freshness;
     return null;
 }
 
@@ -159,9 +168,9 @@ const internal = http.staticNames(&.{
     cache_control.surrogate_control, cache_control.rule_header, cache_control.grace_header, tags.surrogate_key, tags.cache_tag,
 });
 
-fn makeEntry(scratch: *Scratch, request: Request, response: Response, directives: *const Directives, policy: *const Policy, is_shared: bool) Scratch.Error!Entry {
+fn makeEntry(scratch: *Scratch, request: Request, response: Response, directives: *const Directives, policy: *const Policy) Scratch.Error!Entry {
     const headers = response.headers;
-    const computed = try freshness.compute(scratch, request, response, directives, policy, is_shared);
+    const computed = try freshness.compute(scratch, request, response, directives, policy);
     const provenance = try describeProvenance(scratch, computed.source, directives, headers);
     // RFC 9111 section 3.1.
     const end_to_end = try hop_by_hop.remove(scratch, headers);

@@ -7,7 +7,6 @@
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
 const date = @import("../date.zig");
-const sharing = @import("sharing.zig");
 const statuses = @import("../methods_and_statuses.zig");
 const types = @import("types.zig");
 const Directives = cache_control.Directives;
@@ -110,25 +109,22 @@ pub fn withDate(scratch: *Scratch, headers: Headers, response_time_s: i64) Scrat
 }
 
 /// Compute the freshness of a response that was just received.
-///
-/// `is_shared` says that other clients already get this response from the cache, as after a 304.
-pub fn compute(scratch: *Scratch, request: types.Request, response: types.Response, directives: *const Directives, policy: *const types.Policy, is_shared: bool) Scratch.Error!Freshness {
-    const terms = try findTerms(scratch, request, response, directives, policy, is_shared);
+pub fn compute(scratch: *Scratch, request: types.Request, response: types.Response, directives: *const Directives, policy: *const types.Policy) Scratch.Error!Freshness {
+    const terms = try findTerms(scratch, request, response, directives, policy);
     return apply(terms, .of(response.headers, response.request_time_s, response.response_time_s), request.requests_per_s);
 }
 
 /// Select the rule that sets the lifetime, and the stale windows (RFC 9111 sections 4.2 and 5.2.2).
 ///
 /// The first match wins: unqualified `no-cache`, an explicit lifetime, the heuristic, the default TTL.
-pub fn findTerms(scratch: *Scratch, request: types.Request, response: types.Response, directives: *const Directives, policy: *const types.Policy, is_shared: bool) Scratch.Error!Terms {
+pub fn findTerms(scratch: *Scratch, request: types.Request, response: types.Response, directives: *const Directives, policy: *const types.Policy) Scratch.Error!Terms {
     const explicit = findExplicit(response.headers, directives);
     const default_ttl_s = if (response.status >= 400) policy.negative_ttl_s else policy.default_ttl_s;
-    const allows_heuristic = is_shared or sharing.allowsHeuristic(request, response.headers);
     var terms: Terms = if (directives.isUnqualified(.no_cache))
         .{ .source = .no_cache, .lifetime_s = 0 }
     else if (explicit) |stated|
         stated
-    else if (policy.heuristic != null and allows_heuristic and hasHeuristicBasis(response, directives))
+    else if (policy.heuristic != null and hasHeuristicBasis(response, directives))
         .{ .source = .heuristic, .lifetime_s = policy.heuristic.?.lifetime_s_max, .percent = policy.heuristic.?.percent }
     else if (default_ttl_s > 0 and statuses.isHeuristicallyCacheable(response.status))
         .{ .source = .default, .lifetime_s = default_ttl_s }

@@ -3,42 +3,30 @@
 //!
 //! An origin that states a lifetime declares that all clients may share the response. With a heuristic
 //! or configured lifetime it has not, and the page may belong to a logged-in user. Requests with a
-//! session cookie therefore neither get such a response nor cause one to be stored. Static assets are
-//! the same for everyone and stay shared. rules/ignored_cookies.zig identifies session cookies.
+//! session cookie therefore never cause such a response to be stored, whatever its type. They get
+//! one from the cache only if it is a static file, which an anonymous request has fetched.
+//! rules/ignored_cookies.zig identifies session cookies.
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
 const http = @import("../headers.zig");
 const Headers = http.Headers;
-const Request = @import("types.zig").Request;
 
 /// The directive with which a TTL rule declares that all clients may share the response.
 pub const any_cookie_directive = "any-cookie";
 
-/// Stylesheets, scripts and fonts: the same for all clients, whichever one requested them.
-const asset_types = [_][]const u8{
-    "text/css", "text/javascript",  "application/javascript", "application/x-javascript",      "application/wasm",
-    "font/",    "application/font", "application/x-font",     "application/vnd.ms-fontobject",
+/// Stylesheets, scripts, fonts and media. A PDF may be an invoice, and JSON may be account data.
+const static_types = [_][]const u8{
+    "text/css",                 "text/javascript",    "application/javascript",
+    "application/x-javascript", "application/wasm",   "font/",
+    "application/font",         "application/x-font", "application/vnd.ms-fontobject",
+    "image/",                   "audio/",             "video/",
 };
-/// The other static types. A PDF or an archive may be an invoice, and JSON may be account data.
-const media_types = [_][]const u8{ "image/", "audio/", "video/" };
 
-/// Whether the media type is that of a stylesheet, script, font, image, audio or video.
-pub fn isStatic(headers: Headers) bool {
-    return hasType(headers, &(asset_types ++ media_types));
-}
-
-/// Whether the response to `request` may get a heuristic lifetime.
-///
-/// A response to a client with a session may not, except for assets. Otherwise, an application that
-/// gives every visitor a session would have no hits.
-pub fn allowsHeuristic(request: Request, headers: Headers) bool {
-    return !request.has_session_cookie or hasType(headers, &asset_types);
-}
-
-fn hasType(headers: Headers, prefixes: []const []const u8) bool {
+fn isStatic(headers: Headers) bool {
     const media_type = headers.single("content-type") orelse return false;
-    return std.mem.indexOfScalar(u8, media_type, ',') == null and http.startsWithAny(media_type, prefixes);
+    return std.mem.indexOfScalar(u8, media_type, ',') == null and
+        http.startsWithAny(media_type, &static_types);
 }
 
 /// A response's lifetime and who set it.
@@ -56,10 +44,15 @@ pub const Lifetime = struct {
 };
 
 /// Whether a response may be served to requests with any cookie.
-///
-/// A lifetime of 0 is no permission, even with a stale window: the origin wants to see every request.
 pub fn allowsAnyCookie(headers: Headers, lifetime: Lifetime) bool {
-    return isStatic(headers) or (lifetime.isSharedByRule() orelse (lifetime.is_explicit and lifetime.is_positive));
+    return isStatic(headers) or mayStoreWithSession(lifetime);
+}
+
+/// Whether the response to a request with a session cookie may be stored with this lifetime.
+///
+/// A lifetime of 0 is no permission, even with a stale window: the origin must see every request.
+pub fn mayStoreWithSession(lifetime: Lifetime) bool {
+    return lifetime.isSharedByRule() orelse (lifetime.is_explicit and lifetime.is_positive);
 }
 
 /// Whether the response to a request with credentials may be stored with this lifetime.

@@ -41,9 +41,11 @@ pub const Hop = struct {
     is_relayed: bool = false,
     /// Whether that proxy is also trusted for mount paths such as X-Forwarded-Prefix.
     trusts_forwarded_host: bool = false,
+    /// Whether the request cannot use the cache, so that its headers cannot poison it.
+    is_uncached: bool = false,
 };
 
-/// Whether a client must not send this header, so that it is never forwarded from one.
+/// Whether a client must not send this header, at least in a request that uses the cache.
 pub fn isClientClaim(name: []const u8) bool {
     return classes.isInternal(name) or classes.isProxyHeader(name);
 }
@@ -103,6 +105,7 @@ const Untrusted = struct {
 
     pub fn has(self: Untrusted, name: []const u8) bool {
         if (classes.isCommon(name)) return false;
+        if (self.hop.is_uncached and classes.isKeptIfUncached(name)) return false;
         if (classes.isInternal(name) or (!self.hop.is_relayed and classes.isProxyHeader(name))) return true;
         return !self.hop.trusts_forwarded_host and classes.isMountHeader(name);
     }

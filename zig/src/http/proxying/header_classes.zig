@@ -6,27 +6,43 @@
 //! cache key. An origin whose response depends on an ignored header, such as User-Agent, must list it
 //! in Vary, as for any cache (RFC 9111 section 4.1).
 //!
+//! docs/reference/request-headers.md lists the headers that are removed.
 //! Header values are not examined here; see rules/implicit_vary.zig and rules/ignored_cookies.zig.
 
 const std = @import("std");
 const http = @import("../headers.zig");
 const scan = @import("../char_scan.zig");
 
+/// Headers with which a client that can send only GET and POST names another method: WordPress,
+/// Rack, Symfony, Express, OData. rules/method_condition.zig applies site rules to that method.
+const method_overrides = nameSet(
+    \\x-http-method x-http-method-override x-method-override
+);
+/// Headers that resemble those of gateways or proxies, but that clients legitimately send. They
+/// state nothing that an origin would accept as verified, and do not select the target.
+const application_headers = nameSet(
+    \\auth-password auth-type cf-access-client-id cf-access-client-secret cf-access-token
+    \\cf-turnstile-response cf-webhook-auth fly-force-instance-id fly-prefer-region redirect-url
+    \\x-accel-buffering x-nf-sign x-original-content-length x-original-content-type
+    \\x-original-file-name x-original-filename x-original-name x-original-size
+    \\x-vercel-protection-bypass x-vercel-signature
+);
+
 /// Headers that gateways (CGI, WSGI, Rack, FastCGI) and frameworks treat as internal. No legitimate
 /// client or proxy sends them.
 const internal = nameSet(
     // CGI variables (RFC 3875 section 4.1). `Proxy` becomes HTTP_PROXY, which libraries obey.
-    \\auth-password auth-type auth-user document-root document-uri gateway-interface https orig-path-info path-info
+    \\auth-user document-root document-uri gateway-interface https orig-path-info path-info
     \\path-translated php-admin-value php-auth-digest php-auth-pw php-auth-user php-self php-value proxy
-    \\query-string redirect-status redirect-url remote-addr remote-host remote-ident remote-port request-method
+    \\query-string redirect-status remote-addr remote-host remote-ident remote-port request-method
     \\request-scheme request-uri script-filename script-name script-uri script-url server-addr server-name
     \\server-port server-protocol server-software
     // The application's mount path: Daphne, uWSGI, gunicorn, Paste, Werkzeug recipes.
     \\daphne-root-path root-path uwsgi-appid uwsgi-file uwsgi-script x-root-path x-script-name
-    // Overrides of the target or method: IIS, Symfony, Zend, OData, Rack, Next.js.
+    // Overrides of the target, which would defeat path rules: IIS, Symfony, Zend, Spring, Next.js.
     \\iis-wasurlrewritten spring.cloud.function.routing-expression unencoded-url x-waws-unencoded-url
-    \\x-http-destinationurl x-http-method x-http-method-override x-http-path-override x-matched-path
-    \\x-method-override x-now-route-matches x-original-path x-original-uri x-original-url x-override-url x-proxy-url
+    \\x-http-destinationurl x-http-path-override x-matched-path
+    \\x-now-route-matches x-original-path x-original-uri x-original-url x-override-url x-proxy-url
     \\x-request-uri x-rewrite-url
     // The file that the proxy should send: Rack::Sendfile, nginx, Lighttpd.
     \\x-lighttpd-send-file x-reproxy-url x-sendfile x-sendfile-type
@@ -70,6 +86,9 @@ pub const always_written = nameSet(
 const other_proxy_headers = nameSet(
     \\x-client-port x-coming-from x-country-code x-custom-ip-authorization x-nginx-proxy x-real-port
 );
+const proxy_prefixes = words(
+    \\x-forwarded- x-original-
+);
 const vendor_prefixes = words(
     \\cdn-bot cdn-connectionid cdn-ja4 cdn-loopcount cdn-mobiledevice cdn-pullzoneid cdn-request cdn-server cf-
     \\cloudfront- eo- fly- x-appengine- x-arr- x-azure- x-country-code x-envoy- x-fd- x-forward-port x-geo- x-geoip-
@@ -78,14 +97,14 @@ const vendor_prefixes = words(
 
 /// Headers with the client's authenticated identity. Responses to such requests are never shared.
 const identities = nameSet(
-    \\cf-access-authenticated-user-email cf-access-jwt-assertion remote-email remote-groups remote-name remote-user
+    \\remote-email remote-groups remote-name remote-user
     \\x-auth-user x-authenticated-user x-authenticated-userid x-forwarded-access-token x-forwarded-client-cert
     \\x-forwarded-email x-forwarded-groups x-forwarded-preferred-username x-forwarded-user x-remote-group
     \\x-remote-user x-arr-clientcert x-client-cert x-webauth-user
 );
 const identity_prefixes = words(
     \\ssl-client- tailscale-user- x-amzn-oidc- x-auth-request- x-authentik- x-goog-authenticated-user- x-goog-iap-
-    \\x-ms-client-principal x-ms-token- x-remote-extra- x-ssl-
+    \\x-ms-client-principal x-ms-token- x-remote-extra- x-ssl- cf-access-
 );
 const credentials = nameSet(
     \\authorization cookie forwarded x-forwarded-for
@@ -140,10 +159,35 @@ pub fn isCommon(name: []const u8) bool {
     return std.ascii.startsWithIgnoreCase(name, "sec-") or common.has(name);
 }
 
-/// Whether a request header is internal to gateways or frameworks, and not sent by clients.
+/// The lists of the reference page: kept if the cache is not used, always removed, and accepted
+/// only from a trusted proxy. A prefix ends in `*`.
+pub const removed: []const []const []const u8 = &.{
+    method_overrides.keys() ++ application_headers.keys(),
+    internal.keys() ++ starred(internal_prefixes),
+    list: {
+        var names: []const []const u8 = other_proxy_headers.keys() ++ identities.keys() ++
+            starred(proxy_prefixes ++ vendor_prefixes ++ identity_prefixes);
+        for (overwritten) |set| names = names ++ set.keys();
+        break :list names;
+    },
+};
+
+pub fn isMethodOverride(name: []const u8) bool {
+    return method_overrides.has(name);
+}
+
+/// Whether a request header is removed only to protect the cache.
+pub fn isKeptIfUncached(name: []const u8) bool {
+    return method_overrides.has(name) or application_headers.has(name);
+}
+
+/// Whether a request that uses the cache loses this header, even if a trusted proxy has sent it.
 pub fn isInternal(name: []const u8) bool {
     const plain = PlainName.of(name);
-    return internal.has(plain.text()) or http.startsWithAny(plain.text(), internal_prefixes);
+    if (internal.has(plain.text()) or http.startsWithAny(plain.text(), internal_prefixes)) {
+        return true;
+    }
+    return isKeptIfUncached(plain.text()) and !isProxyHeader(name);
 }
 
 /// Whether a request header may only be set by a trusted proxy, such as X-Forwarded-For.
@@ -151,7 +195,7 @@ pub fn isProxyHeader(name: []const u8) bool {
     const plain = PlainName.of(name);
     const text = plain.text();
     if (isOverwritten(text) or other_proxy_headers.has(text) or isIdentity(text)) return true;
-    return http.startsWithAny(text, vendor_prefixes) or http.startsWithAny(text, &.{ "x-forwarded-", "x-original-" });
+    return http.startsWithAny(text, vendor_prefixes) or http.startsWithAny(text, proxy_prefixes);
 }
 
 /// Whether a header gives the origin the public URL or path prefix at which it is mounted.
@@ -200,8 +244,10 @@ const companion_of = std.StaticStringMapWithEql([]const u8, std.static_string_ma
     .{ "x-inertia-version", "x-inertia" },
 });
 
+const overwritten = .{ always_written, addresses, schemes, tls_switches, ports, hosts };
+
 fn isOverwritten(name: []const u8) bool {
-    inline for (.{ always_written, addresses, schemes, tls_switches, ports, hosts }) |set| if (set.has(name)) return true;
+    inline for (overwritten) |set| if (set.has(name)) return true;
     return false;
 }
 
@@ -228,6 +274,12 @@ const PlainName = struct {
 
 fn nameSet(comptime text: []const u8) @TypeOf(http.staticNames(&.{})) {
     return http.staticNames(words(text));
+}
+
+fn starred(comptime prefixes: []const []const u8) []const []const u8 {
+    var list: []const []const u8 = &.{};
+    for (prefixes) |prefix| list = list ++ [_][]const u8{prefix ++ "*"};
+    return list;
 }
 
 fn words(comptime text: []const u8) []const []const u8 {

@@ -8,7 +8,6 @@ const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const date = @import("../../http/date.zig");
 const http = @import("../../http/headers.zig");
-const sharing = @import("../../http/caching/sharing.zig");
 const statuses = @import("../../http/methods_and_statuses.zig");
 const vary = @import("../../http/caching/vary.zig");
 const CacheRequest = @import("request.zig").CacheRequest;
@@ -30,7 +29,7 @@ pub fn classify(scratch: *Scratch, request: CacheRequest, status: u16, response:
     const directives = try directivesOf(scratch, response);
     if (directives.has(.no_store) or directives.isUnqualified(.private)) return .browser;
     if (request.message.headers.has("authorization") and !directives.allowsAuthorized()) return .browser;
-    if (sharing.isStatic(response) or longestUseS(&directives) > 0) return .shared;
+    if (longestUseS(&directives) > 0) return .shared;
     // An unknown header, such as X-Api-Key, may identify the client as a session cookie does.
     const selecting = try http.NameSet.init(scratch, &.{ keyed, try vary.parse(scratch, response) orelse &.{} });
     for (request.unkeyed) |name| if (!selecting.has(name)) return .browser;

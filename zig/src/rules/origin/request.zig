@@ -14,6 +14,7 @@ const content_coding = @import("content_coding.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
 const http = @import("../../http/headers.zig");
 const implicit_vary = @import("../implicit_vary.zig");
+const reuse = @import("../../http/caching/reuse.zig");
 const signed_url = @import("../signed_url.zig");
 const types = @import("../../http/caching/types.zig");
 const vary = @import("../../http/caching/vary.zig");
@@ -40,20 +41,34 @@ pub const CacheRequest = struct {
 
 /// Return a client's request with the headers by which the origin can select a response.
 pub fn prepare(scratch: *Scratch, site: *const Site, decision: *const Decision, method: []const u8, key: []const u8, client_headers: Headers, hop: forwarding.Hop) Scratch.Error!CacheRequest {
-    var visible = try select(scratch, site, try forwarding.requestHeaders(scratch, client_headers, hop));
+    var own = hop;
+    own.is_uncached = hop.is_uncached or decision.bypasses_cache or
+        reuse.findBypassReason(method, client_headers, false) != null;
+    const forwarded = try forwarding.requestHeaders(scratch, client_headers, own);
+    var visible = try select(scratch, site, forwarded);
     var edits = decision.actions(.request_headers, null);
     while (edits.next()) |edit| {
         const negotiated: Names = if (site.codings.len > 0) &.{vary.accept_encoding} else &.{};
         visible = try edit.hide(scratch, visible, hop.client_address, try .init(scratch, &.{ site.key.selecting_names, negotiated }));
     }
     // Range is defined only for GET (RFC 9110 section 14.2), but many origins also apply it to HEAD.
-    if (std.mem.eql(u8, method, "HEAD")) visible = try visible.without(scratch, .{http.staticNames(&.{ "range", "if-range" })});
-    if (hasImplicitVary(key)) if (implicit_vary.feedReaderAccept(try vary.normalize(scratch, "accept", visible) orelse "")) |accept| {
-        visible = try visible.replace(scratch, .{ .name = "Accept", .value = accept });
-    };
+    if (!own.is_uncached and std.mem.eql(u8, method, "HEAD")) {
+        visible = try visible.without(scratch, .{http.staticNames(&.{ "range", "if-range" })});
+    }
+    if (!own.is_uncached and hasImplicitVary(key)) {
+        const sent = try vary.normalize(scratch, "accept", visible) orelse "";
+        if (implicit_vary.feedReaderAccept(sent)) |accept| {
+            visible = try visible.replace(scratch, .{ .name = "Accept", .value = accept });
+        }
+    }
     return .{
         .method = method,
-        .message = .{ .uri = key, .headers = visible, .has_session_cookie = hasSession(site, visible), .has_implicit_vary = hasImplicitVary(key) },
+        .message = .{
+            .uri = key,
+            .headers = visible,
+            .has_session_cookie = hasSession(site, visible) and !isForBucket(site, decision),
+            .has_implicit_vary = hasImplicitVary(key),
+        },
         .unkeyed = try findUnkeyed(scratch, site, decision, key, visible),
     };
 }
@@ -64,6 +79,11 @@ pub fn prepare(scratch: *Scratch, site: *const Site, decision: *const Decision, 
 fn hasSession(site: *const Site, request: Headers) bool {
     if (request.has("signature") and !wildcard.matchesAny(site.origin.ignored_headers, .exact, "signature")) return true;
     return !site.cookies.areAllAmong(request);
+}
+
+fn isForBucket(site: *const Site, decision: *const Decision) bool {
+    for (site.origin.bucket_routes) |index| if (index == routeIndex(decision)) return true;
+    return false;
 }
 
 /// Return request headers with those that the cache key derives, and with the negotiated coding.

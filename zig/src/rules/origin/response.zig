@@ -146,7 +146,7 @@ pub fn transform(scratch: *Scratch, site: *const Site, decision: *const Decision
             headers = try headers.without(scratch, .{set_cookie_headers});
         } else headers = personal;
     }
-    const is_lifetime_edited = scope != null and !try haveSameLifetime(scratch, original, headers);
+    var is_lifetime_edited = scope != null and !try haveSameLifetime(scratch, original, headers);
 
     if (site.origin.owns_cors) headers = try headers.without(scratch, .{cors_headers});
     headers = try vary.add(scratch, headers, site.origin.added_vary);
@@ -157,6 +157,7 @@ pub fn transform(scratch: *Scratch, site: *const Site, decision: *const Decision
         const complete = try response.complete(scratch, headers);
         if (try ttl.find(scratch, decision, response.path, complete.status, complete.headers)) |rule| {
             evaluated = try rule.apply(scratch, headers, complete.headers, response.now_s);
+            if (rule.mode == .force) is_lifetime_edited = false;
         }
     }
     if (is_lifetime_edited) evaluated = try ttl.markEdited(scratch, original, evaluated, response.now_s);

@@ -10,6 +10,8 @@ pub const Settings = struct {
     shares_apps: bool = false,
     /// Whether the site has signed URLs, whose parameters the origin does not receive.
     has_signed_urls: bool = false,
+    /// The values of `request.routeIndex` whose origins are buckets, which never receive cookies.
+    bucket_routes: []const u32 = &.{},
 
     set_cookie: enum { no_store, strip, store } = .no_store,
     /// Whether the site's CORS rules replace the origin's CORS headers on every response.

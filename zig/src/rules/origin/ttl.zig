@@ -65,7 +65,6 @@ pub fn find(scratch: *Scratch, decision: *const Decision, path: []const u8, stat
 /// Mark the lifetime in `edited` as set by a header rule, which then counts like an `override` rule: a
 /// response that the origin's `original` headers make private or uncacheable stays so.
 pub fn markEdited(scratch: *Scratch, original: Headers, edited: Headers, now_s: i64) Scratch.Error!Headers {
-    if (std.mem.endsWith(u8, edited.first(rule_header) orelse "", any_cookie)) return edited;
     const origin = try cache_control.ofResponse(scratch, original, cache_control.default_targets);
     if (forbidsSharing(&origin)) return edited.replace(scratch, .{ .name = rule_header, .value = "no-store" });
     const effective = try cache_control.ofResponse(scratch, edited, [_][]const u8{rule_header} ++ cache_control.default_targets);
