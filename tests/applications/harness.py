@@ -42,6 +42,8 @@ HERE = Path(__file__).parent
 FETCHED = ROOT / "build/out/applications"
 DEBIAN = FETCHED / "debian"
 ENCODINGS = ("gzip, deflate, br, zstd", "gzip, deflate, br", "gzip, deflate", "identity")
+PROGRAM = shlex.split(os.environ.get("TEST_PROGRAM", "")) or SOURCES
+"""The source tree, unless `TEST_PROGRAM` has the absolute path of a single binary."""
 PASSWORD = "wonderland"
 LONG_S = 280
 """Timeout for a build or an installation on a busy host."""
@@ -100,7 +102,7 @@ class Site:
     def purge_by_hand(self) -> None:
         """Run the last command of the recipe, which purges."""
         _, *args = shlex.split(self.paste("sh")[-1])
-        self.run(*SOURCES, *args, "--admin", str(self.node.admin))
+        self.run(*PROGRAM, *args, "--admin", str(self.node.admin))
 
     def write(self, name: str, text: str) -> Path:
         """Write a file in the site's directory."""
@@ -256,11 +258,12 @@ def open_site(name: str) -> Iterator[Site]:
             (credentials,) = re.findall(r"```ini\n(.*?)```", page, re.DOTALL)
             (folder / "s3.credentials").write_text(credentials)
         if f"--for {name}" in page:
-            _run(folder, *SOURCES, "config", "init", "--for", name, "--origin", origin, *args)
+            _run(folder, *PROGRAM, "config", "init", "--for", name, "--origin", origin, *args)
         else:
             (text,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
             (folder / "neurocache.toml").write_text(text.replace("http://127.0.0.1:9000", origin))
-        node = stack.enter_context(served(home, "--config", f"{folder}/neurocache.toml", *args))
+        config = ("--config", f"{folder}/neurocache.toml")
+        node = stack.enter_context(served(home, *config, *args, program=PROGRAM))
         yield Site(name, folder, node, port, stack)
         assert not [line for line in node.log() if line["level"] == "error"]
 

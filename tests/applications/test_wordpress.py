@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import getpass
 import shutil
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from tests.applications.harness import DEBIAN, PASSWORD, Site, is_hit, read, stop
+import httpx
+
+from tests.applications.harness import DEBIAN, LONG_S, PASSWORD, Site, is_hit, read, stop
 from tests.ports import reserve_port
 
 if TYPE_CHECKING:
@@ -55,6 +57,22 @@ SAVE = """async () => {
     wp.data.dispatch('core/editor').editPost({title: 'Second title'});
     await wp.data.dispatch('core/editor').savePost();
 }"""
+STATE = """<?php
+require 'wp-load.php';
+echo json_encode([
+    'post' => get_post($_GET['id']),
+    'files' => array_map(fn($file) => bin2hex(file_get_contents(get_attached_file($file->ID))),
+        get_posts(['post_type' => 'attachment', 'post_status' => 'any'])),
+    'passwords' => count(WP_Application_Passwords::get_user_application_passwords(1)),
+]);
+"""
+EDITOR = "wp.data.select('core/editor')"
+INSERT_IMAGE = """() => {
+    wp.data.dispatch('core/preferences').set('core/edit-post', 'welcomeGuide', false);
+    wp.data.dispatch('core/editor').editPost({title: 'First title', slug: 'new'});
+    wp.data.dispatch('core/block-editor').insertBlocks(wp.blocks.createBlock('core/image'));
+}"""
+PASSWORDS = "path: '/wp/v2/users/1/application-passwords'"
 
 
 def install(site: Site) -> subprocess.Popen[bytes]:
@@ -135,3 +153,49 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     assert site.fetch(POST, "PURGE", neurocache_purge_soft="1").status_code == 200
     assert site.fetch("/never-seen/").status_code == 500
     assert "Second title" in site.fetch(POST).text
+
+
+async def test_block_editor_creates_uploads_edits_and_trashes(site: Site, browser: Browser) -> None:
+    site.write("www/state.php", STATE)
+    install(site)
+    page = await log_in(site, browser, "alice")
+    await page.goto("/wp-admin/post-new.php")
+    await page.wait_for_selector(".edit-post-visual-editor")
+    post_id = await page.evaluate(f"{EDITOR}.getCurrentPostId()")
+
+    def read_origin() -> Any:
+        url = f"http://127.0.0.1:{site.port}/state.php?id={post_id}"
+        return httpx.get(url, timeout=LONG_S, trust_env=False).json()
+
+    await page.evaluate(INSERT_IMAGE)
+    # Newer versions of WordPress show the blocks in a frame.
+    frame = "iframe[name=editor-canvas]"
+    await page.wait_for_selector(f"{frame}, .wp-block-image")
+    canvas = page.frame_locator(frame) if await page.locator(frame).count() else page
+    image = site.www / "wp-admin/images/wordpress-logo.png"
+    await canvas.locator(".wp-block-image input[type=file]").set_input_files(image)
+    await page.wait_for_function(f"{EDITOR}.getEditedPostContent().includes('wp-image-')")
+    await page.click(".editor-post-publish-panel__toggle")
+    await page.click(".editor-post-publish-panel .editor-post-publish-button")
+    await page.wait_for_selector(".post-publish-panel__postpublish")
+    state = read_origin()
+    assert (state["post"]["post_status"], state["post"]["post_title"]) == ("publish", "First title")
+    assert image.name in state["post"]["post_content"]
+    assert state["files"] == [image.read_bytes().hex()]
+    assert "First title" in site.shared("/new/")
+
+    await page.evaluate(SAVE)
+    assert read_origin()["post"]["post_title"] == "Second title"
+    assert "Second title" in site.shared("/new/")
+
+    # The editor's API client sends DELETE as a POST with X-HTTP-Method-Override.
+    await page.evaluate(f"wp.apiFetch({{{PASSWORDS}, method: 'POST', data: {{name: 'app'}}}})")
+    assert read_origin()["passwords"] == 1
+    await page.evaluate(f"wp.apiFetch({{{PASSWORDS}, method: 'DELETE'}})")
+    assert read_origin()["passwords"] == 0
+
+    async with page.expect_response(
+        lambda response: response.request.headers.get("x-http-method-override") == "DELETE"
+    ):
+        await page.evaluate("void wp.data.dispatch('core/editor').trashPost()")
+    assert read_origin()["post"]["post_status"] == "trash"
