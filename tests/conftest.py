@@ -22,6 +22,7 @@ from hypothesis import settings
 
 from tests import seeds
 from tests.programs import find_program, is_extended
+from tests.steady_loop import SteadyLoop
 
 settings.load_profile("free" if seeds.IS_FREE else "repeating")
 # The threads of torch spin while they wait for each other, which is very slow on shared cores.
@@ -98,7 +99,7 @@ def pytest_asyncio_loop_factories(
     """Run edge tests on uvloop, as in production. Its sockets differ from asyncio's."""
     if has_edge(item):
         return {"uvloop": uvloop.new_event_loop}
-    return {"asyncio": asyncio.SelectorEventLoop}
+    return {"asyncio": SteadyLoop}
 
 
 def has_edge(item: pytest.Item) -> bool:

@@ -47,14 +47,15 @@ def test_only_silent_members_are_a_timeout_without_effect(ctl: Terminal, frozen:
         assert f"`{frozen}` is unresponsive" in ctl.error
 
 
+@pytest.mark.slow
 def test_a_write_that_was_sent_is_not_sent_to_another_member(
     ctl: Terminal, running: RunningCluster
 ) -> None:
     gate = running.cluster.group.replicas[0].gate
     running.loop.call_soon_threadsafe(gate.clear)
-    assert ctl.run("put", "k", "v", "--timeout", "500ms") == exit_codes.UNKNOWN
+    assert ctl.run("put", "k", "v", "--timeout", "3s") == exit_codes.UNKNOWN
     assert "did not respond" in ctl.error
-    assert ctl.run("scan", "--timeout", "1s") == exit_codes.OK
+    assert ctl.run("scan") == exit_codes.OK
     assert not running.cluster.group.replicas[1].proposals
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.engine.engine_driver import ETAG, HOST, LAST_MODIFIED, EngineDriver
 
 
 def test_hit_carries_length_stored_headers_age_and_cache_status(driver: EngineDriver) -> None:
+    stored_s = time.time()
     driver.put("/a", b"hello", age_s=7, lifetime_s=100)
     client = driver.client()
     client.get("/a")
@@ -21,11 +23,9 @@ def test_hit_carries_length_stored_headers_age_and_cache_status(driver: EngineDr
     assert response.get(b"Content-Length") == b"5"
     assert response.get(b"Content-Type") == b"text/plain"
     assert response.get(b"ETag") == ETAG
-    assert response.get(b"Age") in (b"7", b"8")
-    assert response.get(b"Cache-Status") in (
-        b"NeuroCache; hit; ttl=100",
-        b"NeuroCache; hit; ttl=99",
-    )
+    age_s = int(response.get(b"Age") or 0)
+    assert 7 <= age_s <= 8 + time.time() - stored_s
+    assert response.get(b"Cache-Status") == b"NeuroCache; hit; ttl=%d" % (107 - age_s)
     assert response.get(b"Connection") is None
     driver.assert_no_event()
 

@@ -54,8 +54,9 @@ def test_dripping_bytes_does_not_extend_the_head_deadline() -> None:
         assert received.startswith(b"HTTP/1.1 408")
 
 
+@pytest.mark.slow
 def test_idle_connection_is_closed_silently() -> None:
-    with EngineDriver(idle_timeout_ms=500) as driver:
+    with EngineDriver(idle_timeout_ms=3_000) as driver:
         driver.put("/a")
         client = driver.client()
         silent = driver.client()
@@ -78,8 +79,11 @@ def test_body_that_stalls_gets_408_and_ends_the_request() -> None:
         assert driver.engine.stats()["timeouts_body"] == 1
 
 
+@pytest.mark.slow
 def test_waiting_for_python_has_no_deadline_of_the_engine() -> None:
-    with EngineDriver(idle_timeout_ms=300, body_timeout_ms=300, header_timeout_ms=300) as driver:
+    with EngineDriver(
+        idle_timeout_ms=3_000, body_timeout_ms=3_000, header_timeout_ms=3_000
+    ) as driver:
         waiting = driver.client()
         waiting.get("/miss")
         request = driver.next_request().request
@@ -354,7 +358,7 @@ def trust(driver: EngineDriver, *networks: str) -> None:
 
 @pytest.fixture
 def driver() -> Iterator[EngineDriver]:
-    with EngineDriver(proxy_protocol=1, header_timeout_ms=500) as driver:
+    with EngineDriver(proxy_protocol=1) as driver:
         trust(driver, "127.0.0.0/8")
         yield driver
 
@@ -412,10 +416,12 @@ def test_without_a_header_a_proxy_is_rejected(driver: EngineDriver, start: bytes
 
 
 @pytest.mark.parametrize("start", [TEXT[:-1], BINARY[:-1]], ids=["v1", "v2"])
-def test_an_unfinished_header_is_not_waited_for_long(driver: EngineDriver, start: bytes) -> None:
-    client = driver.client()
-    client.send(start)
-    assert client.read_response().status == 408
+def test_an_unfinished_header_is_not_waited_for_long(start: bytes) -> None:
+    with EngineDriver(proxy_protocol=1, header_timeout_ms=500) as driver:
+        trust(driver, "127.0.0.0/8")
+        client = driver.client()
+        client.send(start)
+        assert client.read_response().status == 408
 
 
 @pytest.mark.parametrize("header", [TEXT, BINARY], ids=["v1", "v2"])

@@ -51,6 +51,7 @@ def test_reader_below_the_minimum_rate_is_disconnected() -> None:
         driver.wait_for_stat("timeouts_send", 1)
 
 
+@pytest.mark.slow
 def test_slow_reader_above_the_minimum_rate_gets_everything() -> None:
     with EngineDriver(send_timeout_ms=LONG_TIMEOUT_MS, client_bytes_per_s_min=10) as driver:
         body = driver.put("/a", bytes(1 << 20))

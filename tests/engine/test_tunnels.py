@@ -133,9 +133,13 @@ def test_data_sent_before_a_reset_is_delivered(proxy: ProxyDriver, is_client: bo
     proxy.wait_for_stat("tunnels_open", 0)
 
 
+@pytest.mark.slow
 def test_only_the_tunnel_idle_timeout_ends_a_tunnel() -> None:
     with run_proxy(
-        tunnel_idle_timeout_ms=600, idle_timeout_ms=100, send_timeout_ms=100, body_timeout_ms=100
+        tunnel_idle_timeout_ms=4_000,
+        idle_timeout_ms=2_000,
+        send_timeout_ms=2_000,
+        body_timeout_ms=2_000,
     ) as proxy:
         client, far = join(proxy)
         assert read_to_end(far) == b""

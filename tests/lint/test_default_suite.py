@@ -15,7 +15,7 @@ from tests.programs import is_extended
 FEATURES = {
     "access log": ("server/test_node", "the_access_log_has_a_line"),
     "admin API": ("server/test_node", "status_has_the_same_values_in_every_format"),
-    "analytics": ("telemetry/test_site_rollups", "each_node_has_the_sums"),
+    "analytics": ("telemetry/test_site_rollups", "ctl_top_shows_the_sums"),
     "buffer budget": ("server/test_buffer_budget", "paused_download_survives"),
     "cache persistence": ("server/test_restart", "hits_go_on_and_removed_objects_stay_away"),
     "caching proxy": ("server/test_node", "the_second_request_is_a_hit"),

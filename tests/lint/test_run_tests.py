@@ -29,8 +29,9 @@ def test_namespace(): pytest.skip("needs root")
 """
 
 
-@pytest.mark.usefixtures("capfd")  # Hides the expected errors of make.
-def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(tmp_path: Path) -> None:
+def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "Makefile").write_text(MAKEFILE)
     (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = --disable-plugin-autoload\n")
     (tmp_path / "test_sample.py").write_text(SAMPLE_TESTS)
@@ -41,6 +42,7 @@ def test_run_continues_after_a_failure_and_names_failed_and_skipped_tests(tmp_pa
 
     results = run_tests.run_steps(steps, tmp_path)
 
+    assert "[2/3] Sample" in capfd.readouterr().out
     assert [result.has_passed for result in results] == [False, False, True]
     assert results[1].counts == {"passed": 1, "failed": 1, "skipped": 2}
     summary = run_tests.format_summary(results).splitlines()

@@ -140,6 +140,7 @@ async def test_a_client_that_stalls_is_aborted_although_its_response_has_begun(
         await ends(await begun)
 
 
+@pytest.mark.slow
 async def test_an_origin_that_reads_no_further_still_gives_its_response(
     start_edge: Any, origin: Any
 ) -> None:
@@ -148,10 +149,10 @@ async def test_an_origin_that_reads_no_further_still_gives_its_response(
         request.writer.transport.pause_reading()
         await request.send(HEAD + b"Content-Length: 10\r\n\r\n")
         for digit in b"0123456789":
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.4)  # In total, longer than the timeout between bytes.
             await request.send(bytes([digit]))
 
-    timeouts = UpstreamTimeouts(20_000, 20_000, 500, 5_000)
+    timeouts = UpstreamTimeouts(20_000, 20_000, 3_000, 5_000)
     async with start_edge(origin.url, timeouts=timeouts) as edge:
         client = await edge.connect()
         client.send(b"POST", b"/refused", [b"Content-Length: 50000000"])

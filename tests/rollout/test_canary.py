@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -48,15 +49,16 @@ def test_an_unreachable_new_origin_is_rejected(
     assert "new origin is unreachable" in said and url in said
 
 
-def test_an_origin_that_is_down_blocks_neither_a_forced_push_nor_a_rollback(
-    group: RevisionCluster,
-) -> None:
-    text = read_text(group)
-    assert group.push(1, text + "# An unrelated change.\n", "--dry-run") == exit_codes.OK
-    other = make_site("other.test", f"http://127.0.0.1:{reserve_port()}")
-    assert group.push(1, other, "--canary", "0s") == exit_codes.OK
-    assert group.ctl(1, "rollback") == exit_codes.OK
-    assert read_text(group) == text
+def test_an_origin_that_is_down_blocks_neither_a_forced_push_nor_a_rollback(tmp_path: Path) -> None:
+    # A single member has no elections, which would leave the outcome of a command unknown.
+    with revision_cluster(tmp_path, 1) as group:
+        group.start(make_site("down.test", f"http://127.0.0.1:{reserve_port()}"))
+        text = read_text(group)
+        assert group.push(1, text + "# An unrelated change.\n", "--dry-run") == exit_codes.OK
+        other = make_site("other.test", f"http://127.0.0.1:{reserve_port()}")
+        assert group.push(1, other, "--canary", "0s") == exit_codes.OK
+        assert group.ctl(1, "rollback") == exit_codes.OK
+        assert read_text(group) == text
 
 
 def test_a_broken_site_is_rolled_back_while_another_site_has_more_errors(

@@ -138,6 +138,24 @@ def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
     assert len(metrics.render()) < 600_000
 
 
+def test_ctl_top_shows_the_sums_of_a_node(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with revision_cluster(tmp_path, 1) as group:
+        group.start(group.origin.site())
+        for path in ("/a", "/a", "/wrong"):
+            group.get(1, path)
+
+        def read_total() -> tuple[int, int, int]:
+            command = ["ctl", "top", "--all", "-o", "json", "--admin", str(group.nodes[1].admin)]
+            assert main(command) == 0
+            total = json.loads(capsys.readouterr().out)["total"]
+            return total["requests"], total["hits"], total["status_4xx"]
+
+        wait_until(lambda: read_total() == (3, 1, 1), "the sums")
+
+
+@pytest.mark.slow
 def test_each_node_has_the_sums_of_all_access_logs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -1,6 +1,6 @@
 """The GPT-2 path in real processes: train on one node, then infer and prefetch on another.
 
-After `make full`, set NEUROCACHE_TEST_PROGRAM=dist/neurocache-full to test that binary.
+After `make full`, set TEST_PROGRAM=dist/neurocache-full to test that binary.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.nodes.node_process import clean_environment, request, running_origin,
 if TYPE_CHECKING:
     from neuro.testbed.cluster_state import NodeState
 
-BINARY = os.environ.get("NEUROCACHE_TEST_PROGRAM", "")
+BINARY = os.environ.get("TEST_PROGRAM", "")
 PROGRAM = [str(Path(BINARY).resolve())] if BINARY else program_command()
 if not BINARY:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
@@ -67,7 +67,6 @@ def read_prediction(node: NodeState) -> Any:
 def test_model_trained_at_one_node_prefetches_at_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delenv("NEUROCACHE_TEST_PROGRAM", raising=False)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     write_log(tmp_path / "access.log")
     clients = (f"127.0.{1 + number // 250}.{1 + number % 250}" for number in itertools.count())

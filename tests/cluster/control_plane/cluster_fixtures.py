@@ -15,7 +15,6 @@ from typing import Protocol
 
 import pytest
 
-from neuro.clock import SystemClock
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
 from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.control_plane.raft_backend import RaftLog
@@ -36,6 +35,7 @@ from neuro.raft import Configuration
 from neuro.units import parse_address
 from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
 from tests.nodes.etcd_server import EtcdServer
+from tests.steady_loop import LoopClock
 from tests.waiting import wait_for
 
 DEADLINE_S = 60.0
@@ -133,8 +133,9 @@ class RaftCluster:
             MemoryTransport(self._network, node),
             options=FAST,
             settings=DriverSettings(space_reserve_bytes=0),
+            clock=LoopClock(),
         )
-        clock = self._clocks[node] = TickProposer(driver, state, SystemClock())
+        clock = self._clocks[node] = TickProposer(driver, state, LoopClock())
         clock.start()
         return driver, state
 

@@ -20,6 +20,7 @@ from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotSource
 from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Term
+from tests.steady_loop import LoopClock
 from tests.waiting import wait_for
 
 FAST = Options(
@@ -228,6 +229,7 @@ class InMemoryCluster:
             self.make_machine(),
             MemoryTransport(self.network, node, version),
             options=self.options,
+            clock=LoopClock(),
             settings=replace(self.settings, version=version),
             seeds=dict(self.initial_members.addresses),
             segment_bytes=self.segment_bytes,

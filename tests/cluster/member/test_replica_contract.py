@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from neuro.clock import SystemClock
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
 from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
@@ -26,6 +25,7 @@ from neuro.cluster.replica_interfaces import Replica
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, Role
 from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
 from tests.cluster.member.memory_replica import MemoryCluster
+from tests.steady_loop import LoopClock
 
 Pair = tuple[Replica[CommandResult], KvStateMachine]
 
@@ -40,6 +40,7 @@ async def start_driver(directory: Path) -> tuple[Driver[CommandResult], KvStateM
         MemoryTransport(Network(), 1),
         options=FAST,
         settings=DriverSettings(space_reserve_bytes=0),
+        clock=LoopClock(),
     )
     async with asyncio.timeout(60):
         while driver.status().role is not Role.LEADER:
@@ -159,7 +160,7 @@ async def test_a_log_without_a_tail_says_nothing_of_what_was_forgotten(tmp_path:
 async def test_clients_are_served_whatever_is_below(pair: Pair) -> None:
     replica, machine = pair
     server = ClientApi(replica, machine)
-    clock = TickProposer(replica, machine, SystemClock())
+    clock = TickProposer(replica, machine, LoopClock())
     clock.start()
     _, port = await server.start("127.0.0.1", 0)
     async with Client([f"127.0.0.1:{port}"]) as client:

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from neuro.clock import SystemClock
 from neuro.cluster.client.client import Client
 from neuro.cluster.member.clock_tick_proposer import TickProposer
 from neuro.cluster.member.settings import DriverSettings
@@ -18,6 +17,7 @@ from neuro.raft import Change, ChangeKind, NodeId
 from tests.cluster.api.api_harness import Cluster, serve
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.in_memory_cluster import InMemoryCluster
+from tests.steady_loop import LoopClock
 from tests.waiting import wait_for
 
 SETTINGS = DriverSettings(space_reserve_bytes=0, housekeeping_ms=50)
@@ -96,7 +96,7 @@ async def test_a_removed_id_with_an_empty_directory_is_reported(
 # -- The leader drives lease expiry through the log.
 
 
-class SteadyClock(SystemClock):
+class SteadyClock(LoopClock):
     """The wall clock may step either way: no lease depends on it."""
 
     def wall_ms(self) -> int:
