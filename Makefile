@@ -94,8 +94,9 @@ extensions: $(COMPILERS_STAMP) libraries
 libraries: | $(PYTHON)
 	@$(PYTHON) build/protocol_libraries.py >/dev/null
 
+# The lock excludes the build that `make serve` starts in the background.
 dashboard: $(NODE_STAMP)
-	@$(PYTHON) build/dashboard.py
+	@flock web $(PYTHON) build/dashboard.py
 
 tools: build $(TOOLS_STAMP)
 
@@ -135,12 +136,12 @@ test-kubernetes: ## install, scale and upgrade the Helm chart on a real one-node
 test-programs:
 	@packaging/test_programs.sh
 
-test-etcd: build/out/programs/etcd
-
 # Without apt, the etcd tests use the host's etcd or are skipped.
+test-etcd: $(if $(shell command -v apt-get),build/out/programs/etcd)
+
 build/out/programs/etcd: | $(PYTHON)
 	@echo "test: unpacking etcd into $@"
-	-@$(PYTHON) build/debian_packages.py $@ etcd-server etcd-client
+	@$(PYTHON) build/debian_packages.py $@ etcd-server etcd-client
 
 test-torch: $(TOOLS_STAMP)
 	@flock $(VENV) packaging/train_packages.sh

@@ -24,6 +24,7 @@ from tests.engine.engine_driver import Client
 from tests.nodes.node_process import ServedNode, served
 from tests.nodes.recording_origin import RecordingOrigin, build_response
 from tests.slab.slab_driver import MIB, put
+from tests.soak import cache, stampede
 
 Measure = Callable[[Callable[[], object], Callable[[], int], float], None]
 
@@ -153,8 +154,23 @@ def test_heap_bytes_of_4_large_downloads(
 
     def download() -> None:
         with ThreadPoolExecutor(4) as clients:
-            assert set(clients.map(lambda _: len(node.get("/large")[2]), range(4))) == {100 * MIB}
+            assert set(clients.map(lambda _: len(running.get("/large")[2]), range(4))) == {
+                100 * MIB
+            }
 
     args = ("--origin", site.url, "--object-bytes-max", "120MiB")
-    with served(folder, *args, memory="256MiB") as node:
-        measure(download, lambda: read_heap_bytes(node), 64 * MIB)
+    with served(folder, *args, memory="256MiB") as running:
+        measure(download, lambda: read_heap_bytes(running), 64 * MIB)
+
+
+def test_heap_bytes_of_slow_exchanges(benchmark: Any) -> None:
+    args = ["slow", "--clients", "100", "--seconds", "1"]
+    args += [] if benchmark.enabled else ["--no-memory-check"]
+    assert benchmark.pedantic(stampede.main, [args]) == 0
+
+
+def test_heap_growth_behind_a_faulty_origin(benchmark: Any) -> None:
+    # How fast the slab fills depends on the host, so it must be too small to count as a leak.
+    args = ["--clients", "8", "--seed", "5", "--memory", "16MiB", "--minutes"]
+    args += ["0.5"] if benchmark.enabled else ["0.06", "--no-memory-check"]
+    assert benchmark.pedantic(cache.main, [args]) == 0

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 CONFIG_VARIABLE: Final = "NEUROCACHE_CONFIG"
+SYSTEM_FILE: Final = Path("/etc/neurocache/config.toml")
 
 
 def default_files(environ: Mapping[str, str], base: Path) -> tuple[Path, ...]:
@@ -22,5 +23,5 @@ def default_files(environ: Mapping[str, str], base: Path) -> tuple[Path, ...]:
     return (
         base / "neurocache.toml",
         *([Path(user, "neurocache", "config.toml")] if user else []),
-        Path("/etc/neurocache/config.toml"),
+        SYSTEM_FILE,
     )

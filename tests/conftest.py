@@ -20,6 +20,7 @@ import pytest
 import uvloop
 from hypothesis import settings
 
+from neuro import config_paths
 from tests import seeds
 from tests.programs import find_program, is_extended
 from tests.steady_loop import SteadyLoop
@@ -52,11 +53,32 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _hide_host_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep nodes and commands from finding the configuration of a node on this host."""
+    home = tmp_path_factory.mktemp("config")
+    if config_paths.SYSTEM_FILE.parent.exists():  # Subprocesses find the user's file first.
+        (home / "neurocache").mkdir()
+        (home / "neurocache" / "config.toml").touch()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_CONFIG_HOME", str(home))
+        patch.setattr(config_paths, "SYSTEM_FILE", home / "missing.toml")
+        yield
+
+
 @pytest.fixture(autouse=True)
-def _no_proxy(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep clients from using the host's HTTP proxy. Extended tests may need it for downloads."""
-    if not request.node.get_closest_marker("extended"):
-        monkeypatch.setenv("no_proxy", "*")
+def _isolate_default_suite(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[None]:
+    """Ignore the host's HTTP proxy, and a neurocache.toml in the checkout.
+
+    Extended tests are exempt, because some of them download packages or build the checkout.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        if not request.node.get_closest_marker("extended"):
+            patch.setenv("no_proxy", "*")
+            patch.chdir(tmp_path_factory.getbasetemp())
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import resource
 import socket
 import ssl
 import subprocess
@@ -100,6 +101,7 @@ def test_soft_limit_is_raised_up_to_the_hard_limit() -> None:
 
 @pytest.mark.parametrize("limit", [256, 1024, 4096, 16_384])
 def test_budgets_leave_descriptors_for_the_node_itself(limit: int) -> None:
+    limit = min(limit, resource.getrlimit(resource.RLIMIT_NOFILE)[1])  # Only root can raise it.
     kinds = evaluate(
         limit,
         limit,

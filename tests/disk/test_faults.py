@@ -18,8 +18,8 @@ import pytest
 from neuro.cli.main import main
 from neuro.errors import SlabFull
 from tests.disk.file_system import frozen, inject_error, mounted, remount
+from tests.disk.mixed_site import body_at, respond
 from tests.disk.small_memory_slab import count, noise
-from tests.disk.test_node import body_at, respond
 from tests.nodes.node_process import ServedNode, request, served, wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
 from tests.slab.arena_file import open_slab

@@ -210,7 +210,7 @@ def test_body_with_an_extent_table_is_read_back_from_disk(path: str) -> None:
     slab.close()
 
 
-@pytest.mark.slow  # It needs a file system that can evict pages, which not every host has.
+@pytest.mark.extended  # It needs a file system that can evict pages, which tmpfs cannot.
 def test_memory_that_the_kernel_takes_away_is_noticed_and_heads_come_back(path: str) -> None:
     slab = open_scarce(path, is_audited=True)
     put(slab, b"a", noise("a", 2 * MIB)).release()

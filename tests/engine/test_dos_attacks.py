@@ -71,7 +71,7 @@ def connection_count(target: Target) -> int:
 
 
 @pytest.mark.slow
-def test_thousand_idle_and_dripping_connections_cost_little(start_target: Start) -> None:
+def test_thousand_idle_and_dripping_connections_hold_few_buffers(start_target: Start) -> None:
     """Attack 37: memory per connection is bounded, and hits are still served."""
     with start_target() as target, contextlib.ExitStack() as stack:
         path = target.fresh_path("hot")

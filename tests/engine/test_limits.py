@@ -17,6 +17,7 @@ from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, SlabBusy
 from neuro.rules.host_routing import encode_sites
 from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
+from tests.ports import needs_ipv6
 from tests.waiting import DEADLINE_S
 
 TEXT = b"PROXY TCP4 192.0.2.7 127.0.0.1 4660 80\r\n"
@@ -282,6 +283,7 @@ def test_address_errors_show_at_creation() -> None:
     slab.close()
 
 
+@needs_ipv6
 def test_ipv6_clients_are_served() -> None:
     slab = Slab(8 << 20)
     engine = Engine(slab, listen_settings(host="::1", port=0))

@@ -27,7 +27,7 @@ from neuro.cluster.pki import ca
 from tests.certificate_files import issue, write
 from tests.disk.cgroup import limit_reads
 from tests.disk.file_system import frozen, mounted
-from tests.disk.test_node import body_at, check, respond
+from tests.disk.mixed_site import body_at, check, respond
 from tests.health.alert_rules import RULES, Observation, assert_fires, observe, scrape
 from tests.nodes.node_process import ServedNode, served, wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response

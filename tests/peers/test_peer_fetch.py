@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import time
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
@@ -416,9 +417,9 @@ async def test_expired_entries_are_revalidated_by_their_owner_only(
         async with asyncio.timeout(30):
             while not revalidations:
                 await asyncio.sleep(0.05)
-                before = origin.counts[b"/short"]
+                before, sent_s = origin.counts[b"/short"], time.time()
                 reply = await other.edge.get(b"/short")
                 assert reply.body == b"hello"
-                assert int(reply.get(b"age")) <= 1
+                assert int(reply.get(b"age")) <= 1 + time.time() - sent_s
                 revalidations = origin.counts[b"/short"] - before
         assert revalidations == 1

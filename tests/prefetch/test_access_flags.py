@@ -21,6 +21,7 @@ from neuro._core.engine import (
 )
 from neuro._core.slab import ANY_COOKIE, AUTHORIZED_OK, Slab
 from tests.engine.engine_driver import FIELDS, HOST, WAIT_S, EngineDriver, listen_settings
+from tests.ports import needs_ipv6
 
 OPEN, COOKIE = 8, 16  # NC_ACCESS_* of neurocache.h
 ALL = 1 << 32
@@ -127,7 +128,10 @@ def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
 
 @pytest.mark.parametrize(
     ("host", "named"),
-    [("127.0.0.1", bytes([127, 0, 0, 1]) + bytes(12)), ("::1", bytes(8))],
+    [
+        ("127.0.0.1", bytes([127, 0, 0, 1]) + bytes(12)),
+        pytest.param("::1", bytes(8), marks=needs_ipv6),
+    ],
 )
 def test_client_is_an_address_of_ipv4_and_a_network_of_ipv6(host: str, named: bytes) -> None:
     slab = Slab(32 << 20)

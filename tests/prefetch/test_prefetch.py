@@ -117,11 +117,12 @@ async def test_prediction_horizon_matches_object_ttls(origin: Any, start_edge: A
 
 
 async def test_prediction_never_preempts_engine_threads(origin: Any, start_edge: Any) -> None:
+    policy = os.sched_getscheduler(0)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         thread = edge.service.prediction.worker._thread
         assert thread.submit(os.sched_getscheduler, 0).result() == os.SCHED_BATCH
         # The event loop keeps its priority, because misses wait for it.
-        assert os.sched_getscheduler(0) == os.SCHED_OTHER
+        assert os.sched_getscheduler(0) == policy
 
 
 async def test_urls_of_a_single_client_are_not_prefetched(origin: Any, start_edge: Any) -> None:

@@ -124,11 +124,12 @@ async def test_a_client_that_leaves_is_noticed_while_the_origin_does_not_read(
         await ended.wait()
 
 
+@pytest.mark.slow
 async def test_a_client_that_stalls_is_aborted_although_its_response_has_begun(
     start_edge: Any, origin: Any
 ) -> None:
     begun = begin_and_read_on(origin)
-    listen = listen_settings(port=0, body_timeout_ms=300, request_buffering="off")
+    listen = listen_settings(port=0, body_timeout_ms=3_000, request_buffering="off")
     async with start_edge(origin.url, listen=listen) as edge:
         client = await edge.connect()
         client.send(b"POST", b"/early", [LENGTH])

@@ -88,7 +88,7 @@ class Reader(threading.Thread):
 
 
 @pytest.mark.slow
-def test_large_body_is_joined_midway_stored_whole_and_costs_no_copy(tmp_path: Path) -> None:
+def test_large_body_is_joined_midway_and_stored_whole(tmp_path: Path) -> None:
     origin = SlowOrigin()
     args = ("--memory", "256MiB", "--object-bytes-max", "120MiB", "--origin", origin.url)
     try:

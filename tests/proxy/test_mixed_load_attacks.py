@@ -31,7 +31,7 @@ LOAD_S = 4.0
 CLIENT_COUNT = 32
 KEY_COUNT = 300
 OBJECT_COUNT = 40
-BUFFER_BYTES_MAX = 24 << 20
+IDLE_BUFFER_BYTES_MAX = 1 << 20
 HOST = b"Host: localhost\r\n"
 
 
@@ -319,7 +319,9 @@ async def test_mixed_load_serves_every_body_right_in_bounded_memory(
         await asyncio.gather(*clients)
         print(dict(load.counts))
         await asyncio.to_thread(check_rest, node)
-        assert node.read_metric("buffer_bytes") < BUFFER_BYTES_MAX
+        wait_until(
+            lambda: node.read_metric("buffer_bytes") < IDLE_BUFFER_BYTES_MAX, "buffers are freed"
+        )
     await origin.wait_closed()
     server.close()
     assert load.counts["200"] > 100 * load_s / 4

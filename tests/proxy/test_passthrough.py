@@ -239,9 +239,7 @@ async def test_dead_origin_is_a_502_while_hits_continue(edge: Any, origin: Any) 
     assert (await edge.get(b"/hit")).body == b"still here"
 
 
-async def test_large_uncacheable_body_passes_without_growth_at_the_readers_pace(
-    edge: Any, origin: Any
-) -> None:
+async def test_large_uncacheable_body_passes_at_the_readers_pace(edge: Any, origin: Any) -> None:
     total, sent = 192 * MIB, 0
     block = b"z" * 65_536
 

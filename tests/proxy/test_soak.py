@@ -1,4 +1,4 @@
-"""A tiny run of the cache soak test, and checks that it detects failures."""
+"""Short floods and stampedes, and checks that the cache soak test detects failures."""
 
 from __future__ import annotations
 
@@ -9,13 +9,6 @@ import pytest
 
 from tests.soak import cache, cache_origin, stampede
 from tests.soak.cache_record import Record, Sample
-
-
-@pytest.mark.slow
-def test_a_short_soak_passes(capsys: pytest.CaptureFixture[str]) -> None:
-    args = ["--minutes", "0.06", "--clients", "8", "--seed", "5"]
-    assert cache.main([*args, "--memory", "16MiB", "--no-memory-check"]) == 0
-    assert "PASSED" in capsys.readouterr().out
 
 
 @pytest.mark.slow
@@ -43,15 +36,6 @@ def test_a_stampede_contacts_the_origin_once(capsys: pytest.CaptureFixture[str])
     assert stampede.main(["stampede", "--clients", "200", "--delay", "1"]) == 0, (
         capsys.readouterr().out
     )
-
-
-@pytest.mark.slow
-def test_slow_clients_and_origins_do_not_block_others(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    assert (
-        stampede.main(["slow", "--clients", "100", "--seconds", "1", "--no-memory-check"]) == 0
-    ), capsys.readouterr().out
 
 
 def test_logs_give_their_paths_in_order(tmp_path: Path) -> None:

@@ -90,26 +90,29 @@ def test_each_store_hashes_with_a_key_of_its_own() -> None:
 # -- The free space check before the arena file is created.
 
 
-def free_bytes(directory: Path) -> int:
-    disk = os.statvfs(directory)
+@pytest.fixture
+def free_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Return the free disk space, and keep it constant while other tests write files."""
+    disk = os.statvfs(tmp_path)
+    monkeypatch.setattr(os, "statvfs", lambda _: disk)
     return disk.f_bavail * disk.f_frsize
 
 
 def test_file_larger_than_what_is_free_is_rejected_before_anything_is_reserved(
-    tmp_path: Path,
+    tmp_path: Path, free_bytes: int
 ) -> None:
     with pytest.raises(OSError, match="No space left") as caught:
-        check_free_space(tmp_path / "arena", free_bytes(tmp_path) + (1 << 30))
+        check_free_space(tmp_path / "arena", free_bytes + (1 << 30))
     assert caught.value.errno == errno.ENOSPC
     assert list(tmp_path.iterdir()) == []
 
 
-def test_existing_file_size_counts_as_available_space(tmp_path: Path) -> None:
+def test_existing_file_size_counts_as_available_space(tmp_path: Path, free_bytes: int) -> None:
     path = tmp_path / "arena"
     taken_bytes = 256 << 20
     with path.open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, taken_bytes)
-    check_free_space(path, free_bytes(tmp_path) + taken_bytes // 4)
+    check_free_space(path, free_bytes + taken_bytes // 4)
 
 
 # -- Heads on their way into the slab.

@@ -7,17 +7,19 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
 
 from neuro.native import FixedResponseServer, LoadGenerator
+from tests.ports import reserve_port
 
 LOOPBACK = 0x7F000001
 RESPONSE = (
     b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nCache-Status: NeuroCache; hit; ttl=9\r\n\r\nhello"
 )
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
-SHORT_NS = 400_000_000
+LONG_NS = 60 * 10**9
 
 
 @contextlib.contextmanager
@@ -48,7 +50,7 @@ def serving(serve: Callable[[socket.socket], None]) -> Iterator[int]:
             with contextlib.suppress(OSError):
                 connection, _ = listener.accept()
                 with connection:
-                    connection.settimeout(0.5)
+                    connection.settimeout(60)
                     serve(connection)
 
     thread = threading.Thread(target=accept, daemon=True)
@@ -63,6 +65,14 @@ def serving(serve: Callable[[socket.socket], None]) -> Iterator[int]:
         listener.close()
 
 
+def send_requests(port: int, request: bytes = REQUEST, **options: Any) -> Any:
+    """Send 3 requests, however long that takes, and return the target's result."""
+    load = LoadGenerator(
+        [(LOOPBACK, port)], [request], [0] * 3, connections=1, is_looping=False, **options
+    )
+    return load.run(duration_ns=LONG_NS)["targets"][0]
+
+
 def failures(found: dict[str, dict[str, int]]) -> dict[str, int]:
     return {name: count for name, count in found["failed"].items() if count}
 
@@ -70,17 +80,23 @@ def failures(found: dict[str, dict[str, int]]) -> dict[str, int]:
 def test_responses_hits_and_bytes_are_counted_for_each_target() -> None:
     miss = RESPONSE.replace(b"; hit; ttl=9", b"; fwd=miss")
     with serving_response(RESPONSE) as one, serving_response(miss) as other:
-        load = LoadGenerator([(LOOPBACK, one), (LOOPBACK, other)], [REQUEST], [0], connections=4)
-        found = load.run(duration_ns=SHORT_NS)
+        load = LoadGenerator(
+            [(LOOPBACK, one), (LOOPBACK, other)],
+            [REQUEST],
+            [0] * 1_000,
+            connections=4,
+            is_looping=False,
+        )
+        found = load.run(duration_ns=LONG_NS)
     first, second = found["targets"]
-    assert first["responses"] > 10
+    assert first["responses"] > 0
     assert first["hits"] == first["responses"]
     assert first["bytes"] == 5 * first["responses"]
     assert sum(first["counts"].values()) == first["responses"]
-    assert second["responses"] > 10
+    assert second["responses"] > 0
     assert second["hits"] == 0
     assert not failures(first)
-    assert load.progress() == (first["responses"] + second["responses"], 0)
+    assert load.progress() == (first["responses"] + second["responses"], 0) == (1_000, 0)
 
 
 @pytest.mark.slow
@@ -121,7 +137,7 @@ def test_requests_go_out_in_their_order_and_only_once() -> None:
     order = [0, 3, 1, 1, 4, 2]
     with serving(respond_in_order) as port:
         load = LoadGenerator([(LOOPBACK, port)], requests, order, connections=1, is_looping=False)
-        found = load.run(duration_ns=10_000_000_000)
+        found = load.run(duration_ns=LONG_NS)
     assert seen == [b"/%d" % number for number in order]
     assert found["targets"][0]["responses"] == len(order)
 
@@ -137,8 +153,7 @@ def test_requests_go_out_in_their_order_and_only_once() -> None:
 )
 def test_a_wrong_response_is_a_failure_of_its_kind(response: bytes, why: str) -> None:
     with serving_response(response) as port:
-        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=2)
-        found = load.run(duration_ns=SHORT_NS)["targets"][0]
+        found = send_requests(port)
     assert found["responses"] == 0
     assert failures(found).keys() == {why}
 
@@ -149,8 +164,7 @@ def test_a_cut_response_is_a_failure_and_the_next_connection_is_tried() -> None:
         connection.sendall(RESPONSE[:-1])
 
     with serving(cut) as port:
-        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
-        found = load.run(duration_ns=SHORT_NS)["targets"][0]
+        found = send_requests(port)
     assert found["responses"] == 0
     assert failures(found)["broken"] > 1
 
@@ -162,16 +176,14 @@ def test_silence_is_a_timeout() -> None:
             connection.recv(1_000)
 
     with serving(say_nothing) as port:
-        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1, timeout_ms=100)
-        found = load.run(duration_ns=500_000_000)["targets"][0]
+        found = send_requests(port, timeout_ms=100)
     assert failures(found).keys() == {"timeout"}
 
 
 def test_closed_port_counts_as_refused_and_due_requests_as_unsent() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
+    port = reserve_port()
     load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=2, timeout_ms=200)
-    found = load.run(duration_ns=200_000_000, rate_per_s=100)
+    found = load.run(duration_ns=2_000_000_000, rate_per_s=10)
     assert found["targets"][0]["refused"] >= 2
     assert 18 <= found["unsent"] <= 20
 
@@ -188,8 +200,7 @@ def test_a_chunked_response_may_come_in_any_pieces(size: int) -> None:
                 connection.sendall(response[at : at + size])
 
     with serving(respond_in_pieces) as port:
-        load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=1)
-        found = load.run(duration_ns=SHORT_NS)["targets"][0]
+        found = send_requests(port)
     assert found["responses"] > 1
     assert found["bytes"] == 31 * found["responses"]
     assert not failures(found)
@@ -200,8 +211,7 @@ def test_frames_need_their_marker() -> None:
     for response, count in ((good, 1), (bad, 0)):
         with serving_response(response) as port:
             frame = b"\0\0\0\x02{}"
-            load = LoadGenerator([(LOOPBACK, port)], [frame], [0], connections=1, marker=b"ok:yes")
-            found = load.run(duration_ns=SHORT_NS)["targets"][0]
+            found = send_requests(port, frame, marker=b"ok:yes")
         assert bool(found["responses"]) == bool(count)
         assert bool(failures(found)) != bool(count)
 

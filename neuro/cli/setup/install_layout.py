@@ -27,7 +27,7 @@ from neuro.config.load import load_values
 from neuro.config.renamed_settings import Diagnostics
 from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
-from neuro.config_paths import CONFIG_VARIABLE, default_files
+from neuro.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
 from neuro.server.startup_resources import probe_address
 from neuro.units import Address, format_address, parse_address
@@ -44,7 +44,6 @@ Settings = dict[str, str]
 PORT: Final = 7001
 PORT_COUNT: Final = 3
 """Consecutive ports: Raft; the KV API and the join endpoint; cache sharing."""
-SYSTEM_FILE: Final = Path("/etc/neurocache/config.toml")
 _PORT_MAX: Final = 65_535
 AddressOption = Annotated[
     str | None,

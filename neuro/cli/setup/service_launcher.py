@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cli.admin_client import fetch
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.dns_delegation import list_records
-from neuro.cli.setup.install_layout import SYSTEM_FILE, write_file
+from neuro.cli.setup.install_layout import write_file
 from neuro.config.load import load_values
 from neuro.config.sections.dns import is_in_zone
+from neuro.config_paths import SYSTEM_FILE
 from neuro.errors import AdminError, StartError
 from neuro.testbed.detached_processes import ProcessId, program_command, program_environment, spawn
 
