@@ -10,8 +10,11 @@ from typing import Any
 import pytest
 
 from neuro.cli.local.site_config_templates import RECIPES
+from tests.explain.test_explain import explain
+from tests.images.samples import PHOTO
 from tests.nodes.edge import Origin, OriginRequest, poll_until, run_edge
 from tests.nodes.peer_cluster import run_cluster
+from tests.proxy.slices.test_slices import SLICE, Video
 from tests.rules.site_toml import read_site
 
 SESSION = b"Cookie: sid=alice"
@@ -29,6 +32,7 @@ TTL = 'ttl = [{ ttl = "5m" }]'
 HEADER_RULE = 'response_headers = [{ set.Cache-Control = "public, max-age=600" }]\n'
 CAP = 'ttl = [{ ttl = "1m", mode = "cap" }]'
 OVERRIDE = 'ttl = [{ ttl = "5m", mode = "override" }]'
+STALE = 'ttl = [{ ttl = "5m", stale_while_revalidate = "5m" }]'
 
 
 def protect(origin: Origin, path: bytes, *lines: bytes, status: bytes = b"200 OK") -> None:
@@ -57,6 +61,10 @@ def protect(origin: Origin, path: bytes, *lines: bytes, status: bytes = b"200 OK
         (TTL, b"public", {}),
         ('ttl = [{ path = ["/files/*"], status = [200], ttl = "5m" }]', b"", {}),
         ('ttl = [{ ttl = "0s", stale_while_revalidate = "5m" }]', b"", {}),
+        (STALE, b"public, max-age=0", {}),
+        (STALE, b"s-maxage=0", {}),
+        (STALE, b"max-age=0, must-revalidate", {}),
+        (STALE, b"public, no-cache", {}),
         (OVERRIDE, b"no-cache", {}),
         (OVERRIDE, b"public, max-age=0", {}),
         (HEADER_RULE, b"", {}),
@@ -162,3 +170,98 @@ async def test_no_peer_stores_a_file_behind_a_login(origin: Origin) -> None:
         assert (await other.edge.get(b"/a.jpg", SESSION)).body == b"private"
         for member in (owner, other):
             assert (await member.edge.get(b"/a.jpg")).status == 401
+
+
+@pytest.mark.parametrize("rules", ["", 'ttl = [{ ttl = "5m", stale_if_error = "1d" }]'])
+async def test_file_behind_a_login_is_not_served_during_an_outage(
+    origin: Origin, rules: str
+) -> None:
+    """`sendFile` of Express sends this Cache-Control by default."""
+    protect(origin, b"/a.jpg", b"Cache-Control: public, max-age=0")
+    async with run_edge(origin.url, rules=read_site(rules)) as edge:
+        for login in LOGINS:
+            assert (await edge.get(b"/a.jpg", login)).body == b"private"
+        await origin.stop()
+        assert (await edge.get(b"/a.jpg")).status == 502
+
+
+@pytest.mark.parametrize("login", LOGINS)
+async def test_revalidation_with_a_login_keeps_the_anonymous_copy(
+    origin: Origin, login: bytes
+) -> None:
+    lines = (b"Content-Type: image/jpeg", b"Cache-Control: public", b"Age: 400", *VALIDATORS)
+    origin.gives(b"/a.jpg", b"public", *lines)
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        await edge.get(b"/a.jpg")
+        protect(origin, b"/a.jpg")
+        await edge.get(b"/a.jpg", login)
+        assert b"fwd=stale" in (await edge.get(b"/a.jpg")).cache_status
+
+
+@pytest.mark.usefixtures("patient_peers")
+@pytest.mark.parametrize("rules", [TTL, HEADER_RULE])
+async def test_revalidation_through_a_peer_does_not_extend_the_ttl(
+    origin: Origin, rules: str
+) -> None:
+    origin.gives(b"/a.jpg", b"private", b"Content-Type: image/jpeg", b"Age: 700", *VALIDATORS)
+    options = {node: {"rules": read_site(rules)} for node in (1, 2)}
+    async with run_cluster(run_edge, origin.url, count=2, own_options=options) as cluster:
+        owner, other = cluster.ranked(b"/a.jpg")
+        await owner.edge.get(b"/a.jpg")
+        protect(origin, b"/a.jpg")
+        for _ in range(4):
+            assert (await other.edge.get(b"/a.jpg", SESSION)).body == b"private"
+        assert origin.counts[b"/a.jpg"] == 5
+        for member in (other, owner):
+            assert (await member.edge.get(b"/a.jpg")).status == 401
+
+
+@pytest.mark.parametrize("login", LOGINS)
+async def test_shared_slices_are_fetched_without_the_login(origin: Origin, login: bytes) -> None:
+    video = Video(origin, 4 * SLICE)
+    video.cache_control = b"public"
+    async with run_edge(origin.url, rules=read_site(TTL), slice_bytes=SLICE) as edge:
+        await edge.get(b"/clip", b"Range: bytes=0-0")
+        assert (await edge.get(b"/clip", login)).body == video.body
+    assert not any(b"alice" in value for each in origin.requests for _, value in each.lines)
+
+
+@pytest.mark.parametrize("login", LOGINS)
+async def test_image_behind_a_login_is_not_stored_in_any_variant(
+    origin: Origin, login: bytes
+) -> None:
+    @origin.on(b"/a.jpg")
+    async def respond(request: OriginRequest) -> None:
+        if any(b"alice" in value for _, value in request.lines):
+            await request.respond(PHOTO, b"Content-Type: image/jpeg", *VALIDATORS)
+        else:
+            await request.respond(b"", status=b"401 Unauthorized")
+
+    rules = read_site(TTL + '\nimages = { path = ["/*"], widths = [100] }')
+    accepts = (b"Accept: image/webp", b"Accept: */*")
+    async with run_edge(origin.url, rules=rules) as edge:
+        for target, accept in itertools.product((b"/a.jpg", b"/a.jpg?width=100"), accepts):
+            assert (await edge.request(b"HEAD", target, accept, login)).status == 200
+            assert (await edge.get(target, accept, login)).body == PHOTO
+            assert (await edge.get(target, accept)).status == 401
+
+
+@pytest.mark.parametrize(
+    ("login", "reason"),
+    [
+        (SESSION, "cookie-without-freshness"),
+        (b"Authorization: Bearer alice", "authorization"),
+        (b"X-Api-Key: alice", "unkeyed-header"),
+    ],
+)
+async def test_explain_says_why_a_file_behind_a_login_is_not_stored(
+    origin: Origin, login: bytes, reason: str
+) -> None:
+    protect(origin, b"/a.jpg")
+    async with run_edge(origin.url, rules=read_site(TTL)) as edge:
+        await edge.get(b"/a.jpg", login)
+        await poll_until(lambda: explain(edge, b"/a.jpg")["storability"] is not None)
+        report = explain(edge, b"/a.jpg", login)
+        assert (report["stored"], report["decision"]["cache_status"]) == (None, "MISS")
+        assert report["storability"]["reason"] == reason
+        assert "force" not in str(report["advice"])

@@ -8,7 +8,7 @@ import pytest
 
 from neuro.native import call_caching_rule
 from tests.lint.repository import ROOT
-from tests.nodes.edge import Origin, run_edge
+from tests.nodes.edge import Origin, OriginRequest, run_edge
 from tests.rules.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=600"
@@ -130,3 +130,19 @@ async def test_override_does_not_hide_the_real_method(
     origin.gives(b"/a", b"")
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
         assert (await edge.request(b"POST", b"/a", OVERRIDE, body=b"x")).status == status
+
+
+@pytest.mark.parametrize("name", [b"If-Match", b"If-Unmodified-Since"])
+@pytest.mark.parametrize("is_removed_by_rule", [False, True])
+async def test_removed_precondition_does_not_let_headers_into_the_cache(
+    origin: Origin, name: bytes, is_removed_by_rule: bool
+) -> None:
+    @origin.on(b"/a")
+    async def respond(request: OriginRequest) -> None:
+        await request.respond(request.get(b"fly-force-instance-id") or b"regular", FRESH)
+
+    rules = f'request_headers = [{{ remove = ["{name.decode()}"] }}]' if is_removed_by_rule else ""
+    lines = () if is_removed_by_rule else (b"Connection: " + name,)
+    async with run_edge(origin.url, rules=read_site(rules)) as edge:
+        await edge.get(b"/a", name + b": *", *lines, b"Fly-Force-Instance-Id: poisoned")
+        assert (await edge.get(b"/a")).body == b"regular"

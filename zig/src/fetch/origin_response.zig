@@ -242,6 +242,9 @@ fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: 
         !http.containsAll(meta.vary_names, updated.entry.vary_names)
     else switch (updated.storability.reason) {
         .request_no_store, .cookie_without_freshness => false,
+        // Only if the origin has withdrawn its permission to share the response.
+        .authorization => !updated.entry.audience.allows_authorized and
+            !background.isAnonymous(miss),
         else => !background.isAnonymous(miss),
     };
     if (is_superseded and miss.store_attempts == 0) deleteStale(miss);

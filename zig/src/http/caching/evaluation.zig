@@ -191,7 +191,14 @@ fn makeEntry(scratch: *Scratch, request: Request, response: Response, directives
 }
 
 fn lifetimeOf(provenance: []const u8, computed: freshness.Freshness) sharing.Lifetime {
-    return .{ .provenance = provenance, .is_explicit = computed.is_explicit, .is_positive = computed.lifetime_s > 0 };
+    const window_s = @max(computed.stale_while_revalidate_s, computed.stale_if_error_s);
+    const is_positive = computed.lifetime_s > 0;
+    return .{
+        .provenance = provenance,
+        .is_explicit = computed.is_explicit,
+        .is_positive = is_positive,
+        .is_only_for_outages = computed.may_serve_stale and !is_positive and window_s == 0,
+    };
 }
 
 fn describeProvenance(scratch: *Scratch, source: freshness.Source, directives: *const Directives, headers: Headers) Scratch.Error![]const u8 {

@@ -35,6 +35,8 @@ pub const Lifetime = struct {
     provenance: []const u8,
     is_explicit: bool,
     is_positive: bool,
+    /// Whether it is never fresh and has no stale window, but would be served during an outage.
+    is_only_for_outages: bool,
 
     /// If a TTL rule set the lifetime, return whether that rule allows sharing. Otherwise return null.
     fn isSharedByRule(self: Lifetime) ?bool {
@@ -59,8 +61,10 @@ pub fn mayStoreWithSession(lifetime: Lifetime) bool {
 ///
 /// RFC 9111 section 3.5 accepts `must-revalidate` as permission to share, because the origin is
 /// consulted again when its own lifetime ends. That does not hold for a lifetime that it did not set.
+/// `public, max-age=0` is no permission either: Express sends it with every file by default.
 pub fn mayStoreAuthorized(lifetime: Lifetime, is_public: bool) bool {
-    return lifetime.isSharedByRule() orelse (lifetime.is_explicit or is_public);
+    return lifetime.isSharedByRule() orelse
+        ((lifetime.is_explicit or is_public) and !lifetime.is_only_for_outages);
 }
 
 /// The clients that may get a stored response, besides anonymous ones.
