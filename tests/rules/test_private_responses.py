@@ -265,3 +265,24 @@ async def test_explain_says_why_a_file_behind_a_login_is_not_stored(
         assert (report["stored"], report["decision"]["cache_status"]) == (None, "MISS")
         assert report["storability"]["reason"] == reason
         assert "force" not in str(report["advice"])
+
+
+@pytest.mark.parametrize("login", LOGINS[:2])
+@pytest.mark.parametrize("status", [b"302 Found", b"401 Unauthorized", b"403 Forbidden"])
+async def test_missing_slice_that_now_needs_a_login_goes_to_that_user_only(
+    origin: Origin, login: bytes, status: bytes
+) -> None:
+    video = Video(origin, 4 * SLICE)
+    video.cache_control = b"public"
+    async with run_edge(origin.url, rules=read_site(TTL), slice_bytes=SLICE) as edge:
+        await edge.get(b"/clip", b"Range: bytes=0-0")
+
+        @origin.on(b"/clip")
+        async def respond(request: OriginRequest) -> None:
+            if any(b"alice" in value for _, value in request.lines):
+                await video.respond(request)
+            else:
+                await request.respond(b"", status=status)
+
+        assert (await edge.get(b"/clip", b"Range: bytes=-9", login)).body == video.body[-9:]
+        assert (await edge.get(b"/clip", b"Range: bytes=-9")).status >= 300

@@ -355,6 +355,17 @@ pub fn restart(miss: *Miss) void {
     miss.setTimer(0);
 }
 
+/// Slices are requested anonymously. If the origin rejects that and the client has a login, start
+/// the request over without slicing and return true. The file stays in the cache.
+pub fn tryRestartWithLogin(miss: *Miss, status: u16) bool {
+    const request = &miss.snapshot.request;
+    if (status >= 500 or !(request.has_session_cookie or request.has(.authorization))) return false;
+    if (miss.slices.restart_count >= restarts_max) return false;
+    restart(miss);
+    miss.slices.restart_count = restarts_max;
+    return true;
+}
+
 /// Continue the transfers that a slice lock has woken. Call once per iteration.
 pub fn resumeWaiting(context: *Context) void {
     var next: ?*std.DoublyLinkedList.Node = context.slice_waiting.first orelse return;

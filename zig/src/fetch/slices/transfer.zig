@@ -451,6 +451,7 @@ pub const Transfer = struct {
             miss.endFetch();
             if (self.head == null) self.retry_at_ms = miss.loop().now_ms + std.hash.int(miss.loop().now_us ^ miss.id) % retry_pause_ms_max;
         } else if (result == .failed) {
+            if (self.head != null and slices.tryRestartWithLogin(miss, head.status)) return;
             return failure.respond(miss, scratch, .invalid);
         } else {
             slices.retire(miss, self.file, result);
