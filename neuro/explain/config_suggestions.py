@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 _NO_LIFETIME: Final = ("no-explicit-freshness", "no-freshness-no-validator")
 _USUAL_STATUS: Final = 200
+_DENIALS: Final = (401, 403)
 _ERRORS_FROM: Final = 500
 
 
@@ -40,7 +41,7 @@ def suggest_for_uncacheable(
     `reason` and `status` describe the last response that was not stored. `unkeyed` lists request
     headers that are neither in the cache key nor ignored. Returns None if no change would help.
     """
-    if reason in _NO_LIFETIME and status < _ERRORS_FROM:
+    if reason in _NO_LIFETIME and status < _ERRORS_FROM and status not in _DENIALS:
         return _suggest_ttl(path, status)
     if reason == "set-cookie":
         lines = ["[[site.response_headers]]", _format_path_line(path), 'remove = ["Set-Cookie"]']
@@ -49,8 +50,10 @@ def suggest_for_uncacheable(
         lines = ["[site.key]", f"ignored_headers = {json.dumps(list(unkeyed))}"]
         return Suggestion("If these request headers do not affect the response", lines)
     if reason == "cookie-without-freshness":
-        lines = ["[site.key]", 'ignored_cookies = ["NAME"]']
-        return Suggestion("If a cookie that clients send does not affect any response", lines)
+        # Unlike ignoring a cookie, removing it cannot share a response that needs a login.
+        lines = ["[[site.request_headers]]", _format_path_line(path), 'methods = ["GET"]']
+        lines.append('remove = ["Cookie"]')
+        return Suggestion("If the response is public and the same for all users", lines)
     return None
 
 

@@ -270,7 +270,7 @@ _DENIAL: Final = (
     Rule("rate-limited", "site.limits", "the client exceeded a rate or concurrency limit"),
     Rule("client-denied", "site.client", "a client rule denies this user agent or network"),
     Rule("client-throttled", "site.client", "a client rule throttles this user agent or network"),
-    Rule("method-denied", "site.access", "the request method is not allowed"),
+    Rule("method-denied", "site.access", "the request method or its override is not allowed"),
     Rule("body-too-large", "site.body_limit", "the request body is larger than the site allows"),
     Rule("fixed-response", "site.respond", "a rule sends a fixed response"),
     Rule("no-route", "site.origins", "the site has no origin, and no rule responds to the request"),

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from neuro.cli.local.site_config_templates import RECIPES
+from neuro.explain.config_suggestions import suggest_for_uncacheable
 from tests.explain.test_explain import explain
 from tests.images.samples import PHOTO
 from tests.nodes.edge import Origin, OriginRequest, poll_until, run_edge
@@ -286,3 +287,16 @@ async def test_missing_slice_that_now_needs_a_login_goes_to_that_user_only(
 
         assert (await edge.get(b"/clip", b"Range: bytes=-9", login)).body == video.body[-9:]
         assert (await edge.get(b"/clip", b"Range: bytes=-9")).status >= 300
+
+
+async def test_suggestion_of_explain_caches_only_public_files(origin: Origin) -> None:
+    suggestion = suggest_for_uncacheable("/files/*", "cookie-without-freshness", 200, ())
+    assert suggestion is not None
+    protect(origin, b"/files/private.jpg")
+    origin.gives(b"/files/public.jpg", b"public", b"Content-Type: image/jpeg")
+    async with run_edge(origin.url, rules=read_site("\n".join([TTL, *suggestion.lines]))) as edge:
+        for path in (b"/files/private.jpg", b"/files/public.jpg"):
+            await edge.get(path, SESSION)
+        assert (await edge.get(b"/files/private.jpg")).status == 401
+        assert b"; hit" in (await edge.get(b"/files/public.jpg", SESSION)).cache_status
+    assert suggest_for_uncacheable("/files/*", "no-explicit-freshness", 403, ()) is None

@@ -50,8 +50,8 @@ class CacheConfig:
     default_ttl_ms: int = option(
         DURATION,
         "TTL for responses without an explicit TTL from the origin, in whole seconds; 0 disables "
-        "it. Heuristic freshness (`cache.heuristic_percent`) takes precedence. For requests with "
-        "a session cookie it applies only to static files",
+        "it. Heuristic freshness (`cache.heuristic_percent`) takes precedence. Responses to "
+        "requests with a session cookie are not stored with this TTL",
         reason="a response is reused only if its headers support that",
         default=0,
         minimum=0,
@@ -69,8 +69,8 @@ class CacheConfig:
     heuristic_percent: int = option(
         INTEGER,
         "Heuristic freshness: TTL for responses without an explicit TTL, as a percentage of the "
-        "time since `Last-Modified`, up to 1 hour; 0 disables it. It never applies to requests "
-        "with a session cookie",
+        "time since `Last-Modified`, up to 1 hour; 0 disables it. Responses to requests "
+        "with a session cookie are not stored with this TTL",
         reason="RFC 9111 names 10% as typical",
         default=10,
         minimum=0,
