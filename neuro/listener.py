@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import functools
 import os
 import socket
 from typing import TYPE_CHECKING, Final
@@ -128,7 +129,7 @@ class Listener:
             client.setblocking(False)
             task = self._loop.create_task(self._handshake(client))
             self._handshakes[task] = self._loop.time()
-            task.add_done_callback(self._on_handshake_done)
+            task.add_done_callback(functools.partial(self._on_handshake_done, client))
 
     def _has_capacity(self) -> bool:
         if self._tls is None or len(self._handshakes) < cap_connections(HANDSHAKES_MAX, 64):
@@ -144,8 +145,10 @@ class Listener:
         self._loop.remove_reader(self._listener)
         self._pause = self._loop.call_later(PAUSE_S, self.open)
 
-    def _on_handshake_done(self, task: asyncio.Task[None]) -> None:
+    def _on_handshake_done(self, client: socket.socket, task: asyncio.Task[None]) -> None:
         self._handshakes.pop(task, None)
+        if task.cancelled():  # If that happened before it started, `_handshake` has not run at all.
+            client.close()
 
     async def _handshake(self, client: socket.socket) -> None:
         try:

@@ -94,6 +94,17 @@ def evaluate(soft: int, hard: int, expression: str) -> list[int]:
     return [int(word) for word in result.stdout.split()]
 
 
+async def test_connection_accepted_just_before_close_is_closed() -> None:
+    listener = Listener(bind_listener("127.0.0.1", 0), asyncio.Protocol, backlog=8, tls=None)
+    listener.open()
+    with socket.create_connection(listener.address, 60) as client:
+        while not (handshakes := list(listener._handshakes)):
+            listener._accept()
+        listener.close()
+        await asyncio.wait(handshakes)
+        assert client.recv(1) == b""
+
+
 def test_soft_limit_is_raised_up_to_the_hard_limit() -> None:
     found = evaluate(256, 1000, "(raise_limit(612), raise_limit(9000), raise_limit(100))")
     assert found == [612, 1000, 1000]
