@@ -189,7 +189,8 @@ def use_zig_cc(compiler: object) -> None:
         compiler=[*command, *flags],
         compiler_so=[*command, *flags],
         compiler_cxx=[*command, *flags],
-        linker_so=[*command, "-shared"],
+        # By default, the first link would compile the sanitizer's runtime, which takes 30 s.
+        linker_so=[*command, "-O2", "-fno-sanitize=undefined", "-shared"],
         linker_exe=command,
     )
     for variable, value in zig_archive.zig_environment().items():
