@@ -74,6 +74,8 @@ FEATURES = {
 @pytest.mark.parametrize("feature", FEATURES)
 def test_feature_has_a_test_in_the_default_suite(feature: str) -> None:
     file, start = FEATURES[feature]
+    if "train" in file:
+        pytest.importorskip("torch", reason="the extra `train` is not installed")
     module = importlib.import_module(f"tests.{file.replace('/', '.')}")
     (test,) = (value for name, value in vars(module).items() if name.startswith(f"test_{start}"))
     for owner in (module, test):

@@ -275,6 +275,7 @@ async def test_a_url_that_opens_all_breakers_does_not_close_the_site(
     assert site.stats()["requests"] == 1
 
 
+@pytest.mark.root  # Recent kernels do not let other users attach a filter to a TCP socket.
 async def test_a_request_to_a_vanished_host_fails_over(
     start: Any, origin: Any, second: Any
 ) -> None:

@@ -51,6 +51,7 @@ async def test_clone_is_rejected_and_its_original_stays(
 
         with pytest.raises(StartError, match=f"node 2 is already running at `{original.raft}`"):
             await make_member(copy, original.peers, **options).start()
+        await original.call(original, "scan")  # Unlike a write, a read waits for an election.
         await original.call(original, "put", key="needs", value="both members")
 
 
