@@ -22,9 +22,9 @@ TOOLS_STAMP := $(VENV)/.neurocache-tools
 APPLICATIONS_STAMP := build/out/applications/.fetched
 BOTOCORE := build/out/programs/botocore-1.45.8
 
-# Test files to run in parallel. Tests often wait for elections, expiry and server startup, so three jobs
-# keep two cores busy; more would overload them.
-TEST_PROCESSES ?= 3
+# Test files to run in parallel. Tests often wait for elections, expiry and server startup, so it takes
+# four jobs to keep two cores busy. The extended tests start more processes each.
+TEST_PROCESSES ?= $(if $(filter %-extended,$@),3,4)
 # build/run_tests.py sets TEST_REPORT and reads that file for its summary.
 PYTEST = $(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --no-loadscope-reorder $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
 RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py

@@ -106,13 +106,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark each test by suite and technique, so that `-m` selects it in any directory."""
-    if any(map(is_extended, item.iter_markers())):
-        item.add_marker("extended")
     for technique in TECHNIQUES:
         if f"_{technique}" in item.path.stem:
             item.add_marker(technique)
     if has_edge(item) or source_matches(item.path, STARTS_PROCESSES):
         item.add_marker("integration")
+    if any(map(is_extended, item.iter_markers())):
+        item.add_marker("extended")
 
 
 def pytest_asyncio_loop_factories(

@@ -217,6 +217,7 @@ async def test_environment_cannot_set_the_trusted_proxies(
     assert found == {"127.0.0.1": False, "127.0.0.2": True}
 
 
+@pytest.mark.slow
 async def test_only_incomplete_request_headers_time_out(
     admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,7 @@ from neuro.testbed.checks.faults import History
 from tests.nodes.cluster_processes import DEADLINE_S, NODES, ProcessCluster, running_cluster
 
 
-@pytest.fixture(params=["tcp", "quic"])
+@pytest.fixture(params=[pytest.param("tcp", marks=pytest.mark.slow), "quic"])
 async def group(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[ProcessCluster]:
     """Three members with certificates."""
     async with running_cluster(tmp_path, request.param) as group:

@@ -79,6 +79,7 @@ def test_a_download_may_wait_for_another_one_of_its_connection() -> None:
         assert client.read_stream(streams[1]).body == body
 
 
+@pytest.mark.slow
 def test_early_response_does_not_shorten_another_streams_timeout() -> None:
     """The early response's stream is reset after 1 s without affecting the connection."""
     with EngineDriver(header_timeout_ms=400) as driver:  # Deadlines are checked every 100 ms.

@@ -161,6 +161,7 @@ async def test_stale_hit_is_revalidated_anonymously_without_python(
         assert (origin.counts[b"/a"], edge.count("slow_path")) == (2, 0)
 
 
+@pytest.mark.slow
 async def test_expired_fill_is_revalidated_only_when_complete(origin: Origin) -> None:
     lines = (b"Cache-Control: max-age=2, stale-while-revalidate=600", b'ETag: "1"')
     resume = serve_in_two_parts(origin, *lines)

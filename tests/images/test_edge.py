@@ -75,6 +75,7 @@ async def test_image_is_converted_only_if_its_digest_matches(
         assert edge.service.stats()["image_results"][result] == 1
 
 
+@pytest.mark.slow
 async def test_original_is_served_if_python_does_not_reply(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
     site = replace(make_site(origin.url), images=replace(IMAGES, timeout_ms=1))

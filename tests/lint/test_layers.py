@@ -57,6 +57,8 @@ HEAVY = (
 )
 """Modules that the CLI must not import unless it starts a node."""
 
+pytestmark = pytest.mark.slow
+
 
 def imports_of(file: Path) -> set[str]:
     """Absolute names that a module imports, type-only imports left out."""
@@ -142,7 +144,6 @@ def narrows_a_type(test: ast.expr) -> bool:
     return text.startswith("isinstance(") or text.endswith(" is not None")
 
 
-@pytest.mark.slow
 def test_product_code_asserts_only_what_types_cannot_say() -> None:
     """`python -O` removes assert statements; invariants are for checks.check(), which stays."""
     found = [

@@ -8,6 +8,8 @@ import random
 import socket
 import threading
 
+import pytest
+
 from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
 from tests.nodes.node_process import wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
@@ -29,6 +31,7 @@ async def test_requests_below_the_limit_do_not_use_the_queue(site: OverloadedSit
     assert not site.edge.service._slot_queries._claims
 
 
+@pytest.mark.slow
 async def test_only_the_connection_limit_applies_while_python_is_stalled() -> None:
     may_respond, workers = threading.Event(), threading.Semaphore(LIMIT)
 

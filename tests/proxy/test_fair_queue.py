@@ -121,6 +121,7 @@ async def test_unread_streams_end(start_edge: Any, origin: Any, lines: list[byte
         assert (await edge.get(b"/miss")).status == 200
 
 
+@pytest.mark.slow
 async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -> None:
 
     @origin.on(b"/drip")
@@ -138,6 +139,7 @@ async def test_slow_fill_with_a_reader_continues(start_edge: Any, origin: Any) -
         assert origin.counts[b"/drip"] == 1
 
 
+@pytest.mark.slow
 async def test_waiters_on_an_unshareable_response_do_not_serialize(edge: Any, origin: Any) -> None:
     """The origin responds only after all three requests have arrived."""
     all_arrived = asyncio.Barrier(3)

@@ -226,6 +226,7 @@ def test_private_responses_are_not_stored(target: Target, lines: tuple[bytes, ..
     assert target.get(path).body == b"bob"
 
 
+@pytest.mark.slow
 def test_default_ttl_of_the_operator_never_overrules_the_origin(start_target: object) -> None:
     """Attack 24: it does not store responses that set cookies either."""
     with start_target("--cache-default-ttl", "10m") as target:  # type: ignore[operator]

@@ -172,6 +172,7 @@ def test_a_url_is_purged_with_all_its_variants(
             assert not set(before) & set(after)
 
 
+@pytest.mark.slow
 def test_soft_purged_is_stale_and_revalidated(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:
@@ -249,6 +250,7 @@ def test_allowed_addresses_purge_without_a_token_and_cannot_be_spoofed(
         )
 
 
+@pytest.mark.slow
 def test_the_method_purge_and_the_command_purge(
     origin: TaggingOrigin, words: list[str], tmp_path: Path
 ) -> None:

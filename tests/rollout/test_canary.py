@@ -49,6 +49,7 @@ def test_an_unreachable_new_origin_is_rejected(
     assert "new origin is unreachable" in said and url in said
 
 
+@pytest.mark.slow
 def test_an_origin_that_is_down_blocks_neither_a_forced_push_nor_a_rollback(tmp_path: Path) -> None:
     # A single member has no elections, which would leave the outcome of a command unknown.
     with revision_cluster(tmp_path, 1) as group:

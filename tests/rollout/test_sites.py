@@ -38,6 +38,7 @@ def make(text: str, maker: EdgeSettingsBuilder | None = None) -> EdgeSettings:
     return (maker or EdgeSettingsBuilder("node")).make(load(text).config)
 
 
+@pytest.mark.slow
 async def test_only_requested_or_changed_sites_are_compiled(
     origin: PathOrigin,
 ) -> None:

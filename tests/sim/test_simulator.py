@@ -44,12 +44,13 @@ def run_seed(seed: int) -> Counter[str]:
     return report.counters
 
 
-def test_fresh_seeds_pass() -> None:
+@pytest.mark.parametrize("seed_count", [3, pytest.param(SEED_COUNT, marks=pytest.mark.slow)])
+def test_fresh_seeds_pass(seed_count: int) -> None:
     counters: Counter[str] = Counter()
-    for seed in range(1, SEED_COUNT + 1):
+    for seed in range(1, seed_count + 1):
         counters += run_seed(seed)
-    assert counters["leader_elected"] > SEED_COUNT
-    assert counters["write_acknowledged"] > 100 * SEED_COUNT
+    assert counters["leader_elected"] > seed_count
+    assert counters["write_acknowledged"] > 100 * seed_count
 
 
 @pytest.mark.slow

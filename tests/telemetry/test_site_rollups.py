@@ -54,6 +54,7 @@ def add_up(values: dict[str, bytes], tier: int) -> Counter[tuple[int, int]]:
     )
 
 
+@pytest.mark.slow
 def test_every_span_has_the_plain_sums_whenever_a_node_is_away_or_cut_short() -> None:
     chance, time_s, values = random.Random(1), START_S, dict[str, bytes]()
     told: list[tuple[int, int, int]] = []

@@ -180,6 +180,7 @@ def test_silence_is_a_timeout() -> None:
     assert failures(found).keys() == {"timeout"}
 
 
+@pytest.mark.slow
 def test_closed_port_counts_as_refused_and_due_requests_as_unsent() -> None:
     port = reserve_port()
     load = LoadGenerator([(LOOPBACK, port)], [REQUEST], [0], connections=2, timeout_ms=200)

@@ -75,6 +75,7 @@ def read_by_h11(response: bytes) -> tuple[int, bytes] | None:
     return status, body
 
 
+@pytest.mark.slow
 async def test_mutated_responses_are_rejected_or_read_as_h11_reads_them(
     origin: Any, start_proxy: StartProxy
 ) -> None:

@@ -229,6 +229,7 @@ async def test_an_election_is_waited_for_within_the_timeout() -> None:
         assert (await waiting)["revision"] == 1
 
 
+@pytest.mark.slow
 async def test_no_leader_within_the_timeout_is_a_timeout_and_certainly_no_effect() -> None:
     async with serve() as cluster, Client(cluster.endpoints, timeout_ms=SHORT_MS) as client:
         cluster.group.leader = 0
@@ -239,6 +240,7 @@ async def test_no_leader_within_the_timeout_is_a_timeout_and_certainly_no_effect
             await client.put("k", b"1")
 
 
+@pytest.mark.slow
 async def test_timeout_is_an_unknown_outcome_for_writes_only() -> None:
     async with serve() as cluster, Client(cluster.endpoints, timeout_ms=SHORT_MS) as client:
         await client.put("k", b"0")

@@ -110,6 +110,7 @@ async def test_a_follower_forwards_commands_and_reads(make_group: MakeGroup) -> 
     assert (hint.node, hint.address) == (leader.node.id, f"node-{leader.node.id}")
 
 
+@pytest.mark.slow
 async def test_isolated_leader_returns_unknown_outcome_and_is_replaced(
     make_group: MakeGroup,
 ) -> None:

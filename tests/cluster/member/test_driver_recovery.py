@@ -171,6 +171,7 @@ class SlowMachine(ListMachine):
         super().restore(chunks)
 
 
+@pytest.mark.slow
 async def test_long_snapshot_transfer_completes_without_restarting() -> None:
     """Meanwhile the leader writes, takes snapshots and compacts its log."""
     disks = {node: FaultDisk() for node in (1, 2, 3)}
@@ -342,6 +343,7 @@ async def test_two_of_three_initial_members_wait_and_name_the_third(
     await case.group.close()
 
 
+@pytest.mark.slow
 async def test_wiped_and_absent_members_do_not_bootstrap_again() -> None:
     """Bootstrapping by quorum would lose data: 1 and 3 are empty, 2 holds committed entries.
 

@@ -112,6 +112,7 @@ def make_clocks(cluster: Cluster) -> list[TickProposer]:
     return clocks
 
 
+@pytest.mark.slow
 async def test_an_unkept_lease_ends_on_all_members_and_never_early() -> None:
     async with serve(2) as cluster, Client(cluster.endpoints) as client:
         loop = asyncio.get_running_loop()

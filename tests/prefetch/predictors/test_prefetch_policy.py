@@ -125,6 +125,7 @@ def test_invented_urls_cannot_grow_memory(monkeypatch: pytest.MonkeyPatch) -> No
     assert 0 < kinds.count(prefetch_policy._Pending) <= 2 * 100
 
 
+@pytest.mark.slow
 def test_policy_that_always_fetches_cannot_break_the_budget() -> None:
     """A client invents every URL, and never requests one that was predicted."""
     count, random = 6_000, Random(1)
