@@ -21,7 +21,7 @@ SEARCH_PATH = (
 )
 BASE_PROGRAMS = frozenset(
     (
-        *("prlimit", "setsid", "sh"),  # Essential packages of Debian.
+        *("prlimit", "setsid", "sh", "uname"),  # Essential packages of Debian.
         *("curl", "git", "make", "nm"),  # The README's prerequisites.
         *("etcd", "etcdctl"),  # Unpacked into the build directory.
     )

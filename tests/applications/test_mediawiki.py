@@ -6,11 +6,15 @@ import re
 import shutil
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.applications.harness import DEBIAN, PASSWORD, Site, is_hit, read
 from tests.nodes.node_process import wait_until
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
+
+pytestmark = pytest.mark.slow
 
 PROGRAM = DEBIAN / "usr/share/mediawiki"
 TITLE = "Caf%C3%A9_(Paris)"

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.applications.harness import Site, is_hit, read
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
+
+pytestmark = pytest.mark.slow
 
 INDEX = """<?php
 require 'pasted.php';

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import os
 
+import pytest
+
 from tests.applications.harness import DEBIAN, Site
 from tests.nodes.node_process import wait_until
+
+pytestmark = pytest.mark.slow
 
 VIDEO = "video/sintel"
 

@@ -7,8 +7,12 @@ import hashlib
 import random
 import subprocess
 
+import pytest
+
 from tests.applications.harness import DEBIAN, PASSWORD, Site, is_revalidated, stop
 from tests.nodes.node_process import wait_until
+
+pytestmark = pytest.mark.slow
 
 MODULES = "dav dav_fs auth_basic authn_core authn_file authz_user headers"
 SERVER = """

@@ -7,6 +7,7 @@ import shutil
 from typing import TYPE_CHECKING, Any
 
 import httpx
+import pytest
 
 from tests.applications.harness import DEBIAN, LONG_S, PASSWORD, Site, is_hit, read, stop
 from tests.ports import reserve_port
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
     import subprocess
 
     from playwright.async_api import Browser, Page
+
+pytestmark = pytest.mark.slow
 
 POST = "/hello-world/"
 CONFIG = """<?php

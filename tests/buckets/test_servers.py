@@ -34,6 +34,8 @@ from tests.nodes.node_process import clean_environment, served, wait_until
 from tests.nodes.program import find_single_binary
 from tests.ports import reserve_ports
 
+pytestmark = pytest.mark.slow
+
 _ENVIRONMENT = {
     "PATH": f"{ROOT}/build/out/programs/buckets/bin:{clean_environment()['PATH']}",
     "GARAGE_CONFIG_FILE": "garage.toml",

@@ -25,6 +25,8 @@ from tests.nodes.program import SOURCES
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+pytestmark = pytest.mark.slow
+
 LOGS = ROOT / "build" / "out" / "kubernetes"
 PRIVATE_SITE = """
 [[site]]
