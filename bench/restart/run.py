@@ -57,6 +57,7 @@ BODY_BYTES = 1_000
 FLUSH_COUNT = 200
 KEY_COUNT = 400
 WRITER_COUNT = 2
+WRITES_MIN = 20
 LIFE_MS_MIN, LIFE_MS_MAX = 10, 90
 
 
@@ -300,6 +301,9 @@ def run_kills(directory: Path, count: int, seed: int) -> KillReport:
         child = os.fork()
         if child == 0:
             _run_child(path, oracle, seed * 1_000_003 + number)
+        # Some children may be killed while they open the arena. On a slow disk, all would be.
+        if number % 2 == 0:
+            _wait_for_writes(child, oracle)
         time.sleep(rng.uniform(LIFE_MS_MIN, LIFE_MS_MAX) / 1_000)
         os.kill(child, signal.SIGKILL)
         _, status = os.waitpid(child, 0)
@@ -311,6 +315,19 @@ def run_kills(directory: Path, count: int, seed: int) -> KillReport:
     report.restored = oracle.started(KEY_COUNT)
     report.checked = oracle.started(KEY_COUNT + 1)
     return report
+
+
+def _wait_for_writes(child: int, oracle: Oracle) -> None:
+    """Wait until a child has begun `WRITES_MIN` more writes, or has exited."""
+
+    def count_writes() -> int:
+        return sum(map(oracle.started, range(KEY_COUNT)))
+
+    wanted = count_writes() + WRITES_MIN
+    while count_writes() < wanted:
+        if os.waitid(os.P_PID, child, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            return
+        time.sleep(0.001)
 
 
 def _run_child(path: str, oracle: Oracle, seed: int) -> None:

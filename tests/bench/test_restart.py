@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -10,6 +12,7 @@ from bench.restart.crash import run_crashes
 from bench.restart.run import (
     CRASHES,
     KILLS,
+    LIFE_MS_MAX,
     SPEED,
     main,
     measure_speed,
@@ -17,6 +20,7 @@ from bench.restart.run import (
     run_kills,
     to_page,
 )
+from neuro.native import Slab
 from tests.seeds import choose_seed
 
 pytestmark = pytest.mark.slow
@@ -27,6 +31,17 @@ SEED = choose_seed(1)
 def test_nothing_wrong_is_served_after_random_kills(tmp_path: Path) -> None:
     report = run_kills(tmp_path, 30, SEED)
     assert report.restored > 0, f"seed {SEED}"
+
+
+def test_kills_reach_stored_objects_on_a_slow_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def open_slowly(*args: Any, **options: Any) -> Slab:
+        time.sleep(2 * LIFE_MS_MAX / 1_000)
+        return Slab(*args, **options)
+
+    monkeypatch.setattr("bench.restart.run.Slab", open_slowly)
+    assert run_kills(tmp_path, 12, seed=1).restored > 0
 
 
 def test_nothing_wrong_is_served_after_machine_crashes(tmp_path: Path) -> None:
