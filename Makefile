@@ -105,7 +105,7 @@ serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node 
 	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=2 native
 	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)
 
-test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature
+test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature except ACME
 	@$(RUN_TESTS) default
 
 test-extended: ## run only the tests that test-all adds: other servers and clients, thread sanitizer, packaging, browser, mutants, benchmark smoke tests, long failure scenarios

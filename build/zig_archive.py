@@ -1,7 +1,7 @@
 """Compiles zig/ into the static archive that one Cython extension links, and runs the Zig tests.
 
 It does not use `zig build`, whose first run spends minutes compiling a build runner. `build-obj`
-and `ar` produce reproducible output in about a second.
+and `ar` produce reproducible output without one.
 
 Usage: `python build/zig_archive.py archive|test|race|bench|fuzzer|format-check|abi-check`.
 """

@@ -1,4 +1,4 @@
-"""A 100 MB body through a real node: joined midway, byte-exact, and in bounded memory."""
+"""A 100 MB body through a real node: joined midway, byte-exact, and with bounded buffers."""
 
 from __future__ import annotations
 

@@ -292,7 +292,7 @@ async def end(load: Load, node: ServedNode, load_s: float) -> None:
 @pytest.mark.parametrize(
     ("memory", "threads", "is_honest"), [("8MiB", "2", False), ("16MiB", "1", True)]
 )
-async def test_mixed_load_serves_every_body_right_in_bounded_memory(
+async def test_mixed_load_serves_every_body_right_and_frees_its_buffers(
     tmp_path: Path, memory: str, threads: str, is_honest: bool
 ) -> None:
     """All attacks combined."""
