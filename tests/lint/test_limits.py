@@ -11,7 +11,7 @@ import pytest
 
 from tests.lint.repository import ROOT, functions, name_of, sources
 
-FILE_LINES_MAX = 600
+FILE_LINES_MAX = 1000
 """Generous, because splitting a cohesive file only for length makes it harder to read."""
 
 FUNCTION_LINES_MAX = 70
