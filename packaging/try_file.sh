@@ -50,6 +50,6 @@ if [[ $(stat --format=%s "$file") -gt 100000000 ]]; then
         printf "10.0.%d.%d - - [14/Nov/2023:%02d:%02d:%02d +0000] \"GET /%d/%d HTTP/1.1\" 200 99 \"-\" \"Mozilla/5.0\"\n",
             visit / 250, visit % 250, visit / 60, visit % 60, at * 5, at, rand() * (at % 3 ? 15 : 5) }' >"$folder/access.log"
     [[ -n ${root:-} ]] && log=/srv/try/access.log || log=$folder/access.log
-    expect "accuracy" "${program[@]}" ctl model train "$log"
+    expect "accuracy" "${program[@]}" ctl predict model train "$log"
 fi
 say "all checks passed"

@@ -2,8 +2,8 @@
 
 Run `python -m bench.prediction.run --traces DIR [--log ACCESS_LOG] [--json FILE]
 [--write]`. `--traces` is the directory of public logs, and `--log` accepts any access log that `ctl
-model train` does. Without either, a synthetic site is used as a smoke test. The measurements are in
-next_request.py and parameter_grid.py.
+predict model train` does. Without either, a synthetic site is used as a smoke test. The
+measurements are in next_request.py and parameter_grid.py.
 """
 
 from __future__ import annotations

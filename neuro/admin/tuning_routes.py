@@ -82,7 +82,8 @@ def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
     yield Operation(
         path=f"{PATH}/weights",
         method="POST",
-        text="Upload PPO weights from `ctl policy train`. The node uses them while they beat the "
+        text="Upload PPO weights from `ctl predict policy train`. The node uses them while they "
+        "beat the "
         "baseline policy",
         run=upload,
         access=Access.OPERATE,

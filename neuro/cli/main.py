@@ -18,7 +18,7 @@ from typer.main import get_command
 import neuro
 from neuro.cli import exit_codes
 from neuro.cli.error_output import escaping_output, print_error
-from neuro.cli.typer_extensions import App, Command, Group, fail, format_examples, warn_deprecated
+from neuro.cli.typer_extensions import App, Command, Group, fail, format_examples
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -119,13 +119,6 @@ app = App(
 def print_version() -> None:
     """Print the version."""
     print(f"neurocache {neuro.__version__}")
-
-
-@app.command("completion", hidden=True)
-def print_completion(shell: Literal["bash", "zsh", "fish"]) -> None:
-    """Deprecated: use `neurocache --show-completion`."""
-    warn_deprecated("completion", "--show-completion")
-    print(render_completion(shell))
 
 
 @app.command(

@@ -32,7 +32,6 @@ This page lists every command of `neurocache`. Add `--help` to a command to prin
 - Use `--` in front of an argument that starts with a dash: `ctl put -- key -x`.
 - Durations and sizes have a unit, such as `500ms`, `30s`, `2h` or `4GiB`.
 - Data goes to stdout. Errors, warnings and progress go to stderr.
-- Deprecated commands and options still work and print a warning. They are not listed here.
 """
 _SHARED_INTRODUCTION: Final = """\
 ## Shared options

@@ -1,7 +1,7 @@
 """The project's extensions of typer, shared by all commands.
 
-They add four things: subcommands that are imported only when used, option sets that many commands
-share, options in front of the subcommand, and deprecated spellings that still work.
+They add three things: subcommands that are imported only when used, option sets that many commands
+share, and options in front of the subcommand.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typer.core import TyperCommand, TyperGroup, TyperOption
 from typer.main import get_group
 
 from neuro.cli import exit_codes
-from neuro.cli.error_output import escaping_output, print_error, print_warnings
+from neuro.cli.error_output import escaping_output, print_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -42,11 +42,6 @@ def require_one_of(options: Mapping[str, object]) -> None:
     """Fail unless exactly one of the options is set, that is, neither None nor False."""
     if sum(value is not None and value is not False for value in options.values()) != 1:
         fail("expected exactly one of " + ", ".join(f"`{name}`" for name in options))
-
-
-def warn_deprecated(old: str, new: str) -> None:
-    """Warn on stderr about a spelling that still works."""
-    print_warnings([f"`{old}` is deprecated; use `{new}`"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,24 +110,17 @@ def format_examples(examples: Sequence[str]) -> str:
     return "\n".join(["Examples:", *(f"$ neurocache {example}" for example in examples)])
 
 
-def _collect_renamed_options(ctx: Any) -> dict[str, str]:
-    """Return the deprecated option names of a command and of the groups above it."""
-    inherited = _collect_renamed_options(ctx.parent) if ctx.parent else {}
-    return inherited | getattr(ctx.command, "renamed", {})
-
-
 class Command(TyperCommand):
-    """A command that accepts deprecated option names, and negative numbers as arguments."""
+    """A command that accepts negative numbers as arguments."""
 
     examples: ClassVar[Sequence[str]] = ()
-    renamed: ClassVar[Mapping[str, str]] = {}
 
     def __init__(self, name: str | None, **settings: Any) -> None:
         super().__init__(name, **settings)
         _prepare_help(self)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Replace deprecated option names, then parse."""
+        """Separate options from arguments, then parse."""
         if ctx.resilient_parsing or ctx.ignore_unknown_options:
             return super().parse_args(ctx, args)
         takes_value = {
@@ -142,7 +130,6 @@ class Command(TyperCommand):
             for name in (*option.opts, *option.secondary_opts)
         }
         options, arguments, rest = list[str](), list[str](), iter(args)
-        renamed, warnings = _collect_renamed_options(ctx), {}
         for arg in rest:
             name, equals, value = arg.partition("=")
             is_number = _NEGATIVE_NUMBER.fullmatch(arg) and arg not in takes_value  # Not `top -1`.
@@ -151,9 +138,6 @@ class Command(TyperCommand):
             elif arg == "-" or not arg.startswith("-") or is_number:
                 arguments.append(arg)
             else:
-                if name not in takes_value and renamed.get(name) in takes_value:
-                    warnings[name] = renamed[name]
-                    name = renamed[name]
                 is_short = not arg.startswith("--") and arg[:2] in takes_value  # `-ojson`
                 if name not in takes_value and not is_short:
                     self._reject_option(ctx, name)
@@ -162,8 +146,6 @@ class Command(TyperCommand):
                     if (following := next(rest, None)) is None:
                         fail(f"missing value for `{name}`", f"{ctx.command_path} --help")
                     options.append(following)
-        for old, new in warnings.items():
-            warn_deprecated(old, new)
         return super().parse_args(ctx, [*options, "--", *arguments] if arguments else options)
 
     def _reject_option(self, ctx: Any, name: str) -> NoReturn:
@@ -199,9 +181,6 @@ class Group(TyperGroup):
 
     lazy: ClassVar[Mapping[str, Mapping[str, str]]] = {}
     """Help panel -> subcommand -> the module below `neuro.cli` whose `app` defines it."""
-    aliases: ClassVar[Mapping[str, str]] = {}
-    deprecated_aliases: ClassVar[Mapping[str, str]] = {}
-    """Old spelling -> new one. Both may have several words."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -223,9 +202,8 @@ class Group(TyperGroup):
         return self.commands.get(cmd_name)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Move leading options behind the subcommand, and resolve aliases."""
-        names = {"help", *self.list_commands(ctx), *self.aliases}
-        names.update(old.split()[0] for old in self.deprecated_aliases)
+        """Move leading options behind the subcommand."""
+        names = {"help", *self.list_commands(ctx)}
         leading, rest = list[str](), list(args)
         while rest and rest[0].startswith("-"):
             leading.append(option := rest.pop(0))
@@ -245,17 +223,8 @@ class Group(TyperGroup):
                     typer.echo(ctx.get_help())
                 raise typer.Exit(exit_codes.USAGE)
             return super().parse_args(ctx, [option for option in leading if option in own])
-        rest = self._resolve_alias(ctx, rest)
         leading = [option for option in leading if option != "--"]
         return super().parse_args(ctx, [rest[0], *leading, *rest[1:]])
-
-    def _resolve_alias(self, ctx: Any, args: list[str]) -> list[str]:
-        for old, new in {**self.deprecated_aliases, **self.aliases}.items():
-            if args[: len(old.split())] == old.split():
-                if old in self.deprecated_aliases and not ctx.resilient_parsing:
-                    warn_deprecated(f"{ctx.info_name} {old}", f"{ctx.info_name} {new}")
-                return [*new.split(), *args[len(old.split()) :]]
-        return args
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Find the subcommand, or fail with the closest name."""
@@ -267,10 +236,14 @@ class Group(TyperGroup):
     def suggest(self, ctx: Any, name: str) -> str:
         """Return the command line that was probably meant by an unknown subcommand."""
         names = self.list_commands(ctx)
-        if (closest := _find_closest(name, names)) is not None:
-            return f"{ctx.command_path} {closest}"
-        groups = [g for g in names if name in getattr(self.get_command(ctx, g), "commands", ())]
-        return f"{ctx.command_path} {f'{groups[0]} {name}' if len(groups) == 1 else '--help'}"
+        groups = [
+            group.name
+            for group in (self.get_command(ctx, each) for each in names)
+            if isinstance(group, Group) and name in group.list_commands(ctx)
+        ]
+        if len(groups) == 1:
+            return f"{ctx.command_path} {groups[0]} {name}"
+        return f"{ctx.command_path} {_find_closest(name, names) or '--help'}"
 
 
 class App(typer.Typer):
@@ -286,7 +259,6 @@ class App(typer.Typer):
         name: str,
         *,
         examples: Sequence[str] = (),
-        renamed: Mapping[str, str] | None = None,
         cls: type[Command] = Command,
         **settings: Any,
     ) -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -294,9 +266,8 @@ class App(typer.Typer):
 
         Args:
             examples: Command lines for the help page, without the program's name.
-            renamed: Deprecated option name -> current name.
         """
-        subclass = type(cls.__name__, (cls,), {"examples": examples, "renamed": renamed or {}})
+        subclass = type(cls.__name__, (cls,), {"examples": examples})
         epilog = format_examples(examples) if examples else None
         register = super().command(name, cls=subclass, epilog=epilog, **settings)
 

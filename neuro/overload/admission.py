@@ -426,7 +426,7 @@ class AdmissionController:
                     "origin": self.url,
                     "latency_s": round(limiter.latency_s, 3),
                     "baseline_latency_s": round(limiter.baseline_latency_s, 3),
-                    "fix": "run `neurocache ctl overload` for details",
+                    "fix": "run `neurocache ctl site overload` for details",
                 },
             )
         elif not limiter.is_overloaded:

@@ -161,7 +161,7 @@ class PolicyCollector(Collector):
         state = self._get_state()
         knobs = GaugeMetricFamily(
             "neurocache_policy_knob",
-            "Current value of each knob, in the unit shown by `neurocache ctl policy "
+            "Current value of each knob, in the unit shown by `neurocache ctl predict policy "
             "status`; `+Inf` means off. `by` names who set it",
             labels=["knob", "by"],
         )

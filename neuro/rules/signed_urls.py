@@ -5,7 +5,7 @@ optionally `nc_prefix` to cover a directory, and finally `nc_signature`. The sig
 unpadded base64url HMAC-SHA256 of these lines: "neurocache-url-v1", authority, path (or prefix),
 query without those parameters (empty with a prefix), expiry and key name.
 
-The module uses only the standard library, because `neurocache ctl sign-url` imports it.
+The module uses only the standard library, because `neurocache ctl site sign-url` imports it.
 """
 
 from __future__ import annotations

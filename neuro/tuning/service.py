@@ -100,7 +100,7 @@ class TuningService:
         return self.describe()
 
     async def install_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Give the PPO agent the weights from `ctl policy train`, and return the new state.
+        """Give the PPO agent the weights from `ctl predict policy train`, and return the new state.
 
         Raises:
             WeightsInvalid: The weights are unusable. Nothing was changed.

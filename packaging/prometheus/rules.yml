@@ -49,14 +49,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Origin {{ $labels.origin }} is overloaded as seen from {{ $labels.instance }}"
-          command: neurocache ctl overload
+          command: neurocache ctl site overload
       - alert: NeuroCacheShedding
         expr: rate(neurocache_requests_shed_total[5m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is rejecting requests with 503 because it reached a resource limit"
-          command: neurocache ctl stat 'requests_*'
+          command: neurocache ctl top --status 503
       - alert: NeuroCacheHitRatioLow
         expr: >
           instance:neurocache_hit:ratio_rate5m < 0.7 * (instance:neurocache_hit:ratio_rate5m offset 1d)
@@ -70,7 +70,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} found corrupt cached objects: check its disk and memory"
-          command: neurocache ctl stat 'objects_*'
+          command: neurocache doctor
       - alert: NeuroCacheDiskErrors
         expr: increase(neurocache_cache_disk_errors_total[10m]) > 0
         labels: { severity: warning }
@@ -172,4 +172,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Node {{ $labels.peer }} raised the KV store alarm {{ $labels.kind }}"
-          command: neurocache ctl alarm
+          command: neurocache ctl cluster alarm

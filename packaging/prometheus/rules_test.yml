@@ -59,7 +59,7 @@ tests:
           - exp_labels: { severity: warning, instance: "a:9001", origin: "http://o" }
             exp_annotations:
               summary: Origin http://o is overloaded as seen from a:9001
-              command: neurocache ctl overload
+              command: neurocache ctl site overload
 
   - name: each member without a leader fires an alert
     interval: 15s

@@ -1,4 +1,4 @@
-"""Argument order, deprecated spellings, and the suggestions after a mistake."""
+"""Argument order, the size of the command line, and the suggestions after a mistake."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
+from neuro.cli.reference_docs import walk
 from neuro.cli.serve import read_flags
 from neuro.cli.setup.up import _has_same_settings
 from neuro.units import Address
-from tests.cli.parsing import parse, parse_context, unwrap
+from tests.cli.parsing import parse, unwrap
 from tests.cli.store_terminal import RunningCluster, Terminal
 
 
@@ -52,45 +53,17 @@ def test_get_reads_prefixes_and_past_revisions(ctl: Terminal, running: RunningCl
     assert len(ctl.document) == 1
 
 
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("ctl line", "ctl overload"),
-        ("ctl member list", "ctl members list"),
-        ("ctl endpoint health", "ctl health --cluster"),
-        ("ctl -w json members list", "ctl members list --output json"),
-        ("ctl get k --rev 3", "ctl get k --revision 3"),
-        ("ctl members invite --witness", "ctl join-token create --witness"),
-        ("ctl --json members uninvite", "ctl join-token revoke --json"),
-        ("ctl join-token create --valid 5m --valid=6m", "ctl join-token create --ttl 6m"),
-        ("ctl members replace 3 --valid 5m", "ctl members replace 3 --ttl 5m"),
-        (
-            "ctl config push f --taste 2m --note --taste",
-            "ctl config push f --canary 2m --note=--taste",
-        ),
-    ],
-)  # dialect: ok
-def test_a_deprecated_spelling_works_and_warns_once(
-    old: str, new: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    current = parse_context(new.split())
-    assert capsys.readouterr().err == ""
-    deprecated = parse_context(old.split())
-    assert (deprecated.command_path, deprecated.params) == (current.command_path, current.params)
-    (warning,) = capsys.readouterr().err.splitlines()
-    assert "is deprecated; use" in warning
-
-
-def test_prefetch_is_an_alias_without_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
-    assert parse_context(["ctl", "prefetch", "status"]).command_path.startswith(
-        "neurocache ctl predict"
-    )
-    assert capsys.readouterr().err == ""
+def test_ctl_has_at_most_20_entries_and_hides_none() -> None:
+    (ctx,) = (each for each in walk() if each.command_path == "neurocache ctl")
+    commands = ctx.command.commands
+    assert len(commands) <= 20
+    assert {"put", "get", "del"} <= commands.keys()
+    assert not any(command.hidden for command in commands.values())
 
 
 def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
     assert ctl.run("put", "k", "-1") == ctl.run("put", "--", "k", "-x") == exit_codes.OK
-    assert ctl.run("cas", "k", "-2", "--expect", "-x") == exit_codes.OK
+    assert ctl.run("kv", "cas", "k", "-2", "--expect", "-x") == exit_codes.OK
     assert ctl.run("get", "k") == exit_codes.OK
     assert ctl.raw == b"-2"
     assert ctl.run("put", "k", "-x") == exit_codes.USAGE
@@ -108,6 +81,7 @@ def test_a_value_may_begin_with_a_dash(ctl: Terminal) -> None:
         (["get", "a", "--prefx"], "--prefix"),
         (["get", "a", "--tls-ca", "x"], "--tls-cert FILE"),
         (["purge", "--endpoints", "h:1", "http://h/"], "`--admin HOST:PORT`"),
+        (["scan"], "neurocache ctl kv scan"),
         (["qqq"], "neurocache ctl --help"),
     ],
 )
@@ -123,7 +97,7 @@ def test_unknown_subcommand_suggests_the_nearest_one(
 
 @pytest.mark.parametrize(
     "args", [["ctl", "-h"], ["ctl", "help"], ["ctl", "members", "-h"], ["help", "ctl", "get"],
-              ["ctl", "help", "lease"], ["serve", "-h"], ["help", "serve"], ["test", "-h"]]
+              ["ctl", "help", "kv", "lease"], ["serve", "-h"], ["help", "serve"], ["test", "-h"]]
 )  # fmt: skip
 def test_help_option_works_in_any_position(
     args: list[str], capsys: pytest.CaptureFixture[str]
@@ -150,7 +124,7 @@ def test_admin_addresses_are_read_as_they_are_copied() -> None:
 
 
 def test_node_selects_a_local_node_by_its_id(capsys: pytest.CaptureFixture[str]) -> None:
-    for command in (["status"], ["health"], ["stat"], ["purge", "--all"], ["log"]):
+    for command in (["status"], ["health"], ["top"], ["purge", "--all"], ["log"]):
         assert main(["ctl", *command, "--node", "987"]) == exit_codes.UNREACHABLE
         assert "`127.0.0.1:9987`" in capsys.readouterr().err
 
@@ -190,7 +164,7 @@ def test_a_command_of_another_program_leads_to_ours(
 
 def test_a_leading_option_may_have_a_subcommand_name_as_its_value() -> None:
     assert parse(["ctl", "--config", "config", "get", "k"])["config_file"] == "config"
-    assert parse(["ctl", "--expect", "get", "cas", "k", "v"])["expect"] == "get"
+    assert parse(["ctl", "--expect", "get", "kv", "cas", "k", "v"])["expect"] == "get"
 
 
 @pytest.mark.parametrize(

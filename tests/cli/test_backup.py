@@ -1,4 +1,4 @@
-"""`ctl backup`, `up --restore` and `up --adopt`. The drill runs the commands of the guide."""
+"""`ctl cluster backup`, `up --restore` and `up --adopt`. The drill runs the commands of the guide."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ def test_node_started_with_serve_becomes_the_first_member(
             node.wait_until_ready()
             first.get("/page")
             first.run("ctl", "put", "color", "blue", *endpoints)
-            said = first.run("ctl", "backup", str(first.place / "backup"), *endpoints)
+            said = first.run("ctl", "cluster", "backup", str(first.place / "backup"), *endpoints)
             assert "has no sites" in said
             assert "stop it" in first.run(*adopt, code=1)
         finally:
@@ -181,8 +181,8 @@ def test_unusable_backup_is_rejected_before_anything_is_written(
     source.up("http://127.0.0.1:1")
     good, snapshot, cut = (tmp_path / name for name in ("good", "snapshot", "cut"))
     wait_until(lambda: "active" in source.run("ctl", "config", "history"), "the first revision")
-    source.run("ctl", "backup", str(good))
-    source.run("ctl", "snapshot", "save", str(snapshot))
+    source.run("ctl", "cluster", "backup", str(good))
+    source.run("ctl", "cluster", "snapshot", "save", str(snapshot))
     cut.write_bytes(good.read_bytes()[:-1])
     restore = ("up", "--address", "127.0.0.1", "--restore")
     for arguments, reason in {

@@ -36,13 +36,18 @@ def test_unresponsive_member_is_skipped(
     assert ctl.run("get", "k", *args) == exit_codes.OK
     assert ctl.raw == b"v"
     assert len(running.cluster.group.replicas[0].proposals) == 1
-    assert ctl.run("watch", "k", "--from", "1", "--count", "1", *args) == exit_codes.OK
-    assert ctl.run("snapshot", "save", "-", *args) == exit_codes.OK
+    assert ctl.run("kv", "watch", "k", "--from", "1", "--count", "1", *args) == exit_codes.OK
+    assert ctl.run("cluster", "snapshot", "save", "-", *args) == exit_codes.OK
 
 
 def test_only_silent_members_are_a_timeout_without_effect(ctl: Terminal, frozen: str) -> None:
     args = ["--endpoints", frozen, "--timeout", "200ms"]
-    for verb in (["put", "k", "v"], ["get", "k"], ["watch", "k"], ["snapshot", "save", "-"]):
+    for verb in (
+        ["put", "k", "v"],
+        ["get", "k"],
+        ["kv", "watch", "k"],
+        ["cluster", "snapshot", "save", "-"],
+    ):
         assert ctl.run(*verb, *args) == exit_codes.TIMEOUT
         assert f"`{frozen}` is unresponsive" in ctl.error
 
@@ -55,7 +60,7 @@ def test_a_write_that_was_sent_is_not_sent_to_another_member(
     running.loop.call_soon_threadsafe(gate.clear)
     assert ctl.run("put", "k", "v", "--timeout", "3s") == exit_codes.UNKNOWN
     assert "did not respond" in ctl.error
-    assert ctl.run("scan") == exit_codes.OK
+    assert ctl.run("kv", "scan") == exit_codes.OK
     assert not running.cluster.group.replicas[1].proposals
 
 
@@ -97,7 +102,7 @@ def test_wrong_certificate_missing_certificate_and_wrong_port_differ(
         (endpoint, f"{theirs.ca},{ours.certificate},{ours.key}", "is not trusted", "ca.pem"),
         (running.cluster.endpoints[0], mixed, "does not use TLS", "omit `--tls`"),
     ):
-        for verb in (["get", "k"], ["put", "k", "v"], ["watch", "k"]):
+        for verb in (["get", "k"], ["put", "k", "v"], ["kv", "watch", "k"]):
             args = [*verb, "--endpoints", address, "--tls", files]
             assert ctl.run(*args) == exit_codes.UNREACHABLE
             assert text in ctl.error
@@ -120,7 +125,7 @@ def test_a_watch_outlives_the_restart_of_its_only_member(
         cluster.group.commit(make_payload(Op.PUT, "k", b"2", 0))
 
     restarting = asyncio.run_coroutine_threadsafe(restart(), running.loop)
-    args = ["watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
+    args = ["kv", "watch", "k", "--from", "1", "--count", "2", "-o", "jsonl"]
     assert ctl.run(*args, "--endpoints", cluster.endpoints[0]) == exit_codes.OK
     assert [json.loads(line)["value"] for line in ctl.out.splitlines()] == ["1", "2"]
     assert "resumes when a member responds" in ctl.error
@@ -131,7 +136,7 @@ def test_what_is_too_large_is_not_sent_and_the_limit_is_named(
     ctl: Terminal, running: RunningCluster
 ) -> None:
     for size_bytes in ((1 << 20) + 1, 9 << 20):
-        for verb in (["put", "k", "-"], ["cas", "k", "-", "--absent"]):
+        for verb in (["put", "k", "-"], ["kv", "cas", "k", "-", "--absent"]):
             assert ctl.run(*verb, stdin=bytes(size_bytes)) == exit_codes.FAILED
             assert "the limit is 1 MiB" in ctl.error
     for count, text in (
@@ -139,13 +144,13 @@ def test_what_is_too_large_is_not_sent_and_the_limit_is_named(
         (9, "the limit is 8 MiB"),
     ):
         puts = [{"op": "put", "key": f"k{at}", "value": "x" * (1 << 20)} for at in range(count)]
-        assert ctl.run("txn", stdin=json.dumps({"then": puts}).encode()) == exit_codes.FAILED
+        assert ctl.run("kv", "txn", stdin=json.dumps({"then": puts}).encode()) == exit_codes.FAILED
         assert text in ctl.error
     assert running.cluster.group.replicas[0].machine.revision == 0
 
 
 def test_a_key_that_is_not_unicode_is_a_wrong_argument(ctl: Terminal) -> None:
-    for verb in (["put", "a\udcff", "v"], ["get", "a\udcff"], ["scan", "a\udcff"]):
+    for verb in (["put", "a\udcff", "v"], ["get", "a\udcff"], ["kv", "scan", "a\udcff"]):
         assert ctl.run(*verb) == exit_codes.USAGE
         assert "valid Unicode" in ctl.error
 

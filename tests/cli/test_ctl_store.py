@@ -44,7 +44,7 @@ def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
         ["k", "blue", "1", "1", "0"],
     ]
     ctl.run("put", "k", "-", stdin=b"a\tb\n\\\x1b[2J\xff")
-    ctl.run("scan", "k")
+    ctl.run("kv", "scan", "k")
     assert ctl.out == "k\ta\\tb\\n\\\\\\x1b[2J\\xff\n"
 
 
@@ -54,19 +54,19 @@ def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
     [
         (["get", "nothing"], exit_codes.NOT_FOUND),
         (["del", "nothing"], exit_codes.NOT_FOUND),
-        (["lease", "show", "77"], exit_codes.NOT_FOUND),
+        (["kv", "lease", "show", "77"], exit_codes.NOT_FOUND),
         (["put", "k", "v", "--lease", "77"], exit_codes.NOT_FOUND),
         (["put", "", "v"], exit_codes.USAGE),
         (["put", "k"], exit_codes.USAGE),
-        (["cas", "k", "v"], exit_codes.USAGE),
-        (["cas", "k", "v", "--expect", "x"], exit_codes.COMPARE_FAILED),
-        (["cas", "k", "v", "--revision", "7"], exit_codes.COMPARE_FAILED),
-        (["scan", "--revision", "99"], exit_codes.FAILED),
-        (["lease", "grant", "1ms"], exit_codes.USAGE),
-        (["lease", "grant", "soon"], exit_codes.USAGE),
+        (["kv", "cas", "k", "v"], exit_codes.USAGE),
+        (["kv", "cas", "k", "v", "--expect", "x"], exit_codes.COMPARE_FAILED),
+        (["kv", "cas", "k", "v", "--revision", "7"], exit_codes.COMPARE_FAILED),
+        (["kv", "scan", "--revision", "99"], exit_codes.FAILED),
+        (["kv", "lease", "grant", "1ms"], exit_codes.USAGE),
+        (["kv", "lease", "grant", "soon"], exit_codes.USAGE),
         (["get", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
         (["get", "k", "--endpoints", "nowhere"], exit_codes.USAGE),
-        (["watch", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
+        (["kv", "watch", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
         (["members", "transfer", "9"], exit_codes.FAILED),
         (["members"], exit_codes.USAGE),
         (["get", "k", "--tls", "one-file"], exit_codes.USAGE),
@@ -101,10 +101,10 @@ def test_dead_member_is_skipped(ctl: Terminal, running: RunningCluster) -> None:
 
 
 def test_cas_and_txn_report_the_branch_taken(ctl: Terminal, tmp_path: Path) -> None:
-    assert ctl.run("cas", "lock", "me", "--absent") == exit_codes.OK
-    assert ctl.run("cas", "lock", "you", "--absent") == exit_codes.COMPARE_FAILED
-    assert ctl.run("cas", "lock", "you", "--expect", "me") == exit_codes.OK
-    assert ctl.run("cas", "lock", "me", "--revision", "2") == exit_codes.OK
+    assert ctl.run("kv", "cas", "lock", "me", "--absent") == exit_codes.OK
+    assert ctl.run("kv", "cas", "lock", "you", "--absent") == exit_codes.COMPARE_FAILED
+    assert ctl.run("kv", "cas", "lock", "you", "--expect", "me") == exit_codes.OK
+    assert ctl.run("kv", "cas", "lock", "me", "--revision", "2") == exit_codes.OK
     text = json.dumps(
         {
             "compares": [{"key": "lock", "operand": "me"}],
@@ -112,16 +112,16 @@ def test_cas_and_txn_report_the_branch_taken(ctl: Terminal, tmp_path: Path) -> N
             "else": [{"op": "get", "key": "lock"}],
         }
     )
-    assert ctl.run("txn", "-o", "json", stdin=text.encode()) == exit_codes.OK
+    assert ctl.run("kv", "txn", "-o", "json", stdin=text.encode()) == exit_codes.OK
     assert ctl.document["succeeded"] is True
     ctl.run("put", "lock", "other")
     file = tmp_path / "txn.json"
     file.write_text(text)
-    assert ctl.run("txn", str(file)) == exit_codes.COMPARE_FAILED
+    assert ctl.run("kv", "txn", str(file)) == exit_codes.COMPARE_FAILED
     assert ctl.out.splitlines()[0] == "else 5"
     assert "other" in ctl.out
-    assert ctl.run("txn", str(tmp_path / "none")) == exit_codes.USAGE
-    assert ctl.run("txn", stdin=b"[]") == exit_codes.USAGE
+    assert ctl.run("kv", "txn", str(tmp_path / "none")) == exit_codes.USAGE
+    assert ctl.run("kv", "txn", stdin=b"[]") == exit_codes.USAGE
 
 
 def test_scan_paginates_up_to_its_limit(ctl: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,11 +129,11 @@ def test_scan_paginates_up_to_its_limit(ctl: Terminal, monkeypatch: pytest.Monke
     for number in range(8):
         ctl.run("put", f"k{number}", "v")
     ctl.run("put", "other", "v")
-    ctl.run("scan", "k", "--keys")
+    ctl.run("kv", "scan", "k", "--keys")
     assert ctl.out.split() == [f"k{number}" for number in range(8)]
-    ctl.run("scan", "k", "--keys", "--limit", "4")
+    ctl.run("kv", "scan", "k", "--keys", "--limit", "4")
     assert len(ctl.out.split()) == 4
-    ctl.run("scan", "-o", "json", "--revision", "2")
+    ctl.run("kv", "scan", "-o", "json", "--revision", "2")
     assert [item["key"] for item in ctl.document] == ["k0", "k1"]
     assert ctl.run("del", "k", "--prefix") == exit_codes.OK
     assert ctl.out.split()[0] == "8"
@@ -145,7 +145,7 @@ def test_watch_prints_each_change_and_continues_at_another_member(
     for number in range(3):
         ctl.run("put", f"k{number}", "v")
     ctl.run("del", "k1")
-    assert ctl.run("watch", "k", "--prefix", "--from", "1", "--count", "4") == exit_codes.OK
+    assert ctl.run("kv", "watch", "k", "--prefix", "--from", "1", "--count", "4") == exit_codes.OK
     assert ctl.out == "1\tput\tk0\tv\n2\tput\tk1\tv\n3\tput\tk2\tv\n4\tdelete\tk1\t\n"
     server, cluster = running.cluster.servers[0], running.cluster.group
 
@@ -156,22 +156,22 @@ def test_watch_prints_each_change_and_continues_at_another_member(
         cluster.commit(make_payload(Op.PUT, "k9", b"v", 0))
 
     moving = asyncio.run_coroutine_threadsafe(move(), running.loop)
-    args = ["watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
+    args = ["kv", "watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
     assert ctl.run(*args) == exit_codes.OK
     assert [json.loads(line)["revision"] for line in ctl.out.splitlines()] == [4, 5]
     moving.result(DEADLINE_S)
 
 
 def test_lease_commands_work(ctl: Terminal) -> None:
-    ctl.run("lease", "grant", "30s")
+    ctl.run("kv", "lease", "grant", "30s")
     lease = ctl.out.strip()
     assert ctl.run("put", "k", "v", "--lease", lease) == exit_codes.OK
-    assert ctl.run("lease", "keepalive", lease) == exit_codes.OK
-    ctl.run("lease", "show", lease, "-o", "json")
+    assert ctl.run("kv", "lease", "keepalive", lease) == exit_codes.OK
+    ctl.run("kv", "lease", "show", lease, "-o", "json")
     assert (ctl.document["ttl_ms"], ctl.document["keys"]) == (30_000, ["k"])
-    ctl.run("lease", "list")
+    ctl.run("kv", "lease", "list")
     assert ctl.out.split() == [lease]
-    ctl.run("lease", "revoke", lease)
+    ctl.run("kv", "lease", "revoke", lease)
     assert ctl.out.split() == [lease, "1"]
     assert ctl.run("get", "k") == exit_codes.NOT_FOUND
 
@@ -228,16 +228,16 @@ def test_status_and_health_report_each_endpoint(ctl: Terminal, running: RunningC
 
 
 def test_alarms_are_an_exit_code_too(ctl: Terminal, running: RunningCluster) -> None:
-    assert ctl.run("alarm") == exit_codes.OK
+    assert ctl.run("cluster", "alarm") == exit_codes.OK
     running.cluster.group.replicas[0].present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
-    assert ctl.run("alarm") == exit_codes.UNHEALTHY
+    assert ctl.run("cluster", "alarm") == exit_codes.UNHEALTHY
     assert ctl.out == "2\tnospace\n"
 
 
 def test_a_saved_snapshot_is_the_whole_state(ctl: Terminal, tmp_path: Path) -> None:
     ctl.run("put", "k", "-", stdin=b"\xff" * 100_000)
     file = tmp_path / "state"
-    assert ctl.run("snapshot", "save", str(file)) == exit_codes.OK
+    assert ctl.run("cluster", "snapshot", "save", str(file)) == exit_codes.OK
     assert file.stat().st_mode & 0o777 == 0o600
     machine = KvStateMachine()
     machine.restore([file.read_bytes()])
@@ -245,18 +245,20 @@ def test_a_saved_snapshot_is_the_whole_state(ctl: Terminal, tmp_path: Path) -> N
     assert record is not None
     assert record.value == b"\xff" * 100_000
     assert list(tmp_path.iterdir()) == [file]
-    assert ctl.run("snapshot", "save", "-") == exit_codes.OK
+    assert ctl.run("cluster", "snapshot", "save", "-") == exit_codes.OK
     assert ctl.raw == file.read_bytes()
-    assert ctl.run("snapshot", "save", str(tmp_path / "no" / "file")) == exit_codes.FAILED
-    assert ctl.run("snapshot", "take") == exit_codes.OK
+    assert (
+        ctl.run("cluster", "snapshot", "save", str(tmp_path / "no" / "file")) == exit_codes.FAILED
+    )
+    assert ctl.run("cluster", "snapshot", "take") == exit_codes.OK
 
 
 def test_history_is_compacted_by_hand(ctl: Terminal) -> None:
     for _ in range(3):
         ctl.run("put", "k", "v")
-    ctl.run("compact", "2")
+    ctl.run("kv", "compact", "2")
     assert ctl.out == "2\n"
-    assert ctl.run("watch", "k", "--from", "1") == exit_codes.FAILED
+    assert ctl.run("kv", "watch", "k", "--from", "1") == exit_codes.FAILED
     assert "compacted" in ctl.error
 
 
@@ -290,16 +292,14 @@ def test_certificates_made_by_ctl_work_for_mutual_tls(
     assert len((tmp_path / "revoked").read_text().splitlines()) == 2
 
 
-@pytest.mark.parametrize("args", [["--help"], ["cas", "--help"], ["members", "add", "--help"]])
+@pytest.mark.parametrize(
+    "args", [["--help"], ["kv", "cas", "--help"], ["members", "add", "--help"]]
+)
 def test_help_lists_every_subcommand(ctl: Terminal, args: list[str]) -> None:
     assert ctl.run(*args) == exit_codes.OK
     assert "Usage: neurocache ctl" in ctl.out
     if args == ["--help"]:
-        for verb in (
-            "put", "get", "del", "cas", "txn", "scan", "watch", "lease", "status", "health",
-            "members", "snapshot", "alarm", "ca", "compact",
-            "wal", "cluster",
-        ):  # fmt: skip
+        for verb in ("put", "get", "del", "kv", "status", "health", "members", "ca", "cluster"):
             assert f"\n│ {verb} " in ctl.out
 
 

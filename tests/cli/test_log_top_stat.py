@@ -1,4 +1,4 @@
-"""`ctl log`, `ctl top` and `ctl stat` against a real node under traffic."""
+"""`ctl log` and `ctl top` against a real node under traffic."""
 
 from __future__ import annotations
 
@@ -105,7 +105,6 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
                     node, "log", "--cache-status", "HIT", "--limit", "3", "-o", "jsonl"
                 ),
                 "others": start_ctl(node, "log", "--path", "/other", "--limit", "1"),
-                "stat": start_ctl(node, "stat", "http_requests*", "--once", "-o", "json"),
             }
             said: dict[str, Any] = {}
             for name, process in watchers.items():
@@ -125,9 +124,6 @@ def test_a_running_node_is_watched(tmp_path: Path) -> None:
         ]
         assert top["duration_ms"]["p50"] > 0
         assert all(" " in row["key"] for row in top["misses"])
-        stat = json.loads(said["stat"])
-        assert stat[0]["name"] == "http_requests_total"
-        assert stat[0]["per_s"] > 0
 
 
 def test_a_node_that_writes_no_access_log_is_followed_all_the_same(tmp_path: Path) -> None:

@@ -8,25 +8,11 @@ import pytest
 
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.main import main
-from tests.cli.parsing import parse, parse_context
+from tests.cli.parsing import parse
 
 
-@pytest.mark.parametrize("command", ["log", "top"])
-def test_the_old_filter_option_works_and_warns_once(
-    command: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert parse(["ctl", command, "--word", "MISS"])["cache_status"] == "MISS"
-    assert capsys.readouterr().err == "warning: `--word` is deprecated; use `--cache-status`\n"
-
-
-def test_the_old_name_of_overload_works_and_warns_once(capsys: pytest.CaptureFixture[str]) -> None:
-    assert parse_context(["ctl", "line"]).command.name == "overload"
-    assert capsys.readouterr().err.count("deprecated") == 1
-
-
-@pytest.mark.parametrize("command", ["stat", "top"])
-def test_dash_one_is_an_option_and_not_a_negative_number(command: str) -> None:
-    assert parse(["ctl", command, "-1"])["once"]
+def test_dash_one_is_an_option_and_not_a_negative_number() -> None:
+    assert parse(["ctl", "top", "-1"])["once"]
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,7 @@ def test_a_shell_completes_commands_options_and_values(shell: str, tmp_path: Pat
         return {line.partition("\t")[0] for line in ended.stdout.splitlines()}
 
     assert complete("se") == {"serve"}
-    assert complete("ctl sta") == {"stat", "status"}
+    assert complete("ctl sta") == {"status"}
     assert complete("ctl members ad") == {"add"}
     assert complete("ctl get --end") == {"--endpoints"}
     assert complete("ctl get k --output json") == {"json", "jsonl"}

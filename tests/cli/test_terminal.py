@@ -72,21 +72,14 @@ def test_startup_prints_next_steps(tmp_path: Path) -> None:
     assert "  curl -i http://127.0.0.1:" in text
 
 
-def test_stats_fit_the_screen(tmp_path: Path) -> None:
+def test_top_fits_the_screen(tmp_path: Path) -> None:
     args = ("--access-log-clients", "none", "--no-cluster")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
         for at in range(30):
             request(node.edge, "GET", f"/{'long' * 30}/{at}")
-        for verb in ("stat", "top"):
-            screen = Screen("ctl", verb, "--once", "--admin", str(node.admin), cwd=tmp_path)
-            lines = screen.read_until("(nothing ends it but its end)").splitlines()
-            screen.close()
-            assert 0 < len(lines) < LINES, lines
-            assert max(map(len, lines)) <= COLUMNS, lines
-            assert any("requests" in line for line in lines)
-        everything = subprocess.run(
-            [sys.executable, "-m", "neuro.cli.main", "ctl", "stat", "--once", "--all",
-             "--admin", str(node.admin)],
-            capture_output=True, text=True, check=True,
-        )  # fmt: skip
-        assert len(everything.stdout.splitlines()) > 100
+        screen = Screen("ctl", "top", "--once", "--admin", str(node.admin), cwd=tmp_path)
+        lines = screen.read_until("(nothing ends it but its end)").splitlines()
+        screen.close()
+        assert 0 < len(lines) < LINES, lines
+        assert max(map(len, lines)) <= COLUMNS, lines
+        assert any("requests" in line for line in lines)

@@ -132,7 +132,9 @@ def test_the_first_node_serves_after_losing_its_raft_directory_and_rejoins(
 
     def has_failed() -> bool:
         # Writing a snapshot is the first operation that needs the directory.
-        cluster.run_ctl(1, "snapshot", "save", str(cluster.directory / "snapshot"), timeout="500ms")
+        cluster.run_ctl(
+            1, "cluster", "snapshot", "save", str(cluster.directory / "snapshot"), timeout="500ms"
+        )
         return bool(node.find("raft member failed") or node.process.poll())
 
     wait_until(has_failed, "the failure")

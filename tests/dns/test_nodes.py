@@ -250,7 +250,7 @@ def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_
 
         def list_reports() -> set[bytes]:
             file.unlink(missing_ok=True)
-            assert main(["ctl", "snapshot", "save", str(file), *link]) == 0
+            assert main(["ctl", "cluster", "snapshot", "save", str(file), *link]) == 0
             reader = SnapshotReader("", lambda at, size: file.read_bytes()[at : at + size])
             reader.read_head()
             return set(re.findall(rb"dns/node/(\d)", b"".join(reader.read_chunks())))

@@ -68,10 +68,10 @@ def test_the_life_of_a_url_is_reported(tmp_path: Path) -> None:
         text = run_ctl(node, "explain", url, "-H", "Accept: */*").stdout
         assert "soft-purged: stale until it is revalidated" in text
         assert "RFC 9111 section" in text
-        found = run_ctl(node, "objects", "/fre", "-o", "table")
+        found = run_ctl(node, "site", "objects", "/fre", "-o", "table")
         assert found.stdout.split()[-1] == url
         assert "1 shown of 1" in found.stderr
-        assert run_ctl(node, "objects", "/other", "-o", "json").stdout == "[]\n"
+        assert run_ctl(node, "site", "objects", "/other", "-o", "json").stdout == "[]\n"
         wrong = run_ctl(node, "explain", "ftp://x/")
         assert wrong.returncode == 2
         assert "http://" in wrong.stderr

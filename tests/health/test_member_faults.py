@@ -259,7 +259,9 @@ def check_lost_quorum(cluster: Cluster, healthy: Observation) -> None:
 
     def has_failed() -> bool:
         # Writing a snapshot is the first operation that needs the directory.
-        cluster.run_kv(2, "snapshot", "save", str(cluster.directory / "snapshot"), timeout="500ms")
+        cluster.run_kv(
+            2, "cluster", "snapshot", "save", str(cluster.directory / "snapshot"), timeout="500ms"
+        )
         return bool(cluster.nodes[2].find("raft member failed"))
 
     with cluster.observe() as faulty:

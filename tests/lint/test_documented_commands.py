@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 LEFT_OUT = {
     "ctl log": "follows until it is ended",
-    "ctl stat": "follows until it is ended",
     "ctl top": "follows, or looks for ten seconds",
     "ctl members": "needs other machines",
     "ctl join-token": "needs a cluster with a managed CA; tests/cli/test_join.py runs it",
@@ -33,20 +32,20 @@ LEFT_OUT = {
         f"ctl config {verb}": "needs a cluster configuration; covered in tests/rollout"
         for verb in ("get", "push", "history", "diff", "rollback")
     },
-    "ctl model train": "needs old logs",
-    "ctl policy train": "needs old logs",
-    "ctl model show": "needs a trained model",
-    "ctl model activate": "needs a trained model",
-    "ctl model rollback": "needs a trained model",
-    "ctl cas lock/job": "needs the lease that the line before it printed",
-    "ctl wal": "needs a member that is stopped",
+    "ctl predict model train": "needs old logs",
+    "ctl predict policy train": "needs old logs",
+    "ctl predict model show": "needs a trained model",
+    "ctl predict model activate": "needs a trained model",
+    "ctl predict model rollback": "needs a trained model",
+    "ctl kv cas lock/job": "needs the lease that the line before it printed",
+    "ctl cluster wal": "needs a member that is stopped",
 }
 """Skipped commands, keyed by their first arguments, with the reason."""
 CLI_REFERENCE = ROOT / "docs/reference/cli.md"
 """Its examples are only parsed: they need other hosts or files, or run until interrupted."""
 INPUTS = {
     "ctl purge -": "http://example.org/a\n",
-    "ctl txn -": '{"then": [{"op": "put", "key": "result", "value": "done"}]}',
+    "ctl kv txn -": '{"then": [{"op": "put", "key": "result", "value": "done"}]}',
 }
 SETTINGS = """
 [[site]]

@@ -65,7 +65,7 @@ async def test_node_that_starts_during_a_surge_detects_and_reports_it(
 ) -> None:
     with contextlib.ExitStack() as stack:
         await flood(node, stack)
-    assert "overloaded since" in (said := ctl(node, "overload"))
+    assert "overloaded since" in (said := ctl(node, "site", "overload"))
     assert "with the waiting page" in said
     assert (
         b'neurocache_origin_overloaded{origin="%b"} 1' % origin.url.encode()

@@ -31,8 +31,8 @@ def get(node: ServedNode, path: str, client: str, **headers: str) -> None:
 
 
 def patterns_at(node: ServedNode) -> list[dict[str, Any]]:
-    """Return the output of `ctl patterns` on that node."""
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", "patterns", "-o", "json"]
+    """Return the output of `ctl predict patterns` on that node."""
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", "predict", "patterns", "-o", "json"]
     done = subprocess.run(
         [*command, "--limit", "1000", "--admin", str(node.admin)],
         capture_output=True,

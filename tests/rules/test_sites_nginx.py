@@ -139,7 +139,7 @@ def test_the_shipped_examples_are_valid(name: str, tmp_path: Path) -> None:
     (tmp_path / "keys").mkdir()
     (tmp_path / "keys" / "example").write_text("a-secret-of-this-test")
     (tmp_path / "keys" / "example").chmod(0o600)
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", "config", "validate", str(copy)]
+    command = [sys.executable, "-m", "neuro.cli.main", "config", "validate", str(copy)]
     done = subprocess.run(
         command, capture_output=True, text=True, env=clean_environment(), check=False
     )
@@ -234,6 +234,7 @@ def test_videos_need_a_signature_from_the_cli(shop: Shop) -> None:
         "-m",
         "neuro.cli.main",
         "ctl",
+        "site",
         "sign-url",
         url,
         "--key-id",

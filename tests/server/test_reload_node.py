@@ -106,7 +106,6 @@ def test_a_file_with_faults_changes_nothing(node: ServedNode, file: Path) -> Non
     refused = ctl(node, "reload")
     assert refused.returncode == 2
     assert "neurocache.toml:16: site[1].limits.client_rate: invalid rate `fast`" in refused.stderr
-    assert ctl(node, "validate", str(file)).returncode == 2
     assert node.get("/fresh")[0] == HTTPStatus.OK
     node.signal(signal.SIGHUP)
     event = "configuration reload failed"
@@ -201,7 +200,7 @@ def test_eviction_policy_changes_without_a_restart(node: ServedNode, file: Path)
 @pytest.mark.slow
 def test_a_reload_keeps_what_was_set_while_the_node_ran(node: ServedNode, file: Path) -> None:
     def policy(*words: str) -> str:
-        command = [sys.executable, "-m", "neuro.cli.main", "ctl", "policy", *words]
+        command = [sys.executable, "-m", "neuro.cli.main", "ctl", "predict", "policy", *words]
         return subprocess.run(
             [*command, "--admin", str(node.admin)],
             capture_output=True,

@@ -81,7 +81,10 @@ def gives_keys(place: NodeSetup) -> bool:
     """Whether a client of the store gets private keys with a backup."""
 
     file, endpoint = place.directory / "backup", f"127.0.0.1:{place.client}"
-    assert main(["ctl", "snapshot", "save", str(file), "--endpoints", endpoint]) == exit_codes.OK
+    assert (
+        main(["ctl", "cluster", "snapshot", "save", str(file), "--endpoints", endpoint])
+        == exit_codes.OK
+    )
     data = file.read_bytes()
     reader = SnapshotReader("backup", lambda at, size: data[at : at + size])
     reader.read_head()

@@ -90,9 +90,11 @@ def test_model_trained_at_one_node_prefetches_at_another(
             return bool(read_prediction(second)["from_model"]["used"])
 
         log = str(tmp_path / "access.log")
-        report = json.loads(ctl(first, "model", "train", log, "--nice", "0", "-o", "json"))
+        report = json.loads(
+            ctl(first, "predict", "model", "train", log, "--nice", "0", "-o", "json")
+        )
         assert report["scores"]["model"]["hit_at_1"] > 0.9
-        ctl(first, "model", "activate", report["model"])
+        ctl(first, "predict", "model", "activate", report["model"])
         loaded = {"name": report["model"][:12], "error": ""}
         wait_until(lambda: read_prediction(second)["next"].get("model") == loaded, "the model")
         visit(1)

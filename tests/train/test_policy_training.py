@@ -1,4 +1,4 @@
-"""`ctl policy train` trains on an access log, reports the result, and installs the weights."""
+"""`ctl predict policy train` trains on an access log, reports the result, and installs the weights."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_trained_policy_beats_the_baseline_and_is_installed(
     pytest.importorskip("torch", reason="the extra `train` is not installed")
     log = write_log(tmp_path / "access.log", 6_000)
     with served(tmp_path, "--origin", "http://127.0.0.1:9", "--no-cluster") as node:
-        command = ["ctl", "policy", "train", log, "--install", "--nice", "0"]
+        command = ["ctl", "predict", "policy", "train", log, "--install", "--nice", "0"]
         command += ["--admin", str(node.admin), "--token-file", str(tmp_path / "data" / "token")]
         assert main(command) == 0
         decisions = node.get_json("/api/v1/policy")[1]["learning"]["decisions"]
@@ -56,13 +56,16 @@ def test_trained_policy_beats_the_baseline_and_is_installed(
 @pytest.mark.slow
 def test_short_log_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
-    assert main(["ctl", "policy", "train", write_log(tmp_path / "log", 100), "--nice", "0"]) == 1
+    assert (
+        main(["ctl", "predict", "policy", "train", write_log(tmp_path / "log", 100), "--nice", "0"])
+        == 1
+    )
     assert "100 requests in 100 log lines" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("option", ["--outdated-max=off", "--outdated-max=5", "--ttl=0s"])
 def test_options_that_allow_no_stale_response_are_rejected(option: str) -> None:
-    assert main(["ctl", "policy", "train", "access.log", option]) == exit_codes.USAGE
+    assert main(["ctl", "predict", "policy", "train", "access.log", option]) == exit_codes.USAGE
 
 
 @pytest.mark.parametrize(

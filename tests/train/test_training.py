@@ -1,4 +1,4 @@
-"""`neurocache ctl model train`: from an access log to a model in use, in real processes."""
+"""`neurocache ctl predict model train`: from an access log to a model in use, in real processes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ VISITS = 850
 
 
 def run(*words: str | Path) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "neuro.cli.main", "ctl", "model", *map(str, words)]
+    command = [sys.executable, "-m", "neuro.cli.main", "ctl", "predict", "model", *map(str, words)]
     if words[0] == "train":
         command += ["--nice", "0"]  # At the default priority, a busy machine starves the training.
     return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)

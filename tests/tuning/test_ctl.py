@@ -1,4 +1,4 @@
-"""Tests of the output of `neurocache ctl policy`."""
+"""Tests of the output of `neurocache ctl predict policy`."""
 
 from __future__ import annotations
 

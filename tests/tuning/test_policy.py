@@ -174,7 +174,7 @@ def test_operator_override_wins_and_keeps_the_learned_value() -> None:
         "may_be_off": True,
         "set_by": "operator",
         "since": "1970-01-01T00:00:30Z",
-        "reason": "set with `neurocache ctl policy set`",
+        "reason": "set with `neurocache ctl predict policy set`",
     }
     knobs.change({}, ["refresh_threshold"], 50)
     assert knobs["refresh_threshold"] == 4

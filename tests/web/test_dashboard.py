@@ -139,7 +139,16 @@ async def test_the_selected_site_applies_to_every_page(tmp_path: Path) -> None:
             await page.get_by_text(f"ctl explain 'http://{OTHER}/new'").wait_for()
             assert not errors
 
-            command = ["ctl", "objects", "--admin", str(node.admin), "--timeout", "60s", "--site"]
+            command = [
+                "ctl",
+                "site",
+                "objects",
+                "--admin",
+                str(node.admin),
+                "--timeout",
+                "60s",
+                "--site",
+            ]
             assert main([*command, "shop"]) == 0
             assert main([*command, "b.test"]) != 0  # a host is not a site name
 

@@ -15,7 +15,6 @@ from neuro.cli.output_formats import escape
 from neuro.cli.typer_extensions import App, Shared
 
 PATH: Final = "/api/v1/log"
-RENAMED_FILTERS: Final = {"--word": "--cache-status"}
 
 AllNodes = Annotated[
     bool, typer.Option("--cluster", help="Follow all nodes of the cluster, not just one.")
@@ -75,7 +74,6 @@ Filters = Annotated[dict[str, str], Shared(_collect_filters)]
         "ctl log --status 5xx",
         "ctl log --cluster --client 192.0.2.0/24",
     ],
-    renamed=RENAMED_FILTERS,
 )
 def log(
     *,

@@ -70,11 +70,10 @@ RaftAddress = Annotated[
 app = App()
 snapshots = app.group("snapshot", "Save and restore the complete state of one member.")
 wal = app.group("wal", "Inspect the write-ahead log (WAL) of a stopped member.")
-clusters = app.group("cluster", "Show all members, or recover from the loss of quorum.")
-clusters.command("status", examples=["ctl cluster status"])(status.show_cluster_status)
+app.command("status", examples=["ctl cluster status"])(status.show_cluster_status)
 
 
-@snapshots.command("take", examples=["ctl snapshot take"])
+@snapshots.command("take", examples=["ctl cluster snapshot take"])
 def take(*, cluster: Cluster, output: Output) -> None:
     """Make the member write a snapshot to its own disk and truncate its log."""
     print_one(output, ("index", "term", "size_bytes"), cluster.connect().call("snapshot_take"))
@@ -82,7 +81,10 @@ def take(*, cluster: Cluster, output: Output) -> None:
 
 @snapshots.command(
     "save",
-    examples=["ctl snapshot save backup.snap", "ctl snapshot save - | ssh vault 'cat > b.snap'"],
+    examples=[
+        "ctl cluster snapshot save backup.snap",
+        "ctl cluster snapshot save - | ssh vault 'cat > b.snap'",
+    ],
 )
 def save(
     *,
@@ -104,7 +106,11 @@ def save(
 
 
 @app.command(
-    "backup", examples=["ctl backup cdn.backup", "ctl backup - | ssh vault 'cat > cdn.backup'"]
+    "backup",
+    examples=[
+        "ctl cluster backup cdn.backup",
+        "ctl cluster backup - | ssh vault 'cat > cdn.backup'",
+    ],
 )
 def backup(*, file: OutputFile, cluster: Cluster, output: Output) -> None:
     """Save the sites, certificates, secrets and KV store to a file.
@@ -164,7 +170,8 @@ def _download(cluster: ClusterOptions, op: str, stream: BinaryIO) -> tuple[int, 
 
 
 @snapshots.command(
-    "restore", examples=["ctl snapshot restore backup.snap data/raft --cluster-id new --node 1"]
+    "restore",
+    examples=["ctl cluster snapshot restore backup.snap data/raft --cluster-id new --node 1"],
 )
 def restore(
     *,
@@ -200,7 +207,7 @@ def restore(
         print_one(output, ("index",), {"index": index, "node": node})
 
 
-@wal.command("dump", examples=["ctl wal dump data/raft -o table"])
+@wal.command("dump", examples=["ctl cluster wal dump data/raft -o table"])
 def dump(*, directory: Directory, output: Output) -> None:
     """Print every record of the log, in order."""
     from neuro.cluster.log import offline_recovery
@@ -215,7 +222,7 @@ def dump(*, directory: Directory, output: Output) -> None:
         print_rows(output, DUMPED, read_rows(disk))
 
 
-@wal.command("verify", examples=["ctl wal verify data/raft --json"])
+@wal.command("verify", examples=["ctl cluster wal verify data/raft --json"])
 def verify(*, directory: Directory, output: Output) -> None:
     """Check the entire log and snapshot for corruption.
 
@@ -228,9 +235,7 @@ def verify(*, directory: Directory, output: Output) -> None:
     print_one(output, VERIFIED, {name: getattr(found, name) for name in VERIFIED})
 
 
-@clusters.command(
-    "force-new", examples=["ctl cluster force-new data/raft --cluster-id rescued --yes"]
-)
+@app.command("force-new", examples=["ctl cluster force-new data/raft --cluster-id rescued --yes"])
 def force_new(
     *,
     directory: Directory,

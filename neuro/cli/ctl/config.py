@@ -1,7 +1,6 @@
-"""`neurocache ctl config`: validate, show and reload. Only `show` and `reload` contact a node."""
+"""`neurocache ctl config`: show and reload a node's configuration."""
 
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
@@ -12,7 +11,6 @@ from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
-from neuro.errors import ConfigError
 
 _OK: Final = 200
 _UNPROCESSABLE: Final = 422
@@ -20,36 +18,6 @@ _UNPROCESSABLE: Final = 422
 app = App()
 config = app.group("config", "Manage the configuration of one node, or of the whole cluster.")
 config.add_typer(config_revisions.commands)
-
-
-@config.command("validate", examples=["ctl config validate neurocache.toml"])
-def validate(
-    *,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Configuration file.")],
-    output: Output,
-) -> None:
-    """Check a configuration file, without contacting a node.
-
-    Flags and environment variables are not considered. Exits with code 2 if the file has errors.
-    """
-    from neuro.config import load_config  # noqa: PLC0415 (slow to import)
-
-    try:
-        loaded = load_config({}, {}, config_file=file.absolute())
-    except ConfigError as error:
-        if output in ("json", "jsonl"):
-            print_json("jsonl", {"valid": False, "errors": list(error.faults)})
-        else:
-            print_error(error.message)
-            for detail in error.faults:
-                print_detail(detail)
-        raise typer.Exit(exit_codes.USAGE) from error
-    sites = [site.title for site in loaded.config.sites]
-    if output in ("json", "jsonl"):
-        print_json("jsonl", {"valid": True, "sites": sites, "warnings": list(loaded.warnings)})
-    else:
-        print_warnings(loaded.warnings)
-        print(f"OK: {len(sites)} site{'' if len(sites) == 1 else 's'}")
 
 
 @config.command("show", examples=["ctl config show --json"])

@@ -42,7 +42,6 @@ def _revision_argument(metavar: str, text: str) -> Any:
 @commands.command(
     "push",
     examples=["ctl config push site.toml --dry-run", "ctl config push site.toml --canary 2m"],
-    renamed={"--taste": "--canary"},  # dialect: ok
 )
 def push(
     *,

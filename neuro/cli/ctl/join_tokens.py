@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from neuro.cluster.join.join_token import JoinToken
 
 DEFAULT_TTL_MS: Final = duration("1h")
-RENAMED: Final = {"--valid": "--ttl"}  # dialect: ok
 
 Ttl = Annotated[
     int,
@@ -68,7 +67,6 @@ def print_join_command(output: str, token: "JoinToken", *, region: str | None = 
 @tokens.command(
     "create",
     examples=["ctl join-token create", "ctl join-token create --witness --ttl 10m"],
-    renamed=RENAMED,
 )
 def create(
     *, witness: Witness = False, ttl_ms: Ttl = DEFAULT_TTL_MS, cluster: Cluster, output: Output

@@ -136,9 +136,9 @@ def delete(*, key: Key, is_prefix: IsPrefix = False, cluster: Cluster, output: O
 @app.command(
     "cas",
     examples=[
-        "ctl cas lock/a me --absent",
-        "ctl cas config/color red --expect blue",
-        "ctl cas config/color red --revision 7",
+        "ctl kv cas lock/a me --absent",
+        "ctl kv cas config/color red --expect blue",
+        "ctl kv cas config/color red --revision 7",
     ],
 )
 def compare_and_swap(
@@ -175,8 +175,8 @@ def compare_and_swap(
 @app.command(
     "txn",
     examples=[
-        "ctl txn transfer.json",
-        """ctl txn - <<< '{"then": [{"op": "put", "key": "a", "value": "1"}]}'""",
+        "ctl kv txn transfer.json",
+        """ctl kv txn - <<< '{"then": [{"op": "put", "key": "a", "value": "1"}]}'""",
     ],
 )
 def transaction(
@@ -212,7 +212,11 @@ def transaction(
 
 @app.command(
     "scan",
-    examples=["ctl scan config/ -o table", "ctl scan --keys", "ctl scan --limit 10 -o jsonl"],
+    examples=[
+        "ctl kv scan config/ -o table",
+        "ctl kv scan --keys",
+        "ctl kv scan --limit 10 -o jsonl",
+    ],
 )
 def scan(
     *,
@@ -251,7 +255,8 @@ def _scan(
 
 
 @app.command(
-    "watch", examples=["ctl watch config/ --prefix", "ctl watch config/color --from 7 -o jsonl"]
+    "watch",
+    examples=["ctl kv watch config/ --prefix", "ctl kv watch config/color --from 7 -o jsonl"],
 )
 def watch(
     *,
@@ -280,7 +285,7 @@ def watch(
     print_rows(streaming, columns, itertools.islice(changes, count or None))
 
 
-@app.command("compact", examples=["ctl compact 1000"])
+@app.command("compact", examples=["ctl kv compact 1000"])
 def compact(
     *,
     revision: Annotated[
@@ -297,7 +302,7 @@ def compact(
 leases = app.group("lease", "Manage leases, which delete their keys when they expire.")
 
 
-@leases.command("grant", examples=["ctl lease grant 30s"])
+@leases.command("grant", examples=["ctl kv lease grant 30s"])
 def grant_lease(
     *,
     ttl_ms: Annotated[
@@ -311,26 +316,26 @@ def grant_lease(
     print_one(output, columns, cluster.connect().call("lease_grant", ttl_ms=ttl_ms))
 
 
-@leases.command("keepalive", examples=["ctl lease keepalive 83"])
+@leases.command("keepalive", examples=["ctl kv lease keepalive 83"])
 def renew_lease(*, lease: LeaseId, cluster: Cluster, output: Output) -> None:
     """Renew a lease once, for its full TTL."""
     print_one(output, ("lease", "ttl_ms"), cluster.connect().call("lease_keepalive", lease=lease))
 
 
-@leases.command("revoke", examples=["ctl lease revoke 83"])
+@leases.command("revoke", examples=["ctl kv lease revoke 83"])
 def revoke_lease(*, lease: LeaseId, cluster: Cluster, output: Output) -> None:
     """End a lease and delete its keys."""
     print_one(output, ("lease", "deleted"), cluster.connect().call("lease_revoke", lease=lease))
 
 
-@leases.command("show", examples=["ctl lease show 83 --json"])
+@leases.command("show", examples=["ctl kv lease show 83 --json"])
 def show_lease(*, lease: LeaseId, cluster: Cluster, output: Output) -> None:
     """Show the remaining time and the keys of a lease."""
     columns = ("lease", "ttl_ms", "left_ms", "keys")
     print_one(output, columns, cluster.connect().call("lease_show", lease=lease))
 
 
-@leases.command("list", examples=["ctl lease list"])
+@leases.command("list", examples=["ctl kv lease list"])
 def list_leases(*, cluster: Cluster, output: Output) -> None:
     """List all leases."""
     found = cluster.connect().call("lease_list")["leases"]

@@ -126,7 +126,6 @@ def promote(*, node: NodeId, cluster: Cluster, output: Output) -> None:
 @members.command(
     "replace",
     examples=["ctl members replace 3", "ctl members replace 3 4 10.0.0.4:7004 10.0.0.4:3004"],
-    renamed=join_tokens.RENAMED,
 )
 def replace(
     *,
@@ -189,7 +188,7 @@ def transfer(*, node: NodeId, cluster: Cluster, output: Output) -> None:
     print_one(output, ("leader",), cluster.connect().call("transfer", target=node))
 
 
-@app.command("alarm", examples=["ctl alarm", "ctl alarm -o jsonl"])
+@app.command("alarm", examples=["ctl cluster alarm", "ctl cluster alarm -o jsonl"])
 def list_alarms(*, cluster: Cluster, output: Output) -> None:
     """List the active alarms of members, such as a full disk.
 

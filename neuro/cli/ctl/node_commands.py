@@ -26,7 +26,7 @@ _RESTART_POLL_S: Final = 0.1
 app = App()
 
 
-@app.command("objects", examples=["ctl objects", "ctl objects /img/ --site example.org"])
+@app.command("objects", examples=["ctl site objects", "ctl site objects /img/ --site example.org"])
 def list_objects(
     *,
     contains: Annotated[
@@ -49,7 +49,9 @@ def list_objects(
     print_detail(f"{len(rows)} shown of {found['objects']}, {size} in total")
 
 
-@app.command("patterns", examples=["ctl patterns", "ctl patterns --limit 1000 -o jsonl"])
+@app.command(
+    "patterns", examples=["ctl predict patterns", "ctl predict patterns --limit 1000 -o jsonl"]
+)
 def list_patterns(
     *,
     limit: Annotated[int, typer.Option("--limit", metavar="N", help="Number of sessions.")] = 20,

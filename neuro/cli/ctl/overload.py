@@ -1,4 +1,4 @@
-"""`neurocache ctl overload`: the state of overload protection for each origin."""
+"""`neurocache ctl site overload`: the state of overload protection for each origin."""
 
 import time
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ _DAY_S: Final = 86_400
 app = App()
 
 
-@app.command("overload", examples=["ctl overload", "ctl overload -o json"])
+@app.command("overload", examples=["ctl site overload", "ctl site overload -o json"])
 def overload(*, node: Node, output: Output) -> None:
     """Show which origins are overloaded, and how many requests were queued or shed.
 

@@ -1,4 +1,4 @@
-"""`neurocache ctl model`: train GPT-2 prediction models and manage those of a cluster.
+"""`neurocache ctl predict model`: train GPT-2 prediction models and manage those of a cluster.
 
 Training runs locally, in a child process (neuro.train.gpt.job). The other subcommands call the
 admin API of one node, and apply to its whole cluster.
@@ -50,7 +50,10 @@ app = App()
 model = app.group("model", "Train and manage the GPT-2 models that predict requests.")
 
 
-@model.command("train", examples=["ctl model train /var/log/nginx/access.log*", "ctl model train"])
+@model.command(
+    "train",
+    examples=["ctl predict model train /var/log/nginx/access.log*", "ctl predict model train"],
+)
 def train(
     *,
     logs: LogsArgument = None,
@@ -88,7 +91,7 @@ def train(
         print(f"file        {file}")
 
 
-@model.command("add", examples=["ctl model add models/3fa9.onnx --activate"])
+@model.command("add", examples=["ctl predict model add models/3fa9.onnx --activate"])
 def add(
     *,
     file: Annotated[
@@ -109,7 +112,7 @@ def add(
     print_one(output, _COLUMNS, _make_row(_upload(node, data, activate=activate)))
 
 
-@model.command("list", examples=["ctl model list -o table"])
+@model.command("list", examples=["ctl predict model list -o table"])
 def list_models(*, node: Node, output: Output) -> None:
     """List the cluster's models, newest first.
 
@@ -125,7 +128,7 @@ def list_models(*, node: Node, output: Output) -> None:
         print_detail(f"this node is running without the active model: {response['error']}")
 
 
-@model.command("show", examples=["ctl model show", "ctl model show 3fa9 -o json"])
+@model.command("show", examples=["ctl predict model show", "ctl predict model show 3fa9 -o json"])
 def show(
     *,
     prefix: Annotated[
@@ -146,7 +149,9 @@ def show(
         print(f"nodes       {', '.join(response['nodes'])}")
 
 
-@model.command("activate", examples=["ctl model activate 3fa9", "ctl model activate none"])
+@model.command(
+    "activate", examples=["ctl predict model activate 3fa9", "ctl predict model activate none"]
+)
 def activate_model(
     *,
     prefix: Annotated[
@@ -160,7 +165,7 @@ def activate_model(
     _print_active(output, node.post(f"{PATH}/activate", request))
 
 
-@model.command("rollback", examples=["ctl model rollback"])
+@model.command("rollback", examples=["ctl predict model rollback"])
 def rollback(*, node: Node, output: Output) -> None:
     """Roll back to the previously active model."""
     _print_active(output, node.post(f"{PATH}/rollback", {}))
@@ -169,8 +174,8 @@ def rollback(*, node: Node, output: Output) -> None:
 @model.command(
     "forget",
     examples=[
-        "ctl model forget --url-prefix http://example.org/private/",
-        "ctl model forget --client 203.0.113.7",
+        "ctl predict model forget --url-prefix http://example.org/private/",
+        "ctl predict model forget --client 203.0.113.7",
     ],
 )
 def forget(
@@ -190,7 +195,10 @@ def forget(
 ) -> None:
     """Delete the access patterns learned about URLs or from a client."""
     if (url_prefix is None) == (client is None):
-        fail("expected either `--url-prefix` or `--client`", "neurocache ctl model forget --help")
+        fail(
+            "expected either `--url-prefix` or `--client`",
+            "neurocache ctl predict model forget --help",
+        )
     request = {"client": client} if client else {"url_prefix": url_prefix}
     response = node.post(f"{prefetch_stats_and_predictions.PATH}/forget", request)
     if output in ("json", "jsonl"):
@@ -215,7 +223,7 @@ def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
         _upload(node, file.read_bytes(), activate=activate)
     except AdminError as error:
         print_detail(f"cannot upload the model: {error.message}")
-        print_detail(f"upload it later with `neurocache ctl model add {file}`")
+        print_detail(f"upload it later with `neurocache ctl predict model add {file}`")
         return False
     return True
 

@@ -39,31 +39,30 @@ _BUDGETS: Final = (
 app = App()
 
 
-@app.command("predict", examples=["ctl predict status", "ctl predict http://example.org/"])
-def predict(
+@app.command("status", examples=["ctl predict status"])
+def show_status(*, node: Node, output: Output) -> None:
+    """Show prefetch statistics.
+
+    Counts are since the node started. See docs/guides/prefetch/prediction.md.
+    """
+    response = _fetch_status(node)
+    if output in ("json", "jsonl"):
+        print_json(output, response)
+    else:
+        print("\n".join(describe(response)))
+
+
+@app.command("next", examples=["ctl predict next http://example.org/"])
+def list_successors(
     *,
-    target: Annotated[
-        str,
-        typer.Argument(
-            metavar="status|URL",
-            help="`status` for statistics, or a URL (http://HOST/PATH) to list the pages that "
-            "clients request after it.",
-        ),
-    ],
+    url: Annotated[str, typer.Argument(metavar="URL", help="URL of a page: http://HOST/PATH.")],
     node: Node,
     output: Output,
 ) -> None:
-    """Show prefetch statistics, or the pages predicted to follow a URL.
-
-    Also available as `ctl prefetch`. Counts are since the node started. See
-    docs/guides/prefetch/prediction.md.
-    """
-    is_status = target == "status"
-    response = _fetch_status(node) if is_status else node.post(f"{PATH}/next", {"url": target})
+    """List the pages that clients request after a URL."""
+    response = node.post(f"{PATH}/next", {"url": url})
     if output in ("json", "jsonl"):
         print_json(output, response)
-    elif is_status:
-        print("\n".join(describe(response)))
     else:
         print_rows(output, _COLUMNS, map(_make_row, response["successors"]))
 
@@ -125,7 +124,8 @@ def _describe_model(predicted: dict[str, Any], from_model: dict[str, Any]) -> It
     if model.get("error"):
         yield f"GPT-2 model: not loaded: {model['error']}"
     else:
-        yield f"GPT-2 model: {model.get('name') or 'none active; see `neurocache ctl model train`'}"
+        name = model.get("name") or "none active; see `neurocache ctl predict model train`"
+        yield f"GPT-2 model: {name}"
     if model.get("name") or from_model["fetched"]:
         used, total = from_model["used"], predicted["used"]
         share = f"{used / max(1, total):.0%} ({used} of {total})"

@@ -1,4 +1,4 @@
-"""`neurocache ctl sign-url`: create a signed URL. It does not contact a node."""
+"""`neurocache ctl site sign-url`: create a signed URL. It does not contact a node."""
 
 import time
 from pathlib import Path
@@ -19,8 +19,8 @@ app = App()
 @app.command(
     "sign-url",
     examples=[
-        "ctl sign-url http://cdn.example.org/video.mp4 --key-id k1 --key-file k1.key",
-        "ctl sign-url http://example.org/hls/a.m3u8 --prefix /hls/ --key-id k1 --key-file k1.key",
+        "ctl site sign-url http://cdn.example.org/video.mp4 --key-id k1 --key-file k1.key",
+        "ctl site sign-url http://example.org/v/a.m3u8 --prefix /v/ --key-id k1 --key-file k1.key",
     ],
 )
 def sign_url(

@@ -16,36 +16,29 @@ _PANELS: Final = {
     "Cache": {
         "purge": "ctl.purge",
         "explain": "ctl.explain",
-        "objects": "ctl.node_commands",
         "top": "ctl.top",
         "log": "ctl.access_log",
-        "stat": "ctl.metric_rates",
-        "overload": "ctl.overload",
-        "dashboard": "ctl.node_commands",
-        "sign-url": "ctl.sign_url",
+        "site": "ctl.subcommand_table",
+        "predict": "ctl.subcommand_table",
     },
-    "Cluster": {
+    "Node": {
         "status": "ctl.status",
         "health": "ctl.status",
+        "dashboard": "ctl.node_commands",
+        "config": "ctl.config",
         "drain": "ctl.node_commands",
         "restart": "ctl.node_commands",
-        "cluster": "ctl.backup_and_recovery",
+    },
+    "Cluster": {
+        "cluster": "ctl.subcommand_table",
         "members": "ctl.members",
         "join-token": "ctl.join_tokens",
-        "alarm": "ctl.members",
         "ca": "ctl.ca",
     },
-    "Configuration": {"config": "ctl.config"},
-    "Prediction": {
-        "predict": "ctl.prefetch_stats_and_predictions",
-        "policy": "ctl.tuning_policy",
-        "model": "ctl.prediction_models",
-        "patterns": "ctl.node_commands",
+    "Key-value store": {
+        **dict.fromkeys(("put", "get", "del"), "ctl.kv"),
+        "kv": "ctl.subcommand_table",
     },
-    "Key-value store": dict.fromkeys(
-        ("put", "get", "del", "cas", "txn", "scan", "watch", "compact", "lease"), "ctl.kv"
-    ),
-    "Recovery": dict.fromkeys(("backup", "snapshot", "wal"), "ctl.backup_and_recovery"),
 }
 _EXAMPLES: Final = (
     "ctl status",
@@ -58,11 +51,11 @@ _EXAMPLES: Final = (
 )
 _STORE_FAILURES: Final = {
     "not_found": (exit_codes.NOT_FOUND, ""),
-    "lease_not_found": (exit_codes.NOT_FOUND, "neurocache ctl lease list"),
+    "lease_not_found": (exit_codes.NOT_FOUND, "neurocache ctl kv lease list"),
     "compare_failed": (exit_codes.COMPARE_FAILED, "neurocache ctl get KEY -o json"),
     "compacted": (
         exit_codes.FAILED,
-        "read the current state with `neurocache ctl scan`, then continue from that revision",
+        "read the current state with `neurocache ctl kv scan`, then continue from that revision",
     ),
     "members_too_old": (exit_codes.FAILED, "neurocache ctl members list"),
     "change_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
@@ -70,7 +63,7 @@ _STORE_FAILURES: Final = {
     "transfer_invalid": (exit_codes.FAILED, "neurocache ctl members list"),
     "no_space": (
         exit_codes.FAILED,
-        "run `neurocache ctl alarm`, then free some space; `del` still works",
+        "run `neurocache ctl cluster alarm`, then free some space; `del` still works",
     ),
     "forbidden": (exit_codes.FAILED, "neurocache ctl ca issue DIR --client NAME --role ROLE"),
     "no_store": (exit_codes.FAILED, "neurocache ctl status"),
@@ -118,45 +111,6 @@ _STORE_FAILURES: Final = {
 
 class _CtlGroup(Group):
     lazy = _PANELS
-    aliases = {"prefetch": "predict"}
-    deprecated_aliases = {
-        "line": "overload",
-        "members invite": "join-token create",  # dialect: ok
-        "members uninvite": "join-token revoke",  # dialect: ok
-        # Spellings of etcdctl and redis-cli that earlier versions accepted.
-        "member": "members",
-        "endpoint status": "status --cluster",
-        "endpoint health": "health --cluster",
-        "move-leader": "members transfer",
-        "alarm list": "alarm",
-        "compaction": "compact",
-        "lease timetolive": "lease show",
-        "lease keep-alive": "lease keepalive",
-        "set": "put",
-        "delete": "del",
-        "rm": "del",
-        "ls": "scan --keys",
-        "keys": "scan --keys",
-        "ping": "health",
-        "info": "status",
-        "monitor": "log",
-        "reload": "config reload",
-        "validate": "config validate",
-    }
-    renamed = {
-        "-w": "--output",
-        "--write-out": "--output",
-        "--format": "--output",
-        "--command-timeout": "--timeout",
-        "--rev": "--revision",
-        "--keys-only": "--keys",
-        "-n": "--limit",
-        "--members": "--cluster",
-        "--url": "--admin",
-        "--cacert": "--tls-ca",
-        "--cert": "--tls-cert",
-        "--key": "--tls-key",
-    }
 
     def invoke(self, ctx: Any) -> None:
         try:
@@ -174,7 +128,47 @@ class _CtlGroup(Group):
                 fail(*_explain(error))
 
 
+class _SiteGroup(Group):
+    lazy = {
+        "Commands": {
+            "objects": "ctl.node_commands",
+            "overload": "ctl.overload",
+            "sign-url": "ctl.sign_url",
+        }
+    }
+
+
+class _PredictGroup(Group):
+    lazy = {
+        "Commands": {
+            **dict.fromkeys(("status", "next"), "ctl.prefetch_stats_and_predictions"),
+            "patterns": "ctl.node_commands",
+            "model": "ctl.prediction_models",
+            "policy": "ctl.tuning_policy",
+        }
+    }
+
+
+class _ClusterGroup(Group):
+    lazy = {
+        "Status": {"status": "ctl.backup_and_recovery", "alarm": "ctl.members"},
+        "Recovery": dict.fromkeys(
+            ("backup", "snapshot", "wal", "force-new"), "ctl.backup_and_recovery"
+        ),
+    }
+
+
+class _KvGroup(Group):
+    lazy = {
+        "Commands": dict.fromkeys(("scan", "cas", "txn", "watch", "lease", "compact"), "ctl.kv")
+    }
+
+
 app = App()
+app.group("site", "List cached objects, show origin overload, and sign URLs.", cls=_SiteGroup)
+app.group("predict", "Inspect prefetch, and train GPT-2 and PPO models.", cls=_PredictGroup)
+app.group("cluster", "Inspect, back up and recover the cluster.", cls=_ClusterGroup)
+app.group("kv", "Scan and watch keys, and use transactions and leases.", cls=_KvGroup)
 app.group(
     "ctl",
     "Inspect and control a running node or cluster.\n\n"

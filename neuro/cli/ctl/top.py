@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 import typer
 
 from neuro.cli.admin_client import AdminClient
-from neuro.cli.ctl.access_log import RENAMED_FILTERS, AllNodes, Filters, follow_log
+from neuro.cli.ctl.access_log import AllNodes, Filters, follow_log
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import unescaped
 from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
@@ -108,7 +108,6 @@ class Window:
         "ctl top --host example.org --cache-status MISS",
         "ctl top --all --span month",
     ],
-    renamed=RENAMED_FILTERS,
 )
 def top(
     *,

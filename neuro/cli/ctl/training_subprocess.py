@@ -1,4 +1,4 @@
-"""Running the training jobs of `ctl model train` and `ctl policy train`.
+"""Running the training jobs of `ctl predict model train` and `ctl predict policy train`.
 
 Training needs PyTorch and takes minutes, so it runs in a child process (see neuro.train) that
 reports its progress as JSON lines.
@@ -42,7 +42,7 @@ LogsArgument = Annotated[
         metavar="[ACCESS_LOG]...",
         readable=False,
         help="Access logs of nginx, Apache, Caddy or NeuroCache, optionally compressed. Default: "
-        "the sessions that the nodes have recorded (see `neurocache ctl patterns`).",
+        "the sessions that the nodes have recorded (see `neurocache ctl predict patterns`).",
     ),
 ]
 SeedOption = Annotated[

@@ -1,4 +1,4 @@
-"""`neurocache ctl policy`: inspect a node's tuning policy and override its knobs."""
+"""`neurocache ctl predict policy`: inspect a node's tuning policy and override its knobs."""
 
 import json
 from collections.abc import Iterator
@@ -41,13 +41,17 @@ _TRAINING_ROWS: Final = {
     "trained": "PPO, trained on these logs",
     "online": "PPO, learned online as in a node",
 }
-_Knob = Annotated[str, typer.Argument(metavar="KNOB", help="Knob name, as in `ctl policy status`.")]
+_Knob = Annotated[
+    str, typer.Argument(metavar="KNOB", help="Knob name, as in `ctl predict policy status`.")
+]
 
 app = App()
 policy = app.group("policy", "Inspect, override and train the policy that tunes a node.")
 
 
-@policy.command("status", examples=["ctl policy status", "ctl policy status -o json"])
+@policy.command(
+    "status", examples=["ctl predict policy status", "ctl predict policy status -o json"]
+)
 def show_status(*, node: Node, output: Output) -> None:
     """Compare the learned policies with the baseline, and show the goal and the knobs.
 
@@ -69,7 +73,10 @@ def show_status(*, node: Node, output: Output) -> None:
 
 @policy.command(
     "set",
-    examples=["ctl policy set refresh_threshold 2.5", "ctl policy set prefetch_threshold off"],
+    examples=[
+        "ctl predict policy set refresh_threshold 2.5",
+        "ctl predict policy set prefetch_threshold off",
+    ],
 )
 def set_knob(
     *,
@@ -80,13 +87,13 @@ def set_knob(
 ) -> None:
     """Override a knob on a running node.
 
-    The value takes precedence over the policy until `ctl policy reset` or a restart. To keep it
-    across restarts, set it in the configuration.
+    The value takes precedence over the policy until `ctl predict policy reset` or a restart. To
+    keep it across restarts, set it in the configuration.
     """
     _print_knob(output, node.post(PATH, {"set": {knob: _parse_value(value)}}), knob)
 
 
-@policy.command("reset", examples=["ctl policy reset refresh_threshold"])
+@policy.command("reset", examples=["ctl predict policy reset refresh_threshold"])
 def reset_knob(*, knob: _Knob, node: Node, output: Output) -> None:
     """Remove an override, so that the policy controls the knob again."""
     _print_knob(output, node.post(PATH, {"reset": [knob]}), knob)
@@ -95,8 +102,8 @@ def reset_knob(*, knob: _Knob, node: Node, output: Output) -> None:
 @policy.command(
     "train",
     examples=[
-        "ctl policy train /var/log/nginx/access.log*",
-        "ctl policy train access.log --ttl 1m --outdated-max 1/200 --install",
+        "ctl predict policy train /var/log/nginx/access.log*",
+        "ctl predict policy train access.log --ttl 1m --outdated-max 1/200 --install",
     ],
 )
 def train(

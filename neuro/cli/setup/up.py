@@ -66,7 +66,8 @@ def up(
         typer.Option(
             "--restore",
             metavar="FILE",
-            help="Take the sites, certificates and KV store from a `neurocache ctl backup` file.",
+            help="Take the sites, certificates and KV store from a "
+            "`neurocache ctl cluster backup` file.",
         ),
     ] = None,
     is_adopting: Annotated[

@@ -80,7 +80,7 @@ def read_backup(file: Path) -> ReplicatedState:
     Raises:
         BackupUnusable: The file is unreadable, damaged or not a backup.
     """
-    hint = "use an intact file from `neurocache ctl backup`"
+    hint = "use an intact file from `neurocache ctl cluster backup`"
     try:
         data = file.read_bytes()
     except OSError as error:
@@ -95,6 +95,6 @@ def read_backup(file: Path) -> ReplicatedState:
     if not is_backup:
         raise BackupUnusable(
             f"`{file}` is a snapshot of one member, not a backup",
-            hint="restore it with `neurocache ctl snapshot restore`",
+            hint="restore it with `neurocache ctl cluster snapshot restore`",
         )
     return state

@@ -415,10 +415,11 @@ def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str
     if error.code not in _DAMAGE:
         return ""
     return (
-        f"list all damage with `neurocache ctl wal verify {directory}`; if the other members are "
+        f"list all damage with `neurocache ctl cluster wal verify {directory}`; if the other "
+        f"members are "
         "healthy, move the directory away and restart the node to copy the data from them "
         "(`Repair a damaged member` in docs/guides/cluster/cluster-operations.md); restore a "
-        "standalone node from a backup (`neurocache ctl snapshot restore`)"
+        "standalone node from a backup (`neurocache ctl cluster snapshot restore`)"
     )
 
 

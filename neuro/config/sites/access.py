@@ -152,7 +152,7 @@ class SigningKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SignedConfig:
-    """Signed URLs, which require an unexpired signature; see `neurocache ctl sign-url`."""
+    """Signed URLs, which require an unexpired signature; see `neurocache ctl site sign-url`."""
 
     paths: tuple[str, ...] = option(PATHS, "Paths that require a signature", default=())
     when: tuple[Conditions, ...] = tables(Conditions, allows_single=True)

@@ -66,7 +66,9 @@ def read_card(data: bytes) -> ModelCard:
                     return _parse(json.loads(entry[2]))
     except (ValueError, KeyError, TypeError, IndexError, RecursionError) as error:
         raise ModelInvalid(f"the model file is corrupt: {error}") from error
-    raise ModelInvalid("not a NeuroCache model file; create one with `neurocache ctl model train`")
+    raise ModelInvalid(
+        "not a NeuroCache model file; create one with `neurocache ctl predict model train`"
+    )
 
 
 def _parse(document: dict[str, Any]) -> ModelCard:

@@ -216,7 +216,11 @@ def _make_overload_alert(overload: Mapping[str, Any]) -> Row:
         if overload["is_active"]
         else "overload protection is in dry-run mode"
     )
-    return "warning", f"origin {overload['url']} is overloaded: {done}", "neurocache ctl overload"
+    return (
+        "warning",
+        f"origin {overload['url']} is overloaded: {done}",
+        "neurocache ctl site overload",
+    )
 
 
 def _check_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
@@ -245,7 +249,7 @@ def _check_kv_store(store: Mapping[str, Any]) -> Iterator[Row]:
             yield "error", _STORE_REASONS[reason], "neurocache ctl members list"
     for alarm in store["alarms"]:
         text = f"node {alarm['node']} has raised the alarm `{alarm['kind']}`"
-        yield "error", text, "neurocache ctl alarm"
+        yield "error", text, "neurocache ctl cluster alarm"
     newest = max((member["version"] for member in store["members"]), default=0)
     old = [str(member["node"]) for member in store["members"] if 0 < member["version"] < newest]
     if old:

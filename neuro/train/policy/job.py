@@ -1,4 +1,4 @@
-"""The training process of `neurocache ctl policy train`: PPO for the duration decision.
+"""The training process of `neurocache ctl predict policy train`: PPO for the duration decision.
 
 It replays access logs in the simulated cache, without prefetching. The revalidations of the first
 two thirds train a policy with `neuro.train.ppo_reference`, and the last third evaluates it. The

@@ -2,7 +2,7 @@
 
 Each knob takes its value from the first of these sources that sets it:
 
-1. An operator override (`neurocache ctl policy set`), until `reset` or a restart.
+1. An operator override (`neurocache ctl predict policy set`), until `reset` or a restart.
 2. The configuration, which a reload replaces.
 3. The node itself: its rules (`baseline`) or the guardrail.
 
@@ -164,7 +164,7 @@ class _State:
 
     def explain(self) -> tuple[By, str]:
         if self.set_here is not None:
-            return "operator", "set with `neurocache ctl policy set`"
+            return "operator", "set with `neurocache ctl predict policy set`"
         if self.configured is not None:
             return "operator", "set in the configuration"
         return self.own_by, self.own_why

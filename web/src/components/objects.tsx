@@ -41,7 +41,7 @@ export function Objects({ live, query, site }: PageProps) {
           URL contains
           <input defaultValue={text} placeholder="/img/" onChange={(event) => setQuery({ contains: event.target.value })} />
         </label>
-        <Command text={`neurocache ctl objects${text && ` ${quote(text)}`}${siteFlag(site?.name)}`} />
+        <Command text={`neurocache ctl site objects${text && ` ${quote(text)}`}${siteFlag(site?.name)}`} />
       </form>
       <ErrorNotice text={errorText} />
       {found && (

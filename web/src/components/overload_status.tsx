@@ -26,7 +26,7 @@ export function OverloadStatus({ origins, node }: { origins: OriginOverload[]; n
           ? <State tone="good" text="no longer overloaded" /> : <State tone="warn" text={`overloaded for ${age(origin.overloaded_for_s)}`} />}
         <span className="muted">Node {node}, since it started</span>
         <a href={makeHref("traffic", { status: "503" })}>View 503 responses</a>
-        <span className="end"><Command text="neurocache ctl overload" /></span>
+        <span className="end"><Command text="neurocache ctl site overload" /></span>
       </div>
       <Tiles tiles={listTiles(origin)} />
     </section>

@@ -60,7 +60,7 @@ function listSources({ prediction: { refresh, next, from_model, subresources, se
     ["Sequences", "Fetches the next video segment or numbered page", sequences],
   ];
   const sources: Source[] = kinds.flatMap(([name, text, prefetches]) => (prefetches ? [{ name, text, prefetches, avoided: prefetches.saved }] : []));
-  // The reward, which `ctl policy status` reports, is net of the hits that prefetching has cost.
+  // The reward, which `ctl predict policy status` reports, is net of the hits that prefetching has cost.
   const lost = sources.reduce((sum, { avoided }) => sum + avoided, 0) - (policy?.reward?.saved ?? Infinity);
   if (lost > 0) sources.push({ name: "Hits lost", text: "Misses caused by fetching an object early", avoided: -lost });
   const stale = policy?.stale?.active;
@@ -98,7 +98,7 @@ function Gain({ live, policy }: { live: LiveEvent; policy: Policy | null }) {
             <RatioBar ratio={value / most} text={formatNet(value)} />,
           ],
         }))}
-        footer={<>A prefetch counts once its outcome is known. <Command text="neurocache ctl policy status" /></>}
+        footer={<>A prefetch counts once its outcome is known. <Command text="neurocache ctl predict policy status" /></>}
       />
     </>
   );
@@ -130,13 +130,13 @@ function PrefetchSwitch({ policy }: { policy: Policy }) {
     ? {
         title: "Enable prefetching",
         text: "The node chooses what to prefetch, within its prefetch budgets.",
-        command: names.map((name) => `neurocache ctl policy reset ${name}`).join(" && "),
+        command: names.map((name) => `neurocache ctl predict policy reset ${name}`).join(" && "),
         button: "Enable", path: "policy", body: { reset: names },
       }
     : {
         title: "Disable prefetching",
         text: "The node stops prefetching and refresh-ahead. Cached objects stay in the cache, and the node continues to learn access patterns.",
-        command: names.map((name) => `neurocache ctl policy set ${name} off`).join(" && "),
+        command: names.map((name) => `neurocache ctl predict policy set ${name} off`).join(" && "),
         button: "Disable", path: "policy", body: { set: Object.fromEntries(names.map((name) => [name, "off"])) },
       };
   return (

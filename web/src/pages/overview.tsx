@@ -70,7 +70,7 @@ export function Overview({ live, history, scope: { site, node, range } }: PagePr
           )}
         </div>
       )}
-      <Command text={range === "5m" ? "neurocache ctl stat --once" : `neurocache ctl top --all --span ${span}${siteFlag(site)}`} />
+      <Command text={range === "5m" ? "neurocache ctl top --once" : `neurocache ctl top --all --span ${span}${siteFlag(site)}`} />
     </>
   );
 }
