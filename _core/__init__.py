@@ -1,7 +1,6 @@
 """Cython extension modules. Import them through neuro.native or neuro.framing.
 
 `slab`, `engine` and `caching` bind the Zig library (zig/include/neurocache.h). The others are hot
-paths written in Cython: `headers` (HTTP headers), `frame` (wire codec), `raft_entries` and
-`wal_fsync_thread` (Raft log), `object_location_table` (object directory), `prefetch_model`
-(prefetch model), `policy_network` (PPO) and `load_generator` (benchmarks).
+paths written in Cython: `frame` (wire codec), `raft_entries` and `wal_fsync_thread` (Raft log),
+`object_location_table` (object directory), `prefetch_model` and `policy_network` (PPO).
 """

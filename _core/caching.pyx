@@ -35,7 +35,7 @@ cdef extern from "neurocache.h" nogil:
         double as_float
         const char *as_bytes
 
-from neuro._core.headers import Headers
+from neuro.http.headers import Headers
 
 
 cdef enum:

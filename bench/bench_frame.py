@@ -16,7 +16,6 @@ import pytest
 import uvloop
 
 from neuro.framing import FrameDecoder, FrameEncoder
-from tests.wire.reference_frame import PureFrameDecoder, PureFrameEncoder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -68,7 +67,6 @@ class MsgpackDecoder:
 CODECS: dict[str, tuple[Any, Any]] = {
     "neuro": (FrameEncoder, FrameDecoder),
     "msgpack-python": (MsgpackEncoder, MsgpackDecoder),
-    "pure-twin": (PureFrameEncoder, PureFrameDecoder),
 }
 by_codec = pytest.mark.parametrize("codec", CODECS)
 

@@ -34,10 +34,9 @@ Violated invariants are bugs, not expected failures; they are raised by `neuro.i
     │   └── UpstreamBusy            upstream_busy           limit
     │       ├── UpstreamOpen        upstream_open
     │       └── RequestShed         overload_shed
-    ├── FrameError                  frame_error             reason, offset
+    ├── FrameError                  frame_error             reason
     │   ├── FrameTooLarge           frame_too_large         size_bytes, bytes_max
-    │   ├── FrameMalformed          frame_malformed
-    │   └── FrameTruncated          frame_truncated         missing_bytes
+    │   └── FrameMalformed          frame_malformed
     ├── ClusterChangeRejected       cluster_rejected        reason, is_certain
     ├── RevisionRejected            revision_rejected       status
     └── AdminError                  admin_error             url
@@ -293,13 +292,11 @@ class RequestShed(UpstreamBusy):
 class FrameError(NeuroCacheError, ValueError):
     """A frame of the KV client protocol or the Raft protocol cannot be decoded or encoded.
 
-    `reason` is a stable code such as `key_duplicate`. `offset` is the byte position in the stream
-    when decoding, and in the frame when encoding.
+    `reason` is a stable code such as `depth_exceeded`.
     """
 
     code = "frame_error"
     reason: str = ""
-    offset: int = 0
 
 
 class FrameTooLarge(FrameError):
@@ -314,13 +311,6 @@ class FrameMalformed(FrameError):
     """A frame's payload is not exactly one valid msgpack map or JSON object."""
 
     code = "frame_malformed"
-
-
-class FrameTruncated(FrameError):
-    """The stream ended inside a frame."""
-
-    code = "frame_truncated"
-    missing_bytes: int = 0
 
 
 class AdminError(NeuroCacheError):

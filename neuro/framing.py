@@ -2,7 +2,7 @@
 
 A frame is a 4-byte big-endian length and one message: a msgpack map, or a JSON object (first byte
 `{`). A response uses the encoding of its request. Values are None, bool, int (-2**63 to 2**64-1),
-finite float, str, bytes (msgpack only), list, and map with unique str keys. Anything else is
+finite float, str, bytes (msgpack only), list, and map with str keys. Anything else is
 rejected in both directions. This module re-exports the codec from `neuro._core.frame`.
 
     decoder = FrameDecoder(frame_bytes_max=1_000_000)
@@ -22,7 +22,6 @@ from neuro.native import (
     ITEM_COUNT_MAX,
     JSON,
     MSGPACK,
-    STRING_BYTES_MAX,
     FrameDecoder,
     FrameEncoder,
 )
@@ -34,7 +33,6 @@ __all__ = [
     "ITEM_COUNT_MAX",
     "JSON",
     "MSGPACK",
-    "STRING_BYTES_MAX",
     "Encoding",
     "FrameDecoder",
     "FrameEncoder",

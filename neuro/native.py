@@ -48,18 +48,8 @@ if TYPE_CHECKING:
         ITEM_COUNT_MAX,
         JSON,
         MSGPACK,
-        STRING_BYTES_MAX,
         FrameDecoder,
         FrameEncoder,
-    )
-    from neuro._core.headers import Headers, is_token, split_list
-    from neuro._core.load_generator import (
-        FAILURE_NAMES,
-        HISTOGRAM_BUCKETS,
-        HISTOGRAM_SUB_BITS,
-        FixedResponseServer,
-        LoadGenerator,
-        bucket_of,
     )
     from neuro._core.object_location_table import ENTRY_BYTES, KEY_COUNTERS_ADDRESS, MetadataTable
     from neuro._core.policy_network import PolicyNetwork
@@ -111,9 +101,7 @@ _LINKED_MODULE = "neuro._core.slab"
 _UNLINKED_MODULES = (
     "neuro._core.wal_fsync_thread",
     "neuro._core.raft_entries",
-    "neuro._core.headers",
     "neuro._core.frame",
-    "neuro._core.load_generator",
     "neuro._core.object_location_table",
     "neuro._core.policy_network",
     "neuro._core.prefetch_model",
@@ -137,14 +125,9 @@ _MODULE_OF_NAME = {
     ),
     "neuro._core.caching": "call_caching_rule",
     "neuro._core.raft_entries": "encode_entries pack_entries read_entries",
-    "neuro._core.headers": "Headers is_token split_list",
     "neuro._core.frame": (
-        "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK STRING_BYTES_MAX "
+        "DEPTH_MAX FRAME_BYTES_MAX HEADER_BYTES ITEM_COUNT_MAX JSON MSGPACK "
         "FrameDecoder FrameEncoder"
-    ),
-    "neuro._core.load_generator": (
-        "FAILURE_NAMES HISTOGRAM_BUCKETS HISTOGRAM_SUB_BITS FixedResponseServer LoadGenerator "
-        "bucket_of"
     ),
     "neuro._core.object_location_table": "ENTRY_BYTES KEY_COUNTERS_ADDRESS MetadataTable",
     "neuro._core.policy_network": "PolicyNetwork",

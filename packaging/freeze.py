@@ -16,7 +16,6 @@ ROOT = Path(__file__).resolve().parent.parent
 WORK = ROOT / "build" / "out" / "freeze"
 SITE = WORK / "site"
 PROGRAM = WORK / "neurocache" / "neurocache"
-METHODS = WORK / "dataclass_methods"
 STAMP = WORK / "sources"
 SOURCES = (
     *("neuro/**/*", "_core/*.p*", "zig/src/**/*", "zig/include/*", "build/*.*"),
@@ -49,7 +48,6 @@ def freeze() -> Path:
     print_progress("2/3 installing the wheel in a staging directory")
     run(*pip, "install", "--no-deps", "--no-index", "--target", str(SITE), str(wheel))
     print_progress("3/3 bundling it with PyInstaller")
-    run(sys.executable, str(ROOT / "packaging" / "launcher.py"), str(METHODS))
     run(
         *python,
         "PyInstaller",

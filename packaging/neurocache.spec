@@ -15,7 +15,6 @@ analysis = Analysis(
         *collect_data_files("neuro", excludes=["**/*.pyi", "**/*.pxd"]),
         *copy_metadata("neurocache"),
         *copy_metadata("maxminddb"),  # It reads its own version on import.
-        (str(Path(SITE).parent / "dataclass_methods"), "."),
     ],
     # Imported by name, so PyInstaller cannot see them: our compiled modules and subcommands, uvicorn's
     # protocols, shellingham's module for this platform, and rich's Unicode width tables.

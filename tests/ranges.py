@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
-from neuro.record_decorator import record
 
 
 def parse_range(value: bytes, total: int) -> Span | Unsatisfiable | None:
@@ -13,7 +14,7 @@ def parse_range(value: bytes, total: int) -> Span | Unsatisfiable | None:
     return spans[0] if isinstance(spans, tuple) else spans
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Span:
     """`length` bytes from `offset`."""
 
@@ -30,7 +31,7 @@ class Span:
         return b"bytes %d-%d/%d" % (self.offset, self.offset + self.length - 1, total)
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Unsatisfiable:
     """The range lies outside the representation: 416."""
 

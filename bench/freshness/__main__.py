@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bench.freshness import ablation, client_models, report, traces
 from bench.freshness.ablation import TTL_S
+from bench.freshness.scenario_sampler import KINDS, sample_scenario
 from bench.results import PAGES, save_results
 from neuro.train.confidence_interval import VALUES_MIN
 from neuro.train.policy.prediction_annotated_trace import annotate
-from neuro.train.policy.scenario_sampler import KINDS, sample_scenario
 from neuro.train.policy.scenario_simulation import (
     OFF,
     WINDOW,

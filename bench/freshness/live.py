@@ -21,8 +21,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from bench.freshness.scenario_sampler import sample_times
 from neuro.http.dates import format_date
-from neuro.train.policy.scenario_sampler import sample_times
 from tests.nodes.edge import Client, Origin, OriginRequest, Reply
 from tests.nodes.node_process import ServedNode, served
 

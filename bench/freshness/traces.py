@@ -14,10 +14,10 @@ from itertools import accumulate, groupby
 from pathlib import Path
 from random import Random
 
+from bench.freshness.scenario_sampler import sample_times
 from bench.prediction import traces
 from neuro.train.policy.change_inference import infer_changes
 from neuro.train.policy.prediction_annotated_trace import Access
-from neuro.train.policy.scenario_sampler import sample_times
 from neuro.train.policy.scenario_simulation import WINDOW
 
 COUNTS = {

@@ -6,13 +6,12 @@ versioned and size-limited. An object with corrupt metadata or another version i
 
 from __future__ import annotations
 
-from dataclasses import field, fields
+from dataclasses import dataclass, field, fields
 from operator import attrgetter
 from typing import Final, cast
 
 from neuro.errors import NeuroCacheError
 from neuro.native import call_caching_rule
-from neuro.record_decorator import record
 
 
 class EntryMalformed(NeuroCacheError):
@@ -21,7 +20,7 @@ class EntryMalformed(NeuroCacheError):
     code = "entry_malformed"
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class EntryMeta:
     """Metadata of a cached response, or of the Vary marker that lists a URL's variants.
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from neuro.cache.entry_meta import EntryMeta
 from neuro.cache.key import has_implicit_vary
 from neuro.http.headers import Headers
 from neuro.native import Object, call_caching_rule
-from neuro.record_decorator import record
 
 # Object flags of the native library; tests/cache compares them with neuro._core.slab.
 NO_DIRECT_HIT: Final = 1
@@ -23,7 +23,7 @@ ANY_COOKIE: Final = 128
 TIME_MAX_S: Final = 2**32 - 2
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class CacheRequest:
     """A request as the cache looks it up.
 
@@ -72,7 +72,7 @@ class CacheRequest:
         return cast("bytes", call_caching_rule("collapse_key", self.native))
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class StoredResponse:
     """A stored response, or a Vary marker (`meta.is_marker`). Times are Unix seconds."""
 

@@ -7,12 +7,12 @@ whatever its source.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 from neuro.errors import InvalidArgument
 from neuro.http.caching.conditional_requests import not_modified_fields, stored_etag
 from neuro.http.headers import Header, Headers
 from neuro.native import NO_DIRECT_HIT
-from neuro.record_decorator import record
 
 SECONDS_MAX = 2**32 - 1
 """Largest time or duration in the slab (32 bits). As a time, it means "never"."""
@@ -23,7 +23,7 @@ _NEVER_STORED = frozenset(
 )
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class RenderedHead:
     """Serialized headers for full and 304 responses. `etag_length` is 0 without a valid ETag."""
 
@@ -33,7 +33,7 @@ class RenderedHead:
     etag_length: int
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class ObjectHead:
     """Status, headers and freshness metadata of a cached object. Times are Unix seconds.
 

@@ -9,12 +9,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.errors import UnitError
-from neuro.framing import FrameEncoder
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.http_client import HOST, TIMEOUT_S, fetch_until_hit
-from neuro.testbed.load.generator import LoadReport, measure_max_rate, run_load
-from neuro.testbed.load.trace_readers import read_trace
-from neuro.testbed.load.workload import HOST_HEADER, Workload, make_trace, make_workload
+from neuro.testbed.load.generator import LoadReport, run_load
+from neuro.testbed.load.workload import HOST_HEADER, Workload, make_trace, make_workload, read_trace
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -60,10 +58,9 @@ class Bench:
         rate_per_s: float = 0.0,
         connections: int = 0,
         workers: int = 1,
-        has_ceiling: bool = True,
         on_progress: Progress = lambda *_: None,
     ) -> LoadReport:
-        """Warm the caches, measure the load generator's maximum rate, and run the benchmark.
+        """Warm the caches and run the benchmark.
 
         Args:
             duration_s: Length of the measurement.
@@ -71,7 +68,6 @@ class Bench:
             rate_per_s: Request rate over all workers; 0 sends as fast as possible.
             connections: Total number of connections; 0 uses `CONNECTIONS_PER_NODE` per node.
             workers: Number of load generator processes.
-            has_ceiling: Whether to measure the generator's maximum rate first.
             on_progress: Called with the numbers of responses and failures so far.
 
         Raises:
@@ -80,13 +76,8 @@ class Bench:
         workload = self.workload
         targets = self._select_targets()
         connections = connections or CONNECTIONS_PER_NODE * len(targets)
-        response = self._warm(targets)
-        ceiling_per_s = 0.0
-        if has_ceiling:
-            ceiling_per_s = measure_max_rate(
-                workload, response, connections=connections, workers=workers
-            )
-        report = run_load(
+        self._warm(targets)
+        return run_load(
             workload,
             targets,
             duration_s=duration_s,
@@ -97,8 +88,6 @@ class Bench:
             warm_s=warm_s if workload.is_looping else 0.0,
             on_progress=on_progress,
         )
-        report.ceiling_per_s = ceiling_per_s
-        return report
 
     def _select_targets(self) -> list[tuple[int, int]]:
         """Return (node ID, port) of every running edge, or of the leader for a KV workload."""
@@ -117,24 +106,17 @@ class Bench:
             )
         return [(leader, self._cluster.state.find_node(leader).client)]
 
-    def _warm(self, targets: list[tuple[int, int]]) -> bytes:
-        """Load the workload's hot objects into every node, and return a sample raw response."""
-        if self.workload.is_kv:
-            return FrameEncoder().encode({"id": 1, "ok": True, "value": bytes(256)})
-        response = b"HTTP/1.1 200 OK\r\nContent-Length: 1024\r\n\r\n" + bytes(1_024)
+    def _warm(self, targets: list[tuple[int, int]]) -> None:
+        """Load the workload's hot objects into every node."""
         try:
             for _, port in targets:
                 for path in self.workload.warm_paths:
-                    found = fetch_until_hit(port, path, headers={"Host": HOST_HEADER})
-                    lines = [f"{name}: {value}" for name, value in found.headers.items()]
-                    head = "\r\n".join(["HTTP/1.1 200 OK", *lines])
-                    response = f"{head}\r\n\r\n".encode("latin-1") + found.body
+                    fetch_until_hit(port, path, headers={"Host": HOST_HEADER})
         except (OSError, http.client.HTTPException) as error:
             raise LocalClusterError(
                 f"a node at {HOST} did not respond within {TIMEOUT_S:.0f} s: {error}",
                 hint="neurocache test status",
             ) from error
-        return response
 
 
 # -- Pass/fail thresholds, such as `p99<5ms`, `rate>10000`, `errors=0` and `hit_ratio>=0.9`.

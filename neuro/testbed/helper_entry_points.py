@@ -42,13 +42,9 @@ def run_role(args: Sequence[str]) -> int:
         tool_ports = ToolPorts(int(rest[3]), int(rest[4]))
         return _run_until_stopped(run_monitor(location, float(rest[1]), int(rest[2]), tool_ports))
     if name == "load":
-        from neuro.testbed.load.worker import run_load  # noqa: PLC0415 (native, for this one only)
+        from neuro.testbed.load.worker import run_job  # noqa: PLC0415 (only this helper needs it)
 
-        return run_load(sys.stdin.buffer, sys.stdout)
-    if name == "blank":
-        from neuro.testbed.load.worker import run_stub_server  # noqa: PLC0415
-
-        return run_stub_server(sys.stdin.buffer, sys.stdout)
+        return _run_until_stopped(run_job(sys.stdin.buffer, sys.stdout))
     raise ValueError(name)
 
 

@@ -20,7 +20,6 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
-from neuro.record_decorator import record
 from neuro.upstream.client_networks import ClientCounts, networks_of
 
 if TYPE_CHECKING:
@@ -50,7 +49,7 @@ WAITING_MAX: Final = 2_048
 """Maximum queue length before the lowest priority is shed, well below the engine's own limit."""
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class SlotHolder:
     """The client and request on whose behalf an origin connection slot is held."""
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
-import marshal
 import os
 import shutil
 import subprocess
@@ -11,7 +9,6 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-import launcher
 import pytest
 import single_binary
 
@@ -307,22 +304,3 @@ def test_training_packages_are_unpacked_on_demand(
         assert status == 0
         assert (Path(out) / "packages" / "torch.py").read_text() == "result = 42"
     assert run(program, cache, "unpack-learning")[:2] == (3, ""), "this one has no such part"
-
-
-def test_dataclasses_take_methods_that_came_compiled_and_compile_the_others(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    texts = list[str]()
-
-    def listen(text: str, *namespaces: dict[str, object]) -> None:
-        texts.append(text)
-        exec(text, *namespaces)
-
-    monkeypatch.setitem(vars(dataclasses), "exec", listen)
-    dataclasses.make_dataclass("Known", ["known"])
-    (text,) = (text for text in texts if "def __init__" in text)
-    ready = compile(text.replace("=known", "='as compiled'"), "", "exec")
-    (tmp_path / "methods").write_bytes(marshal.dumps({text: ready}))
-    launcher.use_methods(tmp_path / "methods")
-    assert dataclasses.make_dataclass("Known", ["known"])(1).known == "as compiled"
-    assert dataclasses.make_dataclass("Other", ["other"])(1).other == 1

@@ -19,7 +19,7 @@ import traceback
 from pathlib import Path
 from typing import Final
 
-from neuro.testbed.load.trace_readers import read_trace
+from neuro.testbed.load.workload import read_trace
 from tests.soak.cache_client import CheckingClient
 from tests.soak.cache_node import CacheNode
 from tests.soak.cache_origin import FaultyOrigin

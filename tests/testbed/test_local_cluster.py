@@ -138,7 +138,7 @@ def test_measurement_reports_per_node_stats_and_a_result(shell: Shell) -> None:
     words = ("bench", "--duration", "0.5", "--warmup", "0.1", "--connections", "6")
     document = json.loads(shell.run(*words, "-o", "json", "--target", "errors=0"))
     assert document["passed"]
-    assert document["generator_ceiling_per_s"] > 0
+    assert 0 <= document["generator_utilization"] <= 1
     assert [row["node"] for row in document["nodes"]] == [1, 2, 3]
     assert all(row["hit_ratio"] == 1.0 for row in document["nodes"])
     out = shell.run(*words, "--workload", "kv", "--rate", "50", "--target", "p50<1us", code=1)

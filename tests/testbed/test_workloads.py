@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import lzma
-import struct
 from collections import Counter
 from pathlib import Path
 from random import Random
@@ -12,34 +10,32 @@ from typing import Any
 
 import pytest
 
-from neuro import native
 from neuro.errors import UnitError
 from neuro.testbed.bench import parse_target
 from neuro.testbed.demo_origin import default_body_size, make_body, make_response
 from neuro.testbed.errors import LocalClusterError, Unsupported
-from neuro.testbed.load.generator import (
+from neuro.testbed.load.stats import (
     BUCKET_COUNT,
-    SUB_BITS,
     Histogram,
     bucket_index,
     bucket_upper_bound_ns,
 )
-from neuro.testbed.load.trace_readers import PATH_BYTES_MAX, TraceRequest, read_trace
-from neuro.testbed.load.workload import HOT_COUNT, TAIL_COUNT, make_trace, make_workload
+from neuro.testbed.load.workload import (
+    HOT_COUNT,
+    TAIL_COUNT,
+    TraceRequest,
+    make_trace,
+    make_workload,
+    read_trace,
+)
 
 COMMON = (
     '1.2.3.4 - - [10/Oct/2000:13:55:36 -0700] "GET /a.gif HTTP/1.0" 200 2326\n'
     '1.2.3.4 - frank [10/Oct/2000:13:55:37 -0700] "POST /form HTTP/1.0" 200 5\n'
     '1.2.3.4 - - [10/Oct/2000:13:55:38 -0700] "GET /gone HTTP/1.1" 404 9\n'
     '1.2.3.4 - - [10/Oct/2000:13:55:39 -0700] "GET /b?x=1 HTTP/1.1" 304 - "ref" "agent"\n'
+    '1.2.3.4 - - [10/Oct/2000:13:55:40 -0700] "GET /\\xC3\\xA4\\x0A HTTP/1.1" 200 1\n'
     "not a line of a log\n"
-)
-JSON_LINES = (
-    '{"request": "GET /a HTTP/1.1", "status": 200, "body_bytes_sent": 10}\n'
-    '{"uri": "/b", "method": "GET", "status": "200", "bytes": "20"}\n'
-    '{"url": "http://x.example/c?d=e", "status": 200}\n'
-    '{"url": "/no", "method": "PUT", "status": 200}\n'
-    "{broken\n"
 )
 TOTAL: dict[str, Any] = {
     "requests": 1_000,
@@ -110,16 +106,7 @@ def test_the_demo_origin_does_what_the_query_says() -> None:
     assert make_body("/a", 100) != make_body("/b", 100)
 
 
-# -- The histogram is exact below 256 ns, within one part in 128 above, and the same in both
-# languages.
-
-
-def test_both_languages_put_a_value_into_the_same_bucket() -> None:
-    assert (native.HISTOGRAM_BUCKETS, native.HISTOGRAM_SUB_BITS) == (BUCKET_COUNT, SUB_BITS)
-    chance = Random(1)
-    values = [*range(2_000), *(chance.getrandbits(chance.randint(1, 50)) for _ in range(20_000))]
-    for ns in values:
-        assert native.bucket_of(ns) == bucket_index(ns), ns
+# -- The histogram is exact below 256 ns, and within one part in 128 above.
 
 
 def test_a_bucket_ends_within_one_part_in_128_of_its_values() -> None:
@@ -166,55 +153,15 @@ def test_nothing_recorded_is_all_zeros() -> None:
 # -- Access logs in several formats are parsed into request lists.
 
 
-@pytest.mark.parametrize(
-    ("text", "wanted"),
-    [
-        (COMMON, [TraceRequest("/a.gif", 2326), TraceRequest("/b?x=1", 0)]),
-        ('h [30:00:00:00] "GET / HTTP/1.0" 200 4889\n', [TraceRequest("/", 4889)]),
-        (
-            JSON_LINES,
-            [TraceRequest("/a", 10), TraceRequest("/b", 20), TraceRequest("/x.example/c?d=e", 0)],
-        ),
-        (
-            "host\tmethod\turl\tresponse\tbytes\nh\tGET\t/x\t200\t7\nh\tPOST\t/y\t200\t7\n",
-            [TraceRequest("/x", 7)],
-        ),
-        ('"date","size","package","version"\n"d",12,"ff","2.2"\n', [TraceRequest("/ff_2.2", 12)]),
-        ("1 32 45\n2 86 32\n", [TraceRequest(f"/{key}", 0) for key in (1, 32, 45, 2, 86, 32)]),
-        ("28 10307\n28 10311\n", [TraceRequest("/10307", 0), TraceRequest("/10311", 0)]),
-        ("1189828805.2 1.2.3.4 5.6.7.8 GETVIDEO lML9 9.9.9.9\n", [TraceRequest("/lML9", 0)]),
-        ("/ä b\n", [TraceRequest("/%C3%A4", 0), TraceRequest("/b", 0)][1:]),
-    ],
-)
-def test_each_form_is_known_by_its_first_line(
-    tmp_path: Path, text: str, wanted: list[TraceRequest]
-) -> None:
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+def test_trace_has_the_successful_gets_of_a_log(tmp_path: Path, compress: Any) -> None:
     file = tmp_path / "log"
-    file.write_text(text)
-    assert read_trace(file) == wanted
-    packed = tmp_path / "log.gz"
-    packed.write_bytes(gzip.compress(text.encode()))
-    assert read_trace(packed) == wanted
-
-
-def test_keys_of_both_widths_are_told_apart(tmp_path: Path) -> None:
-    chance = Random(1)
-    keys = [chance.randrange(50) for _ in range(400)]
-    file = tmp_path / "keys.xz"
-    for form in (">I", ">Q"):
-        file.write_bytes(lzma.compress(b"".join(struct.pack(form, key) for key in keys)))
-        assert [each.path for each in read_trace(file)] == [f"/{key}" for key in keys], form
-    wide = [(key + 1) * 0x9E3779B97F4A7C15 % (1 << 64) for key in keys]
-    file.write_bytes(lzma.compress(b"".join(struct.pack(">Q", key) for key in wide)))
-    assert [each.path for each in read_trace(file)] == [f"/{key}" for key in wide]
-
-
-def test_a_limit_ends_early_and_paths_are_bounded(tmp_path: Path) -> None:
-    file = tmp_path / "log"
-    file.write_text("".join(f"/{'x' * 3_000}{n}\n" for n in range(9)))
-    found = read_trace(file, limit=4)
-    assert len(found) == 4
-    assert {len(each.path) for each in found} == {PATH_BYTES_MAX}
+    file.write_bytes(compress(COMMON.encode()))
+    assert read_trace(file) == [
+        TraceRequest("/a.gif", 2326),
+        TraceRequest("/b?x=1", 0),
+        TraceRequest("/%C3%A4%0A", 1),
+    ]
 
 
 @pytest.mark.parametrize("data", [b"", b"\n\n", b"\x1f\x8bbroken", b"\xfd7zXZ\0broken"])

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
+from bench.freshness.scenario_sampler import sample_scenario, sample_times
 from neuro.train.confidence_interval import find_bounds
 from neuro.train.policy.prediction_annotated_trace import Access, Traffic, annotate
-from neuro.train.policy.scenario_sampler import sample_scenario, sample_times
 from neuro.train.policy.scenario_simulation import OFF, Conditions, Simulation
 from neuro.train.policy.simulated_origin import SimulatedOrigin
 

@@ -125,10 +125,10 @@ def print_report(report: LoadReport) -> None:
     document = report.to_document()
     print(f"workload     {report.workload}: {report.description}")
     print(f"load         {_describe_schedule(report)}")
-    rate = document["total"]["rate"]
-    if report.ceiling_per_s:
-        share = f"; this run used {100 * rate / report.ceiling_per_s:.0f}% of that"
-        print(f"generator    at most {report.ceiling_per_s:,.0f}/s against a no-op server{share}")
+    print(f"generator    busy {report.utilization:.0%} of the time")
+    if report.is_generator_saturated:
+        print("warning      the load generator is the bottleneck, so the nodes may be faster")
+        print("             use more `--workers` if there are idle cores, or a lower `--rate`")
     rows = document["nodes"]
     if len(rows) > 1:
         rows = [*rows, document["total"]]
@@ -138,7 +138,7 @@ def print_report(report: LoadReport) -> None:
 
 
 _FAILURES: Final = {
-    "status": "responses with a status below 200 or above 399",
+    "status": "responses with a status above 399",
     "invalid": "incomplete or incorrect responses",
     "broken": "connections lost before the response",
     "timeout": "requests that timed out",

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any, Final
 
 from neuro.http.caching.surrogate_headers import SURROGATE_CONTROL
 from neuro.http.headers import Headers
 from neuro.native import call_caching_rule
-from neuro.record_decorator import record
 
 DEFAULT_TARGETS: Final = (b"cdn-cache-control", SURROGATE_CONTROL)
 """Targeted headers (RFC 9213), in order of precedence."""
@@ -15,7 +15,7 @@ RULE_FIELD: Final = b"neurocache-control"
 """The internal header in which a TTL rule states a lifetime (zig/src/rules/origin/ttl.zig)."""
 
 
-@record(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True)
 class Directives:
     """The known directives in effect for a message. Names are lowercase.
 

@@ -1,5 +1,5 @@
 """Load generation for local clusters.
 
-`workload` builds the requests and `trace_readers` reads them from access logs. `generator` starts
-the `worker` processes that send them, and aggregates throughput and latency.
+`workload` builds the requests or reads them from an access log. `generator` starts the `worker`
+processes that send them, and aggregates their `stats`.
 """

@@ -15,16 +15,16 @@ import threading
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+import msgpack
+
 from neuro.testbed.detached_processes import program_command, program_environment
 from neuro.testbed.errors import LocalClusterError
-from neuro.testbed.load.worker import encode_job
+from neuro.testbed.load.stats import NodeStats
+from neuro.testbed.load.worker import Job
 from neuro.testbed.load.workload import KV_MARKER
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Sequence
 
     from neuro.testbed.load.workload import Workload
 
@@ -32,112 +32,9 @@ if TYPE_CHECKING:
     """Callback that receives the numbers of responses and failures so far."""
 
 TIMEOUT_MS: Final = 10_000
-MAX_RATE_DURATION_S: Final = 1.0
+SATURATED_UTILIZATION: Final = 0.9
 _GRACE_S: Final = 30.0
 _STEP_S: Final = 0.2
-SUB_BITS: Final = 7
-BUCKET_COUNT: Final = 38 << SUB_BITS
-"""Covers latencies up to 2^44 ns (about 5 hours). Larger values go into the last bucket."""
-_NS_PER_MS: Final = 1e6
-
-
-def bucket_index(ns: int) -> int:
-    """Return the index of the log-linear histogram bucket for a latency in nanoseconds."""
-    ns = max(0, ns)
-    shift = ns.bit_length() - (SUB_BITS + 1)
-    if shift <= 0:
-        return ns
-    return min((shift << SUB_BITS) + (ns >> shift), BUCKET_COUNT - 1)
-
-
-def bucket_upper_bound_ns(bucket: int) -> int:
-    """Return the largest latency, in nanoseconds, that falls into `bucket`."""
-    if bucket < 2 << SUB_BITS:
-        return bucket
-    shift = (bucket >> SUB_BITS) - 1
-    return (((bucket - (shift << SUB_BITS)) + 1) << shift) - 1
-
-
-class Histogram:
-    """A log-linear latency histogram in nanoseconds. The sum and the maximum are exact."""
-
-    def __init__(self) -> None:
-        self.counts: dict[int, int] = {}
-        self.count = 0
-        self.sum_ns = 0
-        self.longest_ns = 0
-
-    def record(self, ns: int) -> None:
-        """Add one latency sample, in nanoseconds."""
-        bucket = bucket_index(ns)
-        self.counts[bucket] = self.counts.get(bucket, 0) + 1
-        self.count += 1
-        self.sum_ns += ns
-        self.longest_ns = max(self.longest_ns, ns)
-
-    def add(self, counts: Mapping[int, int], *, sum_ns: int, longest_ns: int) -> None:
-        """Add the per-bucket counts, sum and maximum of a histogram with the same bucket layout."""
-        for bucket, count in counts.items():
-            self.counts[bucket] = self.counts.get(bucket, 0) + count
-            self.count += count
-        self.sum_ns += sum_ns
-        self.longest_ns = max(self.longest_ns, longest_ns)
-
-    def merge(self, other: Histogram) -> None:
-        """Add all samples of `other` to this histogram, in place."""
-        self.add(other.counts, sum_ns=other.sum_ns, longest_ns=other.longest_ns)
-
-    def percentile_ns(self, percent: float) -> int:
-        """Return the latency at percentile `percent` (0 to 100), or 0 if there are no samples."""
-        wanted = max(1, -(-self.count * percent // 100))
-        seen = 0
-        for bucket in sorted(self.counts):
-            seen += self.counts[bucket]
-            if seen >= wanted:
-                return min(bucket_upper_bound_ns(bucket), self.longest_ns)
-        return self.longest_ns
-
-    @property
-    def mean_ns(self) -> float:
-        """The mean latency in nanoseconds, or 0 if there are no samples."""
-        return self.sum_ns / self.count if self.count else 0.0
-
-    def describe_ms(self) -> dict[str, float]:
-        """Return latency statistics in milliseconds, keyed `p50` to `p99.99`, `max` and `mean`."""
-        names = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "p99.9": 99.9, "p99.99": 99.99}
-        values = {name: self.percentile_ns(percent) / _NS_PER_MS for name, percent in names.items()}
-        values["max"] = self.longest_ns / _NS_PER_MS
-        values["mean"] = self.mean_ns / _NS_PER_MS
-        return {name: round(value, 4) for name, value in values.items()}
-
-
-@dataclass
-class NodeStats:
-    """Response, hit, byte and error counts and the latency histogram of one node under load."""
-
-    node: int
-    responses: int = 0
-    hits: int = 0
-    bytes: int = 0
-    refused_connections: int = 0
-    failed: dict[str, int] = field(default_factory=dict)
-    latency: Histogram = field(default_factory=Histogram)
-
-    def add(self, values: dict[str, Any]) -> None:
-        """Add the statistics that one worker process reported for this node."""
-        self.responses += values["responses"]
-        self.hits += values["hits"]
-        self.bytes += values["bytes"]
-        self.refused_connections += values["refused"]
-        for name, count in values["failed"].items():
-            self.failed[name] = self.failed.get(name, 0) + count
-        counts = {int(bucket): count for bucket, count in values["counts"].items()}
-        self.latency.add(counts, sum_ns=values["sum_ns"], longest_ns=values["longest_ns"])
-
-    @property
-    def errors(self) -> int:
-        """The total number of failed requests."""
-        return sum(self.failed.values())
 
 
 @dataclass
@@ -151,8 +48,14 @@ class LoadReport:
     target_rate: float
     elapsed_s: float = 0.0
     unsent: int = 0
-    ceiling_per_s: float = 0.0
+    utilization: float = 0.0
+    """Share of the time, 0 to 1, in which the busiest worker was running or waiting for a CPU."""
     nodes: list[NodeStats] = field(default_factory=list)
+
+    @property
+    def is_generator_saturated(self) -> bool:
+        """Whether the load generator, rather than the nodes, limited the results."""
+        return self.utilization >= SATURATED_UTILIZATION
 
     def total(self) -> NodeStats:
         """Return the statistics summed over all nodes, with node ID 0."""
@@ -180,7 +83,8 @@ class LoadReport:
             "target_rate": self.target_rate or None,
             "latency_from": "due" if self.target_rate else "sent",
             "elapsed_s": round(self.elapsed_s, 3),
-            "generator_ceiling_per_s": round(self.ceiling_per_s),
+            "generator_utilization": round(self.utilization, 2),
+            "generator_saturated": self.is_generator_saturated,
             "total": self.describe(self.total()),
             "nodes": [self.describe(each) for each in self.nodes],
         }
@@ -233,18 +137,18 @@ def run_load(
         offset = number % len(targets)
         ports = [port for _, port in (*targets[offset:], *targets[:offset])]
         jobs.append(
-            {
-                "ports": ports,
-                "requests": workload.requests,
-                "order": workload.order[number::workers].tobytes(),
-                "connections": connections // workers + (number < connections % workers),
-                "is_looping": workload.is_looping,
-                "marker": KV_MARKER if workload.is_kv else b"",
-                "timeout_ms": timeout_ms,
-                "duration_s": duration_s,
-                "rate_per_s": rate_per_s / workers,
-                "warm_s": warm_s,
-            }
+            Job(
+                ports=ports,
+                requests=workload.requests,
+                order=workload.order[number::workers].tolist(),
+                connections=connections // workers + (number < connections % workers),
+                is_looping=workload.is_looping,
+                marker=KV_MARKER if workload.is_kv else b"",
+                timeout_s=timeout_ms / 1_000,
+                duration_s=duration_s,
+                rate_per_s=rate_per_s / workers,
+                warm_s=warm_s,
+            )
         )
     limit_s = duration_s + warm_s + timeout_ms / 1_000 + _GRACE_S
     for number, stats in enumerate(_run_workers(jobs, limit_s, on_progress)):
@@ -252,45 +156,14 @@ def run_load(
         rows = [*report.nodes[offset:], *report.nodes[:offset]]
         for row, values in zip(rows, stats["targets"], strict=True):
             row.add(values)
+        report.utilization = max(report.utilization, stats["utilization"])
         report.unsent += stats["unsent"]
         report.elapsed_s = max(report.elapsed_s, stats["elapsed_s"])
     return report
 
 
-def measure_max_rate(
-    workload: Workload, response: bytes, *, connections: int, workers: int = 1
-) -> float:
-    """Measure the generator's maximum requests/s against a stub that always sends `response`."""
-    with _running_stub_server(response) as port:
-        report = run_load(
-            workload,
-            [(0, port)],
-            duration_s=MAX_RATE_DURATION_S,
-            connections=connections,
-            workers=workers,
-            warm_s=MAX_RATE_DURATION_S / 10,
-        )
-    return report.total().responses / max(report.elapsed_s, 1e-9)
-
-
-@contextlib.contextmanager
-def _running_stub_server(response: bytes) -> Iterator[int]:
-    args = [*program_command(), "test", "role", "blank"]
-    with subprocess.Popen(
-        args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=program_environment()
-    ) as process:
-        try:
-            if process.stdin is None or process.stdout is None:
-                raise LocalClusterError("cannot open pipes to a load generator worker")
-            process.stdin.write(len(response).to_bytes(4, "big") + response)
-            process.stdin.flush()
-            yield int(json.loads(process.stdout.readline())["port"])
-        finally:
-            process.kill()
-
-
 def _run_workers(
-    jobs: Sequence[dict[str, Any]], limit_s: float, on_progress: Progress
+    jobs: Sequence[Job], limit_s: float, on_progress: Progress
 ) -> list[dict[str, Any]]:
     """Run one worker process per job, and return their statistics in the same order."""
     lines: queue.Queue[tuple[int, dict[str, Any] | None]] = queue.Queue()
@@ -319,14 +192,14 @@ def _run_workers(
 def _feed(
     number: int,
     process: subprocess.Popen[bytes],
-    job: dict[str, Any],
+    job: Job,
     lines: queue.Queue[tuple[int, dict[str, Any] | None]],
 ) -> None:
     """Send a worker its job and queue each JSON line that it prints, followed by None at EOF."""
     with contextlib.suppress(OSError, ValueError):
         if process.stdin is not None and process.stdout is not None:
             with process.stdin as pipe:
-                pipe.write(encode_job(job))
+                pipe.write(msgpack.packb(vars(job)))
             with process.stdout as output:
                 for line in output:
                     lines.put((number, json.loads(line)))
@@ -349,6 +222,8 @@ def _gather(
             elapsed_s += _STEP_S
             if elapsed_s > limit_s:
                 raise LocalClusterError("a load generator worker did not finish in time") from None
+            continue
+        if number in stats:  # A finished worker has closed its output.
             continue
         if document is None:
             raise LocalClusterError(f"load generator worker {number + 1} exited without results")

@@ -10,15 +10,15 @@ import random
 from array import array
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from neuro.framing import FrameEncoder
-from neuro.testbed.errors import Unsupported
+from neuro.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.testbed.errors import LocalClusterError, Unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-
-    from neuro.testbed.load.trace_readers import TraceRequest
+    from pathlib import Path
 
 HOST_HEADER: Final = "bench.example"
 HOT_COUNT: Final = 64
@@ -118,6 +118,47 @@ def make_kv(seed: int) -> Workload:
         order,
         is_kv=True,
     )
+
+
+@dataclass(frozen=True)
+class TraceRequest:
+    """One request in a trace: its path and the logged response body size (0 if unknown)."""
+
+    path: str
+    size_bytes: int
+
+
+def read_trace(file: Path) -> list[TraceRequest]:
+    """Read the GET requests with status 200, 206 or 304 from an access log, in order.
+
+    Raises:
+        LocalClusterError: The file is unreadable or contains no such request.
+    """
+    try:
+        with file.open("rb") as stream:
+            reader = AccessLogReader(stream)
+            trace = [
+                TraceRequest(_escape_url(record.url), record.size_bytes)
+                for record in reader
+                if record.method == "GET" and record.status in (200, 206, 304)
+            ]
+    except OSError as error:
+        raise LocalClusterError(f"cannot read trace `{file}`: {error.strerror}") from error
+    if reader.damage:
+        raise LocalClusterError(f"cannot read trace `{file}`: {reader.damage}")
+    if not trace:
+        raise LocalClusterError(
+            f"no requests found in `{file}`", hint="use a Common, Combined or JSON access log"
+        )
+    return trace
+
+
+def _escape_url(url: str) -> str:
+    try:
+        raw = url.encode("latin-1")
+    except UnicodeEncodeError:  # Only JSON logs can contain characters that are not bytes.
+        raw = url.encode(errors="replace")
+    return quote(raw, safe="/%:@!$&'()*+,;=?")
 
 
 def make_trace(trace: Sequence[TraceRequest], name: str, *, has_demo_origin: bool) -> Workload:

@@ -1,7 +1,6 @@
 """Simulation of a cache, for evaluating policies and models on access logs.
 
-`prediction_annotated_trace` adds predictions to a log. `scenario_sampler` varies costs, budgets,
-TTLs, content changes and origin load. `scenario_simulation` computes each window's cost on
-`simulated_cache` and `simulated_origin`. `change_inference` finds a log's content changes, and
-`job` trains a policy on it.
+`prediction_annotated_trace` adds predictions to a log. `scenario_simulation` computes each window's
+cost on `simulated_cache` and `simulated_origin`. `change_inference` finds a log's content changes,
+and `job` trains a policy on it.
 """

@@ -145,7 +145,7 @@ def read_responses(wire: Wire) -> list[dict[str, Any]]:
     decoder = FrameDecoder()
     decoder.feed(bytes(wire.sent))
     found = [message for message, _ in decoder]
-    decoder.finish()
+    assert decoder.pending_bytes == 0
     return found
 
 
