@@ -29,10 +29,13 @@ TEST_PROCESSES ?= $(if $(filter %-extended,$@),3,4)
 PYTEST = $(PYTHON) -m pytest --numprocesses $(TEST_PROCESSES) --dist loadfile --no-loadscope-reorder $(if $(TEST_REPORT),--junit-xml "$(TEST_REPORT)")
 RUN_TESTS = python=$$(packaging/make_venv.sh --find); "$$python" build/run_tests.py
 
+# Only the command line selects a benchmark or soak test. WSL, for example, exports NAME.
+NAME :=
+
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native extensions libraries dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-zig-bench test-race test-python test-python-extended check check-pythons bench bench-macro bench-misses bench-configs bench-comparison bench-regions bench-disk bench-overload bench-control sim soak soak-sim soak-seeds soak-cache soak-misses soak-disk soak-frozen-disk soak-purge-lag soak-parts soak-clients soak-rules soak-sharing soak-join soak-dns soak-upgrade freeze docs clean
+.PHONY: program full deb image release help setup build native extensions libraries dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-zig-bench test-race test-python test-python-extended check check-pythons bench sim soak freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -179,86 +182,17 @@ check: tools ## run linters, formatters, type checks, import layer checks, the C
 check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other Python versions that Debian ships
 	@packaging/other_python.sh
 
-bench: tools ## run the pytest-benchmark suites; bench-macro compares with other servers
-	@$(PYTHON) -m pytest bench --benchmark-enable --benchmark-only $(PYTEST_ARGS)
-
-bench-macro: tools ## compare cache hits with nginx, Varnish, Traffic Server and an epoll baseline (15 minutes)
-	@$(PYTHON) -m bench.hits.run --require-all --check $(BENCH_ARGS)
-
-bench-misses: tools ## compare cache misses with nginx, HAProxy, Varnish and Traffic Server (5 minutes)
-	@$(PYTHON) -m bench.misses.run --require-all $(BENCH_ARGS)
-
-bench-configs: tools ## compare common site configurations with nginx, and count the requests that need Python (5 minutes)
-	@$(PYTHON) -m bench.configs.run $(BENCH_ARGS)
-
-bench-comparison: tools ## compare the recipes and hits on each protocol with nginx, Varnish and Traffic Server (4 minutes)
-	@$(PYTHON) -m bench.comparison.run $(BENCH_ARGS)
-
-bench-regions: tools ## compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
-	@$(PYTHON) -m bench.regions.run --check $(BENCH_ARGS)
-
-bench-disk: tools ## compare a disk cache larger than memory with nginx, Varnish and Traffic Server (4 minutes); needs root
-	@$(PYTHON) -m bench.disk --require-all --check $(BENCH_ARGS)
-
-bench-overload: tools ## measure overload protection while crawlers flood a slow origin (8 minutes)
-	@$(PYTHON) -m bench.overload.run --check $(BENCH_ARGS)
-
-bench-control: freeze ## compare the KV store with etcd, 3 processes each (15 minutes)
-	@$(PYTHON) -m bench.kv_store.run --program build/out/freeze/neurocache/neurocache --require-all --check $(BENCH_ARGS)
+bench: tools ## run the pytest-benchmark suites, or the benchmark NAME; NAME=list shows the names
+	@bench/run.sh $(or $(NAME),micro)
 
 sim: tools ## simulate the KV store with injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
 	@$(PYTHON) -m tests.sim $(or $(SIM_ARGS),--count 200)
 
-soak-sim: tools ## run the simulation with thousands of seeds
-	@$(PYTHON) -m tests.sim $(or $(SIM_ARGS),--count 5000)
-
-soak-seeds: tools ## run every randomized test with new seeds; the test suite uses fixed seeds
-	@NEUROCACHE_NEW_SEEDS=1 $(PYTHON) -m pytest -o faulthandler_timeout=0 -q -n 2 -m hypothesis tests
-	@NEUROCACHE_NEW_SEEDS=1 $(PYTHON) -m pytest -o faulthandler_timeout=0 -q -n 0 tests/bench/test_restart.py
-
-soak: tools ## run a real cluster with random faults for SOAK_MINUTES (60) and check every history for linearizability
-	@$(PYTHON) -m tests.soak --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
-
-soak-cache: tools ## run a node in front of a faulty origin (errors, stalls, truncated and invalid responses) and verify every byte
-	@$(PYTHON) -m tests.soak.cache --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
-
-soak-misses: tools ## run 4 engine threads against an origin with varied and invalid responses, with HTTP/2 and purges, for SOAK_MINUTES (60)
-	@$(PYTHON) -m bench.misses.run --scenario soak --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
-
-soak-disk: tools ## run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for SOAK_MINUTES (60), and verify every byte; needs root
-	@$(PYTHON) -m tests.soak.disk --minutes $(or $(SOAK_MINUTES),60) $(SOAK_ARGS)
-
-soak-frozen-disk: tools ## serve hits and misses while the file system is frozen for FREEZE_S (60) seconds; needs root
-	@FREEZE_S=$(or $(FREEZE_S),60) $(PYTHON) -m pytest -q -n 0 -o faulthandler_timeout=0 -k while_the_disk_is_frozen tests/disk/test_faults.py
-
-soak-purge-lag: tools ## check that a node without a quorum, or with a frozen disk, revalidates and serves hits for FAULT_S (60) seconds; needs root
-	@FAULT_S=$(or $(FAULT_S),60) $(PYTHON) -m pytest -q -n 0 -o faulthandler_timeout=0 -m slow tests/purge/test_forced_revalidation.py
-
-soak-parts: tools ## send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
-	@$(PYTHON) -m tests.soak.ranges --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
-
-soak-clients: tools ## fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind (about 1 hour)
-	@NEUROCACHE_HOSTILE_CONNECTIONS=$(or $(HOSTILE_CONNECTIONS),10000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -k random tests/engine/protocols/test_http2_hostile.py tests/engine/protocols/test_http3_hostile.py tests/engine/protocols/test_http3_handshake.py
-
-soak-rules: tools ## fuzz the site rules and origin responses with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
-	@NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_FUZZ_RUNS=$(or $(FUZZ_RUNS),5000000) $(PYTHON) -m pytest -q -s -n 0 -o faulthandler_timeout=0 -m slow tests/rules/test_engine_fuzz.py
-
-soak-sharing: tools ## test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
-	@$(PYTHON) -m tests.soak.sharing --minutes $(or $(SOAK_MINUTES),10) $(SOAK_ARGS)
-
-soak-join: tools ## run the guide's `up` and `join` commands in network namespaces, expect HTTPS on all 3 nodes within 1 minute, then inject failures; needs root
-	@$(PYTHON) -m tests.soak.join
-
-soak-dns: tools ## test `up --zone` under a private DNS root with Zonemaster, unbound, BIND, gdnsd and PowerDNS, and fail a node under load (3 minutes); needs root
-	@PATH=$$PATH:/usr/sbin $(PYTHON) -m tests.soak.zone
+soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
+	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)
 
 # The previous version. After a release, set this to the commit of that release.
 UPGRADE_FROM ?= de6e6b4d0a48320377590d82a00f4a59a19ab5f7
-
-soak-upgrade: tools ## rolling upgrade under load from the previous version, and one rollback; override with UPGRADE_FROM=COMMIT or OLD=PROGRAM
-	@old=$(if $(OLD),$(abspath $(OLD)),$$(packaging/release/version_before.sh $(UPGRADE_FROM))) || exit; \
-	test -x "$$old" || { echo "soak-upgrade: '$$old' is not an executable program" >&2; exit 2; }; \
-	NEUROCACHE_OLD_PROGRAM=$$old $(PYTHON) -m pytest -q -n 0 tests/cluster/test_upgrade.py
 
 freeze: tools ## build the unpacked (one-directory) program in build/out/freeze/neurocache
 	@$(PYTHON) packaging/freeze.py

@@ -1,4 +1,4 @@
-"""Seeds for random tests: fixed by default, and new ones under `make soak-seeds`.
+"""Seeds for random tests: fixed by default, and new ones under `make soak NAME=seeds`.
 
 A chance finding must not fail an unrelated change. Failures from new seeds become examples in their
 tests.

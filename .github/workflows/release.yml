@@ -21,13 +21,13 @@ jobs:
       - run: apt-get update && apt-get install -y python3 python3-dev python3-venv binutils git make curl debootstrap
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # make soak-upgrade builds an earlier commit
+          fetch-depth: 0 # make soak NAME=upgrade builds an earlier commit
       - name: The tag is the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import neuro; print(neuro.__version__)')"
       - run: git config --global --add safe.directory "$PWD"
       - run: make release
       - run: packaging/try_file.sh
-      - run: make soak-upgrade
+      - run: make soak NAME=upgrade
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

@@ -2,7 +2,18 @@
 -- With `new MOST BYTES`, each request appends a unique number to the path. If not 0, MOST limits
 -- the number of requests, and BYTES makes each a POST with a body of that size.
 -- With `among COUNT`, the appended number is random and below COUNT.
+-- With `replay FILE`, the raw requests in FILE are sent in a loop. Each ends with an empty line.
 init = function(arguments)
+  if arguments[1] == "replay" then
+    local requests, position = {}, 0
+    for each in io.open(arguments[2]):read("*a"):gmatch(".-\r\n\r\n") do
+      table.insert(requests, each)
+    end
+    request = function()
+      position = position % #requests + 1
+      return requests[position]
+    end
+  end
   if arguments[1] == "among" then
     local last = tonumber(arguments[2]) - 1
     request = function() return wrk.format("GET", wrk.path .. math.random(0, last)) end

@@ -45,6 +45,7 @@ def run_wrk(
     among: int = 0,
     count_max: int = 0,
     post_bytes: int = 0,
+    replay: Path | None = None,
     fields: dict[str, str] | None = None,
 ) -> Load:
     """Run single-threaded wrk at maximum rate, pinned to `core` if one is given.
@@ -54,6 +55,7 @@ def run_wrk(
         among: Append a random number out of this many to each request.
         count_max: With `has_new_urls`, stop early after this many requests.
         post_bytes: With `has_new_urls`, send POST requests with a body of this size.
+        replay: File of raw requests without bodies, to send in a loop instead of `path`.
 
     Raises:
         RuntimeError: wrk failed.
@@ -65,6 +67,7 @@ def run_wrk(
         f"http://127.0.0.1:{port}{path}",
         *(["--", "new", str(count_max), str(post_bytes)] if has_new_urls else []),
         *(["--", "among", str(among)] if among else []),
+        *(["--", "replay", str(replay)] if replay else []),
     ]  # fmt: skip
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=seconds + 60, check=False

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from neuro.tuning.core.controller import WINDOW_S
-
 PEER_OF = {
     "S3-FIFO": "S3FIFO",
     "GDSF": "GDSF",
@@ -60,14 +58,6 @@ the objects, a new popular set in each quarter, and drifting popularity. The pol
 were tuned on the public traces but not on these, so these results show what to expect for other
 traffic.
 """
-_HARM = """## Worst case for the prefetch policy
-
-Cost per request if the predictor is deliberately wrong
-(`python -m bench.policy.misprediction_cost --traces DIR --write`). A client wait costs 1, and an
-origin request costs 0.25. The TTL is 5 minutes, and the cache holds 10% of the total bytes.
-
-The *bad predictor* assigns probability 0.99 to every candidate. It is compared with prefetch off.
-"""
 
 
 def render(result: dict[str, Any]) -> str:
@@ -79,8 +69,6 @@ def render(result: dict[str, Any]) -> str:
     if result["libcachesim"] and result["traces"]:
         lines += _agreement(result)
     lines += _speed(result)
-    if "harm" in result:
-        lines += [_HARM, *render_harm(result["harm"])]
     return "\n".join(lines).rstrip() + "\n"
 
 
@@ -176,26 +164,3 @@ def _speed(result: dict[str, Any]) -> Iterator[str]:
         speeds = trace["requests_per_cpu_s"]
         yield f"| {trace['name']} | {' | '.join(f'{speeds[n] / 1e6:.1f}' for n in names)} |"
     yield ""
-
-
-def render_harm(harm: dict[str, Any]) -> Iterator[str]:
-    """Yield the Markdown lines for the results of `misprediction_cost`."""
-    yield "| log | requests | off | baseline | bad predictor |"
-    yield "|---|---|---|---|---|"
-    for trace in harm["traces"]:
-        costs = trace["costs"]
-
-        def compare(name: str, base: str, costs: dict[str, float] = costs) -> str:
-            return f"{costs[name]:.4f} ({100 * (costs[name] / costs[base] - 1):+.2f}%)"
-
-        yield (
-            f"| {trace['name']} | {trace['requests']:,} | {costs['off']:.4f} "
-            f"| {compare('rule', 'off')} | {compare('liar', 'off')} |"
-        )
-    share = harm["turn_us"] / 1e6 + harm["window_us"] / 1e6 / WINDOW_S
-    yield ""
-    yield (
-        f"A node samples its state every second ({harm['turn_us']} us of CPU time) and decides at "
-        f"most every {WINDOW_S:.0f} s ({harm['window_us']} us), in total "
-        f"{100 * share:.3f}% of a core."
-    )

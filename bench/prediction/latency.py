@@ -1,4 +1,4 @@
-"""Measures how prediction affects hit latency at full load.
+"""Measures how prediction affects hit latency at full load. Needs wrk.
 
 Run `python -m bench.prediction.latency [--rounds N] [--seconds S] [--ttl S] [--json FILE]`. Each
 round loads nodes with and without prediction in a different order and yields one ratio. A third
@@ -24,9 +24,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from bench.hits.load import run_wrk
 from neuro.testbed.cluster import running_cluster
 from neuro.testbed.http_client import fetch_json, fetch_until_hit
-from neuro.testbed.load.generator import run_load
 from neuro.testbed.load.workload import HOST_HEADER, Workload
 from neuro.testbed.prefetch_replay_comparison import make_client_headers
 
@@ -36,10 +36,10 @@ TTL_S = 60
 """With a TTL of 4 s, objects expire twice per round: far more prefetch work than on a real site."""
 CONNECTIONS = 32
 NODES = {"off": ["--no-prediction"], "again off": ["--no-prediction"], "on": []}
-METRICS = ("p50", "p99", "p999")
+METRICS = ("p50", "p99")
 COMPARED = ("rate", *METRICS, "engine_us", "waited_us")
 """The last two are per request: the engine thread's CPU time and its run queue wait."""
-SPENT = ("loop_ms", "foresees_ms")
+SPENT = ("loop_ms", "predictor_ms")
 """CPU time of the event loop and prediction threads, per second of load."""
 
 
@@ -88,7 +88,7 @@ def split_times(
         "engine_us": ran_ns / 1e3 / request_count,
         "waited_us": waited_ns / 1e3 / request_count,
         "loop_ms": spent[str(pid)][0] / 1e6 / elapsed_s,
-        "foresees_ms": prediction_ns / 1e6 / elapsed_s,
+        "predictor_ms": prediction_ns / 1e6 / elapsed_s,
     }
 
 
@@ -97,6 +97,8 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
     visits, found = make_visits(ttl_s), {name: list[dict[str, float]]() for name in NODES}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        requests = directory / "requests"
+        requests.write_bytes(b"".join(visits.requests))
         nodes = {}
         for name, words in NODES.items():
             extra = [*words, "--threads", "1", "--trusted-proxies", "127.0.0.1"]
@@ -107,26 +109,13 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
                 fetch_until_hit(nodes[name].edge, path, headers=headers)
         for number in range(rounds):
             for name in random.Random(number).sample(list(nodes), len(nodes)):
-                target = [(1, nodes[name].edge)]
-                pid = nodes[name].process.pid
+                port, pid = nodes[name].edge, nodes[name].process.pid
+                run_wrk(port, "/", CONNECTIONS, seconds / 4, None, replay=requests)  # Warm-up.
                 before = read_threads(pid)
-                report = run_load(
-                    visits, target, duration_s=seconds, connections=CONNECTIONS, warm_s=seconds / 4
-                )
-                total = report.total()
-                latency = total.latency
-                # The CPU time includes the warm-up, so scale the request count to include it too.
-                spent = split_times(pid, before, total.responses * 1.25, report.elapsed_s * 1.25)
-                found[name].append(
-                    {
-                        "rate": total.responses / report.elapsed_s,
-                        **spent,
-                        **{
-                            figure: latency.percentile_ns(percent) / 1e6
-                            for figure, percent in zip(METRICS, (50, 99, 99.9), strict=True)
-                        },
-                    }
-                )
+                load = run_wrk(port, "/", CONNECTIONS, seconds, None, replay=requests)
+                spent = split_times(pid, before, load.requests, load.duration_us / 1e6)
+                latency_ms = {"p50": load.p50_us / 1e3, "p99": load.p99_us / 1e3}
+                found[name].append({"rate": load.requests_per_s, **spent, **latency_ms})
             print(f"round {number + 1} of {rounds}", file=sys.stderr, flush=True)
         prediction = fetch_json(nodes["on"].admin, "/api/v1/prediction") or {}
     return {
@@ -169,7 +158,7 @@ def main(arguments: list[str] | None = None) -> int:
             print(f"{name:10} {figure:9} {ratio['median']:.3f} ({low:.3f} to {high:.3f}) of `off`")
     for name, spent in result["spent"].items():
         print(f"{name:10} event loop {spent['loop_ms']} ms/s, ", end="")
-        print(f"predictor thread {spent['foresees_ms']} ms/s")
+        print(f"predictor thread {spent['predictor_ms']} ms/s")
     print(f"refreshed {result['renewed']} objects, learned from {result['learned']} requests")
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")

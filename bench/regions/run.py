@@ -49,7 +49,7 @@ With the same nodes on a LAN, {count} objects requested at all three nodes cause
 origin requests. Across regions, each region fetches its own copy, unless the site sets
 `peer_scope = "cluster"`.
 
-Measured on {date} by `make bench-regions`.
+Measured on {date} by `make bench NAME=regions`.
 """
 
 

@@ -1,4 +1,4 @@
-"""Which cells of `make bench-configs` the engine serves without Python, and the benchmark's checks.
+"""Which cells of `make bench NAME=configs` the engine serves without Python, and the benchmark's checks.
 
 The counts need neither nginx nor timing: a few requests per cell go to nodes with one site per row.
 """

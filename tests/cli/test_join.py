@@ -1,6 +1,6 @@
 """`up`, `join` and `ctl join-token create`, with hosts simulated by directories and ports.
 
-`make soak-join` runs the guide's commands with separate networks and HTTPS.
+`make soak NAME=join` runs the guide's commands with separate networks and HTTPS.
 """
 
 from __future__ import annotations

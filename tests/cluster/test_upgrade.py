@@ -1,6 +1,6 @@
 """Rolling upgrade: a cluster runs an older build and this one side by side, node by node.
 
-By default the older build is this one, announcing an older protocol version. `make soak-upgrade`
+By default the older build is this one, announcing an older protocol version. `make soak NAME=upgrade`
 uses the real previous version. Run it after changing anything that is stored or sent between nodes.
 """
 

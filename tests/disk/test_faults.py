@@ -1,6 +1,6 @@
 """A node keeps serving while its file system is frozen or read-only, and reports the fault.
 
-`make soak-frozen-disk` runs the first test with a freeze of 60 s.
+`make soak NAME=frozen-disk` runs the first test with a freeze of 60 s.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A short run of `make soak-disk`, and a check that it detects corruption."""
+"""A short run of `make soak NAME=disk`, and a check that it detects corruption."""
 
 from __future__ import annotations
 

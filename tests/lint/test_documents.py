@@ -10,7 +10,7 @@ from tests.lint.repository import ROOT, name_of, sources
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+?)\s*$", re.MULTILINE)
 CODE = re.compile(r"```.*?```|`[^`\n]*`", re.DOTALL)
-MAKE_VERB = re.compile(r"(?:^|`)make ([a-z]+)\b", re.MULTILINE)
+MAKE_VERB = re.compile(r"(?:^|`)make ([a-z][a-z-]*(?: NAME=[a-z-]+)?)", re.MULTILINE)
 DOCUMENTS = sources(".md")
 MAPS = ("ARCHITECTURE.md", "tests/README.md")
 ATTACK_COUNT = 47
@@ -66,7 +66,10 @@ def test_each_attack_names_existing_tests() -> None:
 
 
 def test_documented_make_targets_exist() -> None:
-    verbs = set(re.findall(r"^([a-z]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    verbs = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    for target, script in (("bench", "bench/run.sh"), ("soak", "tests/soak/run.sh")):
+        names = re.findall(r"^([a-z-]+)\)", (ROOT / script).read_text(), re.MULTILINE)
+        verbs.update(f"{target} NAME={name}" for name in names)
     unknown = {
         f"{name_of(document)}: make {verb}"
         for document in DOCUMENTS

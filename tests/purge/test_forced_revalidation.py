@@ -1,6 +1,6 @@
 """A node that may be missing purges revalidates each object once per interval.
 
-`make soak-purge-lag` runs the tests of real clusters with faults of 60 s and the default interval.
+`make soak NAME=purge-lag` runs the tests of real clusters with faults of 60 s and the default interval.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Coverage-guided fuzzing of the engine's site rules and its handling of origin responses.
 
 zig/test/rules_fuzz.zig and zig/test/origin_fuzz.zig have the invariants.
-`make soak-rules` runs the same targets for longer, with new seeds.
+`make soak NAME=rules` runs the same targets for longer, with new seeds.
 """
 
 from __future__ import annotations

@@ -7,9 +7,9 @@ reproducible. `tests/sim` is the deterministic counterpart.
 `faults` injects faults, and `rounds` runs clients and checks their history.
 
 Other entry points:
-- `cache` replays logs against a node with a faulty origin (`make soak-cache`).
+- `cache` replays logs against a node with a faulty origin (`make soak NAME=cache`).
 - `ranges` sends range requests in every order to origins that disagree.
-- `disk` loads and kills a node whose cache is ten times its memory (`make soak-disk`).
+- `disk` loads and kills a node whose cache is ten times its memory (`make soak NAME=disk`).
 - `stampede` tests a flood of unique URLs, a cache stampede, and slow clients and origins.
 - `sharing`, `join` and `zone` test peer fetches, node joins and DNS in network namespaces.
 """

@@ -1,4 +1,4 @@
-"""End-to-end test of the DNS zone: `python -m tests.soak.zone` as root, or `make soak-dns`.
+"""End-to-end test of the DNS zone: `python -m tests.soak.zone` as root, or `make soak NAME=dns`.
 
 Network namespaces hold three hosts, a root server with the parent zone (Knot), two strict resolvers
 (unbound, BIND) and reference name servers. The ACME server is pebble. After `up --zone` and two

@@ -1,4 +1,4 @@
-"""Seeds for the protocol fuzz tests: a few per test run, and any number in `make soak-clients`."""
+"""Seeds for the protocol fuzz tests: a few per test run, and any number in `make soak NAME=clients`."""
 
 from __future__ import annotations
 

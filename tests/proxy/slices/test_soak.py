@@ -1,4 +1,4 @@
-"""A deterministic short run of `make soak-parts`: a few thousand range requests in random order.
+"""A deterministic short run of `make soak NAME=ranges`: a few thousand range requests in random order.
 
 A failure prints its history and the command that reproduces it.
 """

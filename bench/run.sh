@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# Runs one benchmark by name. `make bench NAME=...` builds the program and calls this script.
+set -euo pipefail
+python=.venv/bin/python
+
+case $1 in
+micro) # run the pytest-benchmark suites
+    $python -m pytest bench --benchmark-enable --benchmark-only ${PYTEST_ARGS:-}
+    ;;
+hits) # compare cache hits with nginx, Varnish, Traffic Server and an epoll baseline (15 minutes)
+    $python -m bench.hits.run --require-all --check ${BENCH_ARGS:-}
+    ;;
+misses) # compare cache misses with nginx, HAProxy, Varnish and Traffic Server (5 minutes)
+    $python -m bench.misses.run --require-all ${BENCH_ARGS:-}
+    ;;
+configs) # compare common site configurations with nginx, and count the requests that need Python (5 minutes)
+    $python -m bench.configs.run ${BENCH_ARGS:-}
+    ;;
+comparison) # compare the recipes and hits on each protocol with nginx, Varnish and Traffic Server (4 minutes)
+    $python -m bench.comparison.run ${BENCH_ARGS:-}
+    ;;
+regions) # compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
+    $python -m bench.regions.run --check ${BENCH_ARGS:-}
+    ;;
+disk) # compare a disk cache larger than memory with nginx, Varnish and Traffic Server (4 minutes); needs root
+    $python -m bench.disk --require-all --check ${BENCH_ARGS:-}
+    ;;
+overload) # measure overload protection while crawlers flood a slow origin (8 minutes)
+    $python -m bench.overload.run --check ${BENCH_ARGS:-}
+    ;;
+kv) # compare the KV store with etcd, 3 processes each (15 minutes)
+    make --no-print-directory freeze
+    $python -m bench.kv_store.run --program build/out/freeze/neurocache/neurocache \
+        --require-all --check ${BENCH_ARGS:-}
+    ;;
+purge) # measure purge latency in a full cache under hit load
+    $python -m bench.purge ${BENCH_ARGS:-}
+    ;;
+list)
+    awk -F'[)] # ' '/^[a-z-]+[)] # / { printf "make bench NAME=%-12s %s\n", $1, $2 }' "$0"
+    ;;
+*)
+    echo "bench: unknown name '$1'; 'make bench NAME=list' shows the names" >&2
+    exit 2
+    ;;
+esac

@@ -1,0 +1,67 @@
+#!/usr/bin/env bash
+# Runs one soak test by name. `make soak NAME=...` builds the program and calls this script.
+set -euo pipefail
+python=.venv/bin/python
+pytest() { $python -m pytest -q -o faulthandler_timeout=0 "$@"; }
+
+case $1 in
+sim) # run the simulation with thousands of seeds
+    $python -m tests.sim ${SIM_ARGS:---count 5000}
+    ;;
+seeds) # run every randomized test with new seeds; the test suite uses fixed seeds
+    NEUROCACHE_NEW_SEEDS=1 pytest -n 2 -m hypothesis tests
+    NEUROCACHE_NEW_SEEDS=1 pytest tests/bench/test_restart.py
+    ;;
+kv) # run a real cluster with random faults for SOAK_MINUTES (60) and check every history for linearizability
+    $python -m tests.soak --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
+    ;;
+cache) # run a node in front of a faulty origin (errors, stalls, truncated and invalid responses) and verify every byte
+    $python -m tests.soak.cache --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
+    ;;
+misses) # run 4 engine threads against an origin with varied and invalid responses, with HTTP/2 and purges, for SOAK_MINUTES (60)
+    $python -m bench.misses.run --scenario soak --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
+    ;;
+disk) # run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for SOAK_MINUTES (60), and verify every byte; needs root
+    $python -m tests.soak.disk --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
+    ;;
+frozen-disk) # serve hits and misses while the file system is frozen for FREEZE_S (60) seconds; needs root
+    FREEZE_S=${FREEZE_S:-60} pytest -k while_the_disk_is_frozen tests/disk/test_faults.py
+    ;;
+purge-lag) # check that a node without a quorum, or with a frozen disk, revalidates and serves hits for FAULT_S (60) seconds; needs root
+    FAULT_S=${FAULT_S:-60} pytest -m slow tests/purge/test_forced_revalidation.py
+    ;;
+ranges) # send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
+    $python -m tests.soak.ranges --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
+    ;;
+clients) # fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, HOSTILE_CONNECTIONS (10000) of each kind (about 1 hour)
+    NEUROCACHE_HOSTILE_CONNECTIONS=${HOSTILE_CONNECTIONS:-10000} pytest -s -k random \
+        tests/engine/protocols/test_http2_hostile.py \
+        tests/engine/protocols/test_http3_hostile.py \
+        tests/engine/protocols/test_http3_handshake.py
+    ;;
+rules) # fuzz the site rules and origin responses with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
+    NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_FUZZ_RUNS=${FUZZ_RUNS:-5000000} pytest -s -m slow \
+        tests/rules/test_engine_fuzz.py
+    ;;
+sharing) # test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
+    $python -m tests.soak.sharing --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
+    ;;
+join) # run the guide's `up` and `join` commands in network namespaces, expect HTTPS on all 3 nodes within 1 minute, then inject failures; needs root
+    $python -m tests.soak.join
+    ;;
+dns) # test `up --zone` under a private DNS root with Zonemaster, unbound, BIND, gdnsd and PowerDNS, and fail a node under load (3 minutes); needs root
+    PATH=$PATH:/usr/sbin $python -m tests.soak.zone
+    ;;
+upgrade) # rolling upgrade under load from the previous version, and one rollback; override with UPGRADE_FROM=COMMIT or OLD=PROGRAM
+    old=${OLD:-$(packaging/release/version_before.sh "$UPGRADE_FROM")}
+    [[ -x $old ]] || { echo "soak: '$old' is not an executable program" >&2; exit 2; }
+    NEUROCACHE_OLD_PROGRAM=$(realpath "$old") pytest tests/cluster/test_upgrade.py
+    ;;
+list)
+    awk -F'[)] # ' '/^[a-z-]+[)] # / { printf "make soak NAME=%-12s %s\n", $1, $2 }' "$0"
+    ;;
+*)
+    echo "soak: unknown name '$1'; 'make soak NAME=list' shows the names" >&2
+    exit 2
+    ;;
+esac
