@@ -50,7 +50,7 @@ def require_token(
         "error": f"{problem}: {subject} require the header `Authorization: Bearer TOKEN`",
     }
     if tokens.own_file and is_local_request(request):
-        document["token_file"] = tokens.own_file  # For operators and earlier versions of `ctl`.
+        document["token_file"] = tokens.own_file
     response = JSONResponse(document, status_code=status)
     response.headers["www-authenticate"] = 'Bearer realm="neurocache"'
     return response

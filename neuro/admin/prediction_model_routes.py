@@ -157,7 +157,7 @@ class KnownModel(TypedDict):
 
     model: Annotated[str, "Model ID: a prefix of its hash"]
     active: Annotated[bool, "Whether all nodes use the model, or will once they have downloaded it"]
-    made_s: Annotated[int, "Unix time at which it was trained"]
+    created_s: Annotated[int, "Unix time at which it was trained"]
     size_bytes: int
     url_count: int
     scores: Annotated[dict[str, Any], "Evaluation results from training"]

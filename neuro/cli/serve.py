@@ -20,9 +20,9 @@ from typer.core import TyperOption
 
 import neuro
 from neuro.cli import exit_codes
-from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.typer_extensions import App, Command, fail
-from neuro.config import EXTRA_FLAGS, OPTIONS, LoadedConfig, Option, load_config
+from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.load import EffectiveValue
 from neuro.config.option_declaration import COMMON
 from neuro.config.value_types import BOOLEAN, ORIGIN_URL
@@ -87,15 +87,6 @@ def _make_options() -> Iterator[SchemaOption]:
     for title, paths in COMMON.items():
         for path in paths:
             yield _make_option(rest.pop(path), title, is_common=True)
-    for extra in EXTRA_FLAGS:
-        yield SchemaOption(
-            extra.flag,
-            is_switch=extra.is_switch,
-            metavar=extra.metavar,
-            help=extra.help and f"{extra.help}.",
-            hidden=not extra.help,
-            rich_help_panel=next(iter(COMMON)),
-        )
     for option in rest.values():
         yield _make_option(option, f"Section \\[{option.section}]", is_common=False)
 
@@ -233,7 +224,6 @@ def serve(
             print_detail(str(detail))
         raise typer.Exit(exit_codes.USAGE) from error
     if check_only:
-        print_warnings(loaded.warnings)
         print(render_effective(loaded, is_terminal=sys.stdout.isatty()))
     else:
         raise typer.Exit(_run(loaded, load))

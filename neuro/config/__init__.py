@@ -6,15 +6,14 @@ contains the paths of secret files, never their contents.
 
 Options are declared with `option.option`: node sections in `schema` and `sections`, `[[site]]`
 tables in `sites`. `value_types` parses single values, `load` merges the sources, and `validation`
-checks combinations. `renamed_settings` and `removed_settings` handle old names. `revision` packages
-the cluster configuration, and `reference_docs` generates the reference page.
+checks combinations. `revision` packages the cluster configuration, and `reference_docs` generates
+the reference page.
 """
 
 from __future__ import annotations
 
-from neuro.config.flags_and_env_vars import EXTRA_FLAGS
 from neuro.config.load import LoadedConfig, load_config
 from neuro.config.option_declaration import Option
 from neuro.config.schema import OPTIONS, Config
 
-__all__ = ["EXTRA_FLAGS", "OPTIONS", "Config", "LoadedConfig", "Option", "load_config"]
+__all__ = ["OPTIONS", "Config", "LoadedConfig", "Option", "load_config"]

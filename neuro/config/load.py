@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.config.flags_and_env_vars import KNOWN_VARIABLES, resolve_arguments
 from neuro.config.key_lines import find_key_lines, find_nearest_line
-from neuro.config.renamed_settings import Diagnostics, resolve_aliases
 from neuro.config.revision import SharedText, is_shared, load_saved_revision, read_text
 from neuro.config.rule_sources import RuleLocator, SitesText
 from neuro.config.schema import OPTIONS, SECTIONS, Config
@@ -48,7 +47,13 @@ _ENVIRONMENT_PREFIX = "NEUROCACHE_"
 # Kubernetes injects these variables into every pod if a Service is named "neurocache".
 _FOREIGN_VARIABLE = re.compile(r"NEUROCACHE_(SERVICE_(HOST|PORT).*|PORT|PORT_[0-9]+_(TCP|UDP).*)")
 # These are read only by `neurocache ctl`, which may run in the same shell.
-_CTL_VARIABLES = ("NEUROCACHE_ENDPOINTS", "NEUROCACHE_TLS")
+_CTL_VARIABLES = (
+    "NEUROCACHE_ENDPOINTS",
+    "NEUROCACHE_TLS",
+    "NEUROCACHE_TLS_CA",
+    "NEUROCACHE_TLS_CERT",
+    "NEUROCACHE_TLS_KEY",
+)
 # A node sets this for the process that replaces it.
 _HANDOVER_VARIABLE = "NEUROCACHE_HANDOVER"
 # These are read by the build, the test suite and the processes of `neurocache test`. `make serve`
@@ -80,13 +85,11 @@ class EffectiveValue:
 
 @dataclass(frozen=True, slots=True)
 class LoadedConfig:
-    """A validated configuration, with the source of each value and any warnings."""
+    """A validated configuration, with the source of each value."""
 
     config: Config
     values: tuple[EffectiveValue, ...]
     file: Path | None
-    warnings: tuple[str, ...]
-    """Deprecated and removed settings, each with its first location."""
     local: _LoadState = field(repr=False, compare=False)
     """Settings from the file, the environment and the flags, without the cluster configuration."""
     shared: SharedText | None = None
@@ -135,16 +138,11 @@ class _LoadState:
     values: dict[str, Any] = field(default_factory=dict)
     sources: dict[str, str] = field(default_factory=dict)
     errors: list[str] = field(default_factory=list)
-    warnings: dict[str, str] = field(default_factory=dict)
     invalid_paths: set[str] = field(default_factory=set)
     sites: tuple[SiteConfig, ...] = ()
     sites_source: str = ""
     sites_text: SitesText | None = None
     has_read_file: bool = False
-
-    @property
-    def diagnostics(self) -> Diagnostics:
-        return Diagnostics(self.errors, self.warnings)
 
     def set(self, option: Option, value: Any, source: str) -> None:
         self.values[option.path] = value
@@ -207,14 +205,13 @@ def _copy(local: _LoadState) -> _LoadState:
         values=dict(local.values),
         sources=dict(local.sources),
         errors=list(local.errors),
-        warnings=dict(local.warnings),
         invalid_paths=set(local.invalid_paths),
     )
 
 
 def _add_shared(state: _LoadState, shared: SharedText) -> None:
     """Merge the cluster configuration into the node's local settings, and report overlaps."""
-    cluster_state = _LoadState(errors=state.errors, warnings=state.warnings)
+    cluster_state = _LoadState(errors=state.errors)
     _read_document(cluster_state, shared.name, shared.text, shared.locate)
     state.invalid_paths |= cluster_state.invalid_paths
     twice = (
@@ -270,8 +267,7 @@ def _finish(local: _LoadState, file: Path | None, shared: SharedText | None) -> 
     )
     sites = join_sites(state.values, state.sites)
     config = _build_config(state.values, sites)
-    warnings = tuple(state.warnings.values())
-    return LoadedConfig(config, effective, file, warnings, local, shared, state.sites_text)
+    return LoadedConfig(config, effective, file, local, shared, state.sites_text)
 
 
 def load_values(file: Path, environ: Mapping[str, str]) -> dict[str, Any]:
@@ -338,13 +334,12 @@ def _read_document(state: _LoadState, name: str, text: str, locate: PathResolver
 
     for section, table in document.items():
         if section == SITES_KEY:
-            state.sites, errors, warnings = read_sites(table, where, locate)
+            state.sites, errors = read_sites(table, where, locate)
             before, found, _ = f"\n{text}".partition(f"\n[[{SITES_KEY}")
             line = before.count("\n") + 1
             state.sites_source = f"{name}:{line}" if found else name
             state.sites_text = SitesText(name, text, len(state.sites))
             state.errors.extend(errors)
-            state.warnings.update(warnings)
             continue
         _read_table(state, where, section, table, locate)
 
@@ -364,13 +359,9 @@ def _read_table(
             f"{where(section)}: `{section}` must be a section; write `[{section}]` above its keys"
         )
         return
-
-    def source_of(path: str) -> str:
-        return where(section, path.partition(".")[2])
-
-    given = {f"{section}.{key}": item for key, item in table.items()}
-    for path, (item, written) in resolve_aliases(given, state.diagnostics, source_of).items():
-        source, option = source_of(written), _OPTIONS.get(path)
+    for key, item in table.items():
+        path = f"{section}.{key}"
+        source, option = where(section, key), _OPTIONS.get(path)
         if option is None:
             state.errors.append(f"{source}: unknown key `{path}`{_suggest(path, False)}")
             continue
@@ -387,23 +378,9 @@ def _read_arguments(
 ) -> None:
     """Apply the environment, then the flags."""
     _check_variable_names(state, environ)
-    in_file = state.values.keys()
-    has_ca = "cluster.tls_ca_file" in in_file
-    lacks_certificate = has_ca and not (
-        in_file >= {"cluster.tls_certificate_file", "cluster.tls_key_file"}
-    )
-    for arguments in resolve_arguments(
-        flags, environ, state.diagnostics, lacks_cluster_certificate=lacks_certificate
-    ):
+    for arguments in resolve_arguments(flags, environ):
         for path, (text, source) in arguments.items():
             _read_text(state, _OPTIONS[path], text, source, base)
-            is_ambiguous = source in ("--tls-cert", "NEUROCACHE_TLS_CERT")
-            if has_ca and is_ambiguous and path == "https.certificates":
-                state.diagnostics.warnings["--tls-cert"] = (
-                    f"{source}: this certificate is served to clients and no longer overrides "
-                    "`cluster.tls_certificate_file`; use `--tls CERT,KEY` for clients, or "
-                    "`--cluster-tls-cert` and `--cluster-tls-key` for TLS between nodes"
-                )
 
 
 def _check_variable_names(state: _LoadState, environ: Mapping[str, str]) -> None:

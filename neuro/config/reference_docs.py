@@ -9,9 +9,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from neuro.config.flags_and_env_vars import OLD_CLUSTER_TLS_FLAGS, RENAMED_FLAGS
 from neuro.config.option_declaration import COMMON
-from neuro.config.renamed_settings import ALIASES, RenamedValue
 from neuro.config.schema import OPTIONS, SECTIONS
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import SITES_KEY, describe_values, list_tables, render_tables
@@ -31,9 +29,6 @@ Every option has a default. `neurocache serve --help` shows the common options, 
 `neurocache serve --help-all` shows all of them.
 
 {common}
-`--tls-cert FILE --tls-key FILE` is short for `--tls CERTIFICATE,KEY`: it sets the certificate that
-is served to clients.
-
 ## Setting an option
 
 An option can be set in three places. In order of precedence:
@@ -50,8 +45,7 @@ The node reads one file; files are not merged. It uses the file named by `--conf
 3. `/etc/neurocache/config.toml`
 
 Unknown keys, sections and `NEUROCACHE_*` variables are errors. All errors are reported together,
-each with its file and line. [Deprecated names](#deprecated-names) and removed settings cause only a
-warning.
+each with its file and line.
 
 | Command | Purpose |
 |---|---|
@@ -152,20 +146,6 @@ mode = "override"
 ```
 """
 
-_DEPRECATED_INTRODUCTION = """\
-## Deprecated names
-
-These names still work in files, stored revisions, flags and environment variables. Each causes one
-warning. Setting both the old and the new name in the same place is an error. Environment variables
-are renamed like their flags.
-
-During a rolling upgrade, keep the old names until every node runs the new version. An older node
-rejects a revision with new names, which aborts the rollout.
-
-`--tls-cert` and `--tls-key` have their deprecated meaning only together with `--tls-ca`, or if the
-file sets `cluster.tls_ca_file` without a certificate and key.
-"""
-
 
 def render_reference() -> str:
     """Return the complete configuration reference as Markdown."""
@@ -181,7 +161,6 @@ def render_reference() -> str:
         parts.append("\n".join(rows) + "\n")
     parts.append(_SITES_INTRODUCTION)
     parts.extend(render_tables(SiteConfig, SITES_KEY, is_array=True))
-    parts += [_DEPRECATED_INTRODUCTION, _render_deprecated()]
     return "\n".join(parts)
 
 
@@ -210,21 +189,6 @@ def _render_index() -> str:
         anchor = path.strip("[]").replace(".", "")
         rows.append(f"| [`{path}`](#{anchor}) | {text} | {names} |")
     return "\n".join(rows) + "\n"
-
-
-def _render_deprecated() -> str:
-    """Return the table of deprecated keys, values and flags."""
-    flags = {option.path: option.flag for option in OPTIONS}
-    names = [
-        (f'{each.path} = "{each.old}"', f'{each.path} = "{each.new}"')
-        if isinstance(each, RenamedValue)
-        else (each.old_path, each.path)
-        for each in ALIASES
-    ]
-    names += [(flag, flags[key.path]) for flag, key in RENAMED_FLAGS.items()]
-    names += [(flag, flags[path]) for flag, path in OLD_CLUSTER_TLS_FLAGS.items()]
-    rows = [f"| `{old}` <!-- dialect: ok --> | `{new}` |" for old, new in names]
-    return "\n".join(["| Deprecated | Current |", "|---|---|", *rows]) + "\n"
 
 
 def _render_option(option: Option) -> str:

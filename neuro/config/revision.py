@@ -39,9 +39,6 @@ FILE_KEYS: Final = {
     "https.acme_eab_file": True,
     "https.client_ca_file": False,
     "origin.tls_ca_file": False,
-    # Removed keys, whose files the older members of a cluster still read during an upgrade.
-    "policy.weights_file": False,
-    "policy.adviser_file": False,  # dialect: ok
 }
 """Keys whose values are file paths, each mapped to whether the file contains a secret."""
 TEXT_BYTES_MAX: Final = 16 << 20

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from neuro.config.option_declaration import Option, accepts_single, keys_of, subtables_of
-from neuro.config.renamed_settings import RENAMED_KEYS, Diagnostics, resolve_aliases
 from neuro.config.value_types import ArrayType, describe_toml_type
 from neuro.errors import UnitError
 
@@ -32,8 +31,7 @@ class TableReader:
     def __init__(self, where: KeyLocator, locate: PathResolver) -> None:
         self._where = where
         self._locate = locate
-        self.diagnostics = Diagnostics()
-        self.errors = self.diagnostics.errors
+        self.errors: list[str] = []
 
     def read_array(
         self, table_type: type[Any], value: object, *path: str, count_max: int = TABLES_MAX
@@ -65,14 +63,8 @@ class TableReader:
         keys = keys_of(table_type)
         inner = subtables_of(table_type)
         values: dict[str, Any] = {}
-        prefix = _current_prefix(_path_without_indices(path))
-        settings = resolve_aliases(
-            {prefix + name: item for name, item in value.items()},
-            self.diagnostics,
-            lambda written: self._where(*path, written.removeprefix(prefix)),
-        )
-        for current, (item, written) in settings.items():
-            name, at = current.removeprefix(prefix), (*path, written.removeprefix(prefix))
+        for name, item in value.items():
+            at = (*path, name)
             if name in keys:
                 self._read_key(keys[name], item, values, *at)
             elif name in inner:
@@ -92,7 +84,7 @@ class TableReader:
                     hint = f"; {reason}"
                 self.errors.append(f"{self._where(*at)}: unknown key `{_dotted(at)}`{hint}")
         for key in keys.values():
-            if key.is_required and prefix + key.key not in settings:
+            if key.is_required and key.key not in value:
                 self.add_error((*path, key.key), "required key is missing", at=path)
         if len(self.errors) > count:
             return None
@@ -143,11 +135,6 @@ def _as_written(table: object, path: list[str]) -> Iterator[str]:
 def _path_without_indices(path: tuple[str, ...]) -> str:
     """Return a dotted path without array indices, such as `site.key.query`."""
     return ".".join(part for part in path if not part.isdecimal())
-
-
-def _current_prefix(table_path: str) -> str:
-    """Return the current name of a table, followed by a dot."""
-    return f"{RENAMED_KEYS[table_path].path if table_path in RENAMED_KEYS else table_path}."
 
 
 def _dotted(path: tuple[str, ...]) -> str:

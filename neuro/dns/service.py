@@ -51,7 +51,7 @@ quorum, the cluster never learns it.
 """
 _PORT_MAX: Final = 65_535
 _REPORTS: Final = "dns/node/"
-_CHALLENGES: Final = "dns/proof/"
+_CHALLENGES: Final = "dns/acme-challenge/"
 _log = logging.getLogger("neuro.server")
 
 

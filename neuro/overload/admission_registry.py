@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.rules.site_rules import SiteRules
 
-FILE_NAME: Final = "quiet"
+FILE_NAME: Final = "baseline-latency"
 SAVE_INTERVAL_S: Final = 60.0
 SAVED_ORIGINS_MAX: Final = 4_096
 """Maximum number of origins in the file, including those not used since the node started."""

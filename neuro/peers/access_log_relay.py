@@ -77,7 +77,7 @@ async def follow_peer_log(
             reply = await reader.readline()
         if reply != b"\n":
             text = reply.decode("utf-8", "replace").strip()
-            raise PeerRejected(text or "it closed the connection; it may run an older version")
+            raise PeerRejected(text or "it closed the connection")
     except BaseException as error:
         if writer is not None:
             writer.close()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.server")
 
-_NAME: Final = "models/forgotten"
+_NAME: Final = "models/erasures"
 REMEMBERED_MAX: Final = 16
 """Number of recent requests kept. Nodes see each one within seconds."""
 REMEMBERED_BYTES_MAX: Final = 48 << 10

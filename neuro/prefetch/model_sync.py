@@ -49,7 +49,7 @@ LOGGED_FAILURE: Final = 2
 """The failed attempt that is logged. The first often fails, as the name arrives before the file."""
 _LOCAL: Final = "record"
 """File in which a standalone node keeps the model registry."""
-_KNOWN: Final = "models/known/"
+_KNOWN: Final = "models/catalog/"
 _IN_USE: Final = "models/in-use"
 MODELS_MAX: Final = 16
 """Models kept in the registry: a few months of weekly training."""
@@ -218,7 +218,7 @@ class ModelSync:
         return {
             "model": model.name[:SHORT_NAME_LENGTH],
             "active": model.name == self._registry.active_name,
-            "made_s": model.made_s,
+            "created_s": model.created_s,
             "size_bytes": model.size_bytes,
             "url_count": model.url_count,
             "scores": model.report.get("scores", {}),
@@ -277,7 +277,7 @@ class KnownModel(NamedTuple):
     """Registry entry for a trained prediction model."""
 
     name: str
-    made_s: int  # Unix time at which it was registered.
+    created_s: int  # Unix time at which it was registered.
     size_bytes: int
     url_count: int
     report: dict[str, Any]  # Training report.
@@ -296,7 +296,7 @@ class ModelRegistry:
         """Return all registered models, newest first."""
         found = self._secret_store.items(_KNOWN)
         models = [_read(name.removeprefix(_KNOWN), value) for name, value in found.items()]
-        return sorted(models, key=lambda model: (model.made_s, model.name), reverse=True)
+        return sorted(models, key=lambda model: (model.created_s, model.name), reverse=True)
 
     def find(self, prefix: str) -> KnownModel:
         """Return the model whose name starts with `prefix`, or the active model if it is empty.

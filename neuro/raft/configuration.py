@@ -60,7 +60,7 @@ class Configuration:
         witnesses: Voters, including outgoing ones, that store no data and never lead. Every quorum
             contains a voter that is not a witness.
         removed: IDs of former members, which cannot be reused.
-        group: Bootstrap ID, set at cluster creation. Distinguishes clusters with the same name.
+        bootstrap_id: Set at cluster creation. Distinguishes clusters with the same name.
     """
 
     voters: IdSet = ()
@@ -71,7 +71,7 @@ class Configuration:
     witnesses: IdSet = ()
     removed: IdSet = ()
     addresses: tuple[tuple[int, str], ...] = ()
-    group: str = ""  # dialect: ok
+    bootstrap_id: str = ""
 
     @property
     def is_joint(self) -> bool:
@@ -123,9 +123,9 @@ def _decode(data: bytes) -> Configuration:
         if not isinstance(raw, dict):
             raise ValueError("invalid configuration: expected a JSON object")
         addresses = tuple((int(node), str(text)) for node, text in raw.pop("addresses", ()))
-        group = str(raw.pop("group", ""))
+        bootstrap_id = str(raw.pop("bootstrap_id", ""))
         sets = {name: tuple(int(node) for node in ids) for name, ids in raw.items()}
-        return Configuration(**sets, addresses=addresses, group=group)
+        return Configuration(**sets, addresses=addresses, bootstrap_id=bootstrap_id)
     except (TypeError, OverflowError, RecursionError) as error:
         raise ValueError(f"invalid configuration: {error}") from error
 
@@ -240,7 +240,7 @@ class _ConfigurationBuilder:
             witnesses=_sorted(witnesses),
             removed=_sorted(self.removed),
             addresses=tuple(sorted(self.addresses.items())),
-            group=self.base.group,
+            bootstrap_id=self.base.bootstrap_id,
         )
 
 

@@ -21,7 +21,6 @@ TERM_JUMP_MAX: Final = 1 << 33
 """Largest accepted increase of the term. No cluster holds this many elections."""
 TERM_MAX: Final = 1 << 62
 """Upper bound of valid terms, which have 63 bits on disk and on the wire."""
-TERM_EPOCH: Final = 1 << 32
 INDEX_JUMP_MAX: Final = 1 << 48
 """Largest accepted jump of the log index. No member can miss this many entries."""
 _FOR_MEMBERS: Final = (
@@ -77,17 +76,11 @@ def _is_in_each_majority(voters: IdSet, node: NodeId) -> bool:
 
 
 def restore_term(hard_state: HardState, last_term: Term) -> HardState:
-    """Return the hard state to start with, repairing a stale or out-of-range term.
+    """Return the hard state to start with, repairing a stale term.
 
     After a crash between the two writes, the log's last term may exceed the stored term. No message
     was sent in that term, so it is adopted without a vote.
-
-    Earlier versions accepted any term from any sender, and could then neither progress nor restart.
-    No vote was cast in such a term. It is replaced by the next multiple of `TERM_EPOCH`, which is
-    above all terms really used and so preserves earlier votes.
     """
-    if hard_state.term >= TERM_MAX:
-        return HardState((last_term // TERM_EPOCH + 1) * TERM_EPOCH, NO_NODE, hard_state.commit)
     if hard_state.term < last_term:
         return HardState(last_term, NO_NODE, hard_state.commit)
     return hard_state

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     Pair = tuple[SiteSettings | None, SiteSettings | None]
 
-PENDING_PURGE_FILE: Final = "in-doubt"
+PENDING_PURGE_FILE: Final = "pending-purges"
 ACTOR: Final = "revision rollback"
 
 

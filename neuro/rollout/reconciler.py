@@ -98,7 +98,7 @@ class Reconciler:
         self._counted_s = self._heard_s = self._now_s()
         self._report = Report()
         self._canary_run: _CanaryRun | None = None
-        self._watched: tuple[int, float, Counts] | None = None  # Any node's canary phase.
+        self._watched: tuple[int, float] | None = None  # Any node's canary phase.
         self._step: tuple[int, float] = (0, 0.0)  # State version, and when it was first seen.
         self._failed: tuple[int, float] = (0, 0.0)
         self._dropped: tuple[int, float, list[str]] | None = None
@@ -109,7 +109,7 @@ class Reconciler:
     @property
     def apply_error(self) -> str:
         """Why this node could not apply the cluster's active configuration; empty if it did."""
-        return self._report.behind
+        return self._report.apply_error
 
     @property
     def is_missing(self) -> bool:
@@ -189,9 +189,11 @@ class Reconciler:
         if version != self._step[0]:
             self._step = version, self._now_s()
         self._is_expected = bool(state.stable or state.next)
-        is_first = self._report.about != state.next and not self.is_current.is_set()
+        is_first = self._report.candidate != state.next and not self.is_current.is_set()
         if is_first and state.canary_node == self._node:
-            self._report = Report(about=state.next, fault="restarted during the canary phase")
+            self._report = Report(
+                candidate=state.next, candidate_error="restarted during the canary phase"
+            )
         await self._end_canary(state)
         await self._apply_stable(state)
         if state.stable or not (state.next or self._shared):
@@ -201,7 +203,9 @@ class Reconciler:
         await self._begin_canary(state)
         self._count(state)
         try:
-            self._report = replace(self._report, runs=self._shared.number if self._shared else 0)
+            self._report = replace(
+                self._report, revision=self._shared.number if self._shared else 0
+            )
             await self.revision_store.report(self._node, self._report)
             self._heard_s = self._now_s()
             await self._advance(version, state)
@@ -210,7 +214,8 @@ class Reconciler:
             _log.debug("revision sync deferred", extra={"reason": error.message})
             if self._canary_run is not None and self._now_s() - self._heard_s > SILENCE_S:
                 self._report = replace(
-                    self._report, fault="lost contact with the cluster during the canary phase"
+                    self._report,
+                    candidate_error="lost contact with the cluster during the canary phase",
                 )
 
     # ------------------------------------------------------------- active revision
@@ -224,7 +229,7 @@ class Reconciler:
         if self._failed[0] == entry.number and self._now_s() < self._failed[1] + RETRY_INTERVAL_S:
             return
         since = shared.number if shared else entry.number
-        drops = any(e.drops and e.was_active and e.number > since for e in state.entries)
+        drops = any(e.purges_cache and e.was_active and e.number > since for e in state.entries)
         try:
             new, packed = await self._fetch(entry)
             hosts = await self._record_invalidated_hosts(new) if drops else []
@@ -234,7 +239,7 @@ class Reconciler:
             if problem != self.apply_error:
                 extra = {"revision": entry.number, "reason": problem}
                 _log.error("applying revision failed", extra=extra)
-            self._report = replace(self._report, behind=problem)
+            self._report = replace(self._report, apply_error=problem)
             return
         if hosts:
             self._pending_purges.schedule_purge()
@@ -266,7 +271,7 @@ class Reconciler:
         if self._dropped is None:
             return
         number, since_s, hosts = self._dropped
-        is_due = all(report.runs >= number for report in self.get_live_reports().values())
+        is_due = all(report.revision >= number for report in self.get_live_reports().values())
         if is_due or self._now_s() > since_s + state_machine.CHECK_S:
             selectors = canary_cache_isolation.make_host_purge_selectors(hosts)
             await self._parts.purger.purge(
@@ -276,7 +281,7 @@ class Reconciler:
 
     async def _save(self, shared: SharedText, packed: bytes) -> None:
         """Save the applied revision to disk for the next start."""
-        self._report = replace(self._report, behind="")
+        self._report = replace(self._report, apply_error="")
         _log.info("revision applied", extra={"revision": shared.number})
         file, data = (
             self._directory / revisions.SAVED_FILE_NAME,
@@ -299,7 +304,7 @@ class Reconciler:
 
     async def _check_next(self, state: State) -> None:
         entry = state.find(state.next)
-        if entry is None or self._report.about == entry.number:
+        if entry is None or self._report.candidate == entry.number:
             return
         if (packed := self.revision_store.read_packed(entry)) is None:
             return
@@ -315,12 +320,11 @@ class Reconciler:
         except ConfigError as error:
             problem = _describe(error)
         self._report = Report(
-            behind=self.apply_error,
-            about=entry.number,
-            fault=problem,
+            apply_error=self.apply_error,
+            candidate=entry.number,
+            candidate_error=problem,
             replay=tuple(changes),
             before=self._read_counts().since(self._counts[0]),
-            samples=(),
         )
 
     async def _begin_canary(self, state: State) -> None:
@@ -329,10 +333,10 @@ class Reconciler:
             entry is None
             or state.canary_node != self._node
             or self._canary_run
-            or self._report.fault
+            or self._report.candidate_error
         ):
             return
-        name, settings_factory = b"tasted-%d" % entry.number, self._parts.settings_factory
+        name, settings_factory = b"canary-%d" % entry.number, self._parts.settings_factory
         plain = settings_factory.mark
         try:
             if stable is None or self.apply_error:
@@ -347,7 +351,7 @@ class Reconciler:
         except (ConfigError, OSError) as error:
             settings_factory.mark = plain
             self._pending_purges.schedule_purge()
-            self._report = replace(self._report, fault=_describe(error))
+            self._report = replace(self._report, candidate_error=_describe(error))
             return
         self._pending_purges.hide(
             [
@@ -361,7 +365,9 @@ class Reconciler:
 
     async def _end_canary(self, state: State) -> None:
         canary_run = self._canary_run
-        if canary_run is None or (state.next == canary_run.number and not self._report.fault):
+        if canary_run is None or (
+            state.next == canary_run.number and not self._report.candidate_error
+        ):
             return
         entry, candidate = state.find(canary_run.number), self._shared
         packed = (
@@ -381,7 +387,7 @@ class Reconciler:
         self._sampler.reset_baseline()
         self._parts.purger.block_rules(canary_run.name)
         self._pending_purges.schedule_purge()
-        reason = self._report.fault or (entry.decision if entry else "")
+        reason = self._report.candidate_error or (entry.decision if entry else "")
         _log.warning(
             "revision rolled back", extra={"revision": canary_run.number, "reason": reason}
         )
@@ -390,21 +396,18 @@ class Reconciler:
         """Update the response counts once a second at most, or each report would cause another."""
         now_s = self._now_s()
         self._sampler.tick(now_s)
-        is_watching = state.step == state_machine.CANARY and self._report.about == state.next
+        is_watching = state.step == state_machine.CANARY and self._report.candidate == state.next
         if is_watching and (self._watched is None or self._watched[0] != state.next):
-            self._watched = state.next, now_s, self._read_counts()
+            self._watched = state.next, now_s
             self._sampler.start()
         if now_s < self._counted_s + INTERVAL_S:
             return
         self._counted_s = now_s
-        self._counts.append(counts := self._read_counts())
+        self._counts.append(self._read_counts())
         if is_watching and self._watched is not None:
-            _, since_s, first = self._watched
-            during, canary_elapsed_s = counts.since(first), int(now_s - since_s)
+            canary_elapsed_s = int(now_s - self._watched[1])
             samples = self._sampler.sample()
-            self._report = replace(
-                self._report, during=during, canary_elapsed_s=canary_elapsed_s, samples=samples
-            )
+            self._report = replace(self._report, canary_elapsed_s=canary_elapsed_s, samples=samples)
 
     async def _advance(self, version: int, state: State) -> None:
         if not state.next:

@@ -116,17 +116,17 @@ class RevisionCommands:
         """Return the rollout state, the revision history and each node's active revision."""
         state, live = self._revision_store.read()[1], self.reconciler.get_live_reports()
         last = state.entries[-1].number if state.entries else 0
-        reports = {node: report for node, report in live.items() if report.about == last}
+        reports = {node: report for node, report in live.items() if report.candidate == last}
         canary_report = reports.get(state.canary_node)
         return {
             "stable": state.stable,
             "next": state.next,
-            "step": "canary" if state.step == state_machine.CANARY else state.step,
+            "step": state.step,
             "canary_node": state.canary_node,
             "canary_elapsed_s": canary_report.canary_elapsed_s if canary_report else 0,
             "revisions": [_describe_entry(entry, state) for entry in reversed(state.entries)],
             "nodes": [
-                {"node": node, "revision": report.runs, "error": report.behind}
+                {"node": node, "revision": report.revision, "error": report.apply_error}
                 for node, report in sorted(live.items())
             ],
             "unmanaged_nodes": sorted(
@@ -221,7 +221,9 @@ class RevisionCommands:
         stable, revision = await self._read(state, state.stable), await self._read(state, number)
         packed = await asyncio.to_thread(revision.to_bytes)
         entry = self._make_entry(packed, note=f"rollback to {number}", before=old.before)
-        made = await self._begin(version, state, replace(entry, drops=not keeps_cache), packed)
+        made = await self._begin(
+            version, state, replace(entry, purges_cache=not keeps_cache), packed
+        )
         _log.warning("rollback started", extra={"by": by, "revision": made, "to": number})
         lines = await asyncio.to_thread(diff_revisions, stable, revision)
         return {"number": made, "lines": lines, "replay": []}

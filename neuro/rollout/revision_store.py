@@ -36,14 +36,6 @@ if TYPE_CHECKING:
 _STATE: Final = "config/state"
 _NODES: Final = "config/node/"
 _PARTS: Final = "config/part/"
-_STORED_NAMES: Final = {
-    "canary_s": "taste_s",  # dialect: ok
-    "canary_node": "taster",  # dialect: ok
-    "canary_elapsed_s": "tasted_s",  # dialect: ok
-    "was_active": "was_in_force",  # dialect: ok
-    "decision": "verdict",  # dialect: ok
-}
-"""Attributes whose key in the replicated state differs. Nodes of other versions read these keys."""
 
 
 class RevisionStore:
@@ -148,16 +140,14 @@ def _join_parts(secrets: Mapping[str, bytes], entry: Entry) -> bytes | None:
 def _parse_report(data: bytes) -> Report:
     """Decode a report. Raise ValueError or TypeError if it is malformed."""
     report = Report(**_read_fields(Report, msgpack.unpackb(data, use_list=False)))
-    samples = None
-    if report.samples is not None:
-        samples = tuple(
-            SiteCanaryCounts(title, SiteResponseCounts(*before), SiteResponseCounts(*during))
-            for title, before, during in report.samples
-        )
-    texts: list[object] = [report.behind, report.fault]
-    numbers: list[object] = [report.runs, report.about, report.canary_elapsed_s]
-    numbers += *report.before, *report.during
-    for title, before, during in samples or ():
+    samples = tuple(
+        SiteCanaryCounts(title, SiteResponseCounts(*before), SiteResponseCounts(*during))
+        for title, before, during in report.samples
+    )
+    texts: list[object] = [report.apply_error, report.candidate_error]
+    numbers: list[object] = [report.revision, report.candidate, report.canary_elapsed_s]
+    numbers += report.before
+    for title, before, during in samples:
         texts.append(title)
         numbers += *before, *during
     for kind, text, changed, total, example in report.replay:
@@ -166,22 +156,14 @@ def _parse_report(data: bytes) -> Report:
     has_valid_numbers = all(isinstance(each, int) and each >= 0 for each in numbers)
     if not has_valid_numbers or not all(isinstance(each, str) for each in texts):
         raise ValueError("a value has the wrong type or is negative")
-    return replace(
-        report, before=Counts(*report.before), during=Counts(*report.during), samples=samples
-    )
+    return replace(report, before=Counts(*report.before), samples=samples)
 
 
 def _pack(record: State | Report) -> bytes:
-    """Encode a record, and the records inside it, under their stored keys."""
-
-    def to_stored(items: list[tuple[str, Any]]) -> dict[str, Any]:
-        return {_STORED_NAMES.get(name, name): value for name, value in items}
-
-    packed: bytes = msgpack.packb(asdict(record, dict_factory=to_stored))
+    packed: bytes = msgpack.packb(asdict(record))
     return packed
 
 
 def _read_fields(kind: type[Any], stored: dict[str, Any]) -> dict[str, Any]:
     """Return the fields of dataclass `kind` from a stored record, ignoring unknown keys."""
-    keys = {item.name: _STORED_NAMES.get(item.name, item.name) for item in fields(kind)}
-    return {name: stored[key] for name, key in keys.items() if key in stored}
+    return {item.name: stored[item.name] for item in fields(kind) if item.name in stored}

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 CHECK: Final = "check"
-CANARY: Final = "taste"  # dialect: ok
+CANARY: Final = "canary"
 CHECK_S: Final = 30.0
 """Timeout for a live node's validation report. Thousands of new sites take seconds."""
 CANARY_S: Final = 30
@@ -99,7 +99,7 @@ class Entry:
     canary_s: int = 0
     before: int = 0
     """Revision that a rollback from this one returns to."""
-    drops: bool = False
+    purges_cache: bool = False
     """Whether this is a rollback that purges the objects of the sites it changes."""
     was_active: bool = False
     decision: str = ""
@@ -127,24 +127,23 @@ class State:
 class Report:
     """One node's progress in a configuration rollout, which it publishes to the cluster.
 
-    It holds the revision that the node runs (`runs`), any error that it found in the new revision
-    (`fault`), and its response counts before and during the canary phase.
+    It holds the revision that the node runs (`revision`), any error that it found in the new
+    revision (`candidate_error`), and its response counts before and during the canary phase.
     """
 
-    runs: int = 0
-    behind: str = ""
+    revision: int = 0
+    apply_error: str = ""
     """Why the node does not run the active revision; empty if it does."""
-    about: int = 0
+    candidate: int = 0
     """Revision that the node has validated, to which the remaining fields refer."""
-    fault: str = ""
+    candidate_error: str = ""
     replay: tuple[tuple[str, str, int, int, str], ...] = ()
     """Dry-run results, as the rows that `dry_run.replay` returns."""
     before: Counts = Counts()  # noqa: RUF009  (a tuple)
     """Response counts in the minute before validation."""
-    during: Counts = Counts()  # noqa: RUF009
     canary_elapsed_s: int = 0
-    samples: tuple[SiteCanaryCounts, ...] | None = None
-    """By changed site. None from an older build, which counts only the whole node."""
+    samples: tuple[SiteCanaryCounts, ...] = ()
+    """Response counts by changed site; empty until the canary phase begins."""
 
 
 def begin(state: State, entry: Entry) -> State:
@@ -196,10 +195,12 @@ def advance(state: State, live: Mapping[int, Report], age_s: float) -> State:
     entry = state.find(state.next)
     if entry is None:
         return state
-    reports = {node: report for node, report in sorted(live.items()) if report.about == state.next}
+    reports = {
+        node: report for node, report in sorted(live.items()) if report.candidate == state.next
+    }
     for node, report in reports.items():
-        if report.fault:
-            return end(state, f"node {node}: {report.fault}")
+        if report.candidate_error:
+            return end(state, f"node {node}: {report.candidate_error}")
     if state.step == CANARY:
         return _evaluate_canary(state, entry, reports, age_s)
     if len(reports) < len(live) and age_s <= CHECK_S:
@@ -284,10 +285,9 @@ class _Comparison(NamedTuple):
 
 def _compare(canary: Report, others: list[Report]) -> list[_Comparison]:
     """Return the comparisons to make. The last one covers all failures of all changed sites."""
-    if not canary.samples or any(report.samples is None for report in others):
-        during = Counts(*map(sum, zip(*(report.during for report in others), strict=True)))
-        return [_Comparison(canary.during, during, canary.before)]
-    elsewhere = [{each.title: each.during for each in report.samples or ()} for report in others]
+    if not canary.samples:
+        return [_Comparison(Counts(), Counts(), Counts())]
+    elsewhere = [{each.title: each.during for each in report.samples} for report in others]
     comparisons = []
     for title, before, own in canary.samples:
         rows = (

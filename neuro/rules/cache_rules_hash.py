@@ -32,16 +32,6 @@ _CONNECTION_SETTINGS: Final = {item.name for item in dataclasses.fields(OriginsC
 _NOT_HASHED: Final = ("credentials_file", "region")
 """Settings that give access to a bucket without selecting its objects."""
 _DIGEST_BYTES: Final = 8
-# Digests are stored with every object and compared between nodes. Renamed settings are therefore
-# hashed under their original spelling.
-_HASHED_NAMES: Final = {
-    "ignored_headers": "harmless_headers",  # dialect: ok
-    "ignored_cookies": "harmless_cookies",  # dialect: ok
-}
-_HASHED_VALUES: Final = {
-    "profile": {"strict": "careful"},
-    "set_cookie": {"no-store": "refuse"},  # dialect: ok
-}
 
 
 def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
@@ -61,8 +51,6 @@ def digest_rules(site: SiteSettings, config: SiteConfig) -> bytes:
         written.setdefault("route", []).append(_non_default_settings(rule, names))
     if config.cors.origins and not (config.cors.when or config.cors.unless):
         written["cors"] = True
-    if any("*" in name for name in config.key.cookies):
-        written["cookie_patterns"] = True  # Earlier versions stored such pages for all clients.
     if not written:
         return b""
     text = json.dumps(written, sort_keys=True)
@@ -77,9 +65,7 @@ def _non_default_settings(table: Any, names: tuple[str, ...] = ()) -> dict[str, 
         if item.default_factory is not dataclasses.MISSING:
             default = item.default_factory()
         if value != default and item.name not in _NOT_HASHED and (not names or item.name in names):
-            if item.name in _HASHED_VALUES:
-                value = _HASHED_VALUES[item.name].get(value, value)
-            found[_HASHED_NAMES.get(item.name, item.name)] = _to_plain(value)
+            found[item.name] = _to_plain(value)
     return found
 
 

@@ -219,8 +219,7 @@ class ConditionList:
 
 def name_cookie_header(pattern: str) -> bytes:
     """Return the lowercase name of the derived header for an item of `[site.key] cookies`."""
-    # Earlier versions took `*` literally. The mark keeps what they stored from being selected.
-    return COOKIE_HEADER_PREFIX + b"~" * ("*" in pattern) + pattern.lower().encode("ascii")
+    return COOKIE_HEADER_PREFIX + pattern.lower().encode("ascii")
 
 
 def list_selecting_names(site: SiteConfig) -> tuple[bytes, ...]:

@@ -28,7 +28,7 @@ from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.handover import Inheritance, Successor
-from neuro.server.reload import Reloader, log_deprecated_settings
+from neuro.server.reload import Reloader
 from neuro.server.reports.admin_api_backend import NodeStatus
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.member_monitor import MemberMonitor
@@ -45,8 +45,8 @@ from neuro.server.startup_resources import (
     prepare_takeover,
     probe_addresses,
     warn_about_limits,
-    warn_about_old_data_dir,
 )
+from neuro.storage.data_format import check_data_format
 from neuro.tasks import keep_running
 from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
@@ -143,10 +143,9 @@ class Node:
 
     async def _start_components(self, stack: contextlib.AsyncExitStack) -> None:
         config = self._config
+        check_data_format(config.node.data_dir)
         probe_addresses(config, self._inheritance)
         warn_about_limits(config)
-        warn_about_old_data_dir(self._loaded)
-        log_deprecated_settings(self._loaded.warnings)
         if self._inheritance.is_handover:
             prepare_takeover(config)
             await self._inheritance.wait_for_release()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -42,7 +42,6 @@ class ReloadReport:
     changes: tuple[tuple[str, str, str], ...] = ()
     needs_restart: tuple[str, ...] = ()
     errors: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
 
     def to_document(self) -> dict[str, Any]:
         """Return the report as a JSON document for the admin API."""
@@ -51,7 +50,6 @@ class ReloadReport:
             "changes": [{"path": path, "old": old, "new": new} for path, old, new in self.changes],
             "needs_restart": list(self.needs_restart),
             "errors": list(self.errors),
-            "warnings": list(self.warnings),
         }
 
 
@@ -99,9 +97,7 @@ class Reloader:
             ConfigError, OSError: The configuration was not applied, and nothing has changed.
         """
         async with self._lock:
-            logged = self._loaded.warnings
             await self._put(await asyncio.to_thread(self._loaded.with_shared, shared))
-            log_deprecated_settings([each for each in self._loaded.warnings if each not in logged])
 
     def describe(self) -> dict[str, str]:
         """Return the active option values by path, with origin credentials redacted."""
@@ -137,7 +133,6 @@ class Reloader:
                 "configuration reload failed", extra={**extra, "errors": list(report.errors)}
             )
         elif not is_dry_run:
-            log_deprecated_settings(report.warnings)
             _log.info("configuration reloaded", extra=extra)
         return report
 
@@ -148,12 +143,12 @@ class Reloader:
             return ReloadReport(False, errors=error.faults or (error.message,))
         fixed = tuple(path for path, _, _ in changes if not _is_live(path))
         if is_dry_run:
-            return ReloadReport(False, changes, fixed, warnings=loaded.warnings)
+            return ReloadReport(False, changes, fixed)
         try:
             await self._put(loaded)
         except (ConfigError, OSError) as error:
             return ReloadReport(False, changes, fixed, errors=(str(error),))
-        return ReloadReport(True, changes, fixed, warnings=loaded.warnings)
+        return ReloadReport(True, changes, fixed)
 
     def _read(self) -> tuple[LoadedConfig, tuple[tuple[str, str, str], ...]]:
         old, new = self._loaded, self._load()
@@ -179,12 +174,6 @@ class Reloader:
         self._loaded = replace(loaded, config=merged, values=values)
         fixed = {path: file for path, file in self._files.items() if not _is_live(path)}
         self._files = {path: file for path, file in files.items() if _is_live(path)} | fixed
-
-
-def log_deprecated_settings(warnings: Sequence[str]) -> None:
-    """Log a warning that lists the deprecated settings, if there are any."""
-    if warnings:
-        _log.warning("deprecated settings in configuration", extra={"settings": list(warnings)})
 
 
 def _is_live(path: str) -> bool:

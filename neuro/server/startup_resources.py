@@ -26,11 +26,12 @@ from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.storage import ObjectStore
+from neuro.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.tls.certificate_store import check_certificate_files
 from neuro.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
-    from neuro.config import Config, LoadedConfig
+    from neuro.config import Config
     from neuro.server.handover import Inheritance
 
 SCRUB_BYTES_PER_S = 4 << 20
@@ -40,24 +41,7 @@ RESTORE_FIRST_US = 1_000_000
 RESTORE_AGAIN_US = 5_000_000
 """Interval of restore progress logs. The first is logged after `RESTORE_FIRST_US`."""
 _CLUSTER_MODULES = ("neuro.server.cache_sharing_service", "neuro.rollout.revision_admin_commands")
-_LOCK_NAME = "lock"
-_NODE_NAME_FILE = "name"
 _log = logging.getLogger("neuro.server")
-
-
-def warn_about_old_data_dir(loaded: LoadedConfig) -> None:
-    """Warn if data exists in the former default location, under the working directory."""
-    used = next(item for item in loaded.values if item.option.path == "node.data_dir")
-    old = Path.cwd() / ".neurocache" / f"node-{loaded.config.node.id}"
-    if used.source == "default" and old.is_dir():
-        _log.warning(
-            "ignoring data directory of an earlier version",
-            extra={
-                "found": str(old),
-                "used": str(used.value),
-                "fix": f"stop the node and move it to {used.value}, or start with --data {old}",
-            },
-        )
 
 
 class DataDirectory:
@@ -80,6 +64,7 @@ class DataDirectory:
         """
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            record_data_format(self.path)
             self._lock_fd = self._open_lock_file()
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
@@ -96,7 +81,7 @@ class DataDirectory:
             ) from error
 
     def _open_lock_file(self) -> int:
-        file = self.path / _LOCK_NAME
+        file = self.path / LOCK_FILE_NAME
         try:
             return os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
@@ -127,7 +112,7 @@ class DataDirectory:
         Raises:
             StartError: The name cannot be written.
         """
-        file = self.path / _NODE_NAME_FILE
+        file = self.path / NODE_NAME_FILE_NAME
         try:
             name = file.read_text("ascii", "replace").strip() if file.exists() else ""
             if re.fullmatch(r"neurocache-[0-9a-f]{12}", name) is None:

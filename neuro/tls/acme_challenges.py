@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from neuro.engine.settings import TlsEngine
     from neuro.tls.acme_client import ChallengeResponse
 
-PREFIX: Final = "proof/"
-_HTTP: Final = "proof/http/"
-_TLS: Final = "proof/tls/"
+PREFIX: Final = "acme-challenge/"
+_HTTP: Final = "acme-challenge/http/"
+_TLS: Final = "acme-challenge/tls/"
 _KEY_MARK: Final = b"-----BEGIN PRIVATE KEY-----"
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-DIRECTORY_NAME: Final = "https/authority"
+DIRECTORY_NAME: Final = "https/ca"
 """Location of the CA files, relative to the data directory."""
 CERTIFICATE_NAME: Final = "ca.pem"
 DAYS: Final = 90

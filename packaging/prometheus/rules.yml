@@ -10,11 +10,10 @@ groups:
         expr: >
           1 - sum by (instance) (rate(neurocache_origin_received_bytes_total[5m]))
           / sum by (instance) (rate(neurocache_sent_bytes_total[5m]))
-      # 503s from overload protection do not count as errors. Older nodes lack this metric.
+      # 503s from overload protection do not count as errors.
       - record: instance:neurocache_overload_shed:rate5m
         expr: >
           sum by (instance) (rate(neurocache_overload_shed_total[5m]))
-          or 0 * sum by (instance) (rate(neurocache_responses_total[5m]))
       - record: instance:neurocache_server_error:ratio_rate5m
         expr: >
           (sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m])) - instance:neurocache_overload_shed:rate5m)

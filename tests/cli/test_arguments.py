@@ -205,10 +205,10 @@ def test_a_closed_stdin_is_empty(monkeypatch: pytest.MonkeyPatch) -> None:
         sys.stdin.close()
 
 
-def test_up_recognizes_its_settings_under_deprecated_names(tmp_path: Path) -> None:
+def test_up_recognizes_its_settings_in_a_file_with_other_comments(tmp_path: Path) -> None:
     site = '[[site]]\nhosts = ["a"]\n'
-    file = tmp_path / "first.toml"
-    file.write_text(f'# Old header\n[policy]\norigin_work = "precious"\n{site}')  # dialect: ok
+    file = tmp_path / "initial.toml"
+    file.write_text(f'# Old header\n[policy]\norigin_cost = "high"\n{site}')
     assert _has_same_settings(file, f'[policy]\norigin_cost = "high"\n{site}')
     assert not _has_same_settings(file, f'[policy]\norigin_cost = "low"\n{site}')
     assert not _has_same_settings(file, '[policy]\norigin_cost = "high"\n')

@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgpack
 
 from neuro.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.cluster.feature_versions import FIRST_VERSION
 from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
 from neuro.cluster.member.combined_state_machine import ReplicatedState
@@ -30,12 +31,12 @@ from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, Snapsho
 from neuro.raft import messages as kinds
 
 FILE: Final = Path(__file__).with_name("golden_formats.json")
-MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), group="g")
+MEMBERS: Final = Configuration(voters=(1, 2, 3), addresses=((1, "a:1 a:2"),), bootstrap_id="g")
 META: Final = SnapshotMeta(8, 2, MEMBERS)
 MEMBER: Final = frames.Member("cluster", 1, 4)
 PURGE: Final = Purge(
-    1, 1_800_000_000, True, "somebody", (Selector(SelectorKind.URL, b"http://a/"),)
-)  # dialect: ok
+    1, 1_800_000_000, True, "operator", (Selector(SelectorKind.URL, b"http://a/"),)
+)
 NOW_S: Final = 1_800_000_000
 
 
@@ -192,7 +193,10 @@ def read_former() -> dict[str, bytes]:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as made:
-        found = {**write_samples(frames.FrameWriter(MEMBER)), **write_files(Path(made))}
+        found = {
+            **write_samples(frames.FrameWriter(MEMBER, FIRST_VERSION)),
+            **write_files(Path(made)),
+        }
     packed = {name: b64encode(zlib.compress(data, 9)).decode() for name, data in found.items()}
     json.dump(
         {name: textwrap.wrap(text, 96) for name, text in packed.items()}, sys.stdout, indent=1

@@ -32,7 +32,7 @@ from tests.cluster import golden_formats as former
 
 FORMER = former.read_former()
 SEALER = frames.FrameWriter(former.MEMBER, FIRST_VERSION)
-NEXT = 2
+NEXT = 3
 META = SnapshotMeta(0, 0, Configuration(voters=(1,)))
 
 
@@ -98,7 +98,8 @@ def test_a_log_of_another_format_is_rejected(monkeypatch: pytest.MonkeyPatch) ->
     batch = wal_format.frame_batch(7, 0, 1, 0, wal_format.encode_records([head]))
     assert wal_format.read_batch(batch, 0, 7) is not None
     monkeypatch.undo()
-    with pytest.raises(WalCorrupt, match="format 2, but this build supports format 1"):
+    monkeypatch.delattr(wal_format, "decode_meta")  # The other fields must not be parsed.
+    with pytest.raises(WalCorrupt, match="format 3, but this build supports format 2"):
         wal_format.read_batch(batch, 0, 7)
 
 
@@ -106,7 +107,7 @@ def test_a_snapshot_of_another_form_is_rejected_and_not_called_corrupt() -> None
     data = b"".join(snapshot_format.encode_snapshot(META, {}, [b"state"]))
     newer = data[:7] + bytes([NEXT]) + data[8:]
     for content, told in (
-        (newer, "format 2, but this build supports format 1"),
+        (newer, "format 3, but this build supports format 2"),
         (b"X" + data[1:], "is corrupt"),
     ):
 
@@ -147,7 +148,7 @@ def test_a_command_of_another_version_is_rejected(
         payload = module.make_command(metadata_commands.Op.LEAVE, 1, 1)
     monkeypatch.undo()
     parse = module.parse_payload if kind == "key" else module.parse_command
-    with pytest.raises(ValueError, match="not a command of this version"):
+    with pytest.raises(ValueError, match="unsupported command version"):
         parse(payload)
 
 

@@ -38,41 +38,37 @@ WRITES_COMPARED = 1_100
 RARE_COUNT = 8
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
 
-# Both builds run with the same file and flags, in the spelling that the previous version requires.
+# Both builds run with the same file and flags.
 # The site rules are part of the rules digest, so sharing works only if the digests match.
-OLD_CONFIG = """\
-[edge]
-check_every = 500
-
+CONFIG = """\
 [policy]
-origin_work = "precious"
-practice = false
+origin_cost = "high"
+online_learning = false
 
 [site.key]
-harmless_headers = ["X-App-*"]  # dialect: ok
-harmless_cookies = ["theme"]  # dialect: ok
+ignored_headers = ["X-App-*"]
+ignored_cookies = ["theme"]
 
 [site.cache]
-profile = "careful"
-set_cookie = "refuse"
+profile = "strict"
+set_cookie = "no-store"
 
 [[site.client]]
-agents = ["BlockedBot"]
-action = "refuse"
-counts = "misses"
+user_agents = ["BlockedBot"]
+action = "deny"
+applies_to = "misses"
 
-[site.line]
-mode = "watch"
-first = ["/checkout*"]
+[site.overload]
+mode = "dry-run"
+priority_paths = ["/checkout*"]
 """
-OLD_FLAGS = ("--policy-own-requests-max", "50", "--no-policy-lifetimes")  # dialect: ok
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     config = tmp_path / "old.toml"
-    config.write_text(OLD_CONFIG, encoding="utf-8")
-    extra = ("--drain-delay", "2s", "--config", str(config), *OLD_FLAGS)
+    config.write_text(CONFIG, encoding="utf-8")
+    extra = ("--drain-delay", "2s", "--config", str(config))
     with running_cluster(tmp_path, count=3, memory="32MiB", extra=extra, program=OLDER) as running:
         yield running
 
@@ -128,14 +124,10 @@ def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: LocalCluste
     with balancer.running(2) as seen, writer.running():
         for node in nodes:
             rare = upgrade(cluster, node)
-            # An older build may have another peer protocol, and then shares nothing with this one.
-            must_share = not OLD_PROGRAM or node is nodes[-1]
-            if must_share:
-                check_inherited(node, rare)
+            check_inherited(node, rare)
             purge(cluster, HOT[node.id], *nodes)
             assert all(is_hit(node, page) for page in HOT[4:]), "it has what it had"
-            if must_share:
-                check_sharing(nodes, f"/shared/{node.id}")
+            check_sharing(nodes, f"/shared/{node.id}")
             writer.wait_until_compared()
             assert find_alarms(cluster) == []
         wait_until(lambda: find_versions(cluster) == {1: VERSION, 2: VERSION, 3: VERSION}, "told")

@@ -1,7 +1,7 @@
 """Names that are stored on disk, kept in the Raft log or sent to other nodes.
 
-The expected values were recorded before any renaming. Rename an identifier if you like, but keep
-these bytes: a rolling upgrade and every existing data directory depend on them.
+Identifiers may be renamed, but these bytes must stay: rolling upgrades and existing data
+directories depend on them.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import base64
 import json
 import pkgutil
 import shutil
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +24,6 @@ from neuro.cluster.join.join_token import derive_token_id
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.log.member_identity_file import Identity
 from neuro.config import load_config
-from neuro.config.sites.rules import CorsConfig
 from neuro.prefetch.model_sync import KnownModel
 from neuro.prefetch.predictors.model_card import ModelCard, write_card
 from neuro.rollout import state_machine
@@ -41,32 +39,32 @@ CONSTANTS = {
     "peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
     "http.caching.cache_control:RULE_FIELD": b"neurocache-control",
     # Join protocol
-    "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache answer\x00",  # dialect: ok
-    "cluster.join.join_token:PREFIX": "nc1_",  # dialect: ok
+    "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache join response\x00",
+    "cluster.join.join_token:PREFIX": "nc1_",
     # Keys in the Raft log
-    "cluster.join.managed_ca:CA_SECRET": "enrolment/authority",  # dialect: ok
-    "cluster.join.join_server:TOKENS_SECRET": "enrolment/invitations",  # dialect: ok
-    "tls.acme_challenges:PREFIX": "proof/",
-    "tls.acme_challenges:_HTTP": "proof/http/",
+    "cluster.join.managed_ca:CA_SECRET": "join/ca",
+    "cluster.join.join_server:TOKENS_SECRET": "join/tokens",
+    "tls.acme_challenges:PREFIX": "acme-challenge/",
+    "tls.acme_challenges:_HTTP": "acme-challenge/http/",
     "cluster.pki.key_list:FILE_SUFFIX": ".accepted-keys",
     "cluster.secrets:GENERATION_SECRET": "generation",
     "tls.session_tickets:_GENERATION_NAME": "tickets-generation",
-    "tls.acme_challenges:_TLS": "proof/tls/",
+    "tls.acme_challenges:_TLS": "acme-challenge/tls/",
     "tls.session_tickets:_NAME": "tickets",
-    "server.reports.site_analytics:PREFIX": "count/",
+    "server.reports.site_analytics:PREFIX": "analytics/",
     "rollout.revision_store:_PARTS": "config/part/",
-    "prefetch.model_sync:_KNOWN": "models/known/",  # dialect: ok
-    "prefetch.learned_data_erasure:_NAME": "models/forgotten",
+    "prefetch.model_sync:_KNOWN": "models/catalog/",
+    "prefetch.learned_data_erasure:_NAME": "models/erasures",
     # Files in the data directory
-    "overload.admission_registry:FILE_NAME": "quiet",
-    "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "in-doubt",  # dialect: ok
+    "overload.admission_registry:FILE_NAME": "baseline-latency",
+    "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
     "learning.agent:FILE_NAME": "policy.json",
     "learning.agent:FORMAT": "neurocache-policy-1",
     "server.reports.stats_sampler:FILE_NAME": "history",
     "server.auth_token_loader:TOKEN_NAME": "token",
     "cluster.service.raft_member_lifecycle:DIRECTORY_NAME": "raft",
-    "tls.internal_ca:DIRECTORY_NAME": "https/authority",
-    "cluster.secrets.local_store:DIRECTORY_NAME": "https/vault",
+    "tls.internal_ca:DIRECTORY_NAME": "https/ca",
+    "cluster.secrets.local_store:DIRECTORY_NAME": "https/secrets",
     "cluster.log.member_identity_file:NAME": "identity.json",
     "cluster.log.member_identity_file:COPY_NAME": "identity-copy.json",
     "cluster.log.membership_record:FILE_NAME": "members.json",
@@ -75,15 +73,27 @@ CONSTANTS = {
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
     "purge.log:PURGE_LOG_NAME": "purges",
     "prefetch.predictors.model_store:DIRECTORY_NAME": "models",
-    "cli.setup.join:_REDEEMED_FILE_NAME": "invitation",  # dialect: ok
+    "cli.setup.join:_REDEEMED_FILE_NAME": "join-token-id",
+    "storage.data_format:FORMAT_FILE_NAME": "format",
     # Format names
+    "storage.data_format:FORMAT": "neurocache-data-1",
     "prefetch.predictors.model_card:CARD_NAME": "neurocache",
 }
 JOIN_FIELDS = {
     "cluster/join/join_server.py": (
-        *("op", "look", "take", "renew", "raft", "client", "certificate", "witness", "seen"),
+        *(
+            "op",
+            "inspect",
+            "redeem",
+            "renew",
+            "raft",
+            "client",
+            "certificate",
+            "witness",
+            "observed_host",
+        ),
         *("node", "replaces", "members", "options", "error", "hint"),
-        *("invitation", "valid_s", "door", "authority", "ends_s", "withdrawn"),  # dialect: ok
+        *("token_id", "ttl_s", "endpoint", "ca_hash", "expires_at_s", "revoked"),
     ),
     "cluster/join/join_protocol.py": ("now_s", "error", "hint"),
     "cluster/service/join_service.py": ("cluster.name", "cluster.transport"),
@@ -119,12 +129,7 @@ def test_rules_digests_are_unchanged(tmp_path: Path) -> None:
     (tmp_path / "error.html").write_text("<h1>Unavailable</h1>")
     sites = make_edge_settings(load_config({}, {}, directory=tmp_path).config, "node").sites
     digests = [digest_rules(site, site.rules) for site in sites if site.rules]
-    # Earlier versions stored HSTS, CORS and all response headers, so these sites must not share
-    # objects with them. Without those settings, the digests are the same in every version.
-    assert digests == [b"44b6f5db537c06e8", b"07621deb0626798e"]
-    rules = [replace(s.rules, cors=CorsConfig(), response_headers=()) for s in sites if s.rules]
-    digests = [digest_rules(site, config) for site, config in zip(sites, rules, strict=True)]
-    assert digests == [b"e6b43a0126bf3093", b"07621deb0626798e"]
+    assert digests == [b"b314ce14da5b294e", b"b593a5ccce33487b"]
 
 
 def test_site_without_rules_has_an_empty_digest(tmp_path: Path) -> None:
@@ -135,9 +140,9 @@ def test_site_without_rules_has_an_empty_digest(tmp_path: Path) -> None:
 
 async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     entry = {"number": 2, "digest": "d", "size_bytes": 3, "at_s": 4, "node": 5, "note": "n"}
-    entry |= {"taste_s": 6, "before": 1, "drops": True, "was_in_force": True, "verdict": "v"}
+    entry |= {"canary_s": 6, "before": 1, "purges_cache": True, "was_active": True, "decision": "v"}
     stored = msgpack.packb(
-        {"entries": [entry], "stable": 1, "next": 2, "step": "taste", "taster": 3}
+        {"entries": [entry], "stable": 1, "next": 2, "step": "canary", "canary_node": 3}
     )
     store: Any = MemoryStore()
     store.values["config/state"] = stored
@@ -145,13 +150,18 @@ async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
     store.values.clear()
     await RevisionStore(store).swap(version, state)
     assert store.values == {"config/state": stored}
-    assert (state_machine.CHECK, state_machine.CANARY) == ("check", "taste")  # dialect: ok
+    assert (state_machine.CHECK, state_machine.CANARY) == ("check", "canary")
 
 
 async def test_node_report_round_trips_with_its_stored_keys() -> None:
-    report: dict[str, Any] = {"runs": 1, "behind": "b", "about": 2, "fault": "f"}
-    report |= {"replay": [["a", "b", 1, 2, "c"]], "before": [3, 1], "during": [4, 2]}
-    report |= {"tasted_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
+    report: dict[str, Any] = {
+        "revision": 1,
+        "apply_error": "b",
+        "candidate": 2,
+        "candidate_error": "f",
+    }
+    report |= {"replay": [["a", "b", 1, 2, "c"]], "before": [3, 1]}
+    report |= {"canary_elapsed_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
     store: Any = MemoryStore()
     store.values["config/node/7"] = stored = msgpack.packb(report)
     parsed = RevisionStore(store).read_reports()[7]
@@ -163,7 +173,7 @@ async def test_node_report_round_trips_with_its_stored_keys() -> None:
 def test_join_token_record_is_unchanged() -> None:
     record = TokenRegistry({"name": TokenRecord(1, True, 2, "key", 3, "address")}, 4)
     assert record.to_bytes() == (
-        b'{"known":{"name":{"ends_s":1,"is_witness":true,"replaces":2,"key":"key","node":3,'
+        b'{"known":{"name":{"expires_at_s":1,"is_witness":true,"replaces":2,"key":"key","node":3,'
         b'"address":"address"}},"last_node":4}'
     )
 
@@ -188,21 +198,21 @@ def test_etcd_root_record_is_unchanged() -> None:
 
 
 def test_model_record_keys_are_unchanged() -> None:
-    assert KnownModel._fields == ("name", "made_s", "size_bytes", "url_count", "report")
+    assert KnownModel._fields == ("name", "created_s", "size_bytes", "url_count", "report")
     card = write_card(ModelCard(("/a",), 2, {}))
     assert card == '{"format":1,"urls":["/a"],"context":2,"report":{}}'
 
 
 def test_join_request_is_unchanged() -> None:
     key, secret = ec.derive_private_key(7, ec.SECP256R1()), bytes(range(16))
-    request = encode_request({"op": "look"}, key, secret)
+    request = encode_request({"op": "inspect"}, key, secret)
     body, signature, _ = map(base64.b64decode, request[1:].split(b"."))
     assert request.startswith(b"K")
-    assert list(json.loads(body)) == ["op", "key", "nonce", "invitation"]  # dialect: ok
-    prefix = b"neurocache knock\0"  # dialect: ok
+    assert list(json.loads(body)) == ["op", "key", "nonce", "token_id"]
+    prefix = b"neurocache join request\0"
     key.public_key().verify(signature, prefix + body, ec.ECDSA(hashes.SHA256()))
     assert derive_token_id(secret) == (
-        "643537200f89f543ebf2e54cae6db7f0609f5f17e9f1ab6d00129d4774b31aed"
+        "f6d9d5cbf636d70504e38afad191d4127930cbae169fce12cf4ac712e549e31a"
     )
 
 

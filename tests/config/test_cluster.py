@@ -73,7 +73,7 @@ def test_plaintext_is_allowed_on_loopback_only(tmp_path: Path) -> None:
     assert faults == ["cluster.client_bind", "cluster.raft_bind"]
     for name in ("ca", "cert", "key"):
         (tmp_path / name).touch(mode=0o600)
-    files = {f"tls_{name}": str(tmp_path / name) for name in ("ca", "cert", "key")}
+    files = {f"cluster_tls_{name}": str(tmp_path / name) for name in ("ca", "cert", "key")}
     assert load(tmp_path, id="1", peers=THREE, **files).cluster.tls_key_file == tmp_path / "key"
 
 
@@ -86,11 +86,11 @@ def test_certificates_come_in_threes_and_keys_are_private(tmp_path: Path) -> Non
     for name, mode in (("ca", 0o644), ("cert", 0o644), ("key", 0o644)):
         (tmp_path / name).touch()
         (tmp_path / name).chmod(mode)
-    files = {f"tls_{name}": str(tmp_path / name) for name in ("ca", "cert", "key")}
+    files = {f"cluster_tls_{name}": str(tmp_path / name) for name in ("ca", "cert", "key")}
     assert errors_of(tmp_path, **files) == ["cluster.tls_key_file"]
     (tmp_path / "key").chmod(0o600)
     load(tmp_path, **files)
-    missing = errors_of(tmp_path, tls_ca=files["tls_ca"])
+    missing = errors_of(tmp_path, cluster_tls_ca=files["cluster_tls_ca"])
     assert missing == ["cluster.tls_certificate_file", "cluster.tls_key_file"]
 
 

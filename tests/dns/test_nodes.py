@@ -57,7 +57,7 @@ def wait_for_one_serial(port: int, servers: tuple[int, ...]) -> None:
 def start_two(cluster: RevisionCluster, port: int) -> tuple[ServedNode, ServedNode]:
     """Start two nodes and wait until each sees the other ready. If neither is, DNS also lists both."""
     for node in (1, 2):
-        own = 'initial_config = "../first.toml"\n' if node == 1 else ""
+        own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
         own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
         cluster.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{node}:0")
     nodes = cluster.nodes[1], cluster.nodes[2]
@@ -106,13 +106,13 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
     ):
 
         def spawn(node: int, edge: int) -> ServedNode:
-            own = 'initial_config = "../first.toml"\n' if node == 1 else ""
+            own = 'initial_config = "../initial.toml"\n' if node == 1 else ""
             own += f'[dns]\naddresses = "127.0.0.{node}"\nbind = "127.0.0.{node}:{port}"\n'
             return cluster.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0")
 
         text = f'[zone]\nname = "{ZONE}"\naddresses = 3\nttl = "1s"\n'
         text += cluster.origin.site(host=f"*.{ZONE}")
-        write(tmp_path / "first.toml", text.encode())
+        write(tmp_path / "initial.toml", text.encode())
         # Node 3 is unreachable at its advertised address.
         nodes = [spawn(1, 1), spawn(2, 2), spawn(3, 9)]
         for node in nodes:
@@ -218,7 +218,7 @@ def test_standalone_node_serves_once_it_has_a_zone_and_its_port(tmp_path: Path) 
 @pytest.mark.slow
 def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path) -> None:
     port = reserve_port()
-    write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())
+    write(tmp_path / "initial.toml", f'[zone]\nname = "{ZONE}"\nttl = "1s"\n'.encode())
     with revision_cluster(tmp_path, 2) as cluster:
         node, other = start_two(cluster, port)
         other.signal(signal.SIGSTOP)  # Its port stays open.
@@ -243,7 +243,7 @@ def test_a_node_that_stops_waits_for_an_election_and_not_for_ever(tmp_path: Path
 @pytest.mark.slow
 def test_the_report_of_a_removed_node_leaves_the_store_and_the_serial_grows(tmp_path: Path) -> None:
     port, file = reserve_port(), tmp_path / "snapshot"
-    write(tmp_path / "first.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
+    write(tmp_path / "initial.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
     with revision_cluster(tmp_path, 2) as cluster:
         start_two(cluster, port)
         link = ("--endpoints", cluster.get_kv_address(1), "--timeout", "60s")

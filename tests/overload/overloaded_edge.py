@@ -139,7 +139,7 @@ class OverloadedSite:
 
 def read_site(directory: Path, **tables: Any) -> Any:
     site = {"hosts": ["*"], "origins": ["http://localhost"], **tables}
-    sites, faults, _ = read_sites([site], lambda *_path: "", directory.joinpath)
+    sites, faults = read_sites([site], lambda *_path: "", directory.joinpath)
     assert not faults
     return sites[0]
 

@@ -278,7 +278,7 @@ async def test_baseline_latency_survives_a_restart(origin: Origin, tmp_path: Pat
     async with open_overloaded_site(origin, tmp_path) as site:
         assert site.controller.limiter.baseline_latency_s == 0.25
     for damaged in (b"[1]", b'{"%b": [NaN, 1]}' % origin.url.encode(), b'{"a": 1}', b"\xff"):
-        (tmp_path / "quiet").write_bytes(damaged)
+        (tmp_path / "baseline-latency").write_bytes(damaged)
         async with open_overloaded_site(origin, tmp_path) as site:
             assert site.controller.limiter.baseline_latency_s == 0
 

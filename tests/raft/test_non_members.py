@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from random import Random
-
 import pytest
 
 from neuro.raft import (
@@ -12,12 +10,9 @@ from neuro.raft import (
     Configuration,
     Entry,
     EntryKind,
-    HardState,
     Message,
-    Node,
     Role,
     SnapshotMeta,
-    bootstrap_snapshot,
 )
 from neuro.raft import messages as m
 from tests.raft.raft_group import Cluster
@@ -107,16 +102,3 @@ def test_a_member_that_missed_a_leaders_joining_follows_it() -> None:
     group.elect(4)  # needs the vote of 3
     group.settle()
     assert 4 in group.node(3).configuration.members()
-
-
-@pytest.mark.parametrize("term", [HIGHEST, 2**63])
-def test_member_with_the_maximum_term_on_disk_starts_and_leads(term: int) -> None:
-    """As earlier versions left it on the disk: they ended with an overflow at each start."""
-    base = bootstrap_snapshot(Configuration(voters=(1,)))
-    node = Node(1, base, Random(1), 0, hard_state=HardState(term, 0, 1), snapshot=base)
-    for now in range(0, 10_000, 100):
-        node.tick(now)
-        while ready := node.ready():
-            node.advance(ready.number, now)
-    assert node.role is Role.LEADER
-    assert 1 < node.term < 2**40

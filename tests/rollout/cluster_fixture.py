@@ -92,9 +92,9 @@ class RevisionCluster:
 
     def start(self, first: str) -> None:
         """Returns when all are there, and run the first revision."""
-        (self.directory / "first.toml").write_text(first)
+        (self.directory / "initial.toml").write_text(first)
         for node in self._ports:
-            self.spawn(node, 'initial_config = "../first.toml"\n' if node == 1 else "")
+            self.spawn(node, 'initial_config = "../initial.toml"\n' if node == 1 else "")
         for running in self.nodes.values():
             running.wait_until_ready()
         self.wait_for(1)

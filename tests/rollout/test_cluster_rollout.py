@@ -200,11 +200,11 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         shutil.copy(pebble.ca_file, tmp_path / "acme.pem")
         https = f'[https]\ncertificates = "acme"\nnames = ["{name}"]\nacme_ca_file = "acme.pem"\n'
         https += f'acme_directory = "{pebble.directory_url}"\n'
-        (tmp_path / "first.toml").write_text(https + group.origin.site())
+        (tmp_path / "initial.toml").write_text(https + group.origin.site())
         # The ACME server validates against the node that has only its local file.
         second = group.spawn(2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}")
         second.wait_until_ready()
-        group.spawn(1, 'initial_config = "../first.toml"\n').wait_until_ready()
+        group.spawn(1, 'initial_config = "../initial.toml"\n').wait_until_ready()
         group.wait_for(1)
         (tmp_path / "acme.pem").unlink()
         for running in group.nodes.values():

@@ -15,7 +15,7 @@ from neuro.rollout.revision_store import RevisionStore
 from neuro.rollout.state_machine import Counts, Report, SiteCanaryCounts, SiteResponseCounts
 
 VALID = Report(
-    runs=1,
+    revision=1,
     replay=(("hit", "text", 1, 2, "/"),),
     before=Counts(5, 1),
     samples=(SiteCanaryCounts("a", SiteResponseCounts(3, 2, 1), SiteResponseCounts()),),
@@ -32,10 +32,10 @@ def read_reports(name: str, data: bytes) -> dict[int, Report]:
     "report",
     [
         7,
-        {"runs": "1"},
-        {"fault": 1},
+        {"revision": "1"},
+        {"candidate_error": 1},
         {"before": [1, 2, 3]},
-        {"during": [-1, 0]},
+        {"before": [-1, 0]},
         {"replay": [["hit", "text", "1", 2, "/"]]},
         {"samples": 0},
         {"samples": [["a", [1, 1, None], [0, 0, 0]]]},
@@ -52,7 +52,7 @@ def test_rollout_report_with_a_bad_name_or_encoding_is_ignored() -> None:
 
 
 def test_rollout_report_of_another_version_is_read() -> None:
-    assert read_reports("2", msgpack.packb({"runs": 3, "new": 1}))[2] == Report(runs=3)
+    assert read_reports("2", msgpack.packb({"revision": 3, "new": 1}))[2] == Report(revision=3)
 
 
 @pytest.mark.parametrize(

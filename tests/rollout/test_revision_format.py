@@ -11,7 +11,6 @@ import pytest
 from neuro.config import OPTIONS, load_config
 from neuro.config.diff import LINES_MAX, diff_revisions
 from neuro.config.option_declaration import keys_of, subtables_of
-from neuro.config.renamed_settings import RENAMED_KEYS
 from neuro.config.revision import FILE_KEYS, Revision, complete_files, gather_files, is_shared
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import parse_text, read_sites
@@ -41,9 +40,7 @@ def test_every_key_that_names_a_file_has_it_taken_along() -> None:
 
     options = {one.path for one in OPTIONS if one.kind.is_path and is_shared(one.path)}
     current = options | set(walk(SiteConfig, "site"))
-    deprecated = {old for old, key in RENAMED_KEYS.items() if key.path in current}
-    removed = {"policy.weights_file", "policy.adviser_file"}  # dialect: ok
-    assert set(FILE_KEYS) == current | deprecated | removed
+    assert set(FILE_KEYS) == current
 
 
 def test_sites_in_local_file_and_revision_are_an_error(tmp_path: Path) -> None:

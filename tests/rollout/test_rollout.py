@@ -41,7 +41,7 @@ def run(
         requests, share = rates[node] * seconds, share + (base or {}).get(node, 0.005)
         return Counts(requests, sum(draw.random() < share for _ in range(requests)))
 
-    live = {node: Report(runs=1, about=2, before=count(node, 60, 0.0)) for node in rates}
+    live = {node: Report(revision=1, candidate=2, before=count(node, 60, 0.0)) for node in rates}
     for now_s in range(200):
         after = state_machine.advance(state, live, now_s - since_s)
         if not after.next:
@@ -49,9 +49,11 @@ def run(
         since_s, state = (since_s if after == state else now_s), after
         for node, report in live.items():
             more = count(node, 1, bad if node == state.canary_node else 0.0)
-            during = Counts(*map(sum, zip(report.during, more, strict=True)))
+            so_far = (each.during for each in report.samples)
+            during = SiteResponseCounts.total((*so_far, SiteResponseCounts(*more)))
+            sample = SiteCanaryCounts("", SiteResponseCounts(*report.before), during)
             live[node] = replace(
-                report, during=during, canary_elapsed_s=report.canary_elapsed_s + 1
+                report, samples=(sample,), canary_elapsed_s=report.canary_elapsed_s + 1
             )
     raise AssertionError("it never ends")
 
@@ -73,7 +75,12 @@ def test_neither_chance_nor_a_scanner_nor_a_sick_origin_is_blamed_on_it(
 
 def test_an_origin_that_goes_down_meanwhile_fails_all_alike() -> None:
     state = replace(push(FIRST), step=state_machine.CANARY, canary_node=1)
-    report = Report(about=2, before=Counts(3_000, 0), during=Counts(500, 500), canary_elapsed_s=10)
+    report = Report(
+        candidate=2,
+        before=Counts(3_000, 0),
+        samples=(SiteCanaryCounts("", SiteResponseCounts(3_000), SiteResponseCounts(500, 500)),),
+        canary_elapsed_s=10,
+    )
     assert state_machine.advance(state, {1: report, 2: report}, 10) == state
 
 
@@ -93,7 +100,10 @@ def test_no_traffic_is_called_neither_good_nor_bad() -> None:
 
 def test_silent_node_is_awaited_until_a_timeout() -> None:
     state, late_s = push(FIRST), state_machine.CHECK_S + 1
-    live = {1: Report(about=2), 2: Report(about=1, fault="of the revision before")}
+    live = {
+        1: Report(candidate=2),
+        2: Report(candidate=1, candidate_error="of the revision before"),
+    }
     assert state_machine.advance(state, live, 1) == state
     assert state_machine.advance(state, live, late_s).stable == 2
     unheard = state_machine.advance(state, {1: Report()}, late_s)
@@ -103,9 +113,9 @@ def test_silent_node_is_awaited_until_a_timeout() -> None:
 def test_dead_or_hung_canary_aborts_the_revision() -> None:
     state, good = (
         replace(push(FIRST), step=state_machine.CANARY, canary_node=1),
-        Report(about=2, canary_elapsed_s=99),
+        Report(candidate=2, canary_elapsed_s=99),
     )
-    hangs = {1: Report(about=2), 2: good}
+    hangs = {1: Report(candidate=2), 2: good}
     assert state_machine.advance(state, hangs, state_machine.CANARY_S + 1) == state
     for live, age_s in (({2: good}, 1), (hangs, 99)):
         after = state_machine.advance(state, live, age_s)
@@ -130,8 +140,6 @@ def check_site(
     before: SiteResponseCounts,
     canary: SiteResponseCounts,
     others: SiteResponseCounts,
-    *,
-    is_old: bool = False,
 ) -> int:
     """Return the stable revision after a canary phase in which a busy site was changed too."""
 
@@ -145,11 +153,10 @@ def check_site(
             total,
         )
         counts = Counts(*total.during[:2])
-        return Report(about=2, before=counts, during=counts, canary_elapsed_s=30, samples=samples)
+        return Report(candidate=2, before=counts, canary_elapsed_s=30, samples=samples)
 
     state = replace(push(FIRST), step=state_machine.CANARY, canary_node=1)
-    other = replace(report(others), samples=None) if is_old else report(others)
-    return state_machine.advance(state, {1: report(canary), 2: other}, 30).stable
+    return state_machine.advance(state, {1: report(canary), 2: report(others)}, 30).stable
 
 
 @pytest.mark.parametrize(
@@ -215,10 +222,6 @@ def test_unrelated_errors_do_not_cause_a_rollback(
     before: SiteResponseCounts, canary: SiteResponseCounts, others: SiteResponseCounts
 ) -> None:
     assert check_site(before, canary, others) == 2
-
-
-def test_whole_nodes_are_compared_while_one_runs_an_older_build() -> None:
-    assert check_site(NONE, SiteResponseCounts(5, 5, 5), NONE, is_old=True) == 2
 
 
 def test_the_p_value_matches_the_hypergeometric_distribution() -> None:

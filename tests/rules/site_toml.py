@@ -15,7 +15,7 @@ _HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
 
 def read_site(text: str) -> SiteConfig:
     """Parse the tables of one site. Raise ValueError with the errors if they are rejected."""
-    sites, errors, _ = read_sites(tomllib.loads(_HEAD + text)["site"], lambda *_: "", Path)
+    sites, errors = read_sites(tomllib.loads(_HEAD + text)["site"], lambda *_: "", Path)
     if errors:
         raise ValueError("\n".join(errors))
     return sites[0]

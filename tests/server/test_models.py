@@ -128,6 +128,6 @@ async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Pa
     forgetting = ErasureSync(vault, forget)
     for letter in "abcd":
         await forgetting.forget_urls("http://site/" + letter * 25_000)
-    (told,) = vault.items("models/forgotten").values()
+    (told,) = vault.items("models/erasures").values()
     assert b"/ddd" in told
     assert len(told) <= SECRET_BYTES_MAX, "the cluster would permanently reject a larger value"

@@ -91,7 +91,7 @@ def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: P
         with served(tmp_path, *words) as node:
             wait_for_certificate(node, "a.example.org", root)
             assert not read_requested(node)
-    (file,) = (tmp_path / "data" / "https" / "vault" / "certificate").rglob("a.example.org")
+    (file,) = (tmp_path / "data" / "https" / "secrets" / "certificate").rglob("a.example.org")
     assert file.stat().st_mode & 0o777 == 0o600
     assert len(x509.load_pem_x509_certificates(file.read_bytes())) == 2
 

@@ -92,7 +92,7 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
         other = Address("127.0.0.1", reserve_port())
         words = ("--config", str(config), "--edge-extra-binds", str(other), "--alt-svc-port", "443")
         with served(tmp_path, *words) as node:
-            own = tmp_path / "data" / "https" / "authority" / "ca.pem"
+            own = tmp_path / "data" / "https" / "ca" / "ca.pem"
             status, fields = get(node.edge, "localhost", own)
             assert (status, "hit" in fields["cache-status"]) == (200, False)
             assert fields["alt-svc"] == 'h3=":443"; ma=86400'
@@ -162,7 +162,7 @@ def test_only_clients_with_a_certificate_get_in(tmp_path: Path) -> None:
     )
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *options) as node:
         url = f"https://localhost:{node.edge.port}/fresh"
-        own = str(tmp_path / "data" / "https" / "authority" / "ca.pem")
+        own = str(tmp_path / "data" / "https" / "ca" / "ca.pem")
 
         def fetch(*words: str) -> subprocess.CompletedProcess[str]:
             command = ["curl", "-sS", "--max-time", "30", "--cacert", own, *words, url]

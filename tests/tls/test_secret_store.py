@@ -55,7 +55,7 @@ class NoEngine:
 @pytest.mark.parametrize("host", ["example.org", "docs.new", "xn--bcher-kva.example"])
 async def test_a_restart_finds_the_certificate_of_every_host(tmp_path: Path, host: str) -> None:
     await LocalSecretStore(tmp_path).put(f"certificate/acme.test/{host}", b"pem")
-    (tmp_path / "https/vault/certificate/acme.test/.12345").write_bytes(b"cut")
+    (tmp_path / "https/secrets/certificate/acme.test/.12345").write_bytes(b"cut")
     assert LocalSecretStore(tmp_path).items("") == {f"certificate/acme.test/{host}": b"pem"}
 
 
@@ -195,19 +195,19 @@ async def test_single_node_secrets_move_to_the_cluster_and_stay_local(
     first = ReplicatedSecretStore(LocalSecretStore(tmp_path / "a"), secrets, company)
     first.start()
     await first.put(CERTIFICATE, b"new")
-    await first.put("proof/http/x", b"text")
+    await first.put("acme-challenge/http/x", b"text")
     assert await first.try_lock(60)
     assert not secrets.items("")
     await secrets.put(CERTIFICATE, b"what another one brings along")
 
     company.set()
     await first.wait_current()
-    assert first.items("proof/") == {"proof/http/x": b"text"}
+    assert first.items("acme-challenge/") == {"acme-challenge/http/x": b"text"}
     # The order is still running, so no other node may start one.
-    assert secrets.items("turn")["turn"].startswith(b"1 ")
+    assert secrets.items("lock")["lock"].startswith(b"1 ")
     await first.unlock()
-    assert not secrets.items("turn")
-    await first.put("proof/http/x", None)
+    assert not secrets.items("lock")
+    await first.put("acme-challenge/http/x", None)
     assert first.items("") == secrets.items("") == {CERTIFICATE: b"new"}
 
     own = LocalSecretStore(tmp_path / "b")

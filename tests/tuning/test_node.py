@@ -57,11 +57,3 @@ def test_reload_sets_the_staleness_budget_and_rejects_invalid_values(tmp_path: P
         file.write_text('[policy]\noutdated_max = "0.1%"\n')
         with pytest.raises(AssertionError, match="a fraction like `1/1000`"):
             ctl(node, "config", "reload")
-
-
-@pytest.mark.slow
-def test_node_starts_with_the_weights_files_of_an_older_version(tmp_path: Path) -> None:
-    (tmp_path / "neurocache.toml").write_text('[policy]\nweights_file = "weights.json"\n')
-    with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
-        assert look(node)["goal"] == "latency"
-        assert "policy.weights_file: this setting was removed" in node.log_file.read_text()

@@ -198,6 +198,3 @@ class Reload(TypedDict):
     changes: list[Change]
     needs_restart: Annotated[list[str], "Changed keys that take effect only after a restart"]
     errors: Annotated[list[str], "Why the configuration was rejected, with line numbers"]
-    warnings: Annotated[
-        list[str], "Deprecated options, and options that are set but have no effect"
-    ]

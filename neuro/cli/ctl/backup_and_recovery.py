@@ -122,8 +122,8 @@ def backup(*, file: OutputFile, cluster: Cluster, output: Output) -> None:
     if not summary["has_config"]:
         fix = "back up the node's configuration file too"
         print_warnings([f"the backup has no sites, as there is no cluster configuration; {fix}"])
-    if summary["left_out"]:
-        print_warnings([f"{summary['left_out']} certificates did not fit into the backup"])
+    if summary["excluded"]:
+        print_warnings([f"{summary['excluded']} certificates did not fit into the backup"])
     if file == "-":
         return
     row = {"file": file, "size_bytes": size_bytes} | {name: summary[name] for name in BACKED_UP}
@@ -264,7 +264,9 @@ def force_new(
 
 def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
     from neuro.cluster.log.filesystem_interface import RealDisk
+    from neuro.storage.data_format import check_data_format
 
+    check_data_format(directory.resolve().parent)
     if must_exist and not directory.is_dir():
         raise ClientError(f"`{directory}` is not a directory")
     try:

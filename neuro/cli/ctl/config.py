@@ -8,7 +8,7 @@ import typer
 from neuro.cli import exit_codes
 from neuro.cli.ctl import config_revisions
 from neuro.cli.ctl.options import Node, Output
-from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
 
@@ -62,7 +62,6 @@ def _print_report(report: Mapping[str, Any], *, is_dry_run: bool) -> None:
         for error in report["errors"]:
             print_detail(error)
         return
-    print_warnings(report.get("warnings", ()))  # Older nodes do not send this field.
     for change in report["changes"]:
         old, new = change["old"] or "(not set)", change["new"] or "(not set)"
         note = "  (needs a restart)" if change["path"] in report["needs_restart"] else ""

@@ -37,23 +37,27 @@ tokens = app.group("join-token", "Create and revoke tokens that let new nodes jo
 
 
 def create_token(client: "BlockingClient", **arguments: int) -> "JoinToken":
-    """Register a new join token; `arguments` are those of the `invite` operation."""
+    """Register a new join token; `arguments` are those of the `join_token_create` operation."""
     from neuro.cluster.join import join_token as token  # noqa: PLC0415 (imports cryptography)
 
     secret = token.generate_secret()
-    made = client.call("invite", invitation=token.derive_token_id(secret), **arguments)
+    made = client.call("join_token_create", token_id=token.derive_token_id(secret), **arguments)
     return token.JoinToken.from_registration(secret, made)
 
 
 def format_expiry(token: "JoinToken") -> str:
     """Format the time at which a token expires."""
-    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(token.ends_s))
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(token.expires_at_s))
 
 
 def print_join_command(output: str, token: "JoinToken", *, region: str | None = None) -> None:
     """Print the command for the new host on stdout, and the instructions on stderr."""
     if output in ("json", "jsonl"):
-        print_one(output, (), {"token": token.to_text(), "ends_s": token.ends_s, "region": region})
+        print_one(
+            output,
+            (),
+            {"token": token.to_text(), "expires_at_s": token.expires_at_s, "region": region},
+        )
         return
     print(
         f"Run this on the new host. It works once, until {format_expiry(token)}. "
@@ -72,11 +76,11 @@ def create(
     *, witness: Witness = False, ttl_ms: Ttl = DEFAULT_TTL_MS, cluster: Cluster, output: Output
 ) -> None:
     """Print a join command that adds one host to the cluster."""
-    token = create_token(cluster.connect(), witness=witness, replaces=0, valid_s=ttl_ms // 1_000)
+    token = create_token(cluster.connect(), witness=witness, replaces=0, ttl_s=ttl_ms // 1_000)
     print_join_command(output, token)
 
 
 @tokens.command("revoke", examples=["ctl join-token revoke"])
 def revoke(*, cluster: Cluster, output: Output) -> None:
     """Revoke all join tokens that have not added a member yet."""
-    print_one(output, ("withdrawn",), cluster.connect().call("uninvite"))
+    print_one(output, ("revoked",), cluster.connect().call("join_token_revoke"))

@@ -169,8 +169,8 @@ def replace(
     client = cluster.connect()
     secrets = rotation_report.describe_secrets(client, old)
     if new is None:
-        valid_s = ttl_ms // 1_000
-        token = join_tokens.create_token(client, witness=False, replaces=old, valid_s=valid_s)
+        ttl_s = ttl_ms // 1_000
+        token = join_tokens.create_token(client, witness=False, replaces=old, ttl_s=ttl_s)
         rotation_report.print_report(secrets)
         join_tokens.print_join_command(output, token, region=_find_region(cluster, old))
         return
@@ -213,8 +213,7 @@ def _read_local_status(cluster: ClusterOptions) -> dict[str, Any]:
 def _find_region(cluster: ClusterOptions, old: int) -> str | None:
     """Return the region of a member for its replacement, and warn if it cannot be determined."""
     status = _read_local_status(cluster)
-    # A node of an older version reports its region only for the DNS zone.
-    for row in (*(status.get("dns") or {}).get("nodes", ()), *status.get("members", ())):
+    for row in status.get("members", ()):
         if row["node"] == old and (row["region"] or row.get("version")):
             return str(row["region"] or "") or None
     print_warnings([f"the region of node {old} is unknown: if it had one, add `--region NAME`"])

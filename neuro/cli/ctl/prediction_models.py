@@ -242,7 +242,7 @@ def _make_row(model: dict[str, Any]) -> dict[str, Any]:
     return {
         "model": model["model"],
         "active": model["active"],
-        "created": datetime.fromtimestamp(model["made_s"], UTC).isoformat(timespec="seconds"),
+        "created": datetime.fromtimestamp(model["created_s"], UTC).isoformat(timespec="seconds"),
         "size": format_size_rounded(model["size_bytes"]),
         "urls": model["url_count"],
         "without_model": _format_score(model["scores"].get("node")),
@@ -261,9 +261,9 @@ def _format_score(score: dict[str, float] | None) -> str:
 def _print_report(model: dict[str, Any]) -> None:
     """Print a model's training data and evaluation results."""
     report = model["report"]
-    print(f"model       {model['model']}, {report.get('made', '')}")
+    print(f"model       {model['model']}, {report.get('created', '')}")
     print(f"trained on  {report['requests']:,} requests in {report['visits']:,} sessions")
-    print(f"evaluated   on {report['judged']:,} later, held-out requests")
+    print(f"evaluated   on {report['evaluated_requests']:,} later, held-out requests")
     print("accuracy    top-1/top-10")
     for predictor, score in report["scores"].items():
         print(f"  {_SCORE_LABELS.get(predictor, predictor):9} {_format_score(score)}")

@@ -80,7 +80,7 @@ def _fetch_status(node: AdminClient) -> dict[str, Any]:
         state = None
     if not isinstance(state, dict):
         message = f"`{node.address}` returned no prediction status (HTTP {status})"
-        raise AdminError(f"{message}; it may run an older version", url=PATH)
+        raise AdminError(message, url=PATH)
     return state
 
 

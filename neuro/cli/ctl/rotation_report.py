@@ -74,8 +74,8 @@ def describe_rotation(result: dict[str, Any]) -> str:
     if result["waiting_for"]:
         nodes = ", ".join(map(str, result["waiting_for"]))
         return (
-            f"It still holds the cluster's CA key: the CA is rotated once node {nodes} runs this "
-            "version."
+            f"It still holds the cluster's CA key: the CA is rotated once node {nodes} has "
+            "registered its key."
         )
     if result["managed_ca"]:
         return "The cluster has a new CA and new session ticket keys, and no unused join tokens."

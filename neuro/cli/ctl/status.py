@@ -172,8 +172,8 @@ def _check_members(clients: list["BlockingClient"], output: str) -> None:
 
 def _print_summary(address: Address, document: dict[str, Any]) -> None:
     """Print the overall health, the members, the alerts and the node's own figures."""
-    members, alerts = document.get("members", ()), document.get("alerts", ())  # Not in older nodes.
-    health = "degraded" if alerts else "healthy" if "alerts" in document else "ready"
+    members, alerts = document["members"], document["alerts"]
+    health = "degraded" if alerts else "healthy"
     if not document["ready"]:
         health = f"not ready ({', '.join(document['reasons'])})"
     if len(members) > 1:

@@ -64,7 +64,7 @@ def show_status(*, node: Node, output: Output) -> None:
         state = None
     if not isinstance(state, dict) or "knobs" not in state:
         message = f"`{node.address}` returned no policy status (HTTP {status})"
-        raise AdminError(f"{message}; it may run an older version", url=PATH)
+        raise AdminError(message, url=PATH)
     if output in ("json", "jsonl"):
         print_json(output, state)
     else:
@@ -188,9 +188,6 @@ def _parse_value(text: str) -> float | str:
 
 
 def _print_knob(output: str, state: dict[str, Any], name: str) -> None:
-    from neuro.tuning.core.knobs import KNOB_ALIASES  # noqa: PLC0415 (keeps `ctl --help` fast)
-
-    name = KNOB_ALIASES.get(name, name)
     knob = next(knob for knob in state["knobs"] if knob["name"] == name)
     if output in ("json", "jsonl"):
         print_json(output, knob)

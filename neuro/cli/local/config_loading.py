@@ -14,10 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from neuro.cli.admin_client import fetch
-from neuro.cli.error_output import print_warnings
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
-from neuro.config.removed_settings import REMOVED_KEYS
 from neuro.errors import AdminError, ConfigError
 from neuro.local_node_discovery import find_local_node
 
@@ -33,15 +31,13 @@ JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def load(args: Sequence[str]) -> LoadedConfig:
-    """Load the configuration that `serve` would use with these arguments, and print its warnings.
+    """Load the configuration that `serve` would use with these arguments.
 
     Raises:
         ConfigError: The configuration is invalid.
     """
     flags, config_file, _ = read_flags(args)
-    loaded = load_config(flags, dict(os.environ), config_file=config_file, directory=Path.cwd())
-    print_warnings(loaded.warnings)
-    return loaded
+    return load_config(flags, dict(os.environ), config_file=config_file, directory=Path.cwd())
 
 
 def load_running(args: Sequence[str]) -> tuple[LoadedConfig, str]:
@@ -71,6 +67,6 @@ def load_running(args: Sequence[str]) -> tuple[LoadedConfig, str]:
             found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
     except (AdminError, ConfigError, ValueError, KeyError, TypeError):
         return loaded, "no file, all defaults"
-    if running.keys() - found.describe().keys() - REMOVED_KEYS.keys():
+    if running.keys() - found.describe().keys():
         return found, "the running node uses a configuration file; pass it with `--config FILE`"
     return found, "no file, using the settings of the running node"

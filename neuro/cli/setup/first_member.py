@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.config.load import LoadedConfig
 
-_INITIAL_FILE_NAME: Final = "first.toml"
+_INITIAL_FILE_NAME: Final = "initial.toml"
 _INITIAL_HEADER: Final = """\
 # Cluster configuration. To apply a change, run `neurocache ctl config push FILE`.
 """

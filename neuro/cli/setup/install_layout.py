@@ -17,19 +17,19 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
-from neuro.cli.error_output import print_detail, print_error, print_warnings
+from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config import OPTIONS, Config, load_config
 from neuro.config.flags_and_env_vars import resolve_arguments
 from neuro.config.load import load_values
-from neuro.config.renamed_settings import Diagnostics
 from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
 from neuro.server.startup_resources import probe_address
+from neuro.storage.data_format import check_data_format
 from neuro.units import Address, format_address, parse_address
 
 if TYPE_CHECKING:
@@ -119,6 +119,7 @@ class Home:
         if self.file.exists():
             values = load_values(self.file, {})
             if values["cluster.managed_ca"]:
+                check_data_format(values["node.data_dir"])
                 return values
             config = load_config({}, {}, config_file=self.file).config
             if config.sites or config.cluster.peers or config.cluster.control_plane:
@@ -127,6 +128,7 @@ class Home:
                     hint="make that node the first of a cluster with `neurocache up --adopt`, or "
                     "choose another file with `--config`",
                 )
+        check_data_format(self.data_dir)
         if (self.data_dir / "raft").exists():
             raise StartError(
                 f"`{self.data_dir}` contains the data of another node",
@@ -198,12 +200,8 @@ def _choose_file() -> Path:
 
 
 def _read_given(flags: Mapping[str, str]) -> Settings:
-    """Return what flags and environment set, under the current names; exit if they are invalid."""
-    diagnostics = Diagnostics()
-    from_environment, from_flags = resolve_arguments(flags, os.environ, diagnostics)
-    if diagnostics.errors:
-        fail(diagnostics.errors[0], "neurocache serve --help-all")
-    print_warnings(list(diagnostics.warnings.values()))
+    """Return what flags and environment set; exit if they are invalid."""
+    from_environment, from_flags = resolve_arguments(flags, os.environ)
     given, arguments = Settings(), from_environment | from_flags
     for option in OPTIONS:
         if option.path.startswith(_AUTOMATIC_OPTIONS) and option.path in from_flags:

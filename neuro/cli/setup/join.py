@@ -43,7 +43,7 @@ CONTACT_S: Final = 15.0
 """If no leader has contacted the node by then, its ports are probably blocked."""
 JOIN_S: Final = 300.0
 _ORIGINS_CHECKED_MAX: Final = 32
-_REDEEMED_FILE_NAME: Final = "invitation"
+_REDEEMED_FILE_NAME: Final = "join-token-id"
 """File next to the key that holds the ID of the redeemed join token. The ID is not secret."""
 
 app = App()
@@ -151,11 +151,11 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     if not tls.key.exists():
         homes.write_file(tls.key, encode_key(ec.generate_private_key(ec.SECP256R1())), 0o600)
     key = read_key(tls.key)
-    seen = _send_join_request(token, key, op="look")
+    seen = _send_join_request(token, key, op="inspect")
     seen.check_clock()
     # Behind NAT, only the other side knows this host's public address.
     is_public = ipaddress.ip_address(seen.own_host).is_global
-    host = host or (seen.own_host if is_public else homes.read_host(seen.fields["seen"]))
+    host = host or (seen.own_host if is_public else homes.read_host(seen.fields["observed_host"]))
     is_witness = seen.fields["witness"]
     settings = home.make_settings(host, is_witness=is_witness)
     config = homes.check(settings if is_witness else settings | {"cluster.shared_config": "true"})
@@ -163,7 +163,7 @@ def _redeem(home: Home, host: str, token: JoinToken) -> int:
     homes.probe(config)
 
     raft, client = (format_address(host, port) for port in (home.port, home.port + 1))
-    response = _send_join_request(token, key, op="take", raft=raft, client=client)
+    response = _send_join_request(token, key, op="redeem", raft=raft, client=client)
     redeemed = response.fields
     print(
         f"the cluster at {token.endpoint} registered this host as node {redeemed['node']} at {host}"
@@ -188,7 +188,7 @@ def _send_join_request(
     try:
         return asyncio.run(send_request(token.endpoint, request, token.ca_hash))
     except NoResponse as error:
-        if time.time() <= token.ends_s:
+        if time.time() <= token.expires_at_s:
             raise
         text = f"the join token expired at {format_expiry(token)}, and {error.message}"
         raise JoinError(text, hint=REISSUE_HINT) from error

@@ -28,9 +28,9 @@ from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.pki import ca
 from neuro.config import load_config
 from neuro.config.load import load_values
-from neuro.config.renamed_settings import Diagnostics, resolve_aliases
 from neuro.config_paths import CONFIG_VARIABLE, default_files
 from neuro.errors import StartError
+from neuro.storage.data_format import check_data_format
 
 _EXAMPLES: Final = (
     "up --region eu --site www.example.org=https://origin.example.org",
@@ -131,10 +131,12 @@ def _adopt(args: list[str], port: int, host: str) -> Home:
     files = (Path(named),) if named else default_files(os.environ, Path.cwd())
     known = next(filter(Path.is_file, files), None)
     if known is not None and (values := load_values(known, {}))["cluster.managed_ca"]:
+        check_data_format(values["node.data_dir"])
         home = Home(known.absolute(), values["node.data_dir"], {}, port)
         home.resume(values, host)
         return home
     loaded = load_config(flags, os.environ, config_file=file)
+    check_data_format(loaded.config.node.data_dir)
     home = Home.of_node(loaded, port)
     first_member.adopt(home, host or _find_own_host(), loaded)
     return home
@@ -154,22 +156,11 @@ def _start(home: Home) -> None:
 
 
 def _has_same_settings(file: Path, text: str) -> bool:
-    """Whether the file has the settings in `text`. An older version wrote deprecated names."""
+    """Whether the file has the settings in `text`."""
     try:
-        return _parse_settings(file.read_text("utf-8")) == _parse_settings(text)
+        return tomllib.loads(file.read_text("utf-8")) == tomllib.loads(text)
     except ValueError:
         return False
-
-
-def _parse_settings(text: str) -> dict[str, object]:
-    """Return the values of a TOML document by their current path."""
-    values: dict[str, object] = {}
-    for name, table in tomllib.loads(text).items():
-        if isinstance(table, dict):
-            values |= {f"{name}.{key}": value for key, value in table.items()}
-        else:
-            values[name] = table
-    return {path: each.value for path, each in resolve_aliases(values, Diagnostics(), str).items()}
 
 
 def _print_join_commands(service: Service, count: int) -> None:

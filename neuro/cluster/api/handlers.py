@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from neuro.cluster.kv import CommandResult, KvStateMachine, Op, Record, find_key_error, make_payload
-from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
 from neuro.cluster.kv.limits import TXN_ITEM_COUNT_MAX
 from neuro.cluster.kv.state_machine import PAGE_COUNT_MAX
 from neuro.cluster.protocol.errors import InvalidKey, InvalidRequest, make_client_error
@@ -60,7 +59,7 @@ def parse_key(message: Message, name: str = "key", *, may_be_empty: bool = False
         return ""
     reason = find_key_error(value)
     if reason is not None:
-        raise InvalidKey(translate_reason(reason))
+        raise InvalidKey(reason)
     return str(value)
 
 
@@ -87,7 +86,7 @@ def describe_record(key: str, record: Record, *, with_value: bool = True) -> Mes
 
 
 def _make_outcome_error(outcome: CommandResult) -> Exception:
-    text = describe_rejection(outcome)
+    text = outcome.message
     error = {**outcome.details, "code": outcome.code, "message": text, "certain": True}
     if "reason" in error:
         error["reason"] = text
@@ -128,8 +127,8 @@ class RequestHandlers:
             "transfer": self._transfer,
             "snapshot_take": self._snapshot_take,
             "alarms": self._alarms,
-            "invite": _reject_join_token_op,
-            "uninvite": _reject_join_token_op,
+            "join_token_create": _reject_join_token_op,
+            "join_token_revoke": _reject_join_token_op,
             "rotate": reject_on_witness,
             "secret_names": reject_on_witness,
             "client_issue": _reject_client_certificate_op,

@@ -61,7 +61,7 @@ class RaftLog:
         discards log positions that it saved in any other cluster.
         """
         if not self._bootstrap_id:
-            self._bootstrap_id = self._replica.status().configuration.group
+            self._bootstrap_id = self._replica.status().configuration.bootstrap_id
         name = self._cluster_id + self._bootstrap_id
         return blake2b(name.encode(), digest_size=_IDENTITY_BYTES).digest()
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 from neuro.cluster.kv import command_result as codes
-from neuro.cluster.kv.error_messages import describe_rejection
 from neuro.cluster.replica_interfaces import ReplicaError
 
 if TYPE_CHECKING:
@@ -120,7 +119,7 @@ def unwrap_result(op: Op, outcome: CommandResult) -> dict[str, Any]:
     if not outcome.is_ok:
         limit = f" ({outcome.details['limit']})" if "limit" in outcome.details else ""
         raise CommandRejected(
-            f"the cluster rejected the {op.name} command: {describe_rejection(outcome)}{limit}",
+            f"the cluster rejected the {op.name} command: {outcome.message}{limit}",
             reason=outcome.code,
         )
     return outcome.details

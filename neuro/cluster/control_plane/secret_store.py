@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.control_plane.replicated_log import ReplicatedLog
 
-_LOCK: Final = "turn"
+_LOCK: Final = "lock"
 
 
 class ClusterSecrets:

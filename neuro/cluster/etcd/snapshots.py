@@ -132,11 +132,10 @@ async def load_state(
             size_bytes = _SIZE.size + _SIZE.unpack_from(beginning)[0]
             if len(beginning) >= size_bytes:
                 decoded = msgpack.unpackb(beginning[_SIZE.size :], strict_map_key=True)
-                fields, patterns, *secrets = decoded
+                fields, patterns, secrets = decoded
                 machine.restore_head(fields)
                 machine.patterns = PatternTable.from_fields(patterns)
-                if secrets:
-                    machine.secrets = SecretTable.from_fields(*secrets)
+                machine.secrets = SecretTable.from_fields(secrets)
                 number = 0
     except (ValueError, TypeError, IndexError, struct.error) as error:
         raise EtcdStateWrong("cannot parse the cluster state in etcd") from error
@@ -189,9 +188,7 @@ def chunk_key(start: bytes, number: int) -> bytes:
 def _freeze(machine: MetadataStateMachine) -> Iterator[bytes]:
     """Capture the state now and return its chunks, which can be read while it changes."""
     # Up to 8 MiB each of purges and access patterns.
-    fields = [machine.head_fields(), machine.patterns.to_fields()]
-    if machine.secrets.revision:  # Older builds do not support secrets.
-        fields.append(machine.secrets.to_fields())
+    fields = [machine.head_fields(), machine.patterns.to_fields(), machine.secrets.to_fields()]
     head: bytes = msgpack.packb(fields)
     framed, shards = _SIZE.pack(len(head)) + head, machine.freeze_entries()
 

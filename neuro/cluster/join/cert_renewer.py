@@ -103,7 +103,7 @@ class CertificateRenewer:
         if key_list is None or key_list.find_node(node.id) or node.is_removed:
             return
         first = (self._find_endpoint(node.id), self._keys.source)
-        # Members of the previous version reject the request. The next attempt is in `POLL_S`.
+        # After a failure, the next attempt is in `POLL_S`.
         with contextlib.suppress(JoinError):
             await self._try_members(
                 lambda endpoint: _send(endpoint, "register", self._files, key_list.ca_hash), first

@@ -55,8 +55,8 @@ RESPONSE_BYTES_MAX: Final = 65_536
 RESPONSE_TIMEOUT_S: Final = 20.0
 CLOCK_SKEW_S_MAX: Final = 3_600
 """Maximum clock skew. Certificates are backdated by a day; a wrong time zone is the usual cause."""
-REQUEST_CONTEXT: Final = b"neurocache knock\0"
-RESPONSE_CONTEXT: Final = b"neurocache answer\0"
+REQUEST_CONTEXT: Final = b"neurocache join request\0"
+RESPONSE_CONTEXT: Final = b"neurocache join response\0"
 _ECDSA: Final = ec.ECDSA(hashes.SHA256())
 _UNREADABLE: Final = (
     *(ValueError, TypeError, KeyError, RecursionError),
@@ -68,7 +68,7 @@ _MINUTE_S: Final = 60
 class NoResponse(JoinError):
     """No authentic response came from the cluster. The same request may be retried."""
 
-    code = "door_silent"
+    code = "join_no_response"
 
 
 class ForeignCluster(NoResponse):
@@ -125,7 +125,7 @@ def encode_request(
     """Encode a join request, signed with the host key and the join token's `secret` if any."""
     payload = {**fields, "key": name_key(key.public_key()), "nonce": secrets.token_hex(16)}
     if secret is not None:
-        payload["invitation"] = derive_token_id(secret)
+        payload["token_id"] = derive_token_id(secret)
     body = json.dumps(payload).encode()
     parts = [body, key.sign(REQUEST_CONTEXT + body, _ECDSA)]
     if secret is not None:
@@ -156,10 +156,10 @@ def decode_request(line: bytes) -> JoinRequest | None:
         fields = json.loads(body)
         key = parse_key_name(fields["key"])
         key.verify(host_signature, REQUEST_CONTEXT + body, _ECDSA)
-        if "invitation" not in fields:
+        if "token_id" not in fields:
             return JoinRequest(fields, key, "")
         (token_signature,) = more
-        token_id = bytes.fromhex(fields["invitation"])
+        token_id = bytes.fromhex(fields["token_id"])
         Ed25519PublicKey.from_public_bytes(token_id).verify(token_signature, REQUEST_CONTEXT + body)
     except _UNREADABLE:
         return None

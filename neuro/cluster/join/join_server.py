@@ -24,8 +24,8 @@ from neuro.cluster.join.join_protocol import encode_response
 from neuro.cluster.join.join_token import REISSUE_HINT, JoinError, hash_ca
 from neuro.cluster.join.managed_ca import encode_pem
 from neuro.cluster.join.token_registry import (
-    VALID_S,
-    VALID_S_MAX,
+    TTL_S,
+    TTL_S_MAX,
     TokenRecord,
     TokenRegistry,
     plan_changes,
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from neuro.cluster.pki.revocation_and_rotation import TrustStore
     from neuro.raft import Configuration
 
-TOKENS_SECRET: Final = "enrolment/invitations"  # noqa: S105 (a key name)
+TOKENS_SECRET: Final = "join/tokens"  # noqa: S105 (a key name)
 MEMBER_DAYS: Final = 90
 POLL_S: Final = 0.5
 _REACH_S: Final = 2.0
@@ -86,28 +86,27 @@ class JoinServer:
     # ------------------------------------------------------------- operators
 
     async def create_token(self, message: Message, _timeout_ms: int) -> Message:
-        """Register a new join token under its public key. Handles the `invite` API operation.
+        """Register a new join token under its public key (`join_token_create`).
 
         Returns:
-            The address at which to join (`door`), the hash of the CA's public key (`authority`) and
-            the token's Unix expiry time (`ends_s`).
+            The address at which to join (`endpoint`), the hash of the CA's public key (`ca_hash`)
+            and the token's Unix expiry time (`expires_at_s`).
         """
-        name, valid_s = message.get("invitation"), parse_number(message, "valid_s", VALID_S)
+        name, ttl_s = message.get("token_id"), parse_number(message, "ttl_s", TTL_S)
         if not isinstance(name, str) or len(name) != _NAME_LENGTH or not name.isascii():
             raise InvalidRequest(
-                f"invalid `invitation`: expected an Ed25519 public key as {_NAME_LENGTH} "
+                f"invalid `token_id`: expected an Ed25519 public key as {_NAME_LENGTH} "
                 "hexadecimal digits"
             )
-        if not 1 <= valid_s <= VALID_S_MAX:
+        if not 1 <= ttl_s <= TTL_S_MAX:
             raise InvalidRequest(
-                f"invalid join token lifetime {valid_s} s: expected 1 s to {VALID_S_MAX // 86400} "
-                "days"
+                f"invalid join token lifetime {ttl_s} s: expected 1 s to {TTL_S_MAX // 86400} days"
             )
         await self._ca.import_ca()
         ca_hash = hash_ca(self._ca.require().certificate)
         now_s = int(time.time())
         kind = parse_flag(message, "witness"), parse_number(message, "replaces")
-        wanted = TokenRecord(now_s + valid_s, *kind)
+        wanted = TokenRecord(now_s + ttl_s, *kind)
         try:
             made = await self._change(
                 lambda all_: all_.add(name, wanted, self._configuration, now_s)
@@ -115,16 +114,14 @@ class JoinServer:
         except JoinError as error:
             raise InvalidRequest(f"{error.message}; {error.hint}") from error
         return {
-            "door": split_member_address(self._driver.address_of(self._driver.node.id))[1],
-            "authority": ca_hash.hex(),
-            "ends_s": made.ends_s,
+            "endpoint": split_member_address(self._driver.address_of(self._driver.node.id))[1],
+            "ca_hash": ca_hash.hex(),
+            "expires_at_s": made.expires_at_s,
         }
 
     async def revoke_tokens(self, _message: Message, _timeout_ms: int) -> Message:
-        """Revoke all join tokens whose host is not a member yet (API operation `uninvite`)."""
-        return {
-            "withdrawn": await self._change(lambda all_: all_.revoke_unused(self._configuration))
-        }
+        """Revoke all join tokens whose host is not a member yet (`join_token_revoke`)."""
+        return {"revoked": await self._change(lambda all_: all_.revoke_unused(self._configuration))}
 
     async def revoke_unredeemed_tokens(self) -> None:
         """Revoke the join tokens that no host has redeemed. A host that is joining continues."""
@@ -164,9 +161,9 @@ class JoinServer:
         name, key, now_s = request.token_id, request.key_name, int(time.time())
         # Check the local replica first, so a request without a valid token causes no Raft traffic.
         found = self._read().find(name, key, self._configuration, now_s)
-        if op == "look":
-            return {"witness": found.is_witness, "seen": host}
-        if op != "take":
+        if op == "inspect":
+            return {"witness": found.is_witness, "observed_host": host}
+        if op != "redeem":
             raise JoinError(
                 f"this member does not support the join operation {op!r:.40}",
                 hint="upgrade that member",

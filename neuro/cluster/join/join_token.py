@@ -38,28 +38,28 @@ _TOKEN_PATTERN = re.compile(rf"{PREFIX}([A-Za-z0-9_-]{{1,512}})")
 class JoinError(NeuroCacheError):
     """A join or certificate renewal failed. `hint` suggests a fix."""
 
-    code = "not_enrolled"
+    code = "join_failed"
     hint: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """A decoded join token. `ends_s` (Unix time) is informational; the cluster enforces expiry."""
+    """A decoded join token. `expires_at_s` is informational; the cluster enforces expiry."""
 
     endpoint: Address
     ca_hash: bytes
     secret: bytes = field(repr=False)
-    ends_s: int
+    expires_at_s: int
 
     @classmethod
     def from_registration(cls, secret: bytes, reply: Mapping[str, Any]) -> JoinToken:
-        """Build the token for `secret` from the reply to the `invite` API operation."""
-        endpoint, ca_hash = parse_address(reply["door"]), bytes.fromhex(reply["authority"])
-        return cls(endpoint, ca_hash, secret, reply["ends_s"])
+        """Build the token for `secret` from the reply to the `join_token_create` API operation."""
+        endpoint, ca_hash = parse_address(reply["endpoint"]), bytes.fromhex(reply["ca_hash"])
+        return cls(endpoint, ca_hash, secret, reply["expires_at_s"])
 
     def to_text(self) -> str:
         """Encode the token as one string that needs no shell quoting."""
-        raw = self.ends_s.to_bytes(_END_BYTES) + self.secret + self.ca_hash
+        raw = self.expires_at_s.to_bytes(_END_BYTES) + self.secret + self.ca_hash
         raw += str(self.endpoint).encode("ascii")
         return PREFIX + base64.urlsafe_b64encode(raw + _checksum(raw)).decode().rstrip("=")
 
@@ -91,7 +91,7 @@ def generate_secret() -> bytes:
 
 def derive_key(secret: bytes) -> Ed25519PrivateKey:
     """Derive the signing key that proves possession of a join token's secret."""
-    seed = hashlib.sha256(b"neurocache invitation\0" + secret).digest()
+    seed = hashlib.sha256(b"neurocache join token\0" + secret).digest()
     return Ed25519PrivateKey.from_private_bytes(seed)
 
 

@@ -34,9 +34,7 @@ if TYPE_CHECKING:
     from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.revocation_and_rotation import TrustStore
 
-CA_SECRET: Final = "enrolment/authority"  # noqa: S105 (a key name)
-ROTATION_VERSION: Final = 3
-"""First feature version that can follow a CA rotation."""
+CA_SECRET: Final = "join/ca"  # noqa: S105 (a key name)
 CLIENT_COUNT_MAX: Final = 64
 """Listed client keys. With those of the members, the list always fits in one secret."""
 _CLIENT_PREFIX: Final = ca.Identity(ca.IdentityKind.CLIENT, "").urn
@@ -156,14 +154,12 @@ class ManagedCa:
         return bool(state and state.key_list and set(removed) - set(state.key_list.removed))
 
     def list_unprepared_members(self) -> list[int]:
-        """Return the members that a rotation would lock out: too old, or with an unlisted key."""
-        key_list, versions = self.require().key_list, self._driver.status().versions
+        """Return the members that a rotation would lock out, because their key is not listed."""
+        key_list = self.require().key_list
         return [
             node
             for node in sorted(self._driver.node.configuration.members())
-            if versions.get(node, 0) < ROTATION_VERSION
-            or key_list is None
-            or key_list.find_node(node) is None
+            if key_list is None or key_list.find_node(node) is None
         ]
 
     async def rotate(self, removed: tuple[int, ...]) -> None:
@@ -252,7 +248,7 @@ class ManagedCa:
                 return after
 
     def _make_first_list(self, certificate: x509.Certificate) -> KeyList:
-        """Return the list that `neurocache up` wrote, or an empty one for an older cluster."""
+        """Return the list that `neurocache up` wrote, or an empty one after a manual setup."""
         own = self._trust.key_list
         if own is not None and own.ca_hash == hash_ca(certificate):
             return own

@@ -16,8 +16,8 @@ from neuro.raft import Change, ChangeKind, Configuration
 
 COUNT_MAX: Final = 64
 """Maximum active tokens, equal to the member limit. They always fit in one secret."""
-VALID_S: Final = 3_600
-VALID_S_MAX: Final = 7 * 86_400
+TTL_S: Final = 3_600
+TTL_S_MAX: Final = 7 * 86_400
 KEPT_S: Final = 86_400
 """Seconds that a token is kept after expiry, for a host whose firewall is opened after redeeming.
 """
@@ -25,13 +25,13 @@ KEPT_S: Final = 86_400
 
 @dataclass(frozen=True, slots=True)
 class TokenRecord:
-    """State of one join token, valid until Unix time `ends_s`.
+    """State of one join token, valid until Unix time `expires_at_s`.
 
     `replaces` is the ID of the member that the joining host replaces, or 0. `key`, `node` and
     `address` describe the host that redeemed the token, and are empty until then.
     """
 
-    ends_s: int
+    expires_at_s: int
     is_witness: bool = False
     replaces: int = 0
     key: str = ""
@@ -87,7 +87,7 @@ class TokenRegistry:
         self.known = {
             other: each
             for other, each in self.known.items()
-            if now_s <= each.ends_s or plan_changes(each, configuration, now_s)
+            if now_s <= each.expires_at_s or plan_changes(each, configuration, now_s)
         }
         if len(self.known) >= COUNT_MAX:
             raise JoinError(
@@ -111,7 +111,9 @@ class TokenRegistry:
     def delete_expired(self, now_s: int) -> int:
         """Delete tokens that expired more than `KEPT_S` ago, and return how many."""
         before = len(self.known)
-        self.known = {n: each for n, each in self.known.items() if now_s <= each.ends_s + KEPT_S}
+        self.known = {
+            n: each for n, each in self.known.items() if now_s <= each.expires_at_s + KEPT_S
+        }
         return before - len(self.known)
 
     def list_abandoned_ids(self, configuration: Configuration) -> set[int]:
@@ -139,7 +141,7 @@ class TokenRegistry:
                 hint=f"{REISSUE_HINT}. If that host is not yours, see `Leaked join token` in "
                 "docs/reference/join-protocol.md",
             )
-        if now_s > found.ends_s:
+        if now_s > found.expires_at_s:
             raise JoinError("this join token has expired", hint=REISSUE_HINT)
         if found.node in configuration.removed:
             raise JoinError(f"node {found.node} was removed from the cluster", hint=REISSUE_HINT)
@@ -180,7 +182,7 @@ def plan_changes(token: TokenRecord, configuration: Configuration, now_s: int) -
     A member being replaced stays until the new one can vote, unless they share an address.
     """
     node, members = token.node, configuration.members()
-    if not node or node in configuration.removed or now_s > token.ends_s + KEPT_S:
+    if not node or node in configuration.removed or now_s > token.expires_at_s + KEPT_S:
         return []
     old = token.replaces
     leaving = [Change(ChangeKind.REMOVE, old)] if old in members else []

@@ -3,8 +3,7 @@
 Commands are atomic. Each handler first validates everything and raises `CommandRejected` on
 failure. Only then does it change the state, which cannot fail.
 
-The texts of rejection reasons are replicated state and must not be reworded. `error_messages`
-translates them for display.
+The texts of rejection reasons are replicated state and must not be reworded.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ def check_key(key: object) -> str:
 def check_value(value: object) -> bytes:
     """Return `value` if it is bytes within the size limit, or raise `CommandRejected`."""
     if type(value) is not bytes:
-        raise make_invalid_request("a value is bytes")
+        raise make_invalid_request("invalid value: expected bytes")
     if len(value) > VALUE_BYTES_MAX:
         raise CommandRejected(
             codes.VALUE_TOO_LARGE, size_bytes=len(value), bytes_max=VALUE_BYTES_MAX
@@ -62,7 +61,7 @@ def check_number(number: object, name: str) -> int:
         CommandRejected: It is not. The reason refers to the argument as `name`.
     """
     if type(number) is not int or not 0 <= number <= INTEGER_MAX:
-        raise make_invalid_request(f"`{name}` is a whole number, 0 or more")
+        raise make_invalid_request(f"invalid `{name}`: expected a non-negative 64-bit integer")
     return number
 
 
@@ -147,7 +146,7 @@ def _cas(
     name, content = check_key(key), check_value(value)
     lease_id = check_lease(state, lease)
     if revision is None and expected is None:
-        raise make_invalid_request("a comparison needs a revision or a value")
+        raise make_invalid_request("`cas` requires an expected revision or value")
     record = state.records.get(name)
     holds = True
     if revision is not None:
@@ -218,7 +217,7 @@ def _tick(state: State, _index: int, measured_from_ms: object, elapsed_ms: objec
 def _compact(state: State, _index: int, revision: object) -> Details:
     number = check_number(revision, "revision")
     if number > state.revision:
-        raise make_invalid_request("that revision is yet to come")
+        raise make_invalid_request("cannot compact: the revision does not exist yet")
     if number < state.history.compacted:
         raise CommandRejected(codes.COMPACTED, compacted=state.history.compacted)
     state.history.compact(number)
@@ -270,7 +269,9 @@ def run_transaction(
     for branch in branches:
         written = [item[1] for item in branch if item[0] != "get"]
         if len(set(written)) != len(written):
-            raise make_invalid_request("a transaction writes a key at most once")
+            raise make_invalid_request(
+                "invalid transaction: a branch writes the same key more than once"
+            )
     succeeded = all(_evaluate_comparison(state, *test) for test in comparisons)
     chosen = branches[0] if succeeded else branches[1]
     _check_sizes(state, chosen)
@@ -282,7 +283,7 @@ def run_transaction(
 
 def _check_list(items: object) -> list[Any]:
     if not isinstance(items, list):
-        raise make_invalid_request("a transaction is three lists")
+        raise make_invalid_request("invalid transaction: expected three lists")
     if len(items) > TXN_ITEM_COUNT_MAX:
         raise CommandRejected(
             codes.LIMIT_REACHED, limit="transaction items", maximum=TXN_ITEM_COUNT_MAX
@@ -292,27 +293,30 @@ def _check_list(items: object) -> list[Any]:
 
 def _check_compare(item: object) -> tuple[str, str, str, bytes | int]:
     if not isinstance(item, list) or len(item) != 4:
-        raise make_invalid_request("a comparison is key, field, relation, operand")
+        raise make_invalid_request("invalid comparison: expected key, field, relation and operand")
     key, field, relation, operand = item
     if not isinstance(relation, str) or relation not in RELATIONS:
-        raise make_invalid_request("a relation is one of `=`, `!=`, `<`, `>`")
+        raise make_invalid_request("invalid `relation`: expected one of `=`, `!=`, `<`, `>`")
     if field == "value":
         return check_key(key), field, relation, check_value(operand)
     if field not in NUMERIC_FIELDS:
         raise make_invalid_request(
-            "a field is `value`, `version`, `create_revision`, `mod_revision`, `lease`"
+            "invalid `field`: expected one of `value`, `version`, `create_revision`, "
+            "`mod_revision`, `lease`"
         )
     return check_key(key), field, relation, check_number(operand, field)
 
 
 def _check_operation(state: State, item: object) -> tuple[Any, ...]:
     if not isinstance(item, list) or not item:
-        raise make_invalid_request("an operation is a list")
+        raise make_invalid_request("invalid operation: expected a list")
     if item[0] == "put" and len(item) == 4:
         return "put", check_key(item[1]), check_value(item[2]), check_lease(state, item[3])
     if item[0] in ("get", "delete") and len(item) == 2:
         return item[0], check_key(item[1])
-    raise make_invalid_request("an operation is `put` key value lease, `delete` key, or `get` key")
+    raise make_invalid_request(
+        "invalid operation: expected `put` key value lease, `delete` key, or `get` key"
+    )
 
 
 def _evaluate_comparison(

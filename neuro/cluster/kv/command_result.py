@@ -21,6 +21,17 @@ SESSION_EXPIRED: Final = "session_expired"
 SESSION_STALE: Final = "session_stale"
 SESSION_FULL: Final = "session_full"
 COMPACTED: Final = "compacted"
+_MESSAGES: Final = {
+    NOT_FOUND: "key not found",
+    COMPARE_FAILED: "comparison failed: the key does not have the expected revision or value",
+    LEASE_NOT_FOUND: "lease not found, or expired",
+    SESSION_EXPIRED: "the session has expired",
+    SESSION_STALE: "this sequence number was already acknowledged",
+    SESSION_FULL: "the session has too many unacknowledged results",
+    VALUE_TOO_LARGE: "value too large",
+    COMPACTED: "the revision has been compacted or does not exist yet",
+    LIMIT_REACHED: "KV store limit reached",
+}
 
 
 class CommandResult(NamedTuple):
@@ -40,6 +51,11 @@ class CommandResult(NamedTuple):
     def is_ok(self) -> bool:
         """Whether the command succeeded."""
         return self.code == OK
+
+    @property
+    def message(self) -> str:
+        """The error message of a rejected command."""
+        return self.details.get("reason") or _MESSAGES.get(self.code, self.code.replace("_", " "))
 
 
 class CommandRejected(Exception):

@@ -83,12 +83,12 @@ def parse_payload(payload: bytes) -> Command:
     try:
         parts = msgpack.unpackb(payload, strict_map_key=True)
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
-        raise ValueError("not msgpack") from error
+        raise ValueError("malformed command: invalid msgpack") from error
     if not isinstance(parts, list) or len(parts) != 6 or parts[0] != COMMAND_VERSION:
-        raise ValueError("not a command of this version")
+        raise ValueError("unsupported command version")
     _, op, session, sequence, acknowledged, arguments = parts
     if not type(op) is type(session) is type(sequence) is type(acknowledged) is int:
-        raise ValueError("not a command")
+        raise ValueError("malformed command")
     if op < 0 or session < 0 or sequence < 0 or acknowledged < 0 or type(arguments) is not list:
-        raise ValueError("not a command")
+        raise ValueError("malformed command")
     return Command(op, arguments, session, sequence, acknowledged)

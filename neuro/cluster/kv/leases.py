@@ -78,7 +78,7 @@ class Leases:
         if type(ttl_ms) is not int or not LEASE_TTL_MS_MIN <= ttl_ms <= LEASE_TTL_MS_MAX:
             raise CommandRejected(
                 codes.INVALID_REQUEST,
-                reason=f"a lease lasts {LEASE_TTL_MS_MIN} to {LEASE_TTL_MS_MAX} ms",
+                reason=f"invalid lease TTL: expected {LEASE_TTL_MS_MIN} to {LEASE_TTL_MS_MAX} ms",
             )
         if len(self._by_id) >= LEASE_COUNT_MAX:
             raise CommandRejected(codes.LIMIT_REACHED, limit="leases", maximum=LEASE_COUNT_MAX)

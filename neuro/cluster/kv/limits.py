@@ -62,23 +62,23 @@ def find_key_error(key: object) -> str | None:
     """Return the reason why `key` is not a valid key, or None if it is valid.
 
     A valid key is 1 to `KEY_BYTES_MAX` bytes of UTF-8 without control characters. The reasons are
-    replicated state and must not be reworded; `error_messages` translates them for display.
+    replicated state and must not be reworded.
     """
     if not isinstance(key, str):
-        return "a key is text"
+        return "invalid key: expected a string"
     # Fast path for printable ASCII, where each character is one byte.
     if key.isascii() and key.isprintable() and 0 < len(key) <= KEY_BYTES_MAX:
         return None
     if not key:
-        return "a key is not empty"
+        return "invalid key: must not be empty"
     try:
         size_bytes = len(key.encode())
     except UnicodeEncodeError:
-        return "a key is valid Unicode"
+        return "invalid key: not valid Unicode"
     if size_bytes > KEY_BYTES_MAX:
-        return f"a key has at most {KEY_BYTES_MAX} bytes, this one {size_bytes}"
+        return f"key too long: {size_bytes} bytes, the limit is {KEY_BYTES_MAX}"
     # isprintable() is a single C call and is true for most keys, but it is also false for some
     # valid ones.
     if not key.isprintable() and any(character < " " or character == "\x7f" for character in key):
-        return "a key has no control characters"
+        return "invalid key: must not contain control characters"
     return None

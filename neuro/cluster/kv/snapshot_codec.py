@@ -25,15 +25,10 @@ from neuro.cluster.kv.revision_history import Change, ChangeSet, History, Record
 from neuro.cluster.kv.sessions import Sessions
 from neuro.cluster.kv.state import State, measure_record
 
-FORMAT_VERSION: Final = 2
-_READABLE_VERSIONS: Final = (1, 2)
-"""Readable format versions. Version 1 stored the previous record with every change; the same parser
-reads both.
-"""
+FORMAT_VERSION: Final = 3
 BLOCK_BYTES: Final = 256 << 10
 """Target block size. A block ends after the row that reaches it, so it exceeds the target by at
-most one row: about `HISTORY_BYTES_MAX`, or one session's results. The reader accepts any 32-bit
-length, because earlier releases wrote rows as large as the entire state.
+most one row: about `HISTORY_BYTES_MAX`, or one session's results.
 """
 _DIGEST_BYTES: Final = 16
 _CORRUPT_ROW: Final = "corrupt row in the KV snapshot"
@@ -58,7 +53,7 @@ def encode_snapshot(state: State) -> Iterator[bytes]:
 
 
 def _make_history_rows(change_sets: Iterable[ChangeSet]) -> Iterator[list[Any]]:
-    """Yield the `["group", revision, changes]` rows of the revision history.
+    """Yield the `["changes", revision, changes]` rows of the revision history.
 
     Only the first change of a key includes the previous record. For later changes the reader takes
     it from the preceding change, so the history stores each value once.
@@ -66,7 +61,7 @@ def _make_history_rows(change_sets: Iterable[ChangeSet]) -> Iterator[list[Any]]:
     seen: set[str] = set()
     for change_set in change_sets:
         for changes in _split_change_set(change_set):
-            yield ["group", change_set.revision, [c[:2] if c.key in seen else c for c in changes]]
+            yield ["changes", change_set.revision, [c[:2] if c.key in seen else c for c in changes]]
             seen.update(change.key for change in changes)
 
 
@@ -154,7 +149,7 @@ def _decode_blocks(chunks: Iterable[bytes], state: State, keys: list[str]) -> It
                     has_header = True
                 elif kind == "key":
                     keys.append(_restore_key(state, parts))
-                elif kind == "group":
+                elif kind == "changes":
                     state.history.restore(_parse_change_set(parts, latest))
                 elif kind == "lease":
                     state.leases.restore_row(parts)
@@ -192,7 +187,7 @@ def _restore_key(state: State, parts: list[Any]) -> str:
 
 
 def _parse_change_set(parts: list[Any], latest: dict[str, Record | None]) -> ChangeSet:
-    """Parse a `group` row, and update `latest`, each key's record after the preceding rows."""
+    """Parse a `changes` row, and update `latest`, each key's record after the preceding rows."""
     revision, items = parts
     if not _is_uint63(revision) or type(items) is not list:
         raise ValueError(_CORRUPT_ROW)
@@ -223,7 +218,7 @@ def _is_uint63(number: object) -> bool:
 
 
 def _restore_header(state: State, kind: object, parts: list[Any]) -> None:
-    if kind != "state" or len(parts) != 4 or parts[0] not in _READABLE_VERSIONS:
+    if kind != "state" or len(parts) != 4 or parts[0] != FORMAT_VERSION:
         raise ValueError("unsupported KV snapshot version")
     _, index, chain, time_ms = parts
     if not type(index) is type(time_ms) is int or type(chain) is not bytes or len(chain) != 16:

@@ -121,7 +121,7 @@ class KvStateMachine:
         state = self._state
         handler, argument_count = _HANDLERS.get(command.op, (None, 0))
         if handler is None or len(command.arguments) != argument_count:
-            reason = "no such command, or not its arguments"
+            reason = "unknown command, or wrong number of arguments"
             return CommandResult(codes.INVALID_REQUEST, state.revision, {"reason": reason})
         try:
             details = handler(state, index, *command.arguments)

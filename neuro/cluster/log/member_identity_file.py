@@ -28,7 +28,7 @@ _BOOTSTRAP_ID_BYTES: Final = 8
 
 
 def make_bootstrap_id(cluster_id: str, initial_members: Sequence[NodeId]) -> str:
-    """Return the bootstrap ID (`Configuration.group`) for a cluster with these initial members.
+    """Return the bootstrap ID for a cluster with these initial members.
 
     Several members must derive it from their shared configuration. A single member picks a random
     one, so that bootstrapping again after a disk loss cannot be confused with the old cluster.
@@ -48,7 +48,7 @@ class IdentityError(NeuroCacheError):
 class WrongMember(IdentityError):
     """The data directory is intact but belongs to another member: `node` of `cluster_id`."""
 
-    code = "identity_other"
+    code = "wrong_member"
     cluster_id: str = ""
     node: NodeId = 0
 

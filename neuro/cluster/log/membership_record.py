@@ -27,8 +27,8 @@ class MembershipRecord:
 
     cluster_id: str
     node: NodeId
-    group: str = ""
-    """`Configuration.group`; empty before the cluster is bootstrapped."""
+    bootstrap_id: str = ""
+    """`Configuration.bootstrap_id`; empty before the cluster is bootstrapped."""
     peers: dict[NodeId, str] = field(default_factory=dict)
     """Addresses of the other members, including learners and witnesses."""
 
@@ -38,7 +38,9 @@ class MembershipRecord:
         The original initial members may bootstrap again if the cluster has no other member: none
         of them votes until all have an empty log (see `VoteGate`).
         """
-        is_unchanged = self.group == initial.group and self.peers.keys() <= set(initial.voters)
+        is_unchanged = self.bootstrap_id == initial.bootstrap_id and self.peers.keys() <= set(
+            initial.voters
+        )
         return not self.peers or is_unchanged
 
     def save(self, data_dir: Path) -> None:
@@ -47,7 +49,11 @@ class MembershipRecord:
         Raises:
             OSError: The file cannot be written.
         """
-        fields = {"cluster_id": self.cluster_id, "node": self.node, "group": self.group}
+        fields = {
+            "cluster_id": self.cluster_id,
+            "node": self.node,
+            "bootstrap_id": self.bootstrap_id,
+        }
         replace_file(data_dir / FILE_NAME, json.dumps(fields | {"peers": self.peers}).encode())
 
 
@@ -61,7 +67,7 @@ def load_membership_record(data_dir: Path) -> MembershipRecord | None:
     try:
         fields = json.loads((data_dir / FILE_NAME).read_bytes())
         peers = {int(node): str(address) for node, address in fields["peers"].items()}
-        return MembershipRecord(fields["cluster_id"], fields["node"], fields["group"], peers)
+        return MembershipRecord(fields["cluster_id"], fields["node"], fields["bootstrap_id"], peers)
     except FileNotFoundError:
         return None
     except (KeyError, TypeError, AttributeError) as error:

@@ -154,7 +154,7 @@ def force_new(disk: Disk, cluster_id: str, address: str = "") -> Configuration:
             voters=(identity.node,),
             removed=tuple(sorted(others)),
             addresses=((identity.node, addresses),) if addresses else (),
-            group=make_bootstrap_id(cluster_id, (identity.node,)),
+            bootstrap_id=make_bootstrap_id(cluster_id, (identity.node,)),
         )
         last, last_term = found.base.index, found.base.term
         if found.entries:
@@ -202,7 +202,7 @@ def restore(disk: Disk, backup: Path, cluster_id: str, node: NodeId, address: st
             voters=(node,),
             removed=tuple(sorted(others)),
             addresses=((node, address),) if address else (),
-            group=make_bootstrap_id(cluster_id, (node,)),
+            bootstrap_id=make_bootstrap_id(cluster_id, (node,)),
         )
         meta = SnapshotMeta(head.meta.index, head.meta.term, configuration)
         identity = new_identity(cluster_id, node, is_voteless=False)

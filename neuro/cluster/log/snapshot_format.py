@@ -1,6 +1,6 @@
 r"""Snapshot file format: a header, compressed chunks and a trailer that proves completeness.
 
-    "NCSNAP\\0\\1" | header bytes u32 | header crc u32 | header: a JSON object
+    "NCSNAP\\0\\2" | header bytes u32 | header crc u32 | header: a JSON object
     chunk ...:   stored bytes u32 | raw bytes u32 | crc u32 | zstd frame
     trailer:     0 u32            | 0 u32         | crc u32 | raw bytes of all chunks u64
 
@@ -26,7 +26,7 @@ from neuro.errors import NeuroCacheError
 from neuro.native import crc32c
 from neuro.raft import SnapshotMeta
 
-MAGIC: Final = b"NCSNAP\0\1"
+MAGIC: Final = b"NCSNAP\0\2"
 CHUNK_BYTES_MAX: Final = 1 << 20
 """Raw chunk size: large enough to compress well, small enough not to stall the interpreter."""
 HEAD_BYTES_MAX: Final = 1 << 20

@@ -31,7 +31,7 @@ from neuro.errors import NeuroCacheError
 from neuro.native import crc32c, encode_entries
 from neuro.raft import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
 ALIGN_BYTES: Final = 32
 SECTOR_BYTES: Final = 512
 BATCH_BYTES_MAX: Final = 1 << 30
@@ -234,16 +234,19 @@ def _decode_record(kind: int, body: bytes) -> Record:
     if kind == RecordKind.HARD_STATE:
         return HardState(*_HARD_STATE.unpack(body))
     fields = json.loads(body)
+    # Check the version first, because the other fields depend on it.
+    if kind == RecordKind.SEGMENT and fields["format"] != FORMAT_VERSION:
+        raise WalCorrupt(
+            f"the WAL has format {fields['format']}, but this build supports format "
+            f"{FORMAT_VERSION}"
+        )
     base = decode_meta(fields["base"])
     if kind == RecordKind.RESET:
         return Reset(base)
     if kind == RecordKind.BASE:
         return Base(base)
-    if fields["format"] != FORMAT_VERSION or kind != RecordKind.SEGMENT:
-        raise WalCorrupt(
-            f"the WAL has format {fields['format']}, but this build supports format "
-            f"{FORMAT_VERSION}"
-        )
+    if kind != RecordKind.SEGMENT:
+        raise WalCorrupt(f"unknown WAL record type {kind}")
     return SegmentHead(fields["disk"], fields["sequence"], base, HardState(*fields["hard_state"]))
 
 

@@ -2,10 +2,9 @@
 
 It routes each command to one of the two, and gives them a shared clock, hash and snapshot.
 
-While the metadata is unused, a snapshot is just that of the KV store, which older builds can read.
-Otherwise it is `NCS1`, then frames of kind (1 byte), length (4 bytes, big-endian) and data, then a
+A snapshot is `NCS1`, then frames of kind (1 byte), length (4 bytes, big-endian) and data, then a
 frame of kind 0 with a BLAKE2b digest of everything before it. Access patterns and secrets each have
-a frame after the shards, omitted if never used.
+a frame after the shards, omitted if never used. Empty input restores the empty state.
 """
 
 from __future__ import annotations
@@ -21,9 +20,8 @@ from neuro.cluster.metadata import COMMAND_MARK, MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
 from neuro.cluster.metadata.purges_patterns_and_secrets import PatternTable, SecretTable
-from neuro.cluster.metadata.state_machine import CHAIN_START
 
-MAGIC: Final = b"NCS1"  # A KV snapshot's first byte is below 0x09.
+MAGIC: Final = b"NCS1"
 HEAD_VERSION: Final = 1
 PATTERNS_VERSION: Final = 1
 SECRETS_VERSION: Final = 1
@@ -47,8 +45,6 @@ class ReplicatedState:
     def state_hash(self) -> bytes:
         """16-byte hash of all applied commands and their results."""
         chain = self.metadata.chain
-        if chain == CHAIN_START:
-            return self.keys.state_hash
         return blake2b(self.keys.state_hash + chain, digest_size=_DIGEST_BYTES).digest()
 
     @property
@@ -80,8 +76,6 @@ class ReplicatedState:
     def snapshot(self) -> Iterator[bytes]:
         """Capture the current state and return its chunks, which another thread may read."""
         keys, metadata = self.keys.snapshot(), self.metadata
-        if metadata.chain == CHAIN_START:
-            return keys
         head: bytes = msgpack.packb([HEAD_VERSION, *metadata.head_fields()])
         patterns = metadata.patterns.to_fields() if metadata.patterns.last_sequence else None
         secrets = metadata.secrets.to_fields() if metadata.secrets.revision else None
@@ -147,9 +141,10 @@ def _read(
     start = b""
     while len(start) < len(MAGIC) and (piece := next(stream, None)) is not None:
         start += piece
-    if not start.startswith(MAGIC):
-        read_keys(_joined(start, stream))
+    if not start:
         return
+    if not start.startswith(MAGIC):
+        raise ValueError("unsupported snapshot format")
     frames = _frames(_joined(start[len(MAGIC) :], stream))
     try:
         _read_frames(frames, read_keys, metadata, keeps_entries=keeps_entries)

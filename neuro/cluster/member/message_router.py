@@ -97,7 +97,9 @@ class MessageRouter:
     def _send_snapshot(self, message: InstallSnapshot) -> None:
         driver = self._driver
         # After `force-new`, the stored snapshot describes the old cluster and must not be sent.
-        is_ours = message.snapshot.configuration.group == driver.node.configuration.group
+        is_ours = (
+            message.snapshot.configuration.bootstrap_id == driver.node.configuration.bootstrap_id
+        )
         source = driver.storage.snapshots.open_source(message) if is_ours else None
         if source is None:
             driver.loop.call_soon(self.report_snapshot, message.to, False)

@@ -495,7 +495,7 @@ class Driver(Generic[ResultT]):
         if configuration is not self._configuration:
             self._configuration = configuration
             peers = list_peers(configuration, self.seeds, self.node.id)
-            self.transport.set_peers(peers, configuration.group)
+            self.transport.set_peers(peers, configuration.bootstrap_id)
 
     def _after_pump(self) -> None:
         self.conditions.check()

@@ -140,7 +140,7 @@ class Snapshotter:
 
     async def _repair(self, latest: StoredSnapshot) -> None:
         driver = self._driver
-        if latest.meta.configuration.group == driver.node.configuration.group:
+        if latest.meta.configuration.bootstrap_id == driver.node.configuration.bootstrap_id:
             try:
                 if await driver.loop.run_in_executor(self._worker, self._store.verify, latest):
                     return

@@ -71,10 +71,10 @@ def parse_command(payload: bytes) -> Command:
         ValueError: The payload is not a metadata command of this version.
     """
     if len(payload) < _HEAD.size:
-        raise ValueError("not a command")
+        raise ValueError("malformed command")
     mark, version, op, node, epoch = _HEAD.unpack_from(payload)
     if mark != COMMAND_MARK or version != COMMAND_VERSION:
-        raise ValueError("not a command of this version")
+        raise ValueError("unsupported command version")
     return Command(op, node, epoch, payload[_HEAD.size :])
 
 
@@ -100,11 +100,11 @@ def split_secret(body: bytes) -> tuple[str, bytes, int]:
         ValueError: The body is truncated or has no name.
     """
     if len(body) < _SECRET_HEAD.size:
-        raise ValueError("a secret is cut")
+        raise ValueError("malformed command: truncated secret")
     expected, length = _SECRET_HEAD.unpack_from(body)
     end = _SECRET_HEAD.size + length
     if not length or end > len(body):
-        raise ValueError("a secret without its name")
+        raise ValueError("malformed command: the secret has no name")
     return body[_SECRET_HEAD.size : end].decode("ascii"), body[end:], expected
 
 
@@ -115,8 +115,8 @@ def split_changes(body: bytes) -> tuple[bytes, bytes]:
         ValueError: The body is truncated.
     """
     if len(body) < COUNT.size:
-        raise ValueError("no count")
+        raise ValueError("malformed command: the record count is missing")
     end = COUNT.size + COUNT.unpack_from(body)[0] * DIRECTORY_ENTRY.size
     if end > len(body) or (len(body) - end) % KEY_BYTES:
-        raise ValueError("records are cut")
+        raise ValueError("malformed command: truncated records")
     return body[COUNT.size : end], body[end:]

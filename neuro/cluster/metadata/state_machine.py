@@ -64,7 +64,7 @@ class MetadataStateMachine:
             command = commands.parse_command(payload)
             step = _STEPS.get(command.op)
             if step is None:
-                raise ValueError("no such command")
+                raise ValueError("unknown command")
             return step(self, command, index, time_ms)
         except ValueError as error:
             raise CommandRejected(codes.INVALID_REQUEST, reason=str(error)) from None
@@ -72,12 +72,12 @@ class MetadataStateMachine:
     def _join(self, command: Command, index: int, time_ms: int) -> dict[str, Any]:
         head = commands.JOIN_HEAD
         if len(command.body) < head.size:
-            raise ValueError("a join is cut")
+            raise ValueError("malformed command: truncated join")
         ttl_ms, load, position = head.unpack_from(command.body)
         address = command.body[head.size :]
         is_good = limits.TTL_MS_MIN <= ttl_ms <= limits.TTL_MS_MAX and load <= LOAD_MAX
         if not is_good or len(address) > limits.ADDRESS_BYTES_MAX or not command.node:
-            raise ValueError("a join is out of range")
+            raise ValueError("invalid node registration: ID, TTL, load or address out of range")
         registry = self.registry
         registry.end(command.node)
         if (slot := registry.free_slot()) is None and registry.dirty_mask:
@@ -100,7 +100,7 @@ class MetadataStateMachine:
         record = self._find(command)
         (load,) = _unpack(commands.LOAD, command.body)
         if load > LOAD_MAX:
-            raise ValueError("a load is out of range")
+            raise ValueError("invalid lease renewal: load out of range")
         deadline_ms = time_ms + record.ttl_ms
         self.registry.put(record._replace(deadline_ms=deadline_ms, load=load))
         return _NOTHING
@@ -120,13 +120,13 @@ class MetadataStateMachine:
     def _count(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         self._find(command)
         if len(command.body) % commands.COUNTED.size:
-            raise ValueError("records are cut")
+            raise ValueError("malformed command: truncated records")
         self.entries.count_accesses(command.body)
         return _NOTHING
 
     def _purge(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         if not 0 < len(command.body) <= MESSAGE_BYTES_MAX:
-            raise ValueError("a purge is out of range")
+            raise ValueError("the purge is empty or too large")
         return {"sequence": self.purges.append(command.body)}
 
     def _record_position(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
@@ -139,14 +139,14 @@ class MetadataStateMachine:
     def _store_patterns(self, command: Command, _index: int, _time_ms: int) -> dict[str, Any]:
         head, body = commands.STARTED, command.body
         if not head.size < len(body) <= head.size + limits.PATTERNS_BATCH_BYTES_MAX:
-            raise ValueError("access patterns are out of range")
+            raise ValueError("the batch of access patterns is empty or too large")
         self.patterns.append(head.unpack_from(body)[0], body[head.size :])
         return _NOTHING
 
     def _store_secret(self, command: Command, index: int, _time_ms: int) -> dict[str, Any]:
         name, value, expected = commands.split_secret(command.body)
         if len(value) > limits.SECRET_BYTES_MAX:
-            raise ValueError("a secret is out of range")
+            raise ValueError("the secret is too large")
         self.secrets.put(index, name, value, expected)
         return _NOTHING
 
@@ -226,6 +226,6 @@ _STEPS: Final[dict[int, Step]] = {
 
 def _unpack(form: Any, body: bytes) -> tuple[int, ...]:
     if len(body) != form.size:
-        raise ValueError("a command is cut")
+        raise ValueError("malformed command: truncated command")
     values: tuple[int, ...] = form.unpack(body)
     return values

@@ -69,8 +69,8 @@ class KeyList:
     Attributes:
         ca_chain: The CA keys from oldest to current.
         keys: The accepted key of each identity, by its URN.
-        is_enforced: Whether unlisted identities are rejected. In a cluster that is older than the
-            list, a CA signature is enough for them until the first rotation.
+        is_enforced: Whether unlisted identities are rejected. In a cluster that was set up
+            manually, a CA signature is enough for them until the first rotation.
         serial: Increases with every change. A member never goes back to a lower one.
         rotation_count: How often the CA has been replaced.
         removed: The removed members that no further rotation is due for.

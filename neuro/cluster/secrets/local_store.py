@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 VALUE_BYTES_MAX: Final = 65_536
 """Maximum size of a secret. A certificate chain with its key is about 5,000 bytes."""
-DIRECTORY_NAME: Final = "https/vault"
+DIRECTORY_NAME: Final = "https/secrets"
 """Location of the secrets, relative to the data directory."""
 _TEMPORARY_PREFIX: Final = "."
 """Name prefix of temporary files. No secret's name starts with it."""

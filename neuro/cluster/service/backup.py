@@ -68,7 +68,7 @@ async def stream_backup(
         "has_config": "config/state" in secrets,
         "certificates": len(state.metadata.secrets.items("certificate/")),
         "keys": live.keys.key_count,
-        "left_out": left_out,
+        "excluded": left_out,
     }
     async for event in stream_chunks(chunks):
         yield event

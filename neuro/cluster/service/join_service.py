@@ -81,8 +81,8 @@ class JoinService:
         ca = ManagedCa(self._driver, secrets, self._trust, self._files.ca.parent)
         server = self._server = JoinServer(self._driver, secrets, self._trust, ca, options)
         self._api.requests.calls.update(
-            invite=server.create_token,
-            uninvite=server.revoke_tokens,
+            join_token_create=server.create_token,
+            join_token_revoke=server.revoke_tokens,
             client_issue=ca.issue_client,
             client_revoke=ca.revoke_client,
         )

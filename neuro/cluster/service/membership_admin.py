@@ -58,10 +58,10 @@ class MembershipAdmin:
         from neuro.cluster.join import join_token  # noqa: PLC0415 (imports cryptography)
 
         secret = join_token.generate_secret()
-        reply = await self._call("invite", invitation=join_token.derive_token_id(secret))
+        reply = await self._call("join_token_create", token_id=join_token.derive_token_id(secret))
         token = join_token.JoinToken.from_registration(secret, reply)
         _log.warning("join token created", extra={"by": by})
-        return {"token": token.to_text(), "expires_at": token.ends_s}
+        return {"token": token.to_text(), "expires_at": token.expires_at_s}
 
     async def forget(self, node: int, *, by: str) -> dict[str, Any]:
         """Stop counting a node that is down as a member, until it returns.

@@ -317,13 +317,13 @@ class RaftControlPlane:
             return Configuration(
                 voters=(config.node.id,),
                 addresses=((config.node.id, address),) if known else (),
-                group=make_bootstrap_id(config.cluster.name, (config.node.id,)),
+                bootstrap_id=make_bootstrap_id(config.cluster.name, (config.node.id,)),
             )
         voters = tuple(peer.node for peer in peers)
         return Configuration(
             voters=voters,
             addresses=tuple((peer.node, _address_of(peer)) for peer in peers),
-            group=make_bootstrap_id(config.cluster.name, voters),
+            bootstrap_id=make_bootstrap_id(config.cluster.name, voters),
         )
 
     def _check_bootstrap(self, configuration: Configuration, directory: Path) -> None:

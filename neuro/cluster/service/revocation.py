@@ -125,9 +125,9 @@ class SecretRotation:
                 unprepared = await self._rotate_ca(self._issuer, removed)
             if unprepared and is_requested:
                 raise ClientError(
-                    f"cannot rotate the CA yet: node {', '.join(map(str, unprepared))} runs an "
-                    "older version, or has not been online since its upgrade",
-                    remote_code="members_too_old",
+                    f"cannot rotate the CA yet: node {', '.join(map(str, unprepared))} has not "
+                    "registered its key; start it with `cluster.managed_ca`",
+                    remote_code="members_unregistered",
                 )
             generation = self._make_generation(is_requested=is_requested)
             if generation != self._read_generation():

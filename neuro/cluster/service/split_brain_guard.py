@@ -138,7 +138,9 @@ class MembershipRecorder:
         identity = driver.storage.identity
         others = (node for node in configuration.members() if node != identity.node)
         peers = {node: driver.address_of(node) for node in others}
-        record = MembershipRecord(identity.cluster_id, identity.node, configuration.group, peers)
+        record = MembershipRecord(
+            identity.cluster_id, identity.node, configuration.bootstrap_id, peers
+        )
         try:
             await finish_in_thread(partial(record.save, self._data_dir))
         except OSError as error:

@@ -4,7 +4,7 @@ The connecting side sends messages and the accepting side only responds to the h
 direction between two members has its own connection.
 
     -> {"hello": [version, cluster, node, incarnation, to, channel type, address, bootstrap ID]}
-    <- {"welcome": [version, cluster, node, incarnation]}   or   {"refuse": reason}
+    <- {"welcome": [version, cluster, node, incarnation]}   or   {"reject": reason}
 
     type "messages"     -> {"c": cluster, "i": incarnation, "g": bootstrap ID, "v": version,
                             "m": [message, ...]}  ...
@@ -12,7 +12,7 @@ direction between two members has its own connection.
                         <- {"c", "i", "g", "at": offset}
                         -> {"c", "i", "g", "at": offset, "part": bytes}  ...
                         -> {"c", "i", "g", "end": true}
-                        <- {"c", "i", "g", "done": true}    or   {"refuse": reason}
+                        <- {"c", "i", "g", "done": true}    or   {"reject": reason}
 
 Every frame carries the cluster name and the sender's incarnation, which exposes a rebuilt member or
 a second process on a copied disk. The bootstrap ID keeps clusters with the same name apart. Unknown
@@ -34,7 +34,7 @@ from neuro.framing import FRAME_BYTES_MAX, HEADER_BYTES, FrameDecoder, FrameEnco
 from neuro.raft import Message, NodeId
 from neuro.raft.messages import InstallSnapshot
 
-PROTOCOL_VERSION: Final = 2
+PROTOCOL_VERSION: Final = 3
 HELLO_BYTES_MAX: Final = 4_096
 """Size limit of the first frame from an unverified peer, far above what a hello needs."""
 TEXT_CHARS_MAX: Final = 512
@@ -106,7 +106,7 @@ def decode_hello(frame: Frame) -> Hello:
     try:
         channel_type = ChannelType(_text(values[5]))
     except ValueError:
-        _reject("lane")
+        _reject("channel_type")
     return Hello(
         version, member, _integer(values[4]), channel_type, _text(values[6]), _text(values[7])
     )
@@ -134,12 +134,12 @@ def decode_welcome(frame: Frame) -> Member:
 
 def encode_rejection(reason: str) -> bytes:
     """Encode the frame that rejects a handshake or a transfer with a stable reason code."""
-    return _encoder.encode({"refuse": reason[:TEXT_CHARS_MAX]})
+    return _encoder.encode({"reject": reason[:TEXT_CHARS_MAX]})
 
 
 def decode_rejection(frame: Frame) -> str | None:
     """Return the reason code of a rejection frame, or None for any other frame."""
-    return _text(frame["refuse"]) if "refuse" in frame else None
+    return _text(frame["reject"]) if "reject" in frame else None
 
 
 class FrameWriter:
@@ -192,11 +192,11 @@ class FrameWriter:
 
 _REJECTION_HINTS: Final = {
     "cluster_id": "the cluster names differ; check `--cluster-name`",
-    "another_group": "the nodes belong to different clusters with the same name",
-    "not_this_node": "the address belongs to another node ID; check `--peers`",
+    "bootstrap_id": "the nodes belong to different clusters with the same name",
+    "wrong_node": "the address belongs to another node ID; check `--peers`",
     "node_id": "the node ID is invalid or used by both nodes; check `--id`",
     "certificate": "the certificate is not accepted for this node ID",
-    "lane": "a witness may only send Raft messages",
+    "channel_type": "a witness may only send Raft messages",
     "incarnation": "two nodes share an ID, or one started from an old copy of its data",
     "version": "the protocol versions differ",
 }
@@ -217,7 +217,7 @@ def check_bootstrap_id(theirs: object, mine: str) -> None:
         raise PeerRejected(
             "its Raft log belongs to another cluster with the same name; start the node that "
             "should join with an empty data directory and `--join`",
-            reason="another_group",
+            reason="bootstrap_id",
         )
 
 
@@ -252,7 +252,7 @@ def decode_messages(frame: Frame, member: Member, to: NodeId) -> list[Message]:
         if message.sender != member.node or message.to != to:
             _reject("node_id")
         if isinstance(message, InstallSnapshot):
-            _reject("lane")
+            _reject("channel_type")
     return found
 
 

@@ -145,13 +145,13 @@ class Inbound:
         if hello.member.cluster_id != me.cluster_id:
             reason = "cluster_id"
         elif hello.to != me.node:
-            reason = "not_this_node"
+            reason = "wrong_node"
         elif peer < 1 or peer == me.node:
             reason = "node_id"
         elif proven is not None and proven != peer:
             reason = "certificate"
         elif self._channel.is_witness and hello.channel_type is not ChannelType.MESSAGES:
-            reason = "lane"
+            reason = "channel_type"
         if reason:
             raise PeerRejected(
                 f"node {peer} was rejected: {explain_rejection(reason)}", reason=reason, peer=peer

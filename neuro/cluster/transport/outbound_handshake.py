@@ -137,7 +137,9 @@ class OutboundHandshake:
         if self._welcome.done():
             if self._on_frame is None:
                 # The only valid reply on a message channel is a rejection.
-                raise self.parse_rejection(frame) or MessageMalformed("unasked", reason="unasked")
+                raise self.parse_rejection(frame) or MessageMalformed(
+                    "unexpected_frame", reason="unexpected_frame"
+                )
             self._on_frame(frame)
             return
         rejection = self.parse_rejection(frame)

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from neuro.config.option_declaration import Option, keys_of, subtables_of
-from neuro.config.renamed_settings import RENAMED_KEYS
 from neuro.config.sites.conditions import Conditions, ResponseConditions
 from neuro.config.sites.origins import RouteRule
 from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig, find_site_conflicts
@@ -37,10 +36,7 @@ _COMMON_PREFIX = re.compile(rf"\[\[site\]\]\nhosts = {_STRING_ARRAY}\norigins = 
 _RULES_CACHE_SIZE = 256
 """Number of cached rule texts. Large configurations are generated from a few templates."""
 _DEFAULT_SITE = SiteConfig()
-_RULE_TABLES = {
-    *subtables_of(SiteConfig),
-    *(key.old for key in RENAMED_KEYS.values() if key.table == SITES_KEY),
-}
+_RULE_TABLES = subtables_of(SiteConfig).keys()
 _PLACEHOLDER_KEYS = {"hosts": [DEFAULT_HOST], "origins": ["http://localhost"]}
 
 
@@ -63,12 +59,7 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
         TOMLDecodeError: The text is not valid TOML.
     """
     pieces = split_sites(text)
-    known: list[SiteConfig | None] = [None]
-    warned = set[str]()
-    for site, subjects in map(_parse_single_site, pieces[1:]):
-        # The first site with a deprecated name is read again, to warn with its line number.
-        known.append(site if subjects <= warned else None)
-        warned |= subjects
+    known = [None, *map(_parse_single_site, pieces[1:])]
     rest = "".join(
         piece if site is None else "\n" * piece.count("\n")
         for piece, site in zip(pieces, known, strict=True)
@@ -88,24 +79,24 @@ def parse_text(text: str) -> tuple[dict[str, Any], str]:
 
 
 @functools.lru_cache(maxsize=SITES_MAX)
-def _parse_single_site(text: str) -> tuple[SiteConfig | None, frozenset[str]]:
-    """Parse the text of one site. Return the site and the subjects of its warnings.
+def _parse_single_site(text: str) -> SiteConfig | None:
+    """Parse the text of one site.
 
-    The site is None if the text names a file, contains another section or has an error.
+    Returns None if the text names a file, contains another section or has an error.
     """
     if FILE_KEY_PATTERN.search(text):
-        return None, frozenset()
+        return None
     prefix = _COMMON_PREFIX.match(text)
     try:
         document = _parse_rules(text[prefix.end() :]) if prefix else tomllib.loads(text)
     except tomllib.TOMLDecodeError:
-        return None, frozenset()
+        return None
     if len(document) != 1 or len(document[SITES_KEY]) != 1:
-        return None, frozenset()
+        return None
     site_keys = {"hosts": json.loads(prefix[1]), "origins": json.loads(prefix[2])} if prefix else {}
     reader = TableReader(lambda *_: "", lambda _: Path(os.devnull, "none"))
     site: SiteConfig | None = reader.read(SiteConfig, document[SITES_KEY][0] | site_keys, SITES_KEY)
-    return site, frozenset(reader.diagnostics.warnings)
+    return site
 
 
 @functools.lru_cache(maxsize=_RULES_CACHE_SIZE)
@@ -116,22 +107,21 @@ def _parse_rules(text: str) -> dict[str, Any]:
 
 def read_sites(
     value: object, where: KeyLocator, locate: PathResolver
-) -> tuple[tuple[SiteConfig, ...], list[str], dict[str, str]]:
-    """Convert the `site` entry of a TOML document, and return (sites, errors, warnings).
+) -> tuple[tuple[SiteConfig, ...], list[str]]:
+    """Convert the `site` entry of a TOML document, and return (sites, errors).
 
     The sites are incomplete if there are errors. Rule tables without a `[[site]]` above them
     produce one site without hosts and origins, which `join_sites` completes from `origin.url`.
     """
     reader = TableReader(where, locate)
-    warnings = reader.diagnostics.warnings
     if isinstance(value, dict) and value and value.keys() <= _RULE_TABLES:
         rules = reader.read(SiteConfig, value | _PLACEHOLDER_KEYS, SITES_KEY)
-        return (replace(rules, hosts=(), origins=()),) if rules else (), reader.errors, warnings
+        return (replace(rules, hosts=(), origins=()),) if rules else (), reader.errors
     sites = reader.read_array(SiteConfig, value, SITES_KEY, count_max=SITES_MAX)
     if not reader.errors:
         for index, key, reason in find_site_conflicts(sites):
             reader.add_error((SITES_KEY, str(index), key), reason)
-    return sites, reader.errors, warnings
+    return sites, reader.errors
 
 
 def find_origin_conflicts(

@@ -122,7 +122,7 @@ def _find_absence(view: ClusterView, node: int, leader_report: MemberReport) -> 
         return "unknown"
     if view.roles[node] != "witness":
         return None if node in view.epochs else "down"
-    if not leader_report.responding:  # The leader is new, or runs an older build.
+    if not leader_report.responding:  # The leader is new.
         return "unknown"
     return None if node in leader_report.responding else "down"
 

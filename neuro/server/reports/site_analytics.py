@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from neuro.server.edge_service import EdgeService
     from neuro.telemetry.site_rollups import Counts, Sites
 
-PREFIX: Final = "count/"
+PREFIX: Final = "analytics/"
 NAMES_MAX: Final = 2_048
 """Key limit: half of the secret store's, enough for all minutes of 32 nodes. With more nodes, there
 are fewer and longer periods.
@@ -75,7 +75,7 @@ class SiteAnalytics:
         self._plane = None if control is None else control.plane
         self._values: ClusterSecrets | LocalSecretStore
         try:
-            own = config.node.data_dir, "numbers"
+            own = config.node.data_dir, "analytics"
             self._values = LocalSecretStore(*own) if self._plane is None else self._plane.secrets
         except OSError as error:
             text = f"cannot read the analytics data in `{error.filename}`: {error.strerror}"

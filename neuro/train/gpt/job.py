@@ -79,11 +79,11 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
         history, tokens, onnx_model, since_s, lambda share: progress.step("compete", share)
     )
     report = {
-        "made": datetime.now(UTC).isoformat(timespec="seconds"),
+        "created": datetime.now(UTC).isoformat(timespec="seconds"),
         "logs": log_stats,
         "visits": len(history.sessions),
         "requests": history.request_count,
-        "judged": result.requests,
+        "evaluated_requests": result.requests,
         "scores": {
             "node": result.node._asdict(),
             "model": result.model._asdict(),
@@ -114,7 +114,7 @@ def read_history(files: list[Path], progress: ProgressReporter) -> tuple[History
             f"the log is too short to evaluate a model: it has {history.request_count:,} usable "
             f"requests, and at least {REQUESTS_MIN:,} are required"
         )
-    return history, {**log_stats, "left_out": dict(collected.excluded)}
+    return history, {**log_stats, "excluded": dict(collected.excluded)}
 
 
 if __name__ == "__main__":

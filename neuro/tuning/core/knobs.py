@@ -110,14 +110,6 @@ KNOBS: Final = {
         ),
     )
 }
-KNOB_ALIASES: Final = {
-    "origin_price": "origin_cost",  # dialect: ok
-    "refresh_caution": "refresh_threshold",  # dialect: ok
-    "prefetch_caution": "prefetch_threshold",  # dialect: ok
-    "own_requests": "prefetch_requests",  # dialect: ok
-    "own_bytes": "prefetch_bytes",  # dialect: ok
-}
-"""Former knob names that are still accepted as input."""
 
 
 class Decision(NamedTuple):
@@ -243,8 +235,6 @@ def find_knob(name: object) -> Knob:
     Raises:
         KnobInvalid: The name is unknown. The message lists the valid names.
     """
-    if isinstance(name, str):
-        name = KNOB_ALIASES.get(name, name)
     if not isinstance(name, str) or name not in KNOBS:
         known = ", ".join(f"`{known}`" for known in KNOBS)
         raise KnobInvalid(f"unknown knob `{name}`: expected one of {known}")

@@ -31,8 +31,8 @@ ADMINS = {
     "secret_names",
     "client_issue",
     "client_revoke",
-    "invite",
-    "uninvite",
+    "join_token_create",
+    "join_token_revoke",
 }
 
 

@@ -341,13 +341,13 @@ def secrets_of(group: PlaneCluster, node: int) -> ClusterSecrets:
 async def test_secret_reaches_all_nodes_until_deleted(group: PlaneCluster) -> None:
     heard: list[int] = []
     leave = secrets_of(group, 3).watch(lambda: heard.append(1))
-    await secrets_of(group, 1).put("proof/http/x", b"text")
+    await secrets_of(group, 1).put("acme-challenge/http/x", b"text")
     await secrets_of(group, 2).put("tickets", b"\0\1")
     await wait_for(lambda: len(secrets_of(group, 3).items("")) == 2)
-    assert secrets_of(group, 3).items("proof/") == {"proof/http/x": b"text"}
+    assert secrets_of(group, 3).items("acme-challenge/") == {"acme-challenge/http/x": b"text"}
     assert heard
     leave()
-    await secrets_of(group, 2).put("proof/http/x", None)
+    await secrets_of(group, 2).put("acme-challenge/http/x", None)
     await wait_for(lambda: secrets_of(group, 3).items("") == {"tickets": b"\0\1"})
 
 
@@ -364,7 +364,7 @@ async def test_challenge_response_is_on_a_quorum_when_published(
             await ChallengeResponses(vault, NoEngine()).show(
                 ChallengeResponse("a.test", f"token{node}", b"text")
             )
-            name = f"proof/http/token{node}"
+            name = f"acme-challenge/http/token{node}"
             known.append(sum(name in secrets_of(group, each).items(name) for each in (1, 2, 3)))
     assert min(known) >= 2
 
@@ -375,12 +375,12 @@ async def test_only_one_node_holds_the_lock(group: PlaneCluster) -> None:
     for node in (1, 2):
         secrets_of(group, node)._now_s = lambda: now[0]
     assert await secrets_of(group, 1).try_lock(60)
-    await wait_for(lambda: secrets_of(group, 2).items("turn"))
+    await wait_for(lambda: secrets_of(group, 2).items("lock"))
     assert not await secrets_of(group, 2).try_lock(60)
     now[0] += 1
     assert await secrets_of(group, 1).try_lock(60)
     # A node that has not applied this yet would be rejected and retry later.
-    await wait_for(lambda: secrets_of(group, 2).items("turn") == {"turn": b"1 1061"})
+    await wait_for(lambda: secrets_of(group, 2).items("lock") == {"lock": b"1 1061"})
     now[0] += 61
     assert await secrets_of(group, 2).try_lock(60)
     # Node 1 may not have applied this yet, so its claim is checked against the log.
@@ -393,13 +393,13 @@ async def test_lock_expires_by_timeout_or_with_its_nodes_lease(kind: str, tmp_pa
     async with running_cluster(kind, tmp_path, lease_ttl_ms=4_000) as group:
         first, second = secrets_of(group, 1), secrets_of(group, 2)
         assert await first.try_lock(600)
-        await wait_for(lambda: second.items("turn"))
+        await wait_for(lambda: second.items("lock"))
         await second.unlock()  # This node does not hold the lock.
         assert not await second.try_lock(600)
         await first.unlock()
-        await wait_for(lambda: not second.items("turn"))
+        await wait_for(lambda: not second.items("lock"))
         assert await second.try_lock(600)
-        await wait_for(lambda: secrets_of(group, 3).items("turn"))
+        await wait_for(lambda: secrets_of(group, 3).items("lock"))
         assert not await secrets_of(group, 3).try_lock(600)
         await group.kill(2)
         async with asyncio.timeout(60):

@@ -11,7 +11,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-import msgpack
 import pytest
 
 from neuro.cluster.etcd import snapshots
@@ -270,16 +269,16 @@ async def test_history_is_forgotten_after_a_while(group: EtcdCluster) -> None:
 
 async def test_another_version_of_the_format_is_rejected_by_name(group: EtcdCluster) -> None:
     group.server.start()
-    head = '{"version": 2, "identity": "00"}'
+    head = '{"version": 1, "identity": "00"}'
     await asyncio.to_thread(group.server.control, "put", "/neurocache/test/head", head)
     await group.start(1)
     await wait_for(
-        lambda: "has format 2, but this build supports format 1" in group.logs[1].last_error
+        lambda: "has format 1, but this build supports format 2" in group.logs[1].last_error
     )
     assert not group.planes[1].purges.is_current
 
 
-# -- Snapshots stored by earlier versions are readable. These tests need no etcd.
+# -- Snapshots. These tests need no etcd.
 
 
 @dataclass
@@ -294,13 +293,11 @@ class Pieces:
 
 
 @pytest.mark.parametrize("has_secret", [False, True])
-async def test_a_state_without_secrets_is_as_nodes_of_before_know_it(has_secret: bool) -> None:
+async def test_a_state_round_trips_with_or_without_secrets(has_secret: bool) -> None:
     machine = MetadataStateMachine()
     if has_secret:
         machine.apply(1, 1, make_command(Op.SECRET, 1, 0, pack_secret("a", b"b", 0)), 0)
     pieces = list(snapshots._freeze(machine))
-    fields = msgpack.unpackb(pieces[0][4:][: int.from_bytes(pieces[0][:4], "little")])
-    assert len(fields) == 2 + has_secret
     digest = blake2b(b"".join(pieces), digest_size=16).hexdigest()
     head = Head("test", revision=1, piece_count=len(pieces), digest=digest)
     client = cast("Any", Pieces(pieces))

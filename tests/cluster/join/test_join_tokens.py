@@ -42,7 +42,7 @@ def test_mistyped_token_is_reported_as_invalid() -> None:
                 JoinToken.from_text(wrong)
 
 
-def invite(group: Configuration, **wanted: int) -> TokenRegistry:
+def create_token(group: Configuration, **wanted: int) -> TokenRegistry:
     token_records = TokenRegistry()
     is_witness, replaces = bool(wanted.get("witness")), wanted.get("replaces", 0)
     token_records.add("a", TokenRecord(100, is_witness, replaces), group, 0)
@@ -61,7 +61,7 @@ def walk(token_record: TokenRecord, group: Configuration) -> list[Configuration]
 
 def test_an_id_is_never_given_twice_also_where_its_machine_never_came() -> None:
     group = change_configuration(THREE, [Change(ChangeKind.REMOVE, 3)])
-    token_records = invite(group)
+    token_records = create_token(group)
     assert token_records.redeem("a", "key", NEW, group, 0).node == 4
     assert token_records.revoke_unused(group) == 1
     token_records.add("b", TokenRecord(100), group, 0)
@@ -69,7 +69,7 @@ def test_an_id_is_never_given_twice_also_where_its_machine_never_came() -> None:
 
 
 def test_expired_token_is_rejected_even_for_its_redeemer() -> None:
-    token_records = invite(THREE)
+    token_records = create_token(THREE)
     taken = token_records.redeem("a", "key", NEW, THREE, 100)
     assert token_records.redeem("a", "key", "elsewhere:1 elsewhere:2", THREE, 100) == taken
     with pytest.raises(JoinError, match="has expired"):
@@ -79,7 +79,7 @@ def test_expired_token_is_rejected_even_for_its_redeemer() -> None:
 
 
 def test_a_new_machine_does_not_vote_at_once_nor_take_a_members_address() -> None:
-    token_records = invite(THREE)
+    token_records = create_token(THREE)
     with pytest.raises(JoinError, match="already used by node 2"):
         token_records.redeem("a", "key", "m2:7001 m2:7002", THREE, 0)
     (after,) = walk(token_records.redeem("a", "key", NEW, THREE, 0), THREE)
@@ -98,14 +98,14 @@ def test_a_new_machine_does_not_vote_at_once_nor_take_a_members_address() -> Non
 def test_a_machine_takes_an_old_ones_place_and_kind(
     group: Configuration, address: str, voters: list[tuple[int, ...]], witnesses: tuple[int, ...]
 ) -> None:
-    way = walk(invite(group, replaces=3).redeem("a", "key", address, group, 0), group)
+    way = walk(create_token(group, replaces=3).redeem("a", "key", address, group, 0), group)
     assert [each.voters for each in way] == voters
     assert (way[-1].witnesses, way[-1].removed) == (witnesses, (3,))
     assert 4 in (*way[-1].voters, *way[-1].promotable)
 
 
 def test_learner_is_promoted_if_the_replaced_member_is_gone() -> None:
-    taken = invite(THREE, replaces=3).redeem("a", "key", NEW, THREE, 0)
+    taken = create_token(THREE, replaces=3).redeem("a", "key", NEW, THREE, 0)
     group = change_configuration(walk(taken, THREE)[0], [Change(ChangeKind.REMOVE, 3)])
     assert walk(taken, group)[-1].promotable == (4,)
 
@@ -113,9 +113,9 @@ def test_learner_is_promoted_if_the_replaced_member_is_gone() -> None:
 def test_impossible_join_gets_no_token() -> None:
     for group in (Configuration(voters=(1,)), WITH_WITNESS):
         with pytest.raises(JoinError, match="cannot add a witness"):
-            invite(group, witness=1)
+            create_token(group, witness=1)
     with pytest.raises(JoinError, match="node 9 is not a member"):
-        invite(THREE, replaces=9)
+        create_token(THREE, replaces=9)
 
 
 def test_maximum_of_open_tokens_fits_the_log_and_expired_ones_are_pruned() -> None:

@@ -14,13 +14,12 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from neuro.cluster.feature_versions import VARIABLE
 from neuro.cluster.join import key_list_sync
 from neuro.cluster.join.cert_renewer import renew_at
 from neuro.cluster.join.join_protocol import encode_request, exchange_line
 from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT
-from neuro.cluster.join.managed_ca import CA_SECRET, ROTATION_VERSION
+from neuro.cluster.join.managed_ca import CA_SECRET
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import make_server_context
 from neuro.cluster.pki.key_list import KeyList, ListedKey, hash_public_key, make_node_urn
@@ -258,23 +257,25 @@ async def test_member_without_a_leader_does_not_at_once_trust_the_ca_key(
     assert (await exchange_line(second.join_address, request))[0] == ACKNOWLEDGMENT
 
 
-async def test_rotation_waits_for_members_of_the_previous_version(
+async def test_rotation_waits_for_a_member_whose_key_is_not_listed(
     group: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, leaving = group.first, await group.grow()
-    with monkeypatch.context() as older:
-        older.setenv(VARIABLE, str(ROTATION_VERSION - 1))
-        old = await group.grow()
+    unlisted, find_node = await group.grow(), KeyList.find_node
+    monkeypatch.setattr(
+        KeyList,
+        "find_node",
+        lambda keys, node: None if node == unlisted.node else find_node(keys, node),
+    )
     client = forge(group, 0)
     await remove(group, leaving.node, first)
-    assert (await first.call(first, "rotate", if_due=True))["waiting_for"] == [old.node]
-    with pytest.raises(ClientError, match=f"node {old.node} runs an older version"):
+    assert (await first.call(first, "rotate", if_due=True))["waiting_for"] == [unlisted.node]
+    with pytest.raises(ClientError, match=f"node {unlisted.node} has not registered"):
         await first.call(first, "rotate")
-    assert await client.is_admitted(first), "an upgrade alone invalidates no client certificate"
+    assert await client.is_admitted(first), "only a rotation invalidates client certificates"
 
-    await group.running.pop(old.node).stop()
-    await group.start(old)
-    await wait_for_rotation(group, 1, first, old)
+    monkeypatch.setattr(KeyList, "find_node", find_node)
+    await wait_for_rotation(group, 1, first, unlisted)
     shutil.copy(first.files.ca, client.files.ca)
     assert not await client.is_admitted(first)
     plane = group.running[1].plane

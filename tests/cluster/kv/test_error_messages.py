@@ -1,31 +1,10 @@
-"""Replicated error texts are translated before a user sees them."""
+"""The error messages of rejected commands."""
 
 from __future__ import annotations
 
-import ast
-from pathlib import Path
-
 import pytest
 
-from neuro import cluster
 from neuro.cluster.kv import CommandResult, find_key_error
-from neuro.cluster.kv.error_messages import describe_rejection, translate_reason
-
-SOURCES = ("kv/apply", "kv/commands", "metadata/commands", "metadata/state_machine")
-
-
-@pytest.mark.parametrize("source", SOURCES)
-def test_every_constant_reason_has_a_translation(source: str) -> None:
-    tree = ast.parse((Path(cluster.__file__).parent / f"{source}.py").read_text(encoding="utf-8"))
-    reasons = [
-        str(node.args[0].value)
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Call)
-        and ast.unparse(node.func) in ("make_invalid_request", "ValueError")
-        and isinstance(node.args[0], ast.Constant)
-    ]
-    assert reasons
-    assert [reason for reason in reasons if translate_reason(reason) == reason] == []
 
 
 @pytest.mark.parametrize(
@@ -40,15 +19,9 @@ def test_every_constant_reason_has_a_translation(source: str) -> None:
     ids=["type", "empty", "surrogate", "control", "length"],
 )
 def test_an_invalid_key_is_explained(key: object, message: str) -> None:
-    assert (
-        describe_rejection(CommandResult("invalid_key", 0, {"reason": find_key_error(key)}))
-        == message
-    )
+    assert CommandResult("invalid_key", 0, {"reason": find_key_error(key)}).message == message
 
 
 def test_an_unknown_reason_or_code_is_shown_unchanged() -> None:
-    assert (
-        describe_rejection(CommandResult("invalid_request", 0, {"reason": "new text"}))
-        == "new text"
-    )
-    assert describe_rejection(CommandResult("new_code", 0, {})) == "new code"
+    assert CommandResult("invalid_request", 0, {"reason": "new text"}).message == "new text"
+    assert CommandResult("new_code", 0, {}).message == "new code"

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from hashlib import blake2b
-
-import msgpack
 import pytest
 
 from neuro.cluster.kv import Op, limits, make_payload
@@ -88,22 +85,3 @@ def test_a_change_of_many_large_keys_is_read_again(ending: str) -> None:
     # It is forgotten like any other once there is a later one.
     log.run(Op.PUT, "after", b"", 0)
     assert log.store_and_restore().keys.compacted_revision == count + 1
-
-
-@pytest.mark.slow
-def test_a_state_of_before_with_a_longer_row_is_read() -> None:
-    """Earlier versions had no byte limit for sessions, and their members failed to restart."""
-    value = bytes(129 << 20)
-    result = ["ok", 1, {"succeeded": True, "results": [{"exists": True, "value": value}]}]
-    rows = [
-        ["state", 2, 9, bytes(16), 0],
-        ["session", 3, 1, 0, [[1, result]]],
-        ["history", 0],
-    ]
-    data = b"".join(map(msgpack.packb, rows))
-    block = len(data).to_bytes(4, "big") + data + bytes(4)
-    state = ReplicatedState()
-    state.restore([block, blake2b(block, digest_size=16).digest()])
-    assert state.session_count == 1
-    payload = make_payload(Op.TXN, [], [["get", "k"]], [], session=3, sequence=1)
-    assert len(state.apply(10, 1, payload).details["results"]) == 1

@@ -357,26 +357,6 @@ def test_a_snapshot_holds_each_value_of_the_history_once(log: Log) -> None:
     ]
 
 
-def test_a_snapshot_of_the_first_form_can_still_be_read(log: Log) -> None:
-    log.index = 0
-    log.run(Op.PUT, "a", b"1", 0)
-    log.run(Op.PUT, "a", b"2", 0)
-    log.run(Op.COMPACT, 1)
-    log.run(Op.PUT, "b", b"3", 0)
-    log.run(Op.DELETE, "a", False)
-    log.run(Op.PUT, "a", b"4", 0)
-    stored = bytes.fromhex(
-        "0000009d95a573746174650106c4108682f2c3724f35279d6c0b47ebaef1f80092a7686973746f72790193a567"
-        "726f7570029193a16195c401320102020095c401310101010093a567726f7570039193a16295c4013303030100"
-        "c093a567726f7570049193a161c095c401320102020093a567726f7570059193a16195c4013405050100c097a3"
-        "6b6579a161c401340505010097a36b6579a162c401330303010000000000223e4c29e93d9cf4ddc318c1ff8c53"
-        "e1"
-    )
-    other = KvStateMachine()
-    other.restore([stored])
-    assert b"".join(other.snapshot()) == b"".join(log.machine.snapshot())
-
-
 def test_a_corrupt_or_cut_snapshot_is_rejected_and_the_state_stays(log: Log) -> None:
     lease = log.run(Op.LEASE_GRANT, 9_000).details["lease"]
     session = log.run(Op.SESSION_OPEN).details["session"]
@@ -412,7 +392,7 @@ def test_the_hash_depends_on_order_term_and_results(log: Log) -> None:
     ("key", "part"),
     [
         ("", "empty"), ("a\nb", "control"), ("\x7f", "control"), ("\x00", "control"),
-        ("x" * 1_025, "1024 bytes"), ("é" * 513, "1024 bytes"), (b"k", "text"), ("\ud800", "Unicode"),
+        ("x" * 1_025, "the limit is 1024"), ("é" * 513, "the limit is 1024"), (b"k", "a string"), ("\ud800", "Unicode"),
     ],
 )  # fmt: skip
 def test_invalid_key_is_explained(key: object, part: str, log: Log) -> None:

@@ -20,13 +20,13 @@ from tests.cluster.kv.test_machine_differential import COMMANDS, fill_in
 
 
 def list_rows(state: State) -> Iterator[list[Any]]:
-    yield ["state", 2, state.applied_index, state.chain, state.time_ms]
+    yield ["state", 3, state.applied_index, state.chain, state.time_ms]
     yield from (["lease", *row] for row in state.leases.to_rows())
     yield from (["session", *row] for row in state.sessions.to_rows())
     yield ["history", state.history.compacted]
     known: set[str] = set()
     for revision, changes, _ in state.history.snapshot():
-        yield ["group", revision, [c[:2] if c.key in known else c for c in changes]]
+        yield ["changes", revision, [c[:2] if c.key in known else c for c in changes]]
         known |= {change.key for change in changes}
     yield from (["key", key, *state.records[key]] for key in sorted(state.records))
 
@@ -82,7 +82,7 @@ def test_a_revision_split_over_several_rows_is_restored_as_one() -> None:
     state.commit([state.put(f"k{number}", b"v", 0, 1) for number in range(20)])
     with patch.object(snapshot_codec, "HISTORY_BYTES_MAX", 500):
         data = b"".join(snapshot_codec.encode_snapshot(state))
-    assert data.count(b"group") == 5
+    assert data.count(b"changes") == 5
     assert snapshot_codec.decode_snapshot([data]).history.snapshot() == state.history.snapshot()
 
 

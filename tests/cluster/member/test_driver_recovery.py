@@ -405,5 +405,5 @@ async def test_member_joining_a_recovered_cluster_gets_no_old_snapshot() -> None
     await wait_for(lambda: group.items(2) == [b"x"])
     first = joining.storage.snapshots.latest
     assert first is not None
-    assert first.meta.configuration.group == leader.node.configuration.group
+    assert first.meta.configuration.bootstrap_id == leader.node.configuration.bootstrap_id
     await group.close()

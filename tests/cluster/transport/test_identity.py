@@ -202,7 +202,7 @@ async def send_frames(transport: MemberTransport, *frames: Any) -> list[dict[str
     return [frame for frame, _ in decoder]
 
 
-HELLO = [2, CLUSTER, 1, 7, 2, "messages", "127.0.0.1:9", "group"]
+HELLO = [3, CLUSTER, 1, 7, 2, "messages", "127.0.0.1:9", "group"]
 MARK = {"c": CLUSTER, "i": 7, "g": "group"}
 BEAT = [7, 1, 2, 3, 4, 5]
 
@@ -210,15 +210,15 @@ BEAT = [7, 1, 2, 3, 4, 5]
 @pytest.mark.parametrize(
     ("hello", "reason"),
     [
-        ({"hello": [3, "whatever"]}, "version"),
+        ({"hello": [2, "whatever"]}, "version"),
         ({"hello": [0]}, "version"),
-        ({"hello": [2, "beef", *HELLO[2:]]}, "cluster_id"),
-        ({"hello": [*HELLO[:4], 3, *HELLO[5:]]}, "not_this_node"),
+        ({"hello": [3, "beef", *HELLO[2:]]}, "cluster_id"),
+        ({"hello": [*HELLO[:4], 3, *HELLO[5:]]}, "wrong_node"),
         ({"hello": [*HELLO[:2], 0, *HELLO[3:]]}, "node_id"),
         ({"hello": [*HELLO[:2], 2, *HELLO[3:]]}, "node_id"),
-        ({"hello": [*HELLO[:5], "gossip", *HELLO[6:]]}, "lane"),
+        ({"hello": [*HELLO[:5], "gossip", *HELLO[6:]]}, "channel_type"),
         ({"hello": HELLO[:-1]}, "hello"),
-        ({"hello": [*HELLO[:7], "other"]}, "another_group"),  # dialect: ok
+        ({"hello": [*HELLO[:7], "other"]}, "bootstrap_id"),
         ({"hello": [*HELLO[:7], "a" * 600]}, "text"),
         ({"hello": [*HELLO[:3], -1, *HELLO[4:]]}, "integer"),
         ({"hello": HELLO, "more": 1}, "hello"),
@@ -233,7 +233,7 @@ async def test_invalid_handshake_is_rejected_with_a_reason(
 ) -> None:
     two, driver = await plain.member(2)
     two.set_peers({}, "group")
-    assert await send_frames(two, hello, {**MARK, "m": [BEAT]}) == [{"refuse": reason}]
+    assert await send_frames(two, hello, {**MARK, "m": [BEAT]}) == [{"reject": reason}]
     assert driver.messages == []
 
 
@@ -244,13 +244,13 @@ async def test_invalid_handshake_is_rejected_with_a_reason(
         ({"c": "beef", "i": 7, "m": [BEAT]}, "cluster_id"),
         ({"c": CLUSTER, "i": 6, "m": [BEAT]}, "incarnation"),
         ({"c": CLUSTER, "i": 7.0, "m": [BEAT]}, "incarnation"),
-        ({**MARK, "g": "other", "m": [BEAT]}, "another_group"),  # dialect: ok
+        ({**MARK, "g": "other", "m": [BEAT]}, "bootstrap_id"),
         ({**MARK, "m": []}, "batch"),
         ({**MARK, "m": BEAT}, "message_shape"),
         ({**MARK, "m": [BEAT, [7, 1, 3, 3, 4, 5]]}, "node_id"),
         ({**MARK, "m": [BEAT, [7, 3, 2, 3, 4, 5]]}, "node_id"),
         ({**MARK, "m": [BEAT, [99]]}, "kind_unknown"),
-        ({**MARK, "m": [[9, 1, 2, 3, [1, 1, b'{"voters":[1]}'], 4, False]]}, "lane"),
+        ({**MARK, "m": [[9, 1, 2, 3, [1, 1, b'{"voters":[1]}'], 4, False]]}, "channel_type"),
     ],
 )
 async def test_a_wrong_frame_ends_the_channel_and_nothing_of_it_is_used(
@@ -261,8 +261,8 @@ async def test_a_wrong_frame_ends_the_channel_and_nothing_of_it_is_used(
     responses = await send_frames(
         two, {"hello": HELLO}, {**MARK, "m": [BEAT]}, frame, {**MARK, "m": [BEAT]}
     )
-    assert responses[0] == {"welcome": [2, CLUSTER, 2, 1]}
-    assert responses[1:] == [{"refuse": reason}]
+    assert responses[0] == {"welcome": [3, CLUSTER, 2, 1]}
+    assert responses[1:] == [{"reject": reason}]
     assert len(driver.messages) == 1
 
 
@@ -273,7 +273,7 @@ async def test_peer_without_a_cluster_id_is_accepted(plain: Net, known: str) -> 
     theirs = "" if known else "group"
     hello = {"hello": [*HELLO[:7], theirs]}
     responses = await send_frames(two, hello, {**MARK, "g": theirs, "m": [BEAT]}, {})
-    assert responses[1:] == [{"refuse": "cluster_id"}]
+    assert responses[1:] == [{"reject": "cluster_id"}]
     assert len(driver.messages) == 1
 
 
@@ -310,7 +310,7 @@ async def test_a_wrong_transfer_is_ended_with_the_reason(
     two, driver = await plain.member(2)
     hello = {"hello": [*HELLO[:5], "snapshot", *HELLO[6:]]}
     responses = await send_frames(two, hello, *frames)
-    assert responses[-1] == {"refuse": reason}
+    assert responses[-1] == {"reject": reason}
     assert driver.finished == []
 
 
@@ -328,7 +328,7 @@ async def test_a_peer_that_does_not_know_enough_is_reported(plain: Net) -> None:
     driver.version_needed = VERSION
     knows, does_not = {**MARK, "v": VERSION, "m": [BEAT]}, {**MARK, "m": [BEAT]}
     responses = await send_frames(two, {"hello": HELLO}, knows, does_not)
-    assert responses[1:] == [{"refuse": "build_too_old"}]
+    assert responses[1:] == [{"reject": "build_too_old"}]
     assert len(driver.messages) == 1
 
 

@@ -461,7 +461,7 @@ export interface KnownModel {
   /** Whether all nodes use the model, or will once they have downloaded it */
   active: boolean;
   /** Unix time at which it was trained */
-  made_s: number;
+  created_s: number;
   size_bytes: number;
   url_count: number;
   /** Evaluation results from training */
@@ -985,8 +985,6 @@ export interface Reload {
   needs_restart: string[];
   /** Why the configuration was rejected, with line numbers */
   errors: string[];
-  /** Deprecated options, and options that are set but have no effect */
-  warnings: string[];
 }
 
 /** Requests that the predictor learned from since the node started, and those it skipped, by reason. */
@@ -1190,7 +1188,7 @@ export interface ShownModel {
   /** Whether all nodes use the model, or will once they have downloaded it */
   active: boolean;
   /** Unix time at which it was trained */
-  made_s: number;
+  created_s: number;
   size_bytes: number;
   url_count: number;
   /** Evaluation results from training */
