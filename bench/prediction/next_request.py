@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from time import process_time
-from typing import Any
+from typing import Any, Final
 
 from bench.prediction.traces import Trace
 from neuro.prefetch.predictors.online_predictor import Predictor
 
 TEST_FROM = 0.7
-METRICS = ("top1", "top5", "top10", "mrr")
+METRICS: Final = ("top1", "top5", "top10", "mrr")
 LOOP_EVERY = 50
 """Requests between two runs of the calibration loop."""
 

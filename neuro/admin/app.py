@@ -4,46 +4,33 @@ Requests that change state need a token or a custom header that a cross-origin p
 a malicious page cannot make a browser reload a node (CSRF). The socket is managed by `server`.
 """
 
-from __future__ import annotations
+import asyncio
+from collections.abc import Callable, Container
 
-from typing import TYPE_CHECKING, Protocol
+from fastapi import FastAPI, Request
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from starlette.applications import Starlette
-
-from neuro.admin.access_log_routes import LogView, list_log_operations
-from neuro.admin.api.endpoint_declaration import Operation, make_routes
-from neuro.admin.api.openapi import make_openapi_operation
+from neuro.admin import (
+    access_log_routes,
+    cache_inspection_routes,
+    config_revision_routes,
+    dashboard_event_stream,
+    explain_routes,
+    membership_routes,
+    node_status_routes,
+    prediction_model_routes,
+    prediction_routes,
+    purge_routes,
+    session_routes,
+    tuning_routes,
+)
 from neuro.admin.authorization import error_response
-from neuro.admin.cache_inspection_routes import (
-    InspectionView,
-    list_inspection_operations,
-    list_site_operations,
-)
-from neuro.admin.config_revision_routes import RevisionsView, list_revision_operations
-from neuro.admin.dashboard_event_stream import LiveView, list_live_operations
-from neuro.admin.explain_routes import ExplainView, list_explain_operations
-from neuro.admin.membership_routes import (
-    MembersView,
-    list_members_operations,
-    list_topology_operations,
-)
-from neuro.admin.node_status_routes import HealthView, list_health_operations, list_node_operations
-from neuro.admin.overload_routes import OverloadView, list_overload_operations
-from neuro.admin.prediction_model_routes import ModelsView, list_model_operations
-from neuro.admin.prediction_routes import PredictionView, list_prediction_operations
-from neuro.admin.purge_routes import PurgeView, list_purge_operations
-from neuro.admin.session_routes import list_session_operations
+from neuro.admin.openapi import make_document
+from neuro.admin.routing import Access, Json, Router
 from neuro.admin.session_store import SessionStore
 from neuro.admin.static_files import make_static_routes
-from neuro.admin.tuning_routes import PolicyView, list_policy_operations
 from neuro.http.hostname_classification import is_allowed_host
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container
-
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
-
-    from neuro.http.bearer_auth import Tokens
+from neuro.server.reports.node_status import describe_live
 
 _CONTENT_SECURITY_POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -65,80 +52,57 @@ nothing sensitive.
 _NO_STORE = (b"cache-control", b"no-store")
 
 
-class NodeView(
-    HealthView,
-    InspectionView,
-    OverloadView,
-    LiveView,
-    LogView,
-    ExplainView,
-    PredictionView,
-    PolicyView,
-    PurgeView,
-    MembersView,
-    Protocol,
-):
-    """The complete node interface that the admin API uses. It responds from in-memory state."""
+_MODULES = (
+    node_status_routes,
+    config_revision_routes,
+    dashboard_event_stream,
+    access_log_routes,
+    explain_routes,
+    cache_inspection_routes,
+    purge_routes,
+    prediction_routes,
+    tuning_routes,
+    prediction_model_routes,
+    membership_routes,
+    session_routes,
+)
 
-    @property
-    def models(self) -> ModelsView | None:
-        """The interface to trained prediction models, or None if prediction is disabled."""
-        ...
-
-    @property
-    def revisions(self) -> RevisionsView | None:
-        """The interface to the cluster configuration, or None if the node uses a local one."""
-        ...
+router = Router()
 
 
-def list_operations(view: NodeView, tokens: Tokens) -> list[Operation]:
-    """Return all operations of the admin API, including the OpenAPI endpoint."""
-    operations = [
-        *list_health_operations(view),
-        *list_node_operations(view),
-        *list_revision_operations(lambda: view.revisions),
-        *list_live_operations(view),
-        *list_log_operations(view),
-        *list_explain_operations(view),
-        *list_inspection_operations(view),
-        *list_site_operations(view),
-        *list_overload_operations(view),
-        *list_purge_operations(view),
-        *list_prediction_operations(view),
-        *list_policy_operations(view),
-        *list_model_operations(lambda: view.models),
-        *list_members_operations(view),
-        *list_topology_operations(view),
-        *list_session_operations(tokens),
-    ]
-    return [*operations, make_openapi_operation(operations)]
+@router.route("GET", "/api/v1/openapi.json", Access.PUBLIC)
+async def get_api_description(request: Request) -> Json[dict[str, object]]:
+    """Get this API description as an OpenAPI 3.1 document."""
+    return Json(await asyncio.to_thread(make_document, request.app))
 
 
-def make_app(
-    view: NodeView,
-    *,
-    is_loopback: bool,
-    tokens: Tokens,
-    get_allowed_hosts: Callable[[], Container[str]],
-) -> ASGIApp:
-    """Build the ASGI application that serves the dashboard and the admin API.
+def make_app() -> FastAPI:
+    """Build the application that serves the dashboard and the admin API.
+
+    It handles requests once its `state` has the node's `services` and `tokens`.
+    """
+    app = FastAPI(
+        openapi_url=None,  # Also disables the documentation pages, which load third-party scripts.
+        telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
+    )
+    app.router.routes += make_static_routes()
+    for each in (*(module.router for module in _MODULES), router):
+        app.router.routes += each.routes
+    app.state.sessions = SessionStore()
+    app.state.live_feed = dashboard_event_stream.LiveFeed(lambda: describe_live(app.state.services))
+    app.state.search_lock = asyncio.Lock()
+    app.state.rankings = {}
+    return app
+
+
+class SecurityMiddleware:
+    """ASGI middleware that adds security headers and checks `Origin` and `Host`.
 
     Args:
-        view: The node.
-        is_loopback: Whether the admin port is bound to a loopback address.
-        tokens: The bearer tokens that authorize changes and non-local requests.
         get_allowed_hosts: Returns the lowercase host names that requests may use, in addition to
             the built-in ones. Other names are rejected to prevent DNS rebinding.
+        is_loopback: Whether the admin port is bound to a loopback address.
     """
-
-    operations = list_operations(view, tokens)
-    app = Starlette(routes=[*make_static_routes(), *make_routes(operations, tokens)])
-    app.state.sessions = SessionStore()
-    return _SecurityMiddleware(app, get_allowed_hosts, is_loopback=is_loopback)
-
-
-class _SecurityMiddleware:
-    """ASGI middleware that adds security headers and checks `Origin` and `Host`."""
 
     def __init__(
         self, app: ASGIApp, get_allowed_hosts: Callable[[], Container[str]], *, is_loopback: bool
@@ -178,4 +142,6 @@ class _SecurityMiddleware:
             rejection = error_response(421, "host_not_allowed", _HOST_NOT_ALLOWED)
             await rejection(scope, receive, send_with_headers)
             return
+        if scope["method"] == "HEAD":  # FastAPI does not route it like GET. uvicorn drops the body.
+            scope = {**scope, "method": "GET"}
         await self._app(scope, receive, send_with_headers)

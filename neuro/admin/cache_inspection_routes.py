@@ -1,20 +1,20 @@
 """Read-only admin endpoints for traffic analytics, sites, settings, objects and slab pages."""
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import Callable
+from itertools import islice
+from typing import Annotated, Final, Literal
 
-from starlette.responses import JSONResponse, Response
+from fastapi import Query, Request
 
-from neuro.admin.api.endpoint_declaration import Access, Call, Operation, Parameter
-from neuro.admin.authorization import error_response
-from neuro.admin.schemas.cache_inspection_and_purge import ObjectList, SlabPages
-from neuro.admin.schemas.stats import Analytics, Settings, Site, SiteList, Top
-from neuro.telemetry.site_rollups import SPANS
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from neuro.admin.routing import NUMBER_MAX, Access, ApiError, Json, Router, Services
+from neuro.server.reports.node_status import describe_slab_pages
+from neuro.server.reports.object_search import search_objects
+from neuro.server.reports.services import NodeServices
+from neuro.server.reports.stats_sampler import OBJECTS_HOST
+from neuro.telemetry.schemas import SCHEMA_VERSION
+from neuro.telemetry.schemas.cache import ObjectList, SlabPages
+from neuro.telemetry.schemas.stats import Analytics, Settings, Site, SiteList, Top
 
 TOP_COUNT: Final = 20
 TOP_CACHE_TTL_S: Final = 1.0
@@ -24,169 +24,114 @@ SITES_LISTED_MAX: Final = 1_000
 SLAB_PAGES_DEFAULT: Final = 4_096
 SLAB_PAGES_MAX: Final = 16_384
 """Maximum slab pages per response: about 300 kB of JSON, generated in a few milliseconds."""
-_PAGE_MAX: Final = 999_999_999
-_SITE: Final = Parameter("site", "Site name; empty for all sites", "", maximum=SEARCH_LENGTH_MAX)
+
+SiteFilter = Annotated[
+    str, Query(max_length=SEARCH_LENGTH_MAX, description="Site name; empty for all sites")
+]
+
+router = Router()
 
 
-class InspectionView(Protocol):
-    """The node interface for inspecting traffic, settings and cache contents."""
-
-    def describe_top(self, count: int, site: str) -> dict[str, Any]:
-        """Return the `count` most requested URLs and hosts of a site; an empty `site` means all."""
-        ...
-
-    def describe_site(self, name: str) -> dict[str, Any] | None:
-        """Return the hosts and origins of the named site, or None if it does not exist."""
-        ...
-
-    def list_sites(self, count: int) -> dict[str, Any]:
-        """Return the hosts and origins of the first `count` sites."""
-        ...
-
-    async def describe_analytics(self, span: str, site: str, node: int) -> dict[str, Any]:
-        """Return request, byte and cache hit statistics for a period that ends now.
-
-        Args:
-            span: Length of the period: `hour`, `day`, `month` or `year`.
-            site: Site name; empty for all sites.
-            node: Node ID; 0 for the whole cluster.
-        """
-        ...
-
-    def describe_settings(self) -> dict[str, Any]:
-        """Return the active configuration values, each with its source."""
-        ...
-
-    async def search_objects(self, text: str, site: str) -> dict[str, Any]:
-        """Return the largest cached objects whose URL contains `text`, optionally by site."""
-        ...
-
-    def describe_slab_pages(self, first: int, count: int) -> dict[str, Any]:
-        """Return how full `count` pages of the cache's slab allocator are, from page `first` on."""
-        ...
+@router.route("GET", "/api/v1/top", Access.READ, code="top_invalid")
+async def list_top(request: Request, services: Services, site: SiteFilter = "") -> Json[Top]:
+    """List the most requested URLs and hosts of the last minutes."""
+    rankings: dict[str, Top] = request.app.state.rankings
+    if site not in rankings:
+        is_wanted = _make_site_filter(services, site)
+        rankings[site] = {
+            "schema_version": SCHEMA_VERSION,
+            **services.monitors.sampler.traffic.describe(TOP_COUNT, is_wanted),
+            "costly": services.edge.costs.describe(TOP_COUNT, is_wanted),
+            "missed": services.edge.costs.describe_misses(TOP_COUNT, is_wanted),
+        }
+        asyncio.get_running_loop().call_later(TOP_CACHE_TTL_S, rankings.pop, site)
+    return Json(rankings[site])
 
 
-def list_site_operations(view: InspectionView) -> Iterator[Operation]:
-    """Yield the admin API operations for traffic analytics and site details."""
-    spans = ", ".join(f"`{span}`" for span in SPANS)
+@router.route("GET", "/api/v1/settings", Access.READ)
+async def list_settings(services: Services) -> Json[Settings]:
+    """List the active settings with their sources, descriptions and whether a reload can change
+    them.
+    """
+    return Json(
+        {"schema_version": SCHEMA_VERSION, "settings": services.reloader.describe_settings()}
+    )
 
-    async def show(call: Call) -> Response:
-        return JSONResponse(await view.describe_analytics(**call.values))
 
-    async def show_site(call: Call) -> Response:
-        name = call.values["name"]
-        if (found := view.describe_site(name)) is None:
-            return error_response(404, "no_site", f"site `{name}` does not exist on this node")
-        return JSONResponse(found)
-
-    async def list_sites(_: Call) -> Response:
-        return JSONResponse(view.list_sites(SITES_LISTED_MAX))
-
-    yield Operation(
-        path="/api/v1/analytics",
-        text="Get the traffic of the cluster by site, by node and over time",
-        run=show,
-        access=Access.READ,
-        code="analytics_invalid",
-        parameters=(
-            Parameter(
-                "span", f"Period to report, ending now: {spans}", "hour", choices=tuple(SPANS)
-            ),
-            _SITE,
-            Parameter("node", "Node ID; 0 for all nodes", 0, maximum=_PAGE_MAX),
+@router.route("GET", "/api/v1/objects", Access.READ, code="search_invalid")
+async def search(
+    request: Request,
+    services: Services,
+    contains: Annotated[
+        str,
+        Query(
+            max_length=SEARCH_LENGTH_MAX, description="Substring of the URL; empty for all objects"
         ),
-        response_type=Analytics,
-    )
-    yield Operation(
-        path="/api/v1/sites",
-        text=f"List the first {SITES_LISTED_MAX:,} sites with their hosts and origins",
-        run=list_sites,
-        access=Access.READ,
-        response_type=SiteList,
-    )
-    yield Operation(
-        path="/api/v1/site",
-        text="Get the hosts and origins of a site",
-        run=show_site,
-        access=Access.READ,
-        code="site_invalid",
-        parameters=(
-            Parameter(
-                "name", "Site name, as in `/api/v1/analytics`", "", maximum=SEARCH_LENGTH_MAX
-            ),
-        ),
-        response_type=Site,
-        errors={404: "Site not found"},
-    )
+    ] = "",
+    site: SiteFilter = "",
+) -> Json[ObjectList]:
+    """Search cached objects by URL. At most 500,000 objects are scanned."""
+    async with request.app.state.search_lock:  # Only one search scans the cache at a time.
+        now_s, is_wanted = services.clock.wall_s(), _make_site_filter(services, site)
+        return Json(await search_objects(services.store, contains, now_s, is_wanted))
 
 
-def list_inspection_operations(view: InspectionView) -> Iterator[Operation]:
-    """Yield the admin API operations for top URLs, settings, object search and slab pages."""
-    search_lock = asyncio.Lock()  # Only one search scans the cache at a time.
+@router.route("GET", "/api/v1/slab/pages", Access.PUBLIC, code="pages_invalid")
+async def get_slab_pages(
+    services: Services,
+    first: Annotated[int, Query(ge=0, le=NUMBER_MAX, description="Index of the first page")] = 0,
+    count: Annotated[
+        int, Query(ge=1, le=SLAB_PAGES_MAX, description="Number of pages")
+    ] = SLAB_PAGES_DEFAULT,
+) -> Json[SlabPages]:
+    """Get the occupancy of slab pages."""
+    return Json(describe_slab_pages(services.store, first, count))
 
-    rankings: dict[str, bytes] = {}
 
-    async def show_top(call: Call) -> Response:
-        site = call.values["site"]
-        if site not in rankings:
-            rankings[site] = bytes(JSONResponse(view.describe_top(TOP_COUNT, site)).body)
-            asyncio.get_running_loop().call_later(TOP_CACHE_TTL_S, rankings.pop, site)
-        return Response(rankings[site], media_type="application/json")
+@router.route("GET", "/api/v1/analytics", Access.READ, code="analytics_invalid")
+async def get_analytics(
+    services: Services,
+    span: Annotated[
+        Literal["hour", "day", "month", "year"],
+        Query(description="Period to report, ending now: `hour`, `day`, `month`, `year`"),
+    ] = "hour",
+    site: SiteFilter = "",
+    node: Annotated[int, Query(ge=0, le=NUMBER_MAX, description="Node ID; 0 for all nodes")] = 0,
+) -> Json[Analytics]:
+    """Get the traffic of the cluster by site, by node and over time."""
+    return Json(await services.monitors.analytics.describe(span, site, node))
 
-    async def show_settings(_: Call) -> Response:
-        return JSONResponse(view.describe_settings())
 
-    async def search(call: Call) -> Response:
-        async with search_lock:
-            return JSONResponse(
-                await view.search_objects(call.values["contains"], call.values["site"])
-            )
+@router.route("GET", "/api/v1/sites", Access.READ)
+async def list_sites(services: Services) -> Json[SiteList]:
+    """List the first 1,000 sites with their hosts and origins."""
+    sites = services.edge.sites
+    found = map(sites.describe, islice(sites.titles, SITES_LISTED_MAX))
+    return Json({"sites": [site for site in found if site is not None]})
 
-    async def show_pages(call: Call) -> Response:
-        return JSONResponse(view.describe_slab_pages(call.values["first"], call.values["count"]))
 
-    yield Operation(
-        path="/api/v1/top",
-        text="List the most requested URLs and hosts of the last minutes",
-        run=show_top,
-        access=Access.READ,
-        code="top_invalid",
-        parameters=(_SITE,),
-        response_type=Top,
-    )
-    yield Operation(
-        path="/api/v1/settings",
-        text="List the active settings with their sources, descriptions and whether a reload "
-        "can change them",
-        run=show_settings,
-        access=Access.READ,
-        response_type=Settings,
-    )
-    yield Operation(
-        path="/api/v1/objects",
-        text="Search cached objects by URL. At most 500,000 objects are scanned",
-        run=search,
-        access=Access.READ,
-        code="search_invalid",
-        parameters=(
-            Parameter(
-                "contains",
-                "Substring of the URL; empty for all objects",
-                "",
-                maximum=SEARCH_LENGTH_MAX,
-            ),
-            _SITE,
-        ),
-        response_type=ObjectList,
-    )
-    yield Operation(
-        path="/api/v1/slab/pages",
-        text="Get the occupancy of slab pages",
-        run=show_pages,
-        code="pages_invalid",
-        parameters=(
-            Parameter("first", "Index of the first page", 0, maximum=_PAGE_MAX),
-            Parameter("count", "Number of pages", SLAB_PAGES_DEFAULT, 1, SLAB_PAGES_MAX),
-        ),
-        response_type=SlabPages,
-    )
+@router.route(
+    "GET", "/api/v1/site", Access.READ, code="site_invalid", errors={404: "Site not found"}
+)
+async def get_site(
+    services: Services,
+    name: Annotated[
+        str, Query(max_length=SEARCH_LENGTH_MAX, description="Site name, as in `/api/v1/analytics`")
+    ] = "",
+) -> Json[Site]:
+    """Get the hosts and origins of a site."""
+    if (found := services.edge.sites.describe(name)) is None:
+        raise ApiError(404, f"site `{name}` does not exist on this node", "no_site")
+    return Json(found)
+
+
+def _make_site_filter(services: NodeServices, site: str) -> Callable[[str], bool] | None:
+    """Return a filter for the URLs of `site` (never object API keys); None for all sites."""
+
+    def is_wanted(url: str) -> bool:
+        scheme, _, rest = url.partition("://")
+        authority = rest.partition("/")[0]
+        is_page = scheme in ("http", "https") and authority != OBJECTS_HOST
+        return is_page and services.edge.sites.is_host_of(site, authority)
+
+    return is_wanted if site else None

@@ -3,42 +3,27 @@
 Events are not queued. A slow subscriber skips to the newest event.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import AsyncGenerator, Callable
+from typing import Final
 
-from starlette.responses import JSONResponse, Response, StreamingResponse
+from fastapi import Request
 
-from neuro.admin.api.endpoint_declaration import EVENT_STREAM_TYPE, Call, Operation
-from neuro.admin.authorization import error_response
-from neuro.admin.schemas.stats import History, LiveEvent
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterator
+from neuro.admin.routing import Access, ApiError, EventStream, Json, Router, Services
+from neuro.telemetry.schemas.stats import History, LiveEvent
 
 SUBSCRIBERS_MAX: Final = 64
 INTERVAL_S: Final = 1.0
 
-
-class LiveView(Protocol):
-    """The node interface that the dashboard's live stream needs."""
-
-    def describe_live(self) -> dict[str, Any]:
-        """Return the dashboard's once-per-second update: request rates, alerts and node status."""
-        ...
-
-    def describe_history(self) -> dict[str, Any]:
-        """Return time series of request rates and latencies for up to the last day."""
-        ...
+router = Router()
 
 
 class LiveFeed:
     """Broadcaster that builds one event per second for all subscribers, and none while idle."""
 
-    def __init__(self, view: LiveView) -> None:
-        self._view = view
+    def __init__(self, describe: Callable[[], object]) -> None:
+        self._describe = describe
         self._next: asyncio.Future[str] | None = None
         self.subscribers = 0
 
@@ -65,40 +50,20 @@ class LiveFeed:
             future.set_result(self._format_event())
 
     def _format_event(self) -> str:
-        return f"data: {json.dumps(self._view.describe_live(), separators=(',', ':'))}\n\n"
+        return f"data: {json.dumps(self._describe(), separators=(',', ':'))}\n\n"
 
 
-def list_live_operations(view: LiveView) -> Iterator[Operation]:
-    """Yield the admin API operations for the live stream and the metrics history.
+@router.route("GET", "/api/v1/live", Access.PUBLIC, errors={503: "Too many open streams"})
+async def stream_state(request: Request) -> EventStream[LiveEvent]:
+    """Stream the node's state as one server-sent event per second, to at most 64 clients."""
+    feed: LiveFeed = request.app.state.live_feed
+    if feed.subscribers >= SUBSCRIBERS_MAX:
+        text = f"too many live streams: the limit is {SUBSCRIBERS_MAX}; close a dashboard tab"
+        raise ApiError(503, text, "live_busy")
+    return EventStream(feed.subscribe())
 
-    Both expose only aggregate statistics, so they need no authorization.
-    """
-    feed = LiveFeed(view)
 
-    async def subscribe(_: Call) -> Response:
-        if feed.subscribers >= SUBSCRIBERS_MAX:
-            return error_response(
-                503,
-                "live_busy",
-                f"too many live streams: the limit is {SUBSCRIBERS_MAX}; close a dashboard tab",
-            )
-        return StreamingResponse(feed.subscribe(), media_type=EVENT_STREAM_TYPE)
-
-    async def show_history(_: Call) -> Response:
-        return JSONResponse(view.describe_history())
-
-    yield Operation(
-        path="/api/v1/live",
-        text="Stream the node's state as one server-sent event per second, to at most "
-        f"{SUBSCRIBERS_MAX} clients",
-        run=subscribe,
-        response_type=LiveEvent,
-        media_type=EVENT_STREAM_TYPE,
-        errors={503: "Too many open streams"},
-    )
-    yield Operation(
-        path="/api/v1/history",
-        text="Get request rates and latencies of the last 5 minutes, hour and day",
-        run=show_history,
-        response_type=History,
-    )
+@router.route("GET", "/api/v1/history", Access.PUBLIC)
+async def get_history(services: Services) -> Json[History]:
+    """Get request rates and latencies of the last 5 minutes, hour and day."""
+    return Json(services.monitors.sampler.history.describe())

@@ -1,55 +1,57 @@
 """Admin endpoints that explain how a URL is cached and what the access log's reasons mean."""
 
-from __future__ import annotations
+from typing import Annotated
 
-from typing import TYPE_CHECKING, Any, Protocol
+from pydantic import Field, Strict
 
-from starlette.responses import JSONResponse, Response
-
-from neuro.admin.api.endpoint_declaration import Access, Call, Operation
-from neuro.admin.authorization import error_response
-from neuro.admin.schemas.explain import ExplainRequest, ExplainResponse, Reasons
+from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.explain.reason_codes import REASONS
-from neuro.proxy.explain_query_parser import ExplainInvalid
+from neuro.proxy.explain_query_parser import (
+    HEADERS_MAX,
+    ExplainInvalid,
+    ExplainQuery,
+    parse_explain_query,
+)
+from neuro.telemetry.schemas.explain import ExplainResponse, Reasons
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-
-class ExplainView(Protocol):
-    """The node interface that the explain endpoint needs."""
-
-    async def explain(self, document: Any) -> dict[str, Any]:
-        """Report the cache state of the URL in an `ExplainRequest`, as an `ExplainResponse`."""
-        ...
+router = Router(ExplainInvalid.code)
 
 
-def list_explain_operations(view: ExplainView) -> Iterator[Operation]:
-    """Yield the admin API operations that explain a URL and list the cache decision reasons."""
+class ExplainRequest(RequestModel):
+    """A hypothetical request. It is not sent to an origin and does not count against rate
+    limits."""
 
-    async def explain(call: Call) -> Response:
+    url: str = Field(description="Absolute URL: `http://HOST/PATH?QUERY`")
+    method: str = Field("GET", description="Request method; default `GET`")
+    # A strict tuple would reject a JSON array. Its items remain strict.
+    headers: list[Annotated[tuple[str, str], Strict(False)]] = Field(
+        [],
+        max_length=HEADERS_MAX,
+        description="Request headers as name and value pairs. `Accept-Encoding` defaults to that "
+        "of a browser; an empty value omits it",
+    )
+    client: str = Field("127.0.0.1", description="Client IP address; default `127.0.0.1`")
+
+    def to_query(self) -> ExplainQuery:
+        """Parse the request, or raise `ApiError`."""
         try:
-            return JSONResponse(await view.explain(call.document))
+            return parse_explain_query(self.url, self.method, self.headers, self.client)
         except ExplainInvalid as error:
-            return error_response(400, error.code, error.message)
+            raise ApiError(400, error.message) from error
 
-    async def list_reasons(_: Call) -> Response:
-        return JSONResponse({"reasons": {reason: rule.text for reason, rule in REASONS.items()}})
 
-    yield Operation(
-        path="/api/v1/reasons",
-        text="List the reasons that appear in the access log, with explanations. `peer-N` "
-        "(fetched from node N) is not listed",
-        run=list_reasons,
-        response_type=Reasons,
-    )
-    yield Operation(
-        path="/api/v1/explain",
-        method="POST",
-        text="Explain the cache state of a URL and how a request for it would be handled",
-        run=explain,
-        access=Access.READ,
-        code=ExplainInvalid.code,
-        body=ExplainRequest,
-        response_type=ExplainResponse,
-    )
+@router.route("GET", "/api/v1/reasons", Access.PUBLIC)
+async def list_reasons() -> Json[Reasons]:
+    """List the reasons that appear in the access log, with explanations.
+
+    `peer-N` (fetched from node N) is not listed.
+    """
+    return Json({"reasons": {reason: rule.text for reason, rule in REASONS.items()}})
+
+
+@router.route("POST", "/api/v1/explain", Access.READ)
+async def explain(body: ExplainRequest, services: Services) -> Json[ExplainResponse]:
+    """Explain the cache state of a URL and how a request for it would be handled."""
+    explainer = services.edge.explainer
+    report = await explainer.explain_with_locations(body.to_query(), services.reloader.loaded)
+    return Json({"node": str(services.identity.id), **report})

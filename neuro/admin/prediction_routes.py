@@ -1,27 +1,16 @@
 """Admin endpoints for prefetch results, predictions, access patterns and deleting learned data."""
 
-from __future__ import annotations
+from collections.abc import Awaitable
+from typing import Annotated, Final, TypeVar
 
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from fastapi import Query
+from pydantic import Field
 
-from starlette.responses import JSONResponse, Response
-
-from neuro.admin.api.endpoint_declaration import Access, Call, Operation, Parameter
-from neuro.admin.authorization import error_response
-from neuro.admin.schemas.explain import ExplainRequest
-from neuro.admin.schemas.prediction import (
-    Forget,
-    Forgotten,
-    Patterns,
-    Prediction,
-    Successors,
-)
+from neuro.admin.explain_routes import ExplainRequest
+from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
 from neuro.proxy.explain_query_parser import ExplainInvalid
+from neuro.telemetry.schemas.prediction import Forgotten, Patterns, Prediction, Successors
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-CODE: Final = "prediction_invalid"
 PATTERNS_DEFAULT: Final = 20
 PATTERNS_MAX: Final = 1_000
 """Maximum sessions per response: at most a few megabytes of JSON."""
@@ -30,120 +19,87 @@ PATTERNS_SKIP_MAX: Final = 1_000_000
 _OFF: Final = (
     "next-request prediction is disabled on this node; see docs/guides/prefetch/prediction.md"
 )
+_ERRORS: Final = {409: "Prediction is disabled"}
+
+_T = TypeVar("_T")
+
+router = Router("prediction_invalid")
 
 
-class PredictionView(Protocol):
-    """The node interface for request prediction and prefetching."""
+class Forget(RequestModel):
+    """Learned data to delete. Give one of the two fields."""
 
-    async def describe_patterns(self, count: int, skip: int) -> dict[str, Any] | None:
-        """Return a page of access patterns: sequences of URLs that one client requested.
-
-        Skips the newest `skip` patterns, and returns the next `count`. Returns None if this node
-        does not store patterns.
-        """
-        ...
-
-    def describe_prediction(self) -> dict[str, Any]:
-        """Return the outcomes of prefetches, and how many more requests and bytes they may use."""
-        ...
-
-    async def predict_next(self, document: Any) -> dict[str, Any] | None:
-        """Return the URLs that clients request after a given URL, or None if prediction is off."""
-        ...
-
-    async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
-        """Delete what was learned about URLs under `prefix`; None if prediction is off."""
-        ...
-
-    async def forget_client(self, address: str) -> dict[str, Any] | None:
-        """Delete the recorded requests of a client IP address; return None if prediction is off."""
-        ...
-
-
-def list_prediction_operations(view: PredictionView) -> Iterator[Operation]:
-    """Yield the admin API operations that inspect predictions and delete learned data."""
-
-    async def show_patterns(call: Call) -> Response:
-        found = await view.describe_patterns(call.values["count"], call.values["skip"])
-        if found is None:
-            return error_response(
-                409,
-                "patterns_off",
-                "access patterns are not available: they are kept in the KV store, "
-                "which is disabled on this node",
-            )
-        return JSONResponse(found)
-
-    async def show(_: Call) -> Response:
-        return JSONResponse(view.describe_prediction())
-
-    yield Operation(
-        path="/api/v1/patterns",
-        method="POST",
-        text="List the most recent stored access patterns, newest last",
-        run=show_patterns,
-        access=Access.READ,
-        code="patterns_invalid",
-        parameters=(
-            Parameter("count", "Number of sessions", PATTERNS_DEFAULT, 1, PATTERNS_MAX),
-            Parameter("skip", "Number of newest sessions to skip", 0, 0, PATTERNS_SKIP_MAX),
-        ),
-        response_type=Patterns,
-        errors={409: "The KV store is disabled"},
+    url_prefix: str = Field(
+        "", description="URL prefix such as `http://HOST/PATH`; applies to all nodes"
     )
-    yield Operation(
-        path="/api/v1/prediction",
-        text="Get prefetch results and the remaining prefetch budgets",
-        run=show,
-        response_type=Prediction,
-    )
-    yield Operation(
-        path="/api/v1/prediction/next",
-        method="POST",
-        text="List the URLs that clients request after a given URL",
-        run=make_endpoint(view.predict_next),
-        access=Access.READ,
-        code=CODE,
-        body=ExplainRequest,
-        response_type=Successors,
-        errors={409: "Prediction is disabled"},
-    )
-    yield Operation(
-        path="/api/v1/prediction/forget",
-        method="POST",
-        text="Delete what the predictor has learned about a URL prefix or a client",
-        run=make_endpoint(lambda document: _forget(view, document)),
-        access=Access.OPERATE,
-        what="deletions of learned data",
-        code=CODE,
-        body=Forget,
-        response_type=Forgotten,
-        errors={409: "Prediction is disabled"},
-    )
+    client: str = Field("", description="Client IP address; applies to this node")
 
 
-async def _forget(view: PredictionView, document: Any) -> dict[str, Any] | None:
-    if isinstance(address := document.get("client"), str):
-        return await view.forget_client(address)
-    prefix = document.get("url_prefix")
-    if not isinstance(prefix, str) or not prefix.startswith(("http://", "https://")):
-        raise ExplainInvalid(
-            "invalid request body: expected `client` (an IP address) or "
-            "`url_prefix` (starting with http:// or https://)"
+@router.route(
+    "POST",
+    "/api/v1/patterns",
+    Access.READ,
+    code="patterns_invalid",
+    errors={409: "The KV store is disabled"},
+)
+async def list_patterns(
+    services: Services,
+    count: Annotated[
+        int, Query(ge=1, le=PATTERNS_MAX, description="Number of sessions")
+    ] = PATTERNS_DEFAULT,
+    skip: Annotated[
+        int, Query(ge=0, le=PATTERNS_SKIP_MAX, description="Number of newest sessions to skip")
+    ] = 0,
+) -> Json[Patterns]:
+    """List the most recent stored access patterns, newest last."""
+    if services.cluster.shared is None:
+        text = (
+            "access patterns are not available: they are kept in the KV store, which is disabled "
+            "on this node"
         )
-    if "*" in (prefix := prefix.removesuffix("*")):
-        raise ExplainInvalid(f"invalid `url_prefix` `{prefix}`: `*` is supported only at the end")
-    return await view.forget_urls(prefix)
+        raise ApiError(409, text, "patterns_off")
+    return Json(await services.cluster.shared.describe_patterns(count, skip))
 
 
-def make_endpoint(
-    handler: Callable[[Any], Awaitable[dict[str, Any] | None]],
-) -> Callable[[Call], Awaitable[Response]]:
-    async def respond(call: Call) -> Response:
-        try:
-            found = await handler(call.document)
-        except ExplainInvalid as error:
-            return error_response(400, CODE, error.message)
-        return error_response(409, "prediction_off", _OFF) if found is None else JSONResponse(found)
+@router.route("GET", "/api/v1/prediction", Access.PUBLIC)
+async def get_prediction(services: Services) -> Json[Prediction]:
+    """Get prefetch results and the remaining prefetch budgets."""
+    return Json(services.edge.describe_prediction() or {"enabled": False})
 
-    return respond
+
+@router.route("POST", "/api/v1/prediction/next", Access.READ, errors=_ERRORS)
+async def list_successors(body: ExplainRequest, services: Services) -> Json[Successors]:
+    """List the URLs that clients request after a given URL."""
+    query, prediction = body.to_query(), _require_enabled(services.edge.prediction)
+    return await _respond(prediction.describe_successors(query))
+
+
+@router.route("POST", "/api/v1/prediction/forget", Access.OPERATE, errors=_ERRORS)
+async def forget(body: Forget, services: Services) -> Json[Forgotten]:
+    """Delete what the predictor has learned about a URL prefix or a client."""
+    if body.client and not body.url_prefix:
+        return await _respond(_require_enabled(services.edge.prediction).forget_client(body.client))
+    if body.client or not body.url_prefix.startswith(("http://", "https://")):
+        raise ApiError(
+            400,
+            "invalid request body: expected either `client` (an IP address) or `url_prefix` "
+            "(starting with http:// or https://)",
+        )
+    if "*" in (prefix := body.url_prefix.removesuffix("*")):
+        raise ApiError(400, f"invalid `url_prefix` `{prefix}`: `*` is supported only at the end")
+    if services.models is not None and services.models.erasure is not None:
+        return await _respond(services.models.erasure.forget_urls(prefix))
+    return await _respond(_require_enabled(services.edge.prediction).forget_urls(prefix))
+
+
+def _require_enabled(value: _T | None) -> _T:
+    if value is None:
+        raise ApiError(409, _OFF, "prediction_off")
+    return value
+
+
+async def _respond(result: Awaitable[_T | None]) -> Json[_T]:
+    try:
+        return Json(_require_enabled(await result))
+    except ExplainInvalid as error:
+        raise ApiError(400, error.message) from error

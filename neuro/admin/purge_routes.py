@@ -1,63 +1,61 @@
 """Admin endpoint for purging cached objects. It requires a token or a dashboard session."""
 
-from __future__ import annotations
+from typing import Annotated, Final
 
-from typing import TYPE_CHECKING, Any, Protocol
+from pydantic import Field
 
-from starlette.responses import JSONResponse, Response
-
-from neuro.admin.api.endpoint_declaration import Access, Call, Operation
-from neuro.admin.authorization import error_response
-from neuro.admin.schemas.cache_inspection_and_purge import PurgeReport, PurgeRequest
-from neuro.cache.purge_rule import PurgeInvalid
+from neuro.admin.routing import Access, Actor, ApiError, Json, RequestModel, Router, Services
+from neuro.cache.purge_rule import SELECTORS_MAX, PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
-from neuro.purge.request_parser import BODY_BYTES_MAX
+from neuro.purge.request_parser import BODY_BYTES_MAX, parse_selectors
+from neuro.telemetry.schemas.cache import PurgeReport
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+_ERRORS: Final = {
+    500: "Disk error; repeat the purge",
+    503: "No quorum, or too many purges in progress",
+}
+
+Selectors = Annotated[list[str], Field(max_length=SELECTORS_MAX)]
+
+router = Router(PurgeInvalid.code)
 
 
-class PurgeView(Protocol):
-    """The node interface that the purge endpoint needs."""
+class PurgeRequest(RequestModel):
+    """What to purge. A request needs at least 1 and at most 1,000 selectors."""
 
-    async def purge(self, document: Any, *, by: str) -> dict[str, Any]:
-        """Execute a `PurgeRequest` and return a `PurgeReport`. `by` identifies the caller."""
-        ...
-
-
-def list_purge_operations(view: PurgeView) -> Iterator[Operation]:
-    """Yield the admin API operation that purges objects, which requires a purge or admin token."""
-
-    async def purge(call: Call) -> Response:
-        try:
-            return JSONResponse(await view.purge(call.document, by=call.actor))
-        except (PurgeRejected, PurgeUncertain) as error:
-            return error_response(503, error.code, error.message)
-        except PurgeInvalid as error:
-            return error_response(
-                503 if error.code == "purge_busy" else 400, error.code, error.message
-            )
-        except OSError as error:
-            return error_response(
-                500,
-                "disk",
-                f"cannot write the purge to disk: {error.strerror}; check the disk, then "
-                "repeat the purge",
-            )
-
-    yield Operation(
-        path="/api/v1/purge",
-        method="POST",
-        text="Purge cached objects on all nodes by URL, prefix, host or tag",
-        run=purge,
-        access=Access.PURGE,
-        what="purges",
-        code=PurgeInvalid.code,
-        body=PurgeRequest,
-        body_bytes_max=BODY_BYTES_MAX,
-        response_type=PurgeReport,
-        errors={
-            500: "Disk error; repeat the purge",
-            503: "No quorum, or too many purges in progress",
-        },
+    urls: Selectors = Field([], description="Exact URLs, each with all its variants")
+    prefixes: Selectors = Field([], description="URL prefixes, compared byte for byte")
+    hosts: Selectors = Field([], description="Hosts; a host without a port matches every port")
+    tags: Selectors = Field(
+        [], description="Tags from `Surrogate-Key` or `Cache-Tag`, compared byte for byte"
     )
+    all: bool = Field(False, description="Purge everything that came from an origin")
+    soft: bool = Field(False, description="Mark objects as stale instead of removing them")
+    dry_run: bool = Field(False, description="Report what would be purged, without purging")
+
+
+@router.route("POST", "/api/v1/purge", Access.PURGE, body_bytes_max=BODY_BYTES_MAX, errors=_ERRORS)
+async def purge(body: PurgeRequest, services: Services, by: Actor) -> Json[PurgeReport]:
+    """Purge cached objects on all nodes by URL, prefix, host or tag."""
+    purger = services.edge.purger
+    if purger is None or services.identity.is_witness:
+        raise ApiError(
+            400, "a witness has no purge log: send the purge to a member that stores data"
+        )
+    try:
+        selectors = parse_selectors(
+            body.urls, body.prefixes, body.hosts, body.tags, is_all=body.all
+        )
+        if body.dry_run:
+            report = await purger.dry_run(selectors, is_soft=body.soft)
+        else:
+            report = await purger.purge(selectors, is_soft=body.soft, actor=by)
+    except (PurgeRejected, PurgeUncertain) as error:
+        raise ApiError(503, error.message, error.code) from error
+    except PurgeInvalid as error:
+        status = 503 if error.code == "purge_busy" else 400
+        raise ApiError(status, error.message, error.code) from error
+    except OSError as error:
+        text = f"cannot write the purge to disk: {error.strerror}; check the disk"
+        raise ApiError(500, f"{text}, then repeat the purge", "disk") from error
+    return Json(report.to_document())

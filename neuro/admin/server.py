@@ -17,7 +17,7 @@ import h11
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from neuro.admin.app import NodeView, make_app
+from neuro.admin.app import SecurityMiddleware, make_app
 from neuro.fd_limits import cap_connections
 from neuro.http.bearer_auth import Tokens
 from neuro.local_node_discovery import discovery_address
@@ -25,6 +25,8 @@ from neuro.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Generator
+
+    from neuro.server.reports.services import NodeServices
 
 _log = logging.getLogger("neuro.admin")
 
@@ -43,7 +45,6 @@ _TRUSTED_PROXIES = ["127.0.0.1", "::1"]
 """Proxies whose `X-Forwarded-For` is trusted, so that requests through a local reverse proxy do not
 count as local. Set explicitly so that no environment variable overrides it.
 """
-NO_TOKENS = Tokens()
 
 
 class _Protocol(H11Protocol):
@@ -107,16 +108,8 @@ class _EmbeddedServer(uvicorn.Server):
 class AdminServer:
     """The HTTP server of the admin port. Call `bind` before `start` to fail early."""
 
-    def __init__(
-        self,
-        view: NodeView,
-        tokens: Tokens = NO_TOKENS,
-        get_allowed_hosts: Callable[[], Container[str]] = tuple,
-    ) -> None:
-        """Create the server. `get_allowed_hosts` returns the lowercase host names it accepts."""
-        self._view = view
-        self._tokens = tokens
-        self._get_allowed_hosts = get_allowed_hosts
+    def __init__(self) -> None:
+        self.app = make_app()
         self._socket: socket.socket | None = None
         self._server: _EmbeddedServer | None = None
         self._task: asyncio.Task[None] | None = None
@@ -151,19 +144,26 @@ class AdminServer:
         self._socket = listener
         return Address(address.host, listener.getsockname()[1])
 
-    async def start(self) -> None:
-        """Start serving on the bound socket, and return once the server accepts connections."""
+    async def start(
+        self,
+        services: NodeServices,
+        tokens: Tokens,
+        get_allowed_hosts: Callable[[], Container[str]],
+    ) -> None:
+        """Start serving on the bound socket, and return once the server accepts connections.
+
+        Args:
+            get_allowed_hosts: Returns the lowercase host names that requests may use.
+        """
+        self.app.state.services, self.app.state.tokens = services, tokens
         listener = self._socket
         if listener is None:
             raise RuntimeError("AdminServer.start() was called before bind()")
-        await self._start_discovery(listener)
+        await self._start_discovery(listener, tokens)
         host = listener.getsockname()[0]
         config = uvicorn.Config(
-            make_app(
-                self._view,
-                is_loopback=Address(host, 0).is_loopback,
-                tokens=self._tokens,
-                get_allowed_hosts=self._get_allowed_hosts,
+            SecurityMiddleware(
+                self.app, get_allowed_hosts, is_loopback=Address(host, 0).is_loopback
             ),
             loop="none",
             http=_Protocol,
@@ -186,11 +186,11 @@ class AdminServer:
         if self._task.done():
             await self._task
 
-    async def _start_discovery(self, listener: socket.socket) -> None:
+    async def _start_discovery(self, listener: socket.socket, tokens: Tokens) -> None:
         """Publish the path of the token file to `ctl` on this host; see
         `neuro.local_node_discovery`.
         """
-        path = os.fsencode(self._tokens.own_file)
+        path = os.fsencode(tokens.own_file)
 
         def send_path(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             writer.write(path)

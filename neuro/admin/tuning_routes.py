@@ -4,92 +4,59 @@ The tuning state contains no URLs or client addresses, so reading it needs no au
 require the admin token.
 """
 
-from __future__ import annotations
+from pydantic import Field
 
-from typing import TYPE_CHECKING, Any, Final, Protocol
-
-from starlette.responses import JSONResponse, Response
-
-from neuro.admin.api.endpoint_declaration import Access, Call, Operation
-from neuro.admin.authorization import error_response
-from neuro.admin.schemas.tuning import KnobRequest, Policy
+from neuro.admin.routing import (
+    Access,
+    Actor,
+    ApiError,
+    Json,
+    RawBody,
+    RequestModel,
+    Router,
+    Services,
+)
 from neuro.learning.agent import FILE_BYTES_MAX, WeightsInvalid
+from neuro.telemetry.schemas.tuning import Policy
 from neuro.tuning.core.knobs import KnobInvalid
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-PATH: Final = "/api/v1/policy"
+router = Router(KnobInvalid.code)
 
 
-class PolicyView(Protocol):
-    """The node interface for automatic cache tuning.
+class KnobRequest(RequestModel):
+    """Knobs to set or reset."""
 
-    A knob is a parameter that the node adjusts at run time, and a policy chooses the knobs' values.
-    """
-
-    def describe_policy(self) -> dict[str, Any]:
-        """Return the tuning state: goal, rewards, and each knob's value and source."""
-        ...
-
-    def change_policy(self, document: Any, *, by: str) -> dict[str, Any]:
-        """Set or reset the tuning parameters (knobs) in a `KnobRequest`; return the tuning state.
-
-        `by` is the caller's identity, for the audit log.
-        """
-        ...
-
-    async def install_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
-        """Give the PPO agent uploaded weights, and return the tuning state."""
-        ...
+    set: dict[str, float | str] = Field({}, description="Value by knob name: a number, or `off`")
+    reset: list[str] = Field([], description="Knobs to return to automatic control")
 
 
-def list_policy_operations(view: PolicyView) -> Iterator[Operation]:
-    """Yield the admin API operations that read the tuning state and set knobs or weights."""
+@router.route("GET", "/api/v1/policy", Access.PUBLIC)
+async def get_policy(services: Services) -> Json[Policy]:
+    """Get the tuning goal, the rewards and the value of each knob."""
+    return Json(services.policy.describe())
 
-    async def show(_: Call) -> Response:
-        return JSONResponse(view.describe_policy())
 
-    async def change(call: Call) -> Response:
-        try:
-            return JSONResponse(view.change_policy(call.document, by=call.actor))
-        except KnobInvalid as error:
-            return error_response(400, error.code, error.message)
+@router.route("POST", "/api/v1/policy", Access.OPERATE)
+async def change_knobs(body: KnobRequest, services: Services, by: Actor) -> Json[Policy]:
+    """Set knobs, or return them to automatic control."""
+    if not (body.set or body.reset):
+        raise ApiError(400, "invalid request body: expected a knob in `set` or `reset`")
+    try:
+        return Json(services.policy.change(body.set, body.reset, by=by))
+    except KnobInvalid as error:
+        raise ApiError(400, error.message) from error
 
-    async def upload(call: Call) -> Response:
-        try:
-            return JSONResponse(await view.install_weights(call.document, by=call.actor))
-        except WeightsInvalid as error:
-            return error_response(400, error.code, error.message)
 
-    yield Operation(
-        path=PATH,
-        text="Get the tuning goal, the rewards and the value of each knob",
-        run=show,
-        response_type=Policy,
-    )
-    yield Operation(
-        path=PATH,
-        method="POST",
-        text="Set knobs, or return them to automatic control",
-        run=change,
-        access=Access.OPERATE,
-        what="policy changes",
-        code=KnobInvalid.code,
-        body=KnobRequest,
-        response_type=Policy,
-    )
-    yield Operation(
-        path=f"{PATH}/weights",
-        method="POST",
-        text="Upload PPO weights from `ctl predict policy train`. The node uses them while they "
-        "beat the "
-        "baseline policy",
-        run=upload,
-        access=Access.OPERATE,
-        what="policy weight uploads",
-        code=WeightsInvalid.code,
-        body=bytes,
-        body_bytes_max=FILE_BYTES_MAX,
-        response_type=Policy,
-    )
+@router.route(
+    "POST",
+    "/api/v1/policy/weights",
+    Access.OPERATE,
+    code=WeightsInvalid.code,
+    body_bytes_max=FILE_BYTES_MAX,
+)
+async def upload_weights(body: RawBody, services: Services, by: Actor) -> Json[Policy]:
+    """Upload trained PPO weights. The node uses them while they beat the baseline policy."""
+    try:
+        return Json(await services.policy.install_weights(body, by=by))
+    except WeightsInvalid as error:
+        raise ApiError(400, error.message) from error

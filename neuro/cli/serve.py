@@ -273,9 +273,10 @@ def _make_launch() -> "Launch":
 def _run(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
     try:
         with _loading():
+            from neuro.admin.server import AdminServer  # noqa: PLC0415 (loads FastAPI)
             from neuro.server.lifecycle import run_node  # noqa: PLC0415 (loads the server)
 
-        return run_node(loaded, load, _make_launch())
+        return run_node(loaded, load, _make_launch(), AdminServer())
     except ConfigError as error:
         print_error(error.message)
         return exit_codes.USAGE

@@ -15,7 +15,7 @@ import ipaddress
 import logging
 from dataclasses import astuple, replace
 from itertools import starmap
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgpack
 
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
     from neuro.config.sections.dns import ZoneConfig
+    from neuro.telemetry.schemas.status import Dns, ZoneNode
     from neuro.units import Address
 
 POLL_INTERVAL_S: Final = 0.25
@@ -152,12 +153,12 @@ class DnsService:
         """Return the health state of each node in the zone, by ID; empty without a zone."""
         return self._health
 
-    def describe(self) -> dict[str, Any] | None:
+    def describe(self) -> Dns | None:
         """Return the DNS section of the status document, or None if no zone is configured."""
         zone = self._get_config().zone
         if zone.name is None:
             return None
-        nodes = [
+        nodes: list[ZoneNode] = [
             {
                 "node": node,
                 "name": f"{report.host.label}.{zone.name}",

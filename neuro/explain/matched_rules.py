@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS
@@ -18,11 +18,12 @@ if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.internal_request_info import RequestInfo
     from neuro.rules.rule_table import Decision, SyntheticResponse
+    from neuro.telemetry.schemas.explain import ExplainedRule, RulePosition
 
 
 def describe_rules(
     site: SiteConfig, info: RequestInfo, decision: Decision, stored: StoredResponse | None
-) -> list[dict[str, Any]]:
+) -> list[ExplainedRule]:
     """Return an `ExplainedRule` for each matching rule, without its location."""
     rules: dict[tuple[str, int], list[Row]] = {}
     for row in decision.find():
@@ -34,8 +35,8 @@ def describe_rules(
             rules["stale", found[0]] = [Row("stale", found[0], site.stale[found[0]])]
     responder, locator = decision.find_responder(), RuleLocator()
     return [
-        {"table": table, "index": index, **locator.locate(site, table, index)._asdict()}
-        | {
+        {
+            **_locate(locator, site, table, index),
             "summary": _summarize(rows[0]),
             "responds": any(row is responder for row in rows),
             "note": _describe_effect(site, info, decision, rows, stored) or None,
@@ -46,21 +47,27 @@ def describe_rules(
 
 def describe_image_rule(
     site: SiteConfig, request: CacheRequest, stored: StoredResponse | None
-) -> dict[str, Any]:
+) -> ExplainedRule:
     """Return the `ExplainedRule` of `[site.images]` for an image request, without its location."""
     name, width = parse_variant(request.fields.get(b"accept") or b"")
     size = f"a width of {width} pixels" if width else "the original size"
     note = f"selects {name or 'the original format'} at {size}"
     if stored is not None and (result := stored.fields.get(RESULT_HEADER.lower())):
         note += f"; stored result: {result.decode('latin-1')}"
-    rule = {"table": "images", "index": 0, **RuleLocator().locate(site, "images", 0)._asdict()}
-    return rule | {"summary": " ".join(site.images.path), "responds": False, "note": note}
+    rule = _locate(RuleLocator(), site, "images", 0)
+    return {**rule, "summary": " ".join(site.images.path), "responds": False, "note": note}
 
 
-def add_locations(rules: list[dict[str, Any]], site: SiteConfig, locator: RuleLocator) -> None:
+def add_locations(rules: list[ExplainedRule], site: SiteConfig, locator: RuleLocator) -> None:
     """Add file and line to the result of `describe_rules`. Not for the event loop."""
     for rule in rules:
-        rule.update(locator.locate(site, rule["table"], rule["index"])._asdict())
+        source = locator.locate(site, rule["table"], rule["index"])
+        rule["name"], rule["location"] = source.name, source.location
+
+
+def _locate(locator: RuleLocator, site: SiteConfig, table: str, index: int) -> RulePosition:
+    source = locator.locate(site, table, index)
+    return {"table": table, "index": index, "name": source.name, "location": source.location}
 
 
 def _summarize(row: Row) -> str:

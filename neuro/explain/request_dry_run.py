@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cache import CacheRequest
 from neuro.cache.http_messages import AUTHORIZED_OK, SOFT_PURGED
@@ -32,6 +32,7 @@ from neuro.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.native import call_caching_rule, remove_dot_segments
 from neuro.proxy.explain_query_parser import ExplainQuery
 from neuro.rules.compiler import Tag
+from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -48,8 +49,20 @@ if TYPE_CHECKING:
     from neuro.proxy.site_table import SiteTable
     from neuro.purge.history import PurgeHistory
     from neuro.rules.rule_table import Decision as RuleDecision
+    from neuro.telemetry.schemas.explain import (
+        Advice,
+        CacheEvent,
+        ExplainedKey,
+        ExplainedSite,
+        Explanation,
+        Freshness,
+        KeyState,
+        StoredObject,
+        StoredVariant,
+    )
+    from neuro.telemetry.schemas.explain import Decision as DecisionDocument
 
-SCHEMA_VERSION: Final = 2
+
 _STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "FROM-PEER")
 _FORWARDED: Final = ("MISS", "REVALIDATE", "BYPASS")
 _PUBLIC_HEADERS: Final = frozenset(
@@ -91,7 +104,7 @@ class Explainer:
 
     async def explain_with_locations(
         self, query: ExplainQuery, loaded: LoadedConfig
-    ) -> dict[str, Any]:
+    ) -> Explanation:
         """Like `explain`, and add the file and line that each matching rule has in `loaded`."""
         document, site = self.explain(query), self._get_sites().find(query.authority)
         if site is not None and document["site"] and (rules := document["site"]["rules"]):
@@ -99,18 +112,19 @@ class Explainer:
             await asyncio.to_thread(add_locations, rules, site.rules.config, locator)
         return document
 
-    def explain(self, query: ExplainQuery) -> dict[str, Any]:
+    def explain(self, query: ExplainQuery) -> Explanation:
         """Simulate a request and return a JSON report of its key, cached object and decision.
 
         Bytes from the wire are decoded as Latin-1.
         """
         now_s = self._clock.wall_s()
-        document: dict[str, Any] = {"schema_version": SCHEMA_VERSION, "now": now_s}
         if self._get_sites().is_object_api(query.authority, query.target):
-            return document | self._explain_object(query, now_s)
+            return self._explain_object(query, now_s)
         site = self._get_sites().find(query.authority)
         if site is None:
-            return document | {
+            return {
+                "schema_version": SCHEMA_VERSION,
+                "now": now_s,
                 "site": None,
                 "decision": _describe_decision("ERROR", "unknown-host"),
             }
@@ -140,25 +154,21 @@ class Explainer:
         )
         urls = site.origins.choose(info).urls
         needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
-        return (
-            document
-            | {"site": _describe_site(site, info, request, access, found)}
-            | {"key": _describe_key(site, info, request, found)}
-            | {"stored": _describe_stored(found, now_s)}
-            | {"variants": self._list_variants(request, found, now_s)}
-            | {"freshness": _describe_freshness(site, found, now_s)}
-            | {"decision": decision}
-            | {
-                "overload": self._overload.get_classifier(site.rules).explain(
-                    info, query.headers, urls
-                )
-                if needs_origin
-                else None
-            }
-            | {"request_headers": [[_text(name), _text(value)] for name, value in query.headers]}
-            | {"advice": self._suggest(info, request, found)}
-            | self._describe_state(request, found)
-        )
+        classifier = self._overload.get_classifier(site.rules)
+        return {
+            "schema_version": SCHEMA_VERSION,
+            "now": now_s,
+            "site": _describe_site(site, info, request, access, found),
+            "key": _describe_key(site, info, request, found),
+            "stored": _describe_stored(found, now_s),
+            "variants": self._list_variants(request, found, now_s),
+            "freshness": _describe_freshness(site, found, now_s),
+            "decision": decision,
+            "overload": classifier.explain(info, query.headers, urls) if needs_origin else None,
+            "request_headers": [(_text(name), _text(value)) for name, value in query.headers],
+            "advice": self._suggest(info, request, found),
+            **self._describe_state(request, found),
+        }
 
     def would_fetch(self, site: Site, request: CacheRequest) -> bool:
         """Whether a request would wait for a response that other requests could share."""
@@ -189,7 +199,7 @@ class Explainer:
         found: LookupResult | None,
         plan: Plan,
         now_s: int,
-    ) -> dict[str, Any]:
+    ) -> DecisionDocument:
         if plan.action is Action.BYPASS:
             return _describe_decision("BYPASS", plan.reason)
         if plan.action is Action.REJECT:
@@ -209,7 +219,7 @@ class Explainer:
 
     def _describe_hit(
         self, request: CacheRequest, stored: StoredResponse, plan: Plan, now_s: int
-    ) -> dict[str, Any]:
+    ) -> DecisionDocument:
         is_fresh, reply = plan.action is Action.SERVE_FRESH, build_reply(request, stored, now_s)
         decision = _describe_decision("HIT" if is_fresh else "STALE", plan.reason)
         decision["status"] = reply.status
@@ -229,7 +239,7 @@ class Explainer:
 
     def _list_variants(
         self, request: CacheRequest, found: LookupResult | None, now_s: int
-    ) -> list[dict[str, Any]]:
+    ) -> list[StoredVariant]:
         if found is None or found.marker is None:
             return []
         variants = self._cache.sample_variants(found.marker)
@@ -237,7 +247,7 @@ class Explainer:
 
     def _suggest(
         self, info: RequestInfo, request: CacheRequest, found: LookupResult | None
-    ) -> dict[str, Any] | None:
+    ) -> Advice | None:
         path, suggestion = _text(info.target.partition(b"?")[0]), None
         storability_events = [
             event
@@ -253,9 +263,9 @@ class Explainer:
             )
         if suggestion is None and found is not None:
             suggestion = suggest_for_variants(found.stored.meta.vary_names)
-        return None if suggestion is None else suggestion._asdict()
+        return None if suggestion is None else {"text": suggestion.text, "lines": suggestion.lines}
 
-    def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> dict[str, Any]:
+    def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> KeyState:
         key, collapse_key = request.key, request.collapse_key
         events = self._decisions.get(key)
         storability_events = [
@@ -292,25 +302,27 @@ class Explainer:
             "events": [_describe_event(event) for event in events],
         }
 
-    def _explain_object(self, query: ExplainQuery, now_s: int) -> dict[str, Any]:
+    def _explain_object(self, query: ExplainQuery, now_s: int) -> Explanation:
         request = CacheRequest(query.method, object_key(query.target), Headers())
         found = self._cache.find(request)
         is_there = found is not None and found.stored.is_fresh(now_s)
-        return {
+        report: Explanation = {
+            "schema_version": SCHEMA_VERSION,
+            "now": now_s,
             "site": None,
             "key": {"primary": _text(request.key), "made_of": "the path after /cache/"},
             "stored": _describe_stored(found, now_s),
             "decision": _describe_decision("OBJECT", "object-api")
             | {"status": 200 if is_there else 404},
-            **self._describe_state(request, found),
         }
+        return {**report, **self._describe_state(request, found)}
 
 
 def _text(data: bytes) -> str:
     return data.decode("latin-1")
 
 
-def _decide_by_rules(info: RequestInfo, rules: RuleDecision) -> dict[str, Any] | None:
+def _decide_by_rules(info: RequestInfo, rules: RuleDecision) -> DecisionDocument | None:
     """Describe the decision if the method or a site rule makes it, or else return None."""
     if info.method in (b"CONNECT", b"TRACE"):
         return _describe_decision("ERROR", "method")
@@ -320,7 +332,7 @@ def _decide_by_rules(info: RequestInfo, rules: RuleDecision) -> dict[str, Any] |
     return _describe_decision("BYPASS", "rule") if rules.bypasses_cache else None
 
 
-def _describe_decision(cache_status: str, reason: str) -> dict[str, Any]:
+def _describe_decision(cache_status: str, reason: str) -> DecisionDocument:
     rule = get_rule(reason)
     return {
         "cache_status": cache_status,
@@ -330,7 +342,7 @@ def _describe_decision(cache_status: str, reason: str) -> dict[str, Any]:
     }
 
 
-def _describe_event(event: Decision) -> dict[str, Any]:
+def _describe_event(event: Decision) -> CacheEvent:
     rule = get_rule(event.reason)
     return {
         "at_ms": event.at_ms,
@@ -357,7 +369,7 @@ def _describe_site(
     request: CacheRequest,
     decision: RuleDecision,
     found: LookupResult | None,
-) -> dict[str, Any]:
+) -> ExplainedSite:
     rules = site.rules
     stored = None if found is None or found.stored.meta.is_marker else found.stored
     matched = describe_rules(rules.config, info, decision, stored)
@@ -385,7 +397,7 @@ def _describe_bucket(bucket: BucketConfig, target: bytes) -> str | None:
 
 def _describe_key(
     site: Site, info: RequestInfo, request: CacheRequest, found: LookupResult | None
-) -> dict[str, Any]:
+) -> ExplainedKey:
     kept = url_of(request.key).partition(b"?")[2].split(b"&")
     parameters = [(p, p in kept) for p in info.target.partition(b"?")[2].split(b"&") if p]
     marker = None if found is None else found.marker
@@ -417,14 +429,14 @@ def _describe_key(
     }
 
 
-def _describe_variant(request: CacheRequest, variant: StoredResponse, now_s: int) -> dict[str, Any]:
+def _describe_variant(request: CacheRequest, variant: StoredResponse, now_s: int) -> StoredVariant:
     names, values = variant.meta.vary_names, variant.meta.vary_values
     headers = []
     for name, value, own in zip(
         names, values, selecting_values(names, request.fields), strict=True
     ):
         shown = value if name in _PUBLIC_HEADERS or value in (None, own) else b"(hidden)"
-        headers.append([_text(name), "(absent)" if shown is None else _text(shown)])
+        headers.append((_text(name), "(absent)" if shown is None else _text(shown)))
     return {
         "headers": headers,
         "status": variant.status,
@@ -433,7 +445,7 @@ def _describe_variant(request: CacheRequest, variant: StoredResponse, now_s: int
     }
 
 
-def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] | None:
+def _describe_stored(found: LookupResult | None, now_s: int) -> StoredObject | None:
     if found is None or found.stored.meta.is_marker:
         return None
     stored: StoredResponse = found.stored
@@ -455,7 +467,7 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
         "tags": [_text(tag) for tag in meta.tags],
         "groups": [_text(group) for group in meta.groups],
         "flags": [text for bit, text in _FLAGS if stored.flags & bit],
-        "headers": [[_text(name), _text(value)] for name, value in stored.fields],
+        "headers": [(_text(name), _text(value)) for name, value in stored.fields],
         "cache_control": {
             name: _text(value)
             for name in ("cache-control", "cdn-cache-control", "expires", "vary")
@@ -464,14 +476,12 @@ def _describe_stored(found: LookupResult | None, now_s: int) -> dict[str, Any] |
     }
 
 
-def _describe_freshness(
-    site: Site, found: LookupResult | None, now_s: int
-) -> dict[str, Any] | None:
+def _describe_freshness(site: Site, found: LookupResult | None, now_s: int) -> Freshness | None:
     if found is None or found.stored.meta.is_marker:
         return None
     stored = found.stored
     lines = explain_age(stored, now_s) + explain_lifetime(stored, now_s, site.policy)
     return {
         "is_fresh": stored.is_fresh(now_s) and not stored.meta.must_validate,
-        "lines": [line._asdict() for line in lines],
+        "lines": [{"name": line.name, "value_s": line.value_s, "how": line.how} for line in lines],
     }

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,7 +20,8 @@ from neuro.tasks import finish_in_thread, keep_running
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.learning.learner import Decision, LearnerStatus, Mode
+    from neuro.learning.learner import Decision, LearnerStatus, Mode, Score
+    from neuro.telemetry.schemas.tuning import LearnedDecision, Learning, PolicyScore
 
 _log = logging.getLogger("neuro.learning")
 
@@ -114,12 +114,9 @@ class Agent:
         """Return the status of each learner, in the order of their creation."""
         return [learner.status() for learner in self._learners.values()]
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Learning:
         """Return the status of each learner as JSON data."""
-        decisions = [
-            asdict(status) | {"curve": [point._asdict() for point in status.curve]}
-            for status in self.status()
-        ]
+        decisions = [_describe_learner(status) for status in self.status()]
         return {"is_on": self._mode == "auto", "decisions": decisions}
 
     def start(self) -> None:
@@ -169,3 +166,25 @@ class Agent:
     def _log_unusable(self, reason: str) -> None:
         fields = {"file": str(self._file), "reason": reason}
         _log.warning("saved policy weights ignored", extra=fields)
+
+
+def _describe_learner(status: LearnerStatus) -> LearnedDecision:
+    return {
+        "name": status.name,
+        "policy": status.policy,
+        "samples": status.samples,
+        "learned_samples": status.learned_samples,
+        "updates": status.updates,
+        "recent_gain": status.recent_gain,
+        "baseline": _describe_score(status.baseline),
+        "learned": _describe_score(status.learned),
+        "chosen": _describe_score(status.chosen),
+        "curve": [
+            {"samples": point.samples, "baseline": point.baseline, "learned": point.learned}
+            for point in status.curve
+        ],
+    }
+
+
+def _describe_score(score: Score) -> PolicyScore:
+    return {"successes": score.successes, "failures": score.failures, "reward": score.reward}

@@ -12,7 +12,7 @@ import logging
 import math
 from dataclasses import asdict
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 from neuro.overload.admission import AdmissionController
@@ -20,6 +20,8 @@ from neuro.overload.client_history import ClientHistory
 from neuro.overload.priority_classifier import PriorityClassifier
 from neuro.overload.verified_bots import BotVerifier
 from neuro.tasks import keep_running
+from neuro.telemetry.schemas.overload import OverloadCounts
+from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.rules.site_rules import SiteRules
+    from neuro.telemetry.schemas.overload import OriginOverload, Overload, OverloadMode
 
 FILE_NAME: Final = "baseline-latency"
 SAVE_INTERVAL_S: Final = 60.0
@@ -50,7 +53,7 @@ class AdmissionRegistry:
         self._bots = BotVerifier(clock)
         self._controllers: dict[str, AdmissionController] = {}
         self._classifiers: WeakKeyDictionary[SiteRules, PriorityClassifier] = WeakKeyDictionary()
-        self._modes: dict[str, str] = {}  # Only origins that a site currently uses.
+        self._modes: dict[str, OverloadMode] = {}  # Only origins that a site currently uses.
         self._overloaded: set[str] = set()
         self._saved: dict[str, list[float]] = {}
         self._file: Path | None = None
@@ -92,7 +95,7 @@ class AdmissionRegistry:
         Args:
             sites: The rules and origin URLs of every configured site.
         """
-        modes: dict[str, str] = {}
+        modes: dict[str, OverloadMode] = {}
         for rules, urls in sites:
             modes |= {url: _choose_mode(rules, modes.get(url)) for url in urls}
         for url in self._controllers.keys() - modes.keys():
@@ -128,7 +131,7 @@ class AdmissionRegistry:
             await asyncio.wait([task])
             self._save(self._pack())
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Overload:
         """Return the overload state of all origins, as served by `GET /api/v1/overload`."""
         origins = [
             self._describe(self._controllers[url], mode) for url, mode in self._modes.items()
@@ -137,7 +140,7 @@ class AdmissionRegistry:
 
     # ------------------------------------------------------------- helpers
 
-    def _set_mode(self, url: str, mode: str) -> None:
+    def _set_mode(self, url: str, mode: OverloadMode) -> None:
         self._modes[url] = mode
         self.get_controller(url).limiter.set_enforcement(is_enabled=mode == "auto")
 
@@ -146,7 +149,7 @@ class AdmissionRegistry:
         if url in self._controllers and self._controllers[url].limiter.is_overloaded:
             self._overloaded.add(url)
 
-    def _describe(self, controller: AdmissionController, mode: str) -> dict[str, Any]:
+    def _describe(self, controller: AdmissionController, mode: OverloadMode) -> OriginOverload:
         limiter = controller.limiter
         is_overloaded = limiter.is_overloaded and mode != "off"
         return {
@@ -160,7 +163,7 @@ class AdmissionRegistry:
             "concurrency_limit": limiter.limit if limiter.is_enforced else None,
             "in_flight": limiter.in_flight + limiter.engine_in_flight + limiter.overflow_count,
             "waiting": limiter.waiting_count,
-            "counts": asdict(controller.counts),
+            "counts": copy_stats(OverloadCounts, asdict(controller.counts)),
         }
 
     def _record_responses(self, records: bytes) -> bytes:
@@ -203,7 +206,7 @@ class AdmissionRegistry:
             self._saved = known
 
 
-def _choose_mode(rules: SiteRules, other_mode: str | None) -> str:
+def _choose_mode(rules: SiteRules, other_mode: OverloadMode | None) -> OverloadMode:
     return max(rules.config.overload.mode, other_mode or "off", key=_MODES.index)
 
 

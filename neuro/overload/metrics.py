@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from neuro.overload.stats_schema import OriginOverload
 from neuro.telemetry.metrics import ORIGINS_MAX
+from neuro.telemetry.schemas.overload import OriginOverload
 from neuro.telemetry.site_metrics import OTHER
 from neuro.telemetry.stat_declarations import export_labeled_stats
 
@@ -21,16 +21,18 @@ if TYPE_CHECKING:
 
     from prometheus_client.metrics_core import Metric
 
+    from neuro.telemetry.schemas.overload import Overload
+
 
 class OverloadCollector(Collector):
     """Prometheus collector that exports the `/api/v1/overload` document at each scrape."""
 
-    def __init__(self, describe: Callable[[], Mapping[str, Any]]) -> None:
+    def __init__(self, describe: Callable[[], Overload]) -> None:
         self._describe = describe
 
     def collect(self) -> Iterator[Metric]:
         """Yield overload metrics per origin, merging origins beyond `ORIGINS_MAX` into one."""
-        origins = self._describe()["origins"]
+        origins: Sequence[Mapping[str, Any]] = self._describe()["origins"]
         if len(origins) > ORIGINS_MAX:
             origins = [*origins[:ORIGINS_MAX], _merge_origins(origins[ORIGINS_MAX:])]
         text = "1 while the origin is overloaded; for `(other)`, while any of those origins is"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.service.membership_admin import Control
 
-    FollowLog = Callable[[Mapping[str, str]], AsyncGenerator[str, None] | None]
+    FollowLog = Callable[[Mapping[str, str]], AsyncGenerator[str, None]]
 
 CONNECT_TIMEOUT_S: Final = 4.0
 """Shorter than the default timeout of `ctl`, so that the operator sees this error."""
@@ -33,9 +33,6 @@ _READ_BYTES: Final = 65_536
 async def serve_log(query: bytes, follow_log: FollowLog) -> AsyncGenerator[bytes, None]:
     """Yield the reply to a peer's log request. `follow_log` opens this node's event stream."""
     events = follow_log(dict(parse_qsl(query.decode("latin-1"))))
-    if events is None:
-        yield b"the node is still starting\n"
-        return
     async with aclosing(events):
         try:
             await anext(events)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.engine.access_log_feed import RECORD
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.access_patterns import Patterns
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.prediction import PatternSampling
 
 TICK_S: Final = 1.0
 RECORDS_MAX: Final = 2_000
@@ -112,12 +113,12 @@ class PatternCollector:
             task.cancel()
             await asyncio.wait([task])
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> PatternSampling:
         """Return the collection counters and the sampled fraction of clients."""
         return {
             "sampled": self._sampler.share / SHARE_ALL,
             "clients": self.sessionizer.session_count,
-            "visits": self.access_count,
+            "requests": self.access_count,
             "published": self.published_count,
             "excluded": {reason: self.sessionizer.excluded_counts[reason] for reason in REASONS},
         }

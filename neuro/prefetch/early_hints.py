@@ -25,6 +25,7 @@ from neuro.proxy.router import RULES_PATH
 if TYPE_CHECKING:
     from neuro.prefetch.predictor_thread import PredictorThread
     from neuro.proxy.client_exchange import ClientExchange
+    from neuro.telemetry.schemas.prediction import SpeculationHints
 
 RULES_TYPE: Final = b"application/speculationrules+json"
 RULES_TTL_S: Final = 300
@@ -72,7 +73,7 @@ class HintCounts:
             if len(self.suggested) > CLIENTS_MAX:
                 self.suggested.popitem(last=False)
 
-    def describe(self) -> dict[str, int]:
+    def describe(self) -> SpeculationHints:
         """Return the hint counters by name."""
         return {"rules": self.rules, "used": self.used}
 

@@ -11,7 +11,7 @@ import asyncio
 import json
 import logging
 import secrets
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.errors import NeuroCacheError
 from neuro.tasks import keep_running
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from neuro.cluster.secrets.local_store import SecretStore
+    from neuro.telemetry.schemas.prediction import Forgotten
 
 _log = logging.getLogger("neuro.server")
 
@@ -34,7 +35,7 @@ class ErasureSync:
     """Service that replicates requests to forget URLs, and applies those of other nodes."""
 
     def __init__(
-        self, secret_store: SecretStore, forget: Callable[[str], Awaitable[dict[str, Any] | None]]
+        self, secret_store: SecretStore, forget: Callable[[str], Awaitable[Forgotten | None]]
     ) -> None:
         self._secret_store = secret_store
         self._forget = forget
@@ -56,7 +57,7 @@ class ErasureSync:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
+    async def forget_urls(self, prefix: str) -> Forgotten | None:
         """Erase what was learned about URLs with this prefix, locally and on the other nodes.
 
         Returns:

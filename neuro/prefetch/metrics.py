@@ -6,17 +6,19 @@ The `kind` label gives the reason for a prefetch: `refresh` (a popular object wa
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator
 
     from prometheus_client.metrics_core import Metric
 
-_KINDS: Final = ("refresh", "next", "subresources", "sequences")
+    from neuro.telemetry.schemas.prediction import PatternStats, Prediction
+    from neuro.telemetry.schemas.tuning import LearnedDecision, Policy
+
 _RESULTS: Final = ("confirmed", "late", "failed", "used", "wasted", "saved")
 
 
@@ -30,8 +32,8 @@ class PrefetchCollector(Collector):
 
     def __init__(
         self,
-        pattern_stats: Callable[[], Mapping[str, Any] | None],
-        prediction_stats: Callable[[], Mapping[str, Any] | None],
+        pattern_stats: Callable[[], PatternStats | None],
+        prediction_stats: Callable[[], Prediction | None],
     ) -> None:
         self._pattern_stats = pattern_stats
         self._prediction_stats = prediction_stats
@@ -48,7 +50,7 @@ class PrefetchCollector(Collector):
             yield from prediction_metrics(prediction)
 
 
-def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
+def prediction_metrics(stats: Prediction) -> Iterator[Metric]:
     """Yield the prefetch metrics for the `stats` that `neuro.prefetch.scheduler` reports."""
     yield GaugeMetricFamily(
         "neurocache_prediction_threshold",
@@ -80,14 +82,15 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "Prefetched body bytes: `fetched`, and of these `used` and `wasted`",
         labels=["kind", "result"],
     )
-    for kind in _KINDS:
-        if (outcomes := stats.get(kind)) is None:
+    for kind in ("refresh", "next", "subresources", "sequences"):
+        if kind not in stats:
             continue
+        outcomes = stats[kind]
         fetched.add_metric([kind], outcomes["fetched"])
         for result in _RESULTS:
             results.add_metric([kind, result], outcomes[result])
-        for result in ("fetched", "used", "wasted"):
-            transferred.add_metric([kind, result], outcomes[f"{result}_bytes"])
+        for key in ("fetched_bytes", "used_bytes", "wasted_bytes"):
+            transferred.add_metric([kind, key.removesuffix("_bytes")], outcomes[key])
     yield from (fetched, results, transferred)
     rejected = CounterMetricFamily(
         "neurocache_prediction_rejected",
@@ -103,7 +106,7 @@ def prediction_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 # Access pattern metrics. Labels are fixed strings, never URLs or clients.
 
 
-def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
+def pattern_metrics(stats: PatternStats) -> Iterator[Metric]:
     """Yield the access pattern metrics for the `stats` of the cache sharing service."""
     yield GaugeMetricFamily(
         "neurocache_patterns_bytes",
@@ -115,30 +118,30 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "Sessions that could not be published because there was no quorum or too many were pending",
         value=stats["lost"],
     )
-    watch = stats["watch"]
-    if watch is None:
+    sampling = stats["sampling"]
+    if sampling is None:
         return
     yield GaugeMetricFamily(
         "neurocache_patterns_sampled_ratio",
         "Share of clients sampled for access patterns, 0 to 1",
-        value=watch["sampled"],
+        value=sampling["sampled"],
     )
     yield CounterMetricFamily(
         "neurocache_patterns_requests",
         "Cacheable requests sampled for access patterns",
-        value=watch["visits"],
+        value=sampling["requests"],
     )
     yield CounterMetricFamily(
         "neurocache_patterns_published",
         "Sessions published to the other nodes",
-        value=watch["published"],
+        value=sampling["published"],
     )
     excluded = CounterMetricFamily(
         "neurocache_patterns_excluded",
         "Requests, URLs and sessions excluded from the published access patterns, by reason",
         labels=["reason"],
     )
-    for reason, count in watch["excluded"].items():
+    for reason, count in sampling["excluded"].items():
         excluded.add_metric([reason], count)
     yield excluded
 
@@ -149,7 +152,7 @@ def pattern_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
 class PolicyCollector(Collector):
     """Prometheus collector for tuning knobs, stale responses and the PPO agent."""
 
-    def __init__(self, get_state: Callable[[], Mapping[str, Any]]) -> None:
+    def __init__(self, get_state: Callable[[], Policy]) -> None:
         self._get_state = get_state
 
     def describe(self) -> Iterable[Metric]:
@@ -189,7 +192,7 @@ class PolicyCollector(Collector):
         yield from learning_metrics(state["learning"]["decisions"])
 
 
-def learning_metrics(decisions: Iterable[Mapping[str, Any]]) -> Iterator[Metric]:
+def learning_metrics(decisions: Iterable[LearnedDecision]) -> Iterator[Metric]:
     """Yield the metrics that compare each decision's learned policy with its baseline policy."""
     active = GaugeMetricFamily(
         "neurocache_policy_learned_active",

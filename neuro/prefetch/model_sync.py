@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from neuro.objects.cluster_blob_transfer import ClusterBlobs
     from neuro.peers.service import PeerService
     from neuro.prefetch.scheduler import PrefetchScheduler
+    from neuro.telemetry.schemas.prediction import ActiveModel, ModelList, ShownModel
+    from neuro.telemetry.schemas.prediction import KnownModel as KnownModelDocument
 
 _log = logging.getLogger("neuro.server")
 
@@ -148,14 +150,14 @@ class ModelSync:
 
     # ----------------------------------------------------------- admin API
 
-    async def describe(self) -> dict[str, Any]:
+    async def describe(self) -> ModelList:
         """Return all known models, newest first, and the last sync error, as JSON data."""
         return {
             "error": self._sync_error,
             "models": [self._describe(model) for model in self._registry.list_all()],
         }
 
-    async def show(self, id_prefix: str) -> dict[str, Any]:
+    async def show(self, id_prefix: str) -> ShownModel:
         """Return the metadata, training report and URLs of the model whose hash starts with
         `id_prefix`.
 
@@ -172,7 +174,7 @@ class ModelSync:
             urls = list(card.urls)
         return {**self._describe(model), "report": model.report, "urls": urls}
 
-    async def add(self, data: bytes, *, should_activate: bool) -> dict[str, Any]:
+    async def add(self, data: bytes, *, should_activate: bool) -> KnownModelDocument:
         """Register an ONNX model with the cluster, optionally activate it, and describe it.
 
         Raises:
@@ -188,7 +190,7 @@ class ModelSync:
             await self._registry.activate(name)
         return self._describe(self._registry.find(name))
 
-    async def activate(self, id_prefix: str) -> dict[str, Any]:
+    async def activate(self, id_prefix: str) -> ActiveModel:
         """Activate the model whose hash starts with `id_prefix` on all nodes, and return its short
         name.
 
@@ -201,7 +203,7 @@ class ModelSync:
         await self._registry.activate(self._registry.find(id_prefix).name if id_prefix else "")
         return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
 
-    async def roll_back(self) -> dict[str, Any]:
+    async def roll_back(self) -> ActiveModel:
         """Reactivate the previously active model on all nodes.
 
         Raises:
@@ -211,7 +213,7 @@ class ModelSync:
         await self._registry.roll_back()
         return {"active": self._registry.active_name[:SHORT_NAME_LENGTH]}
 
-    def _describe(self, model: KnownModel) -> dict[str, Any]:
+    def _describe(self, model: KnownModel) -> KnownModelDocument:
         holders = set(self._find_holders(model.name))
         if self._model_store.has(model.name):
             holders.add(str(self._node))

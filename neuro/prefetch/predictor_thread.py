@@ -26,6 +26,8 @@ from neuro.prefetch.predictors.gpt_predictor import ActiveModel
 from neuro.prefetch.predictors.model_store import ModelStore
 from neuro.prefetch.predictors.online_predictor import CANDIDATES_MAX, Predictor, PredictorOptions
 from neuro.prefetch.url_eligibility import UrlTracker
+from neuro.telemetry.schemas.prediction import RequestCounts
+from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +35,8 @@ if TYPE_CHECKING:
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.settings import PredictionSettings
     from neuro.native import Slab
-    from neuro.prefetch.predictors.online_predictor import Candidate
+    from neuro.prefetch.predictors.online_predictor import Candidate, Successor
+    from neuro.telemetry.schemas.prediction import Accuracy
 
 RECORDS_MAX: Final = 128
 """Records per tick: 512 per second, about 4% of a core. Busier sites are sampled by client;
@@ -59,15 +62,7 @@ HORIZON_STEP: Final = 0.02
 HORIZON_WEIGHT_MIN: Final = 0.01
 """Minimum weight of a long TTL, so that the horizon also follows TTLs that increase."""
 HORIZON_WEIGHT_MAX: Final = 4.0
-_RESULTS: Final = (
-    "learned",
-    "cookie",
-    "bot",
-    "ineligible",
-    "not_stored",
-    "private_url",
-    "too_many",
-)
+
 _US_PER_S: Final = 1_000_000
 PAGES_MAX: Final = 4_096
 """Pages in the successor table (about 5 MB), evicted in LRU order."""
@@ -119,7 +114,7 @@ class PredictorThread:
         self._predictor: Predictor | None = None
         self._trained = ActiveModel(ModelStore(settings.models)) if settings.models else None
         self._learn_due_s = self._report_due_s = 0.0
-        self.report: dict[str, Any] = {"evaluated": 0, "experts": []}
+        self.report: Accuracy = {"evaluated": 0, "experts": []}
 
     async def tick(self) -> list[tuple[int, Candidate]]:
         """Learn from the new access records, and return (client, prefetch candidate) pairs."""
@@ -151,19 +146,19 @@ class PredictorThread:
         found, self._successors = self._successors, []
         return found
 
-    def count_requests(self) -> dict[str, int]:
+    def count_requests(self) -> RequestCounts:
         """Return the number of client requests that the predictor used (`learned`) or skipped, by
         reason.
         """
-        counts = {name: self._requests[name] for name in _RESULTS}
+        counts = copy_stats(RequestCounts, self._requests)
         counts["too_many"] += self._subscription.dropped
         return counts
 
-    async def find_successors(self, url: str) -> list[dict[str, Any]]:
+    async def find_successors(self, url: str) -> list[Successor]:
         """Return the URLs that clients requested after `url`, most frequent first."""
 
-        def find() -> list[dict[str, Any]]:
-            return [each._asdict() for each in self._get_predictor().successors(url)]
+        def find() -> list[Successor]:
+            return self._get_predictor().successors(url)
 
         return await asyncio.get_running_loop().run_in_executor(self._thread, find)
 

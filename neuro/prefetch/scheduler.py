@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro import native
 from neuro.cache.key import both_schemes, primary_of
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from neuro.prefetch.url_eligibility import UrlInfo
     from neuro.proxy.explain_query_parser import ExplainQuery
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.prediction import Forgotten, Prediction, Successor, Successors
 
 _log = logging.getLogger("neuro.edge")
 
@@ -142,10 +143,11 @@ class PrefetchScheduler:
         if self.worker is not None:
             await asyncio.to_thread(self.worker.close)
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Prediction:
         """Return the prefetch counters, budgets, threshold and queue state as JSON data."""
         extra, growth, wasted = self._budget.fills
-        state: dict[str, Any] = {
+        state: Prediction = {
+            "enabled": True,
             "threshold": round(self._budget.threshold, 3),
             "budgets": {
                 "extra_requests": round(extra, 3),
@@ -168,7 +170,7 @@ class PrefetchScheduler:
             state["hints"] = {"early": self._learned.count_early_hints(), **self.hints.describe()}
         return state | {"queue": self._queue.describe(self._now_s())}
 
-    async def describe_successors(self, query: ExplainQuery) -> dict[str, Any] | None:
+    async def describe_successors(self, query: ExplainQuery) -> Successors | None:
         """Return the URLs that clients request after a given URL, with their cache state.
 
         Returns None if next-request prediction is disabled.
@@ -177,14 +179,21 @@ class PrefetchScheduler:
         if self.worker is None:
             return None
         url = key.decode("latin-1")
-        successors = await self.worker.find_successors(url)
-        for successor in successors:
-            is_missing = self._fetcher.needs_prefetch(successor["url"].encode("latin-1"))
-            successor["state"] = "missing" if is_missing else "stored"
-            successor["may_fetch"] = self.worker.pages.may_fetch(successor["url"])
+        successors: list[Successor] = []
+        for each in await self.worker.find_successors(url):
+            is_missing = self._fetcher.needs_prefetch(each.url.encode("latin-1"))
+            successors.append(
+                {
+                    "url": each.url,
+                    "sessions": each.sessions,
+                    "share": each.share,
+                    "state": "missing" if is_missing else "stored",
+                    "may_fetch": self.worker.pages.may_fetch(each.url),
+                }
+            )
         return {"url": url, "successors": successors}
 
-    async def forget_urls(self, prefix: str) -> dict[str, Any] | None:
+    async def forget_urls(self, prefix: str) -> Forgotten | None:
         """Erase what was learned about a URL prefix, for both HTTP and HTTPS.
 
         Returns the number of URLs under `forgotten`, or None if prediction is disabled.
@@ -195,7 +204,7 @@ class PrefetchScheduler:
         counts = [await self.worker.forget_urls(start.decode("latin-1")) for start in starts]
         return {"forgotten": sum(counts)}
 
-    async def forget_client(self, address: str) -> dict[str, Any] | None:
+    async def forget_client(self, address: str) -> Forgotten | None:
         """Erase a client's session; for IPv6, that of its network.
 
         Returns the number of sessions under `forgotten`, or None if prediction is disabled.

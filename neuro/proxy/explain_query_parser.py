@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import SITE_PREFIX, target_of_key
 from neuro.cache.purge_rule import PurgeInvalid, parse_selector
@@ -15,9 +15,11 @@ from neuro.errors import InvalidHeaderError, NeuroCacheError
 from neuro.http.caching.vary import AS_BROWSERS, ENCODING
 from neuro.http.headers import Headers, is_token
 
-BODY_BYTES_MAX: Final = 65_536
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
 HEADERS_MAX: Final = 100  # The engine's limit for a real request.
-_MEMBERS: Final = ("url", "method", "headers", "client")
 _LOOPBACK: Final = "127.0.0.1"
 
 
@@ -39,30 +41,20 @@ class ExplainQuery:
     scheme: bytes = b"http"
 
 
-def parse_explain_query(document: Any) -> ExplainQuery:
-    """Parse the JSON body of an explain request.
+def parse_explain_query(
+    url: str, method: str = "GET", headers: Sequence[tuple[str, str]] = (), client: str = _LOOPBACK
+) -> ExplainQuery:
+    """Parse the fields of an explain request.
 
-    The format is `{"url": "http://...", "method": "GET", "headers": [["a", "b"]], "client":
-    "::1"}`, and only `url` is required. Accept-Encoding defaults to that of a browser; an empty
-    value omits it, as in curl.
+    Accept-Encoding defaults to that of a browser; an empty value omits it, as in curl.
 
     Raises:
-        ExplainInvalid: A field is unknown or invalid.
+        ExplainInvalid: A field is invalid.
     """
-    if not isinstance(document, dict) or not isinstance(document.get("url"), str):
-        raise ExplainInvalid("invalid explain request: expected a JSON object with a string `url`")
-    unknown = sorted(set(document) - set(_MEMBERS))
-    if unknown:
-        known = ", ".join(_MEMBERS)
-        raise ExplainInvalid(
-            f"unknown field `{unknown[0]}` in the explain request: expected one of {known}"
-        )
-    method = document.get("method", "GET")
-    if not isinstance(method, str) or not is_token(method.encode("utf-8")):
+    if not is_token(method.encode("utf-8")):
         raise ExplainInvalid(
             f"invalid `method` {method!r:.80}: expected an HTTP method, such as GET"
         )
-    client = document.get("client", _LOOPBACK)
     try:
         client_address = str(ipaddress.ip_address(client))
     except ValueError as error:
@@ -70,7 +62,7 @@ def parse_explain_query(document: Any) -> ExplainQuery:
             f"invalid `client` {client!r:.80}: expected an IP address, such as 192.0.2.7"
         ) from error
     try:
-        key = parse_selector("url", document["url"]).text
+        key = parse_selector("url", url).text
     except PurgeInvalid as error:
         raise ExplainInvalid(error.message) from error
     rest = key[len(SITE_PREFIX) :]
@@ -79,27 +71,15 @@ def parse_explain_query(document: Any) -> ExplainQuery:
         authority,
         target_of_key(key, authority),
         method.encode("ascii"),
-        _parse_headers(document.get("headers", [])),
+        _parse_headers(headers),
         client_address,
-        b"https" if document["url"].lower().startswith("https:") else b"http",
+        b"https" if url.lower().startswith("https:") else b"http",
     )
 
 
-def _parse_headers(rows: Any) -> Headers:
-    if not isinstance(rows, list) or len(rows) > HEADERS_MAX:
-        raise ExplainInvalid(
-            f"invalid `headers`: expected a list of at most {HEADERS_MAX} [name, value] pairs"
-        )
+def _parse_headers(rows: Sequence[tuple[str, str]]) -> Headers:
     lines = []
     for row in rows:
-        if (
-            not isinstance(row, list)
-            or len(row) != 2
-            or not all(isinstance(part, str) for part in row)
-        ):
-            raise ExplainInvalid(
-                "invalid entry in `headers`: expected a [name, value] pair of strings"
-            )
         name, value = (part.encode("utf-8") for part in row)
         if not is_token(name) or not _is_value(value):
             raise ExplainInvalid(

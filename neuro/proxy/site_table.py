@@ -17,6 +17,7 @@ from neuro.config.sites.schema import SiteConfig
 from neuro.engine.settings import EdgeSettings
 from neuro.rules.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites
 from neuro.rules.site_policy_builder import make_rules
+from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import SiteSettings
     from neuro.proxy.site import Site
     from neuro.rules.site_rules import SiteRules
+    from neuro.telemetry.schemas.stats import Site as SiteDocument
 
 EAGER_SITES_MAX: Final = 64
 """Number of sites opened eagerly (about 1 ms each), so that their origins appear in the status."""
@@ -135,12 +137,17 @@ class SiteTable:
         site = self._hosts.find(authority.encode("latin-1"))
         return site is not None and site.title == title
 
-    def describe(self, title: str) -> dict[str, Any] | None:
+    def describe(self, title: str) -> SiteDocument | None:
         """Return a site's hosts and origins for `/api/v1/site`, or None if it does not exist."""
         if (site := self._titled.get(title)) is None:
             return None
         origins = list(dict.fromkeys(origin.url for origin in site.settings.list_origins()))
-        return {"name": title, "hosts": list(site.hosts), "origins": origins}
+        return {
+            "schema_version": SCHEMA_VERSION,
+            "name": title,
+            "hosts": list(site.hosts),
+            "origins": origins,
+        }
 
     def open(self) -> list[Site]:
         """Create the request handlers that are needed at startup, and return all existing handlers.

@@ -7,7 +7,7 @@ as the access log.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import primary_of, url_of
 from neuro.telemetry.top_k import WINDOW_S, WINDOWS, Ranking
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.clock import Clock
+    from neuro.telemetry.schemas.stats import Costly, Missed
 
 URL_LENGTH_MAX: Final = 2_048
 MISSES_MAX: Final = 100
@@ -47,20 +48,23 @@ class OriginCosts:
 
     def describe_misses(
         self, count: int, is_wanted: Callable[[str], bool] | None = None
-    ) -> list[dict[str, Any]]:
+    ) -> list[Missed]:
         """Return up to `count` recent misses as JSON rows, newest first and one per URL."""
         now_ms = self._clock.monotonic_ms()
-        rows: dict[str, dict[str, Any]] = {}
+        rows: dict[str, Missed] = {}
         for at_ms, key, status, is_cacheable in reversed(self._misses):
             url, age_s = url_of(primary_of(key)).decode("latin-1"), (now_ms - at_ms) // _MS_PER_S
             if age_s < WINDOWS * WINDOW_S and len(url) <= URL_LENGTH_MAX:
-                row = {"url": url, "age_s": age_s, "status": status, "is_cacheable": is_cacheable}
+                row: Missed = {
+                    "url": url,
+                    "age_s": age_s,
+                    "status": status,
+                    "is_cacheable": is_cacheable,
+                }
                 rows.setdefault(url, row)
         return [row for url, row in rows.items() if is_wanted is None or is_wanted(url)][:count]
 
-    def describe(
-        self, count: int, is_wanted: Callable[[str], bool] | None = None
-    ) -> list[dict[str, Any]]:
+    def describe(self, count: int, is_wanted: Callable[[str], bool] | None = None) -> list[Costly]:
         """Return the `count` URLs on which origins recently spent the most response time, as JSON
         rows.
 

@@ -20,7 +20,7 @@ import contextlib
 import logging
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cache.purge_rule import (
     SELECTORS_MAX,
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from neuro.purge.history import PurgeHistory
     from neuro.purge.log import LocalPurgeLog
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.cache import PurgeReport as PurgeReportDocument
 
 _log = logging.getLogger("neuro.edge")
 _audit = logging.getLogger("neuro.audit")
@@ -79,7 +80,7 @@ class PurgeReport:
     progress: PurgeProgress | None = None
     """Cluster nodes that have applied the purge. The object counts are for this node only."""
 
-    def to_document(self) -> dict[str, Any]:
+    def to_document(self) -> PurgeReportDocument:
         """Return the purge result as JSON data for the API."""
         nodes = self.progress
         return {

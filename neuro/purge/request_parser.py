@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cache.purge_rule import (
     SELECTORS_MAX,
@@ -17,18 +17,11 @@ from neuro.http.caching.surrogate_headers import parse_tags
 from neuro.rules.application_tags import make_all_tag, make_overflow_tag
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
     from neuro.http.headers import Headers
 
 BODY_BYTES_MAX: Final = 4 << 20
-_LISTS: Final = {
-    "urls": SelectorKind.URL,
-    "prefixes": SelectorKind.PREFIX,
-    "hosts": SelectorKind.HOST,
-    "tags": SelectorKind.TAG,
-}
-_SWITCHES: Final = ("all", "soft", "dry_run")
 SOFT: Final = b"neurocache-purge-soft"
 DRY_RUN: Final = b"neurocache-purge-dry-run"
 PURGE_KIND: Final = b"neurocache-purge"
@@ -54,52 +47,27 @@ class PurgeRequest:
     is_dry_run: bool = False
 
 
-def parse_document(document: Any) -> PurgeRequest:
-    """Parse the JSON body of a purge request.
-
-    All members are optional: the lists `urls`, `prefixes`, `hosts` and `tags`, and the booleans
-    `all`, `soft` and `dry_run`.
+def parse_selectors(
+    urls: Sequence[str] = (),
+    prefixes: Sequence[str] = (),
+    hosts: Sequence[str] = (),
+    tags: Sequence[str] = (),
+    *,
+    is_all: bool = False,
+) -> tuple[Selector, ...]:
+    """Parse the selectors of a purge request to the admin API.
 
     Raises:
-        PurgeInvalid: A member is unknown or invalid, or there are no or too many selectors.
+        PurgeInvalid: A selector is invalid, or there are none or too many.
     """
-    if not isinstance(document, dict):
-        raise PurgeInvalid("invalid purge request: expected a JSON object")
-    unknown = sorted(set(document) - set(_LISTS) - set(_SWITCHES))
-    if unknown:
-        known = ", ".join((*_LISTS, *_SWITCHES))
-        raise PurgeInvalid(
-            f"unknown field `{unknown[0]}` in the purge request: expected one of {known}"
-        )
-    for name in _SWITCHES:
-        if not isinstance(document.get(name, False), bool):
-            raise PurgeInvalid(
-                f"invalid `{name}`: expected true or false, got {document[name]!r:.80}"
-            )
-    selectors = [
-        selector for name, kind in _LISTS.items() for selector in _read(document, name, kind)
-    ]
-    if document.get("all"):
-        selectors.append(parse_selector("all", ""))
-    if not 0 < len(selectors) <= SELECTORS_MAX:
+    lists = {"url": urls, "prefix": prefixes, "host": hosts, "tag": tags, "all": [""] * is_all}
+    count = sum(map(len, lists.values()))
+    if not 0 < count <= SELECTORS_MAX:
         raise PurgeInvalid(
             f"invalid purge request: expected 1 to {SELECTORS_MAX} URLs, prefixes, hosts or tags, "
-            f"got {len(selectors)}"
+            f"got {count}"
         )
-    return PurgeRequest(
-        tuple(selectors), document.get("soft", False), document.get("dry_run", False)
-    )
-
-
-def _read(document: Mapping[str, Any], name: str, kind: SelectorKind) -> list[Selector]:
-    texts = document.get(name, [])
-    if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
-        raise PurgeInvalid(f"invalid `{name}`: expected a list of strings")
-    if len(texts) > SELECTORS_MAX:
-        raise PurgeInvalid(
-            f"too many entries in `{name}`: expected 1 to {SELECTORS_MAX}, got {len(texts)}"
-        )
-    return [_parse_pattern(kind.value, text) for text in texts]
+    return tuple(_parse_pattern(kind, text) for kind, texts in lists.items() for text in texts)
 
 
 def _parse_pattern(kind: str, text: str) -> Selector:

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from neuro.rollout.node_interfaces import ConfigReloader, EdgeSettingsFactory, RolloutEdge
     from neuro.rollout.state_machine import Entry, State
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.status import RevisionStatus
     from neuro.tls.service import HttpsService
 
 INTERVAL_S: Final = 1.0
@@ -119,7 +120,7 @@ class Reconciler:
         """
         return self._shared is None and self._is_expected
 
-    def describe(self) -> dict[str, object]:
+    def describe(self) -> RevisionStatus:
         """Return this node's revision, canary flag and error, for the status document."""
         revision = self._shared.number if self._shared else 0
         return {

@@ -35,6 +35,15 @@ from neuro.tls.service import is_cluster_traffic_private
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping
 
+    from neuro.telemetry.schemas.revisions import (
+        Difference,
+        Pushed,
+        RevisionRow,
+        Revisions,
+        RevisionState,
+        RevisionText,
+    )
+
 START_WAIT_S: Final = 3.0
 """How long startup waits for the current revision. Enough for a reachable cluster, so that the node
 does not serve an outdated configuration.
@@ -71,7 +80,8 @@ async def run_reconciler(parts: ReconcilerDependencies) -> AsyncIterator[Revisio
 class RevisionCommands:
     """Admin commands on configuration revisions.
 
-    Implements `neuro.admin.config_revision_routes.RevisionsView`, which documents the arguments.
+    Each can raise `RevisionRejected`, or `ConfigError` for an invalid configuration. `by` names the
+    caller in the audit log.
     """
 
     def __init__(self, parts: ReconcilerDependencies) -> None:
@@ -112,7 +122,7 @@ class RevisionCommands:
                 _log.debug("initial revision deferred", extra={"reason": error.message})
             await asyncio.sleep(RETRY_INTERVAL_S)
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Revisions:
         """Return the rollout state, the revision history and each node's active revision."""
         state, live = self._revision_store.read()[1], self.reconciler.get_live_reports()
         last = state.entries[-1].number if state.entries else 0
@@ -138,14 +148,14 @@ class RevisionCommands:
             "replay": summarize_replay(row for report in reports.values() for row in report.replay),
         }
 
-    async def show(self, number: int) -> dict[str, Any]:
+    async def show(self, number: int) -> RevisionText:
         """Return the TOML text and bundled file names of revision `number` (0: the active one)."""
         state = self._revision_store.read()[1]
         revision = await self._read(state, number or state.stable)
         files = sorted(revision.files)
         return {"number": number or state.stable, "text": revision.text, "files": files}
 
-    async def compare(self, old: int, new: int) -> dict[str, Any]:
+    async def compare(self, old: int, new: int) -> Difference:
         """Return the diff between the configuration revisions with the numbers `old` and `new`.
 
         If `new` is 0, the active revision is used. If `old` is 0, the revision before `new` is
@@ -158,8 +168,24 @@ class RevisionCommands:
         lines = await asyncio.to_thread(diff_revisions, one, other)
         return {"old": old, "new": new, "lines": lines}
 
-    async def push(self, request: Mapping[str, Any], *, by: str) -> dict[str, Any]:
+    async def push(
+        self,
+        text: str,
+        files: Mapping[str, bytes],
+        *,
+        name: str,
+        base: int | None,
+        note: str,
+        canary_s: int | None,
+        is_dry_run: bool,
+        by: str,
+    ) -> Pushed:
         """Validate a new cluster configuration, and start rolling it out.
+
+        Args:
+            name: File name of `text` in error messages.
+            base: The revision that must still be active; None for any.
+            canary_s: Duration of the canary phase; None for the default.
 
         Returns:
             The new revision's `number`, its diff `lines`, and in `replay` its effect on recent
@@ -167,28 +193,24 @@ class RevisionCommands:
             the configuration is unchanged.
         """
         version, state = await self._read_current()
-        base = request.get("base", state.stable)
+        base = state.stable if base is None else base
         if state.next or base != state.stable:
             raise await self._explain_conflict(state, base)
         stable = await self._read(state, state.stable)
-        revision = await asyncio.to_thread(
-            complete_files, request["text"], request["files"], stable
-        )
+        revision = await asyncio.to_thread(complete_files, text, files, stable)
         packed = await asyncio.to_thread(self._pack, revision)
-        canary_s = request.get("canary_s", state_machine.CANARY_S)
-        result = await self.reconciler.check(revision, request["name"], probes_origins=canary_s > 0)
+        canary_s = state_machine.CANARY_S if canary_s is None else canary_s
+        result = await self.reconciler.check(revision, name, probes_origins=canary_s > 0)
         lines = await asyncio.to_thread(diff_revisions, stable, revision)
-        response = {"number": 0, "lines": lines, "replay": summarize_replay(result.changes)}
-        if request["dry_run"] or (state.stable and revision == stable):
+        response: Pushed = {"number": 0, "lines": lines, "replay": summarize_replay(result.changes)}
+        if is_dry_run or (state.stable and revision == stable):
             return response
-        entry = self._make_entry(
-            packed, note=request["note"], canary_s=canary_s, before=state.stable
-        )
+        entry = self._make_entry(packed, note=note, canary_s=canary_s, before=state.stable)
         number = await self._begin(version, state, entry, packed)
         _log.warning("revision pushed", extra={"by": by, "revision": number})
         return response | {"number": number}
 
-    async def abort(self, number: int, *, by: str) -> dict[str, Any]:
+    async def abort(self, number: int, *, by: str) -> Pushed:
         """Abort the rollout of revision `number`, which must still be in progress."""
         version, state = await self._read_current()
         while number and state.next == number:
@@ -199,7 +221,7 @@ class RevisionCommands:
         text = f"revision {number} is no longer rolling out: see `neurocache ctl config history`"
         raise RevisionRejected(text)
 
-    async def roll_back(self, number: int, *, keeps_cache: bool, by: str) -> dict[str, Any]:
+    async def roll_back(self, number: int, *, keeps_cache: bool, by: str) -> Pushed:
         """Restore configuration revision `number` (0: the previous one), without a canary phase.
 
         Unless `keeps_cache` is set, the cached objects of the sites that change are purged.
@@ -331,11 +353,12 @@ def _make_unconfirmed_error(error: NeuroCacheError) -> RevisionRejected:
     return RevisionRejected(text, status=503)
 
 
-def _describe_entry(entry: Entry, state: State) -> dict[str, Any]:
-    status = "superseded" if entry.was_active else "aborted"
+def _describe_entry(entry: Entry, state: State) -> RevisionRow:
+    current: dict[int, RevisionState] = {state.stable: "active", state.next: "rolling_out"}
+    status: RevisionState = "superseded" if entry.was_active else "aborted"
     return {
         "number": entry.number,
-        "state": {state.stable: "active", state.next: "rolling_out"}.get(entry.number, status),
+        "state": current.get(entry.number, status),
         "at": entry.at_s,
         "node": entry.node,
         "note": entry.note,

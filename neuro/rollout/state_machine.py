@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -115,7 +115,7 @@ class State:
     """Number of the active revision, to which an aborted rollout returns; 0 if there is none yet.
     """
     next: int = 0
-    step: str = ""
+    step: Literal["", "check", "canary"] = ""
     canary_node: int = 0
 
     def find(self, number: int) -> Entry | None:

@@ -5,12 +5,15 @@ While the log is neither written nor streamed, it adds no cost to a hit.
 
 from __future__ import annotations
 
+from contextlib import aclosing
 from typing import TYPE_CHECKING
 
 from neuro.telemetry.access_log import AccessLog
-from neuro.telemetry.access_log_tail import AccessTap
+from neuro.telemetry.access_log_tail import AccessTap, parse_filter, stream_events
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Mapping
+
     from neuro.config.sections.log import LogConfig
     from neuro.server.edge_service import EdgeService
 
@@ -43,6 +46,17 @@ class AccessLogController:
             self._config = old
             raise
 
+    async def follow(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None]:
+        """Stream the matching entries as server-sent events, after an empty first item.
+
+        Raises:
+            TapInvalid: A filter is invalid, or there are too many streams.
+        """
+        line_filter = parse_filter(filters, self._is_host_of)
+        async with aclosing(stream_events(self.tap, line_filter)) as events:
+            async for text in events:
+                yield text
+
     def reopen(self) -> None:
         """Reopen the access log file after log rotation."""
         if self._log is not None:
@@ -52,6 +66,9 @@ class AccessLogController:
         """Flush the access log and stop it permanently. Idempotent."""
         self._config = None
         self._end()
+
+    def _is_host_of(self, site: str, authority: str) -> bool:
+        return self._edge.sites.is_host_of(site, authority)  # A reload can replace the table.
 
     def _on_listeners(self) -> None:
         config = self._config

@@ -12,7 +12,7 @@ import logging
 from collections import deque
 from datetime import UTC, datetime
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S
 from neuro.peers.object_directory_announcer import Announcer
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from neuro.prefetch.access_pattern_collector import PatternCollector
     from neuro.purge.cluster_purge import ClusterPurges
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.prediction import Pattern, Patterns, PatternStats
+    from neuro.telemetry.schemas.status import Shared
 
 _log = logging.getLogger("neuro.server")
 
@@ -144,17 +146,17 @@ class SharedCache:
             "revalidating": int(self._lag.is_lagging),
         }
 
-    def pattern_stats(self) -> dict[str, Any]:
+    def pattern_stats(self) -> PatternStats:
         """Return statistics on the access patterns stored here, and on those this node records."""
         patterns = self._plane.patterns
         return {
             "batches": patterns.batch_count,
             "bytes": patterns.size_bytes,
             "lost": patterns.lost,
-            "watch": None if self._pattern_recorder is None else self._pattern_recorder.stats(),
+            "sampling": None if self._pattern_recorder is None else self._pattern_recorder.stats(),
         }
 
-    async def describe_patterns(self, count: int, skip: int) -> dict[str, Any]:
+    async def describe_patterns(self, count: int, skip: int) -> Patterns:
         """Return `count` access patterns, oldest first, skipping the newest `skip`.
 
         They are decoded in a thread, because there may be many.
@@ -162,7 +164,7 @@ class SharedCache:
         batches = self._plane.patterns.recent()
         return {"sessions": await asyncio.to_thread(_read_newest, batches, count, skip)}
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Shared:
         """Return the `shared` section of the status document."""
         plane, member = self._plane, self._plane.member
         own = plane.membership.own
@@ -197,7 +199,7 @@ class SharedCache:
 
 def _read_newest(
     batches: Iterable[tuple[AccessPattern, ...]], count: int, skip: int
-) -> list[dict[str, Any]]:
+) -> list[Pattern]:
     newest = deque(chain.from_iterable(batches), maxlen=count + skip)
     return [
         {

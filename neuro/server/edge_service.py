@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from neuro.purge.log import LocalPurgeLog
     from neuro.rules.site_rules import SiteRules
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.prediction import Prediction
     from neuro.units import Address
 
 _SETTLE_POLL_S: Final = 0.001
@@ -375,7 +376,7 @@ class EdgeService:
         pool = next((each for each in self._pools.values() if each.settings.url == url), None)
         return pool is None or not await pool.probe()
 
-    def describe_prediction(self) -> dict[str, Any] | None:
+    def describe_prediction(self) -> Prediction | None:
         """Return the prediction and prefetch status, or None if prediction is disabled."""
         return None if self.prediction is None else self.prediction.describe()
 

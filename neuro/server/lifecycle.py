@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, MutableMapping
 
     from neuro.config import Config, LoadedConfig
+    from neuro.server.node import AdminPort
     from neuro.server.reload import ReloadReport
 
 _US_PER_S = 1_000_000
@@ -49,12 +50,15 @@ collecting them later is harmless.
 _log = logging.getLogger("neuro.server")
 
 
-def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig], launch: Launch) -> int:
+def run_node(
+    loaded: LoadedConfig, load: Callable[[], LoadedConfig], launch: Launch, admin: AdminPort
+) -> int:
     """Run a node until a signal stops it, and return the process exit code.
 
     Args:
         load: Reads the configuration again, for a reload.
         launch: Starts the process that replaces this one, for a restart.
+        admin: The admin server. It is built first, so that clients do not wait for it at a restart.
 
     Raises:
         NeuroCacheError: The node failed to start.
@@ -68,7 +72,7 @@ def run_node(loaded: LoadedConfig, load: Callable[[], LoadedConfig], launch: Lau
             _tracing(config),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
-            return runner.run(_serve(loaded, load, launch, pipe))
+            return runner.run(_serve(loaded, load, launch, admin, pipe))
     finally:
         pipe.stop()
 
@@ -141,8 +145,7 @@ class _Restarter:
     def install(self) -> None:
         """Make SIGUSR2 and the admin API restart the node."""
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, self._begin, "SIGUSR2")
-        if self._node.status is not None:
-            self._node.status.begin_restart = self._begin_and_wait
+        self._node.begin_restart = self._begin_and_wait
 
     async def _begin_and_wait(self, by: str) -> int:
         return (await asyncio.shield(self._begin(by))).pid
@@ -213,14 +216,20 @@ def _tracing(config: Config) -> Iterator[None]:
 
 
 async def _serve(
-    loaded: LoadedConfig, load: Callable[[], LoadedConfig], launch: Launch, pipe: LogPipe
+    loaded: LoadedConfig,
+    load: Callable[[], LoadedConfig],
+    launch: Launch,
+    admin: AdminPort,
+    pipe: LogPipe,
 ) -> int:
     config = loaded.config
     notifier = SystemdNotifier(os.environ)
     signals = _Signals(notifier)
     signals.install()
     inheritance = Inheritance.from_environment(os.environ, config)
-    node = Node(loaded, load, log_records_dropped=lambda: pipe.dropped, inheritance=inheritance)
+    node = Node(
+        loaded, load, admin, log_records_dropped=lambda: pipe.dropped, inheritance=inheritance
+    )
     await node.start()
     await inheritance.report_serving()
     restarter = _Restarter(node, launch, signals, notifier)

@@ -10,13 +10,13 @@ import asyncio
 import contextlib
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Protocol
 
 import neuro
-from neuro.admin.server import AdminServer
 from neuro.clock import SystemClock
+from neuro.cluster.service.membership_admin import MembershipAdmin
 from neuro.dns.service import DnsService
-from neuro.errors import ConfigError, StartError
+from neuro.errors import ConfigError, RestartFailed, StartError
 from neuro.listener import describe_bind_error
 from neuro.overload.metrics import OverloadCollector
 from neuro.prefetch.access_pattern_collector import PatternCollector, PatternSettings
@@ -29,10 +29,11 @@ from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from neuro.server.handover import Inheritance, Successor
 from neuro.server.reload import Reloader
-from neuro.server.reports.admin_api_backend import NodeStatus
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.member_monitor import MemberMonitor
-from neuro.server.reports.object_search import search_objects
+from neuro.server.reports.node_status import describe_status
+from neuro.server.reports.readiness import ClusterServices, NodeReadiness
+from neuro.server.reports.services import Identity, Monitors, NodeServices
 from neuro.server.reports.site_analytics import SiteAnalytics
 from neuro.server.reports.stats_sampler import StatsSampler
 from neuro.server.startup_resources import (
@@ -48,9 +49,8 @@ from neuro.server.startup_resources import (
 )
 from neuro.storage.data_format import check_data_format
 from neuro.tasks import keep_running
-from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
+from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
-from neuro.telemetry.member_health_schema import MemberCollector
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
@@ -61,13 +61,19 @@ from neuro.tuning.service import TuningService
 from neuro.units import Address
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Container
+
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
+    from neuro.http.bearer_auth import Tokens
     from neuro.purge.log import LocalPurgeLog
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.kv_stats import StoreStats
+    from neuro.telemetry.schemas.status import ControlPlane
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Mapping
+    import socket
+    from collections.abc import Callable, Mapping
 
     from neuro.cluster.metadata.access_patterns import Patterns
     from neuro.config import Config, LoadedConfig
@@ -86,6 +92,20 @@ HANDOVER_COPY_BYTES_MAX = 1 << 30
 """Most cached data to copy for downloads in flight at a restart, while new connections wait."""
 
 
+class AdminPort(Protocol):
+    """The lifecycle of `neuro.admin.server.AdminServer`, which is in a higher layer."""
+
+    def bind(self, address: Address, inherited: socket.socket | None) -> Address: ...
+    def list_listeners(self) -> list[int]: ...
+    async def start(
+        self,
+        services: NodeServices,
+        tokens: Tokens,
+        get_allowed_hosts: Callable[[], Container[str]],
+    ) -> None: ...
+    async def stop(self) -> None: ...
+
+
 class Node:
     """One NeuroCache node with all its components. Call `start` once, then `stop` once."""
 
@@ -93,6 +113,7 @@ class Node:
         self,
         loaded: LoadedConfig,
         load: Callable[[], LoadedConfig],
+        admin: AdminPort,
         *,
         log_records_dropped: Callable[[], int],
         inheritance: Inheritance | None = None,
@@ -107,14 +128,15 @@ class Node:
         self._log_records_dropped = log_records_dropped
         self._stack = contextlib.AsyncExitStack()
         # The components that requests in flight do not need. A restart stops them early.
-        self._services = contextlib.AsyncExitStack()
+        self._service_stack = contextlib.AsyncExitStack()
         self._directory = DataDirectory(config.node.data_dir)
         self._purge_log: LocalPurgeLog | None = None
-        self._admin: AdminServer | None = None
+        self._admin = admin
         self._edge: EdgeService | None = None
         self._store: ObjectStore | None = None
         self.access_log: AccessLogController | None = None
-        self.status: NodeStatus | None = None
+        self.services: NodeServices | None = None
+        self.begin_restart: Callable[[str], Awaitable[int]] | None = None
         self.capacity_monitor: CapacityMonitor | None = None
         self.control: Control | None = None
         self.shared: SharedCache | None = None
@@ -122,7 +144,7 @@ class Node:
         self.https: HttpsService | None = None
         self._dns: DnsService | None = None
         self._monitor: MemberMonitor | None = None
-        self.last_summary: Mapping[str, Any] = {}
+        self.last_summary: Mapping[str, object] = {}
         self._settings_factory = EdgeSettingsBuilder("")
         self.edge_address = config.edge.bind
         self.admin_address = config.admin.bind
@@ -163,7 +185,7 @@ class Node:
         self._edge = edge
         stack.callback(self._stop_access_log)
         await self._start_services(
-            await stack.enter_async_context(self._services), edge, store, tokens
+            await stack.enter_async_context(self._service_stack), edge, store, tokens
         )
 
     async def _start_services(
@@ -180,34 +202,34 @@ class Node:
         await https.install(config, await https.prepare(config))
         stack.push_async_callback(https.close)
 
-        lag = LoopLag()
-        sampler = StatsSampler(config.node.data_dir, store.find_key, self._clock)
-        status = self._make_status(edge, store, lag, sampler)
-        self._admin = admin = AdminServer(status, tokens.for_purges, lambda: self._admin_names)
-        stack.push_async_callback(admin.stop)
+        stack.push_async_callback(self._admin.stop)
         try:
-            self.admin_address = admin.bind(config.admin.bind, self._inheritance.admin)
+            self.admin_address = self._admin.bind(config.admin.bind, self._inheritance.admin)
         except OSError as error:
             raise describe_bind_error(error, config.admin.bind, "--admin") from error
-        status.is_proxy_only = self._directory.is_read_only
-        if config.cluster.enabled and not status.is_proxy_only:
-            listener = self._open_peer_listener(stack)
-            self.control = _make_control(config, "" if listener is None else listener.address)
-            await self.control.start()
-            stack.push_async_callback(self.control.stop)
-            self._share(self.control, edge, store, listener)
-        status.revisions = await self._follow_revisions(stack, edge, store)
-        dns = self._join_cdn(stack, edge, status)
+        identity, lag, access_log = self._make_identity(), LoopLag(), AccessLogController(edge)
+        cluster = await self._join_cluster(stack, edge, store, access_log)
+        readiness = self._make_readiness(cluster, edge)
+        dns = self._publish_readiness(stack, edge, readiness)
         await https.start(self.control, dns)
-        self._monitor_members(stack, status, sampler, dns)
-        status.describe_https, status.describe_failures = https.describe, self._failures.describe
-        status.edge_address = str(self.edge_address)
-        status.admin_address = str(self.admin_address)
-        status.is_slab_open = True
-        self.status = status
-        model_sync = run_model_sync(config, edge, self.control)
-        status.models = await stack.enter_async_context(model_sync)
-        await admin.start()
+        monitors = self._start_monitors(stack, edge, store, lag, readiness, dns)
+        self.services = NodeServices(
+            identity=identity,
+            clock=self._clock,
+            edge=edge,
+            store=store,
+            https=https,
+            dns=dns,
+            policy=self.policy,
+            models=await stack.enter_async_context(run_model_sync(config, edge, self.control)),
+            cluster=cluster,
+            monitors=monitors,
+            readiness=readiness,
+            access_log=access_log,
+            reloader=self.reloader,
+            restart=self._restart,
+        )
+        await self._admin.start(self.services, tokens.for_purges, lambda: self._admin_names)
 
         lag.start()
         stack.callback(lag.stop)
@@ -216,22 +238,64 @@ class Node:
         await edge.start()
         self.policy.start()
         stack.push_async_callback(self.policy.stop)
-        sampler.start(edge)
-        stack.push_async_callback(sampler.stop)
-        self.access_log = self._start_access_log(edge)
-        status.access_tap = self.access_log.tap
+        monitors.sampler.start(edge)
+        stack.push_async_callback(monitors.sampler.stop)
+        self._start_access_log(edge, access_log)
         if self.shared is not None:
             self.shared.start()
             stack.push_async_callback(self.shared.stop)
-        status.is_edge_listening = True
+        readiness.is_edge_listening = True
 
-    def _join_cdn(
-        self, stack: contextlib.AsyncExitStack, edge: EdgeService, status: NodeStatus
+    def _make_identity(self) -> Identity:
+        return Identity(
+            id=self._config.node.id,
+            is_witness=self._config.cluster.witness,
+            edge_address=str(self.edge_address),
+            admin_address=str(self.admin_address),
+            started_wall_ms=self._clock.wall_ms(),
+            started_monotonic_ms=self._clock.monotonic_ms(),
+        )
+
+    async def _restart(self, by: str) -> int:
+        if self.begin_restart is None:
+            raise RestartFailed("the node is still starting")
+        return await self.begin_restart(by)
+
+    async def _join_cluster(
+        self,
+        stack: contextlib.AsyncExitStack,
+        edge: EdgeService,
+        store: ObjectStore,
+        access_log: AccessLogController,
+    ) -> ClusterServices:
+        """Start the control plane and the services that need it, if the node has a cluster."""
+        if self._config.cluster.enabled and not self._directory.is_read_only:
+            listener = self._open_peer_listener(stack)
+            self.control = _make_control(self._config, "" if listener is None else listener.address)
+            await self.control.start()
+            stack.push_async_callback(self.control.stop)
+            self._share(self.control, edge, store, listener, access_log)
+        revisions = await self._follow_revisions(stack, edge, store)
+        return ClusterServices(MembershipAdmin(self.control), self.control, self.shared, revisions)
+
+    def _make_readiness(self, cluster: ClusterServices, edge: EdgeService) -> NodeReadiness:
+        assert self.capacity_monitor is not None
+        has_cache = not (self._config.cluster.witness or self._directory.is_read_only)
+        return NodeReadiness(
+            self._config.node.id,
+            cluster,
+            self.capacity_monitor,
+            edge.purger if has_cache else None,
+            lambda: self._monitor is not None and self._monitor.is_unregistered,
+        )
+
+    def _publish_readiness(
+        self, stack: contextlib.AsyncExitStack, edge: EdgeService, readiness: NodeReadiness
     ) -> DnsService:
-        """Start the readiness endpoint, the DNS service and the cluster-wide analytics."""
+        """Start the edge's readiness endpoint and the DNS service."""
 
         def list_reasons() -> list[str]:
-            reasons = list(status.get_unready_reasons())
+            reasons = readiness.get_unready_reasons()
             return [*reasons, "no_origin"] if self._cannot_fetch(edge) else reasons
 
         edge.serve_readiness(list_reasons)
@@ -240,10 +304,6 @@ class Node:
         )
         dns.start()
         stack.push_async_callback(dns.close)
-        status.describe_dns = dns.describe
-        status.analytics = SiteAnalytics(self._config, edge, self.control, self._clock)
-        status.analytics.start()
-        stack.push_async_callback(status.analytics.stop)
         return dns
 
     def _cannot_fetch(self, edge: EdgeService) -> bool:
@@ -251,30 +311,42 @@ class Node:
         peers = {} if edge.topology is None else edge.topology.get_peer_reachability()
         return self._monitor is not None and self._monitor.cannot_fetch(peers)
 
-    def _monitor_members(
+    def _start_monitors(
         self,
         stack: contextlib.AsyncExitStack,
-        status: NodeStatus,
-        sampler: StatsSampler,
+        edge: EdgeService,
+        store: ObjectStore,
+        lag: LoopLag,
+        readiness: NodeReadiness,
         dns: DnsService,
-    ) -> None:
-        """Start reporting this node's health to the cluster, and tracking that of the others."""
+    ) -> Monitors:
+        """Start the cluster-wide analytics and the exchange of health reports."""
+        assert self.capacity_monitor is not None
+        sampler = StatsSampler(self._config.node.data_dir, store.find_key, self._clock)
+        analytics = SiteAnalytics(self._config, edge, self.control, self._clock)
+        analytics.start()
+        stack.push_async_callback(analytics.stop)
         self._monitor = monitor = MemberMonitor(
             self._config,
             self.control,
             sampler.health,
             self._clock,
-            find_reasons=status.find_member_reasons,
+            find_reasons=readiness.find_member_reasons,
             find_dns_states=dns.get_states,
         )
         monitor.start()
         stack.push_async_callback(monitor.stop)
-        status.list_members = monitor.list_members
-        status.is_unregistered = lambda: monitor.is_unregistered
-        status.is_report_pending = lambda: monitor.is_report_pending
-        if self._edge is not None and (topology := self._edge.topology) is not None:
+        if (topology := edge.topology) is not None:
             topology.read_reports = monitor.read_origin_reports
             stack.callback(keep_running(topology.run, "topology").cancel)
+        return Monitors(
+            sampler=sampler,
+            analytics=analytics,
+            capacity=self.capacity_monitor,
+            members=monitor,
+            failures=self._failures,
+            metrics=self._make_metrics(edge, store, lag, sampler, monitor),
+        )
 
     async def _start_store(self, stack: contextlib.AsyncExitStack) -> ObjectStore:
         """Open the object store, and start its restore logger and capacity monitor."""
@@ -323,6 +395,7 @@ class Node:
         edge: EdgeService,
         store: ObjectStore,
         listener: PeerListener | None,
+        access_log: AccessLogController,
     ) -> None:
         """Enable cluster-wide purges, object announcements and fetching from peers."""
         from neuro.peers.access_log_relay import serve_log  # noqa: PLC0415
@@ -338,7 +411,7 @@ class Node:
         if listener is not None:
             edge.enable_peer_sharing(listener.detach(control, plane))
             assert edge.peers is not None
-            edge.peers.serve_log = partial(serve_log, follow_log=self._follow_own_log)
+            edge.peers.serve_log = partial(serve_log, follow_log=access_log.follow)
             warmer = WarmupGate(
                 self._config, edge, store, plane.metadata, control.has_peers, self._lacks_sites
             )
@@ -347,11 +420,8 @@ class Node:
             plane, shared, store, control, pattern_recorder, warmer, purge_lag_max_ms=lag_ms
         )
 
-    def _follow_own_log(self, filters: Mapping[str, str]) -> AsyncGenerator[str, None] | None:
-        return None if self.status is None else self.status.follow_log(filters, 0)
-
     def _lacks_sites(self) -> bool:
-        revisions = None if self.status is None else self.status.revisions
+        revisions = None if self.services is None else self.services.cluster.revisions
         return revisions is not None and revisions.reconciler.is_missing
 
     def _make_pattern_recorder(
@@ -405,8 +475,8 @@ class Node:
         Fails `/readyz`, leaves DNS rotation, keeps serving for `delay_ms`, and then drains requests
         for up to `timeout_ms`.
         """
-        if self.status is not None:
-            self.status.is_draining = True
+        if self.services is not None:
+            self.services.readiness.is_draining = True
         if self._dns is not None:
             await self._dns.leave()
         await asyncio.sleep(delay_ms / 1_000)
@@ -420,7 +490,6 @@ class Node:
         """
         edge, admin = self._edge, self._admin
         assert edge is not None
-        assert admin is not None
         # Until the child executes, it shares all descriptors. A connection that the engine closed
         # in that time would stay in its epoll set, and report events for another connection.
         with edge.paused():
@@ -439,11 +508,10 @@ class Node:
         assert store is not None
         assert purge_log is not None
         # This can take a second, so it comes before clients have to wait.
-        if self._admin is not None:
-            await self._admin.stop()
+        await self._admin.stop()
         await edge.drain(HANDOVER_GRACE_S)
         self.last_summary = self._summarize()
-        await self._services.aclose()
+        await self._service_stack.aclose()
         if self.capacity_monitor is not None:
             await self.capacity_monitor.stop()
         memory_bytes = store.stats()["memory_bytes_max"]
@@ -467,19 +535,18 @@ class Node:
         if self.access_log is not None:
             self.access_log.stop()
 
-    def _start_access_log(self, edge: EdgeService) -> AccessLogController:
+    def _start_access_log(self, edge: EdgeService, access_log: AccessLogController) -> None:
         log = self._config.log
         # Always consume the ring, so that an overflow really means lost records.
         edge.access.subscribe(pick=lambda _: b"")
-        switch = AccessLogController(edge)
         try:
-            switch.apply(log)
+            access_log.apply(log)
         except OSError as error:
             raise StartError(
                 f"cannot open the access log `{log.access_file}`: {error.strerror}",
                 hint="choose a file that this user can write with `--access-log-file FILE`",
             ) from error
-        return switch
+        self.access_log = access_log
 
     def _bind_edge(
         self, settings: EdgeSettings, store: ObjectStore, purge_log: LocalPurgeLog
@@ -498,17 +565,19 @@ class Node:
         finally:
             self._inheritance.close_edge()
 
-    def _make_status(
-        self, edge: EdgeService, store: ObjectStore, lag: LoopLag, sampler: StatsSampler
-    ) -> NodeStatus:
-        def read_upstream_stats() -> dict[str, dict[str, Any]]:
-            return sampler.health.mark_unreachable(edge.upstream_stats())
-
+    def _make_metrics(
+        self,
+        edge: EdgeService,
+        store: ObjectStore,
+        lag: LoopLag,
+        sampler: StatsSampler,
+        members: MemberMonitor,
+    ) -> NodeMetrics:
         metrics = NodeMetrics(
             version=neuro.__version__,
             engine_stats=edge.stats,
             slab_stats=store.slab.stats,
-            upstream_stats=read_upstream_stats,
+            upstream_stats=lambda: sampler.health.mark_unreachable(edge.upstream_stats()),
             loop_lag=lag,
             log_records_dropped=self._log_records_dropped,
             store_stats=self._find_store_stats,
@@ -518,9 +587,7 @@ class Node:
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
         metrics.registry.register(OverloadCollector(edge.overload.describe))
         metrics.registry.register(PurgeCollector(lambda: self.shared))
-        metrics.registry.register(
-            MemberCollector(lambda: self.status.list_members() if self.status else [])
-        )
+        metrics.registry.register(MemberCollector(members.list_members))
         metrics.registry.register(SiteCollector(edge.read_site_counts))
         metrics.registry.register(DnsCollector(lambda: self._dns.describe() if self._dns else None))
         metrics.registry.register(
@@ -534,43 +601,21 @@ class Node:
         if self.https is not None:
             certificates = CertificateCollector(self.https.describe, lambda: self.control)
             metrics.registry.register(certificates)
-        return NodeStatus(
-            node_id=self._config.node.id,
-            version=neuro.__version__,
-            clock=self._clock,
-            metrics=metrics,
-            sampler=sampler,
-            engine_stats=edge.stats,
-            slab_stats=lambda: {**store.slab.stats(), "policy": store.slab.policy()},
-            slab_pages=store.slab.pages,
-            upstream_stats=read_upstream_stats,
-            reloader=self.reloader,
-            edge_explain=edge.explainer.explain_with_locations,
-            costs=edge.costs,
-            describe_overload=edge.overload.describe,
-            search=partial(search_objects, store),
-            find_sites=lambda: edge.sites,
-            purger=None if self._config.cluster.witness else edge.purger,
-            find_control=lambda: self.control,
-            find_shared=lambda: self.shared,
-            prediction=edge.prediction,
-            policy=self.policy,
-            capacity_monitor=self.capacity_monitor,
-        )
+        return metrics
 
-    def _find_store_stats(self) -> Mapping[str, Any] | None:
+    def _find_store_stats(self) -> StoreStats | None:
         store = self.control.status if self.control is not None else None
         return store.stats() if store is not None else None
 
-    def _find_etcd_stats(self) -> Mapping[str, Any] | None:
-        stats = self.control.describe() if self.control is not None else {}
-        return stats if "revision" in stats else None
+    def _find_etcd_stats(self) -> ControlPlane | None:
+        stats = self.control.describe() if self.control is not None else None
+        return stats if stats is not None and "revision" in stats else None
 
-    def _summarize(self) -> Mapping[str, Any]:
+    def _summarize(self) -> Mapping[str, object]:
         """Return summary statistics for the shutdown log event."""
-        if self.status is None:
+        if self.services is None:
             return {}
-        status = self.status.describe()
+        status = describe_status(self.services)
         return {
             "uptime_s": round(status["uptime_s"], 1),
             "requests": status["edge"]["requests"],

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.config.revision import make_config_error
 from neuro.config.sites.site_loader import hide_credentials
@@ -21,6 +21,7 @@ from neuro.server.config_file_digests import digest_named_files, find_replaced_f
 if TYPE_CHECKING:
     from neuro.config import Config, LoadedConfig
     from neuro.config.revision import SharedText
+    from neuro.telemetry.schemas.stats import Reload, Setting
 
 _log = logging.getLogger("neuro.server")
 
@@ -43,7 +44,7 @@ class ReloadReport:
     needs_restart: tuple[str, ...] = ()
     errors: tuple[str, ...] = ()
 
-    def to_document(self) -> dict[str, Any]:
+    def to_document(self) -> Reload:
         """Return the report as a JSON document for the admin API."""
         return {
             "applied": self.is_applied,
@@ -104,11 +105,13 @@ class Reloader:
         found = self._loaded.describe()
         return {path: hide_credentials(path, value) for path, value in found.items()}
 
-    def describe_settings(self) -> list[dict[str, Any]]:
+    def describe_settings(self) -> list[Setting]:
         """Return each option's value and source, and whether it can change without a restart."""
         return [
             {
-                **row,
+                "path": row["path"],
+                "source": row["source"],
+                "text": row["text"],
                 "value": hide_credentials(row["path"], row["value"]),
                 "is_live": _is_live(row["path"]),
             }

@@ -26,6 +26,7 @@ from neuro.stale.change_history import DATA, DURATION, KINDS, PAGE, ChangeHistor
 
 if TYPE_CHECKING:
     from neuro.stale.change_history import CachedCopy
+    from neuro.telemetry.schemas.tuning import StaleTally
 
 PROJECTED_ONE_IN: Final = 1_000
 """Budget (1 in N responses) whose effect is projected when none is configured."""
@@ -85,7 +86,7 @@ class Tally:
         self.confirmed += other.confirmed
         self.outdated += other.outdated
 
-    def describe(self) -> dict[str, int]:
+    def describe(self) -> StaleTally:
         """Return the stale response counters as JSON data."""
         return {
             "requests": round(self.requests),

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
 from neuro import native
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from neuro.native import Object, Slab
     from neuro.proxy.site import Site
     from neuro.proxy.site_table import SiteTable
+    from neuro.telemetry.schemas.tuning import Stale
 
 SAMPLED_MAX: Final = 32
 """Access records sampled per 100 ms block to attribute requests to sites."""
@@ -211,7 +212,7 @@ class StaleRegistry:
             for budget in budgets.values():
                 budget.record_edit(None, self.now_s)
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Stale:
         """Return the results of active budgets and the projections of inactive ones, as JSON."""
         totals, rows = {True: Tally(), False: Tally()}, []
         for title, budgets in self._budgets.items():
@@ -225,8 +226,13 @@ class StaleRegistry:
             "projected": totals[False].describe(),
             "projected_one_in": PROJECTED_ONE_IN,
             "budgets": [
-                {"site": title, "rule": number, "is_active": budget.is_active}
-                | {"one_in": budget.one_in, **budget.tally.describe()}
+                {
+                    "site": title,
+                    "rule": number,
+                    "is_active": budget.is_active,
+                    "one_in": budget.one_in,
+                    **budget.tally.describe(),
+                }
                 for title, number, budget in rows[:SHOWN_MAX]
             ],
         }

@@ -5,12 +5,13 @@ They are built from the status documents. Labels are member IDs and fixed values
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from neuro.telemetry.kv_stats_schema import (
+from neuro.telemetry.metric_families import gauge, histogram, power_buckets
+from neuro.telemetry.schemas.kv_stats import (
     Member,
     Store,
     StoreCounts,
@@ -18,13 +19,16 @@ from neuro.telemetry.kv_stats_schema import (
     StoreQueues,
     StoreSnapshot,
 )
-from neuro.telemetry.metric_families import gauge, histogram, power_buckets
+from neuro.telemetry.schemas.member_health import STATES, MemberHealth
 from neuro.telemetry.stat_declarations import export_labeled_stats, export_stats
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from prometheus_client.metrics_core import Metric
+
+    from neuro.telemetry.schemas.kv_stats import StoreStats
+    from neuro.telemetry.schemas.status import ControlPlane
 
 ROLES = ("follower", "pre_candidate", "candidate", "leader")
 ALARMS = ("nospace", "corrupt")
@@ -57,7 +61,7 @@ _PURGE_GAUGES: Final = (
 )
 
 
-def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
+def store_metrics(stats: StoreStats) -> Iterator[Metric]:
     """Yield the Prometheus metrics of this node's KV store member, given its status document."""
     yield _state(
         "role",
@@ -78,8 +82,8 @@ def store_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     transfers = CounterMetricFamily(
         "neurocache_store_snapshot_transfers", "Snapshots sent to peers", labels=["result"]
     )
-    for result in ("delivered", "failed"):
-        transfers.add_metric([result], counts[f"snapshots_{result}"])
+    transfers.add_metric(["delivered"], counts["snapshots_delivered"])
+    transfers.add_metric(["failed"], counts["snapshots_failed"])
     yield transfers
     yield _alarms(stats)
     peers = {str(row["node"]): row for row in stats["members"] if row["node"] != stats["node"]}
@@ -99,7 +103,7 @@ def _state(name: str, text: str, current: str, known: tuple[str, ...]) -> GaugeM
     return family
 
 
-def _alarms(stats: Mapping[str, Any]) -> GaugeMetricFamily:
+def _alarms(stats: Store) -> GaugeMetricFamily:
     """Build a gauge for every alarm of every member, so that inactive alarms are reported as 0."""
     family = GaugeMetricFamily(
         "neurocache_store_alarm", "1 while the member has this alarm", labels=["peer", "kind"]
@@ -122,7 +126,7 @@ class EtcdCollector(Collector):
         get_stats: Returns `control_plane` of the status document, or None if etcd is not used.
     """
 
-    def __init__(self, get_stats: Callable[[], Mapping[str, Any] | None]) -> None:
+    def __init__(self, get_stats: Callable[[], ControlPlane | None]) -> None:
         self._get_stats = get_stats
 
     def describe(self) -> Iterable[Metric]:
@@ -134,10 +138,11 @@ class EtcdCollector(Collector):
         stats = self._get_stats()
         if stats is None:
             return
+        values = {key: value for key, value in stats.items() if isinstance(value, int)}
         for key, text in _ETCD_GAUGES:
-            yield GaugeMetricFamily(f"neurocache_etcd_{key}", text, value=float(stats[key]))
+            yield GaugeMetricFamily(f"neurocache_etcd_{key}", text, value=float(values[key]))
         for key, text in _ETCD_COUNTERS:
-            yield CounterMetricFamily(f"neurocache_etcd_{key}", text, value=stats[key])
+            yield CounterMetricFamily(f"neurocache_etcd_{key}", text, value=values[key])
 
 
 # -- Metrics of the requests sent to and received from peers.
@@ -209,3 +214,35 @@ class PurgeCollector(Collector):
         stats = view.purge_stats()
         for key, text in _PURGE_GAUGES:
             yield GaugeMetricFamily(f"neurocache_purge_{key}", text, value=stats[key])
+
+
+class MemberCollector(Collector):
+    """Prometheus collector for the health of all members, as seen by this node."""
+
+    def __init__(self, list_members: Callable[[], Sequence[MemberHealth]]) -> None:
+        self._list_members = list_members
+
+    def describe(self) -> Iterable[Metric]:
+        """Return no descriptions, so that the registry does not collect at registration."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the state, description and last contact of each member."""
+        members = {str(row["node"]): row for row in self._list_members()}
+        states = GaugeMetricFamily(
+            "neurocache_member_state",
+            f"1 for the current state of the member, 0 for the others: {', '.join(STATES)}",
+            labels=["member", "state"],
+        )
+        info = GaugeMetricFamily(
+            "neurocache_member_info",
+            "Always 1; the labels describe the member",
+            labels=["member", "region", "version"],
+        )
+        for member, row in members.items():
+            info.add_metric([member, row["region"] or "", row["version"] or ""], 1)
+            for state in STATES:
+                states.add_metric([member, state], row["state"] == state)
+        yield states
+        yield info
+        yield from export_labeled_stats(MemberHealth, "member", members)

@@ -26,7 +26,7 @@ from neuro.telemetry.metric_families import (
     labeled_counter,
     power_buckets,
 )
-from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, SizeClass, Slab
+from neuro.telemetry.schemas.node_stats import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.site_metrics import OTHER
 from neuro.telemetry.stat_declarations import export_labeled_stats, export_stats
 
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from prometheus_client.metrics_core import Metric
+
+    from neuro.telemetry.schemas.kv_stats import StoreStats
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _US_PER_S = 1_000_000
@@ -186,7 +188,7 @@ class NodeMetrics:
         upstream_stats: Callable[[], Mapping[str, Mapping[str, Any]]],
         loop_lag: LoopLag,
         log_records_dropped: Callable[[], int],
-        store_stats: Callable[[], Mapping[str, Any] | None] = lambda: None,
+        store_stats: Callable[[], StoreStats | None] = lambda: None,
         peer_stats: Callable[[], Mapping[str, Mapping[str, int]] | None] = lambda: None,
         failure_count: Callable[[], int] = lambda: 0,
     ) -> None:
@@ -219,7 +221,7 @@ class _NodeCollector(Collector):
         upstream_stats: Callable[[], Mapping[str, Mapping[str, Any]]],
         loop_lag: LoopLag,
         log_records_dropped: Callable[[], int],
-        store_stats: Callable[[], Mapping[str, Any] | None],
+        store_stats: Callable[[], StoreStats | None],
         peer_stats: Callable[[], Mapping[str, Mapping[str, int]] | None],
         failure_count: Callable[[], int],
     ) -> None:

@@ -12,9 +12,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgpack
 
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
+from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+
+    from neuro.telemetry.schemas.stats import History as HistoryDocument
+    from neuro.telemetry.schemas.stats import Point
 
 VERSION: Final = 1
 TIERS: Final = ((1, 300), (10, 360), (60, 1_440))
@@ -28,8 +32,6 @@ _QUANTILES: Final = (0.50, 0.95, 0.99)
 _US_PER_S: Final = 1_000_000
 _EARLY_S: Final = 0.5
 """Tolerance for an early point, because the once-per-second readings have jitter."""
-
-Point = tuple[float, ...]
 
 
 class Counters(NamedTuple):
@@ -132,10 +134,11 @@ class History:
         points = self._tiers[-1].points or self._tiers[0].points
         return [dict(zip(COLUMNS, point, strict=True)) for point in list(points)[-count:]]
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> HistoryDocument:
         """Return all time series as a JSON object, with rows of `COLUMNS`, oldest first."""
         return {
-            "columns": COLUMNS,
+            "schema_version": SCHEMA_VERSION,
+            "columns": list(COLUMNS),
             "tiers": [
                 {"interval_s": tier.interval_s, "points": list(tier.points)} for tier in self._tiers
             ],

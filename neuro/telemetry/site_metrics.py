@@ -6,7 +6,7 @@ The number of site labels is bounded, because each adds event loop time to every
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
@@ -15,9 +15,11 @@ from neuro.telemetry import site_rollups as numbers
 from neuro.telemetry.metric_families import gauge, histogram, labeled_counter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator
 
     from prometheus_client.metrics_core import Metric
+
+    from neuro.telemetry.schemas.status import Dns
 
 SITES_MAX: Final = 100
 """Number of sites with their own label. The rest are combined."""
@@ -84,7 +86,7 @@ class SiteCollector(Collector):
 class DnsCollector(Collector):
     """Prometheus collector for the node's DNS server."""
 
-    def __init__(self, describe: Callable[[], Mapping[str, Any] | None]) -> None:
+    def __init__(self, describe: Callable[[], Dns | None]) -> None:
         self._describe = describe
 
     def collect(self) -> Iterator[Metric]:

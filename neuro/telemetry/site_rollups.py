@@ -13,12 +13,14 @@ import zlib
 from datetime import UTC, datetime
 from hashlib import blake2b
 from operator import add, sub
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgpack
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
+
+    from neuro.telemetry.schemas.stats import Traffic
 
     Counts = Sequence[int]
     """nc_site_counts of zig/include/neurocache.h."""
@@ -210,7 +212,7 @@ def _unpack(data: bytes) -> Periods:
         return {}
 
 
-def describe_counts(counts: Counts) -> dict[str, Any]:
+def describe_counts(counts: Counts) -> Traffic:
     """Convert a row of traffic counters to the admin API's `Traffic` JSON object."""
     timed = sum(counts[TIMES:])
     return {
@@ -218,7 +220,10 @@ def describe_counts(counts: Counts) -> dict[str, Any]:
         "bytes": counts[BYTES],
         "hits": counts[HITS],
         "lookups": counts[LOOKUPS],
-        **{f"status_{2 + index}xx": counts[STATUS_2XX + index] for index in range(4)},
+        "status_2xx": counts[STATUS_2XX],
+        "status_3xx": counts[STATUS_2XX + 1],
+        "status_4xx": counts[STATUS_2XX + 2],
+        "status_5xx": counts[STATUS_2XX + 3],
         "mean_s": counts[TIME_SUM_US] / timed / 1e6 if timed else None,
         "durations": list(counts[TIMES:]),
     }

@@ -5,15 +5,15 @@ A statistic is a field of a `TypedDict` that describes a JSON document:
     shed: Annotated[int, "Requests rejected with 503", Counter("requests_shed")]
 
 The field gives the JSON key and type, the optional string describes it in the OpenAPI schema, and
-the `Counter` or `Gauge` exports it as a metric. `copy_stats` and `export_stats` read these
-declarations. Statistics that are not in any JSON document are listed in their collector instead.
+the `Counter` or `Gauge` exports it as a metric. `export_stats` reads these declarations.
+Statistics that are not in any JSON document are listed in their collector instead.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import TYPE_CHECKING, Any, ClassVar, get_type_hints
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, get_type_hints
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from prometheus_client.metrics_core import Metric
+
+
+_Schema = TypeVar("_Schema")
 
 
 @dataclass(frozen=True)
@@ -51,9 +54,9 @@ class Gauge(_Export):
     family = GaugeMetricFamily
 
 
-def copy_stats(schema: type, stats: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values in `stats` of all exported fields of `schema`, by JSON key."""
-    return {field: stats[export.key] for field, export in _read_exports(schema).items()}
+def copy_stats(schema: type[_Schema], stats: Mapping[str, object]) -> _Schema:
+    """Select the fields of the `TypedDict` `schema` from counters that are keyed by name."""
+    return schema(**{field: stats[field] for field in schema.__annotations__})
 
 
 def export_stats(schema: type, stats: Mapping[str, Any]) -> Iterator[Metric]:

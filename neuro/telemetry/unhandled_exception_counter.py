@@ -7,10 +7,11 @@ work. Only the exception's type is kept, because its message may contain a URL.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from neuro.clock import Clock
+    from neuro.telemetry.schemas.status import Failures
 
 
 class UnhandledErrorCounter(logging.Handler):
@@ -36,7 +37,7 @@ class UnhandledErrorCounter(logging.Handler):
             self._last = (kind.__name__, self._clock.monotonic_ms())
             self.count += 1
 
-    def describe(self) -> dict[str, Any] | None:
+    def describe(self) -> Failures | None:
         """Return the exception count and the latest one's type and age; None if there was none."""
         if not self.count:
             return None

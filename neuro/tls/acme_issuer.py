@@ -18,7 +18,7 @@ import threading
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import urlsplit
 
 from cryptography import x509
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.secrets.local_store import SecretStore
     from neuro.config.sections.https import HttpsConfig
+    from neuro.telemetry.schemas.status import AcmeOrder
     from neuro.tls.acme_challenges import ChallengeResponses
     from neuro.tls.acme_client import ChallengeResponse
     from neuro.tls.pem import ServerCertificate
@@ -162,7 +163,7 @@ class AcmeIssuer:
             order.cancel()
             await asyncio.gather(order, return_exceptions=True)
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[AcmeOrder]:
         """Return each name's certificate state, failures and next attempt, for status reports."""
         return [
             {

@@ -12,7 +12,7 @@ import contextlib
 import logging
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -29,12 +29,14 @@ from neuro.tls.ocsp_stapling import StapleCache
 from neuro.tls.pem import FILE_BYTES_MAX, list_files, read_certificates
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
 
     from neuro.config import Config
     from neuro.config.sections.https import HttpsConfig, Source
     from neuro.engine.settings import Certificate, TlsEngine
+    from neuro.telemetry.schemas.status import Certificate as CertificateDocument
+    from neuro.telemetry.schemas.status import ServedCertificates
     from neuro.tls.pem import ServerCertificate
 
 POLL_S: Final = 10.0
@@ -163,7 +165,7 @@ class CertificateStore:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def describe(self) -> Mapping[str, Any]:
+    def describe(self) -> ServedCertificates:
         """Return the certificates' source, names, validity and errors, for the status document."""
         now = datetime.now(UTC)
         source = self._current.source
@@ -277,12 +279,13 @@ class CertificateStore:
             return
         _log.info("certificates reloaded", extra={"names": [each.title for each in self.served]})
 
-    def _describe_expiry(self) -> Iterator[Mapping[str, Any]]:
+    def _describe_expiry(self) -> Iterator[CertificateDocument]:
         """Yield the validity of the server certificates and of the client CA certificates."""
         yield from self.describe()["certificates"]
         client_cas = self._current.config and self._current.config.client_ca_file
         for file, (begin, end) in read_validity_periods([client_cas] if client_cas else []).items():
-            yield {"from": str(file), **describe_expiry(begin, end, datetime.now(UTC))}
+            expiry = describe_expiry(begin, end, datetime.now(UTC))
+            yield {"from": str(file), "names": [], "remarks": [], **expiry}
 
 
 def _without_superseded(certificates: Sequence[ServerCertificate]) -> list[ServerCertificate]:

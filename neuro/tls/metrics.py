@@ -7,21 +7,23 @@ from __future__ import annotations
 
 import time
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator
 
     from prometheus_client.metrics_core import Metric
+
+    from neuro.telemetry.schemas.status import CertificateFile, Expiry, Https
 
 
 class Control(Protocol):
     """The part of a control plane that reports its certificate files."""
 
-    def describe_certificates(self) -> Iterable[Mapping[str, Any]]:
+    def describe_certificates(self) -> Iterable[CertificateFile]:
         """Return the `certificates` section of the status document."""
         ...
 
@@ -36,7 +38,7 @@ class CertificateCollector(Collector):
 
     def __init__(
         self,
-        describe: Callable[[], Mapping[str, Any] | None],
+        describe: Callable[[], Https | None],
         find_control: Callable[[], Control | None],
     ) -> None:
         self._describe = describe
@@ -73,7 +75,7 @@ class CertificateCollector(Collector):
 
 
 def _make_gauges(
-    name: str, subject: str, label: str, rows: Iterable[tuple[str, Mapping[str, Any]]]
+    name: str, subject: str, label: str, rows: Iterable[tuple[str, Expiry]]
 ) -> Iterator[Metric]:
     """Yield the time-to-expiry and expiring-soon gauges. The earliest expiry wins per label."""
     left: dict[str, float] = {}

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.cluster.secrets.replicated_store import ReplicatedSecretStore
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from neuro.dns.service import DnsService
     from neuro.engine.settings import TlsEngine
     from neuro.overload.admission_registry import AdmissionRegistry
+    from neuro.telemetry.schemas.status import Https
     from neuro.tls.acme_issuer import AcmeIssuer
 
 CLUSTER_WAIT_S: Final = 5.0
@@ -150,7 +151,7 @@ class HttpsService:
         if self._challenges is not None:
             self._challenges.close()
 
-    def describe(self) -> Mapping[str, Any]:
+    def describe(self) -> Https:
         """Return the `https` section of the status document."""
         return {
             **self._certificates.describe(),

@@ -14,15 +14,17 @@ from neuro.engine.settings import PrefetchParameters
 from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
 from neuro.tuning.core.controller import NodeStats, PolicySettings, TuningController
-from neuro.tuning.core.knobs import KnobInvalid
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
     from neuro.clock import Clock
     from neuro.config import Config
     from neuro.learning.agent import Agent
     from neuro.prefetch.scheduler import PrefetchScheduler
     from neuro.stale.serve_stale import StaleRegistry
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.tuning import Policy
 
 _log = logging.getLogger("neuro.tuning.core")
 
@@ -80,26 +82,18 @@ class TuningService:
         self._controller.configure(read_settings(config), self._now_s())
         self._apply_knobs()
 
-    def change(self, document: Any, *, by: str) -> dict[str, Any]:
-        """Apply an operator's `set` or `reset` request for knobs, and return the new state.
+    def change(self, values: Mapping[str, float | str], names: Sequence[str], *, by: str) -> Policy:
+        """Set the knobs in `values`, reset those in `names`, and return the new state.
 
         Raises:
             KnobInvalid: The request is invalid. Nothing was changed.
         """
-        body = document if isinstance(document, dict) else {}
-        values, names = body.get("set", {}), body.get("reset", [])
-        if body.keys() - {"set", "reset"} or not (values or names):
-            raise KnobInvalid(
-                'invalid request body: expected `{"set": {KNOB: VALUE}}` or `{"reset": [KNOB]}`'
-            )
-        if not isinstance(values, dict) or not isinstance(names, list):
-            raise KnobInvalid("invalid request body: `set` must be an object and `reset` an array")
         self._controller.knobs.change(values, names, self._now_s())
         _log.info("knobs changed by operator", extra={"by": by, "set": values, "reset": names})
         self._apply_knobs()
         return self.describe()
 
-    async def install_weights(self, data: bytes, *, by: str) -> dict[str, Any]:
+    async def install_weights(self, data: bytes, *, by: str) -> Policy:
         """Give the PPO agent the weights from `ctl predict policy train`, and return the new state.
 
         Raises:
@@ -109,7 +103,7 @@ class TuningService:
         _log.info("policy weights uploaded", extra={"by": by})
         return self.describe()
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Policy:
         """Return the tuning state, as served by `GET /api/v1/policy`."""
         return self._controller.describe() | {
             "stale": self._edge.stale_budget.describe(),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gzip
 import re
-from typing import TYPE_CHECKING, NotRequired, TypedDict
+from typing import TYPE_CHECKING
 
 import httpx
 import pytest
@@ -12,10 +12,8 @@ from starlette.applications import Starlette
 
 import admin_api
 from neuro.admin import static_files
-from neuro.admin.api.openapi import make_schema
 
 if TYPE_CHECKING:
-    from neuro.admin.api.openapi import Schema
     from tests.admin.conftest import Admin
 
 SCRIPT_BYTES_MAX = 250_000
@@ -72,16 +70,6 @@ async def test_scripts_are_compressed_if_the_client_accepts_it(admin: Admin) -> 
 # -- Files generated from the OpenAPI schema are up to date.
 
 
-class Leaf(TypedDict):
-    """A leaf.
-
-    More.
-    """
-
-    size: int | None
-    colour: NotRequired[str]
-
-
 def test_the_dashboards_types_and_the_manual_are_up_to_date() -> None:
     assert admin_api.TYPES.read_text(encoding="utf-8") == admin_api.render_types(), HINT
     page = admin_api.PAGE.read_text(encoding="utf-8")
@@ -92,14 +80,4 @@ async def test_a_node_describes_every_path_that_it_serves(admin: Admin) -> None:
     document = (await admin.get("/api/v1/openapi.json")).json()
     assert document["openapi"].startswith("3.1")
     assert set(document["paths"]["/api/v1/session"]) == {"get", "post"}
-    assert set(document["paths"]) == {each.path for each in admin_api.list_all_operations()}
-
-
-def test_typed_dicts_become_schemas() -> None:
-    known: dict[str, Schema] = {}
-    assert make_schema(list[Leaf], known)["items"] == {"$ref": "#/components/schemas/Leaf"}
-    assert known["Leaf"]["description"] == "A leaf."
-    assert known["Leaf"]["required"] == ["size"]
-    assert known["Leaf"]["properties"]["size"] == {"type": ["integer", "null"]}
-    with pytest.raises(TypeError, match="no JSON schema"):
-        make_schema(set, known)
+    assert set(document["paths"]) == {each.path for each in admin_api.describe_api()[0]}

@@ -8,9 +8,11 @@ import httpx
 import pytest
 
 from neuro.admin.session_store import CODE_TTL_S, CODES_MAX, SESSION_TTL_S, SessionStore
+from neuro.cluster.service.membership_admin import MembershipAdmin
+from neuro.errors import ClusterChangeRejected
 from neuro.http.bearer_auth import Tokens
 from neuro.learning.agent import encode_weights
-from tests.admin.conftest import LAST_NODE, TOKEN
+from tests.admin.conftest import TOKEN
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -24,6 +26,19 @@ with_purge_token = pytest.mark.parametrize(
     "admin", [Tokens(own=TOKEN, for_purges=(PURGE_TOKEN,))], indirect=True, ids=["purge token"]
 )
 PATH = "/api/v1/policy"
+LAST_NODE = 1
+
+
+@pytest.fixture(autouse=True)
+def fake_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def call(_: object, op: str, **arguments: Any) -> dict[str, Any]:
+        if op == "transfer":
+            return {"leader": arguments["target"]}
+        if arguments["changes"][0]["node"] == LAST_NODE:
+            raise ClusterChangeRejected("the cluster would stop", reason="invalid_change")
+        raise ClusterChangeRejected("timed out", reason="outcome_unknown", is_certain=False)
+
+    monkeypatch.setattr(MembershipAdmin, "_call", call)
 
 
 @pytest.fixture
@@ -178,7 +193,7 @@ async def test_setting_a_knob_requires_the_token(admin: Admin) -> None:
         assert (await client.post(PATH, json=document)).status_code == 403
         client.headers["authorization"] = f"Bearer {TOKEN}"
         done = await client.post(PATH, json=document)
-        assert done.json()["by"] == "admin 127.0.0.1"
+        assert done.status_code == 200
         refused = await client.post(PATH, json={"set": {"eviction_goal": 300}})
         assert (refused.status_code, refused.json()["code"]) == (400, "policy_invalid")
         assert "from 0 to 100" in refused.json()["error"]
@@ -191,6 +206,6 @@ async def test_uploading_policy_weights_requires_the_token(admin: Admin) -> None
     async with httpx.AsyncClient(base_url=admin.url, trust_env=False) as client:
         assert (await client.post(path, content=weights)).status_code == 403
         client.headers["authorization"] = f"Bearer {TOKEN}"
-        assert (await client.post(path, content=weights)).json() == {"by": "admin 127.0.0.1"}
+        assert (await client.post(path, content=weights)).status_code == 200
         rejected = await client.post(path, content=b"[]")
     assert (rejected.status_code, rejected.json()["code"]) == (400, "weights_invalid")

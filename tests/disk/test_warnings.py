@@ -20,13 +20,13 @@ from neuro.cli.main import main
 from neuro.config import cache_sizing, load_config
 from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.capacity_monitor import STEPS, CapacityMonitor, check_counters
+from neuro.server.reports.node_status import describe_status
 from neuro.server.startup_resources import RestoreLogger
 from neuro.storage import ObjectStore, RestoreStatus
 from neuro.units import Address
-from tests.manual_clock import ManualClock
+from tests.admin.conftest import run_admin
 from tests.nodes.node_process import served
 from tests.ports import reserve_port
-from tests.server.test_status import make_status
 from tests.slab.slab_driver import MIB
 from tests.telemetry.samples import slab_stats
 
@@ -155,11 +155,13 @@ class SlowScan(ObjectStore):
 async def test_a_long_scan_says_how_much_it_has_found_so_far(
     folder: Path, caplog: pytest.LogCaptureFixture, until: Any
 ) -> None:
+    async with run_admin(folder) as admin:
+        document: Any = describe_status(admin.services)
+    caplog.clear()
     caplog.set_level(logging.INFO, "neuro.server")
     with contextlib.closing(SlowScan.open(8 * MIB)) as store:
         watch = CapacityMonitor(load_config({"--data": str(folder)}, {}).config.node, store)
         await watch.check()
-        document = make_status(ManualClock(), {}).describe()
         document["slab"] |= watch.describe()
         lines = _describe_node(Address("127.0.0.1", 9001), document)
         assert lines["restore"] == "7 objects, 3 MiB found so far"

@@ -58,12 +58,12 @@ def site_config(origin: Any) -> SiteConfig:
 
 def explain(edge: Any, target: bytes, *lines: bytes, method: bytes = b"GET") -> Any:
     pairs = [line.split(b": ", 1) for line in lines]
-    document = {
+    document: dict[str, Any] = {
         "url": ("http://localhost" if target.startswith(b"/cache/") else URL) + target.decode(),
         "method": method.decode(),
         "headers": [[name.decode(), value.decode()] for name, value in pairs],
     }
-    return edge.service.explainer.explain(parse_explain_query(document))
+    return edge.service.explainer.explain(parse_explain_query(**document))
 
 
 @pytest.mark.parametrize("obeys_requests", [False, True])

@@ -24,6 +24,7 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 ALLOWED_IMPORTERS = {
     "neuro._core": {"native.py", "framing.py"},
+    "fastapi": {"admin"},
     "onnxruntime": {"prefetch/predictors/onnx_inference.py"},
     "prometheus_client": {
         "admin",
@@ -32,6 +33,8 @@ ALLOWED_IMPORTERS = {
         "telemetry",
         "tls/metrics.py",
     },
+    "pydantic": {"admin"},
+    "pydantic_core": {"admin"},
     "pyvips": {"images/worker.py"},
     "rich": {"cli"},
     "starlette": {"admin"},
@@ -51,6 +54,8 @@ HEAVY = (
     "aioquic",
     "maxminddb",
     "uvloop",
+    "fastapi",
+    "pydantic",
     "starlette",
     "uvicorn",
     "neuro._core",

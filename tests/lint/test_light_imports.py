@@ -8,6 +8,10 @@ import sys
 import pytest
 
 HEAVY = [
+    "fastapi",
+    "pydantic",
+    "pydantic_core",
+    "neuro.telemetry.schemas",
     "starlette",
     "uvicorn",
     "uvloop",

@@ -69,14 +69,16 @@ async def main(directory: Path) -> None:
         site.overload()
         for client in NAMES:
             await crawl(client)
-            query = {
+            query: dict[str, Any] = {
                 "url": "http://a/page",
                 "client": client,
                 "headers": [["User-Agent", AGENT]],
             }
             print(
                 client,
-                service.explainer.explain(parse_explain_query(query))["overload"].split(":")[0],
+                str(service.explainer.explain(parse_explain_query(**query))["overload"]).split(":")[
+                    0
+                ],
             )
         count = server.count
         for client in NAMES:

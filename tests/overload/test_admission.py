@@ -252,8 +252,12 @@ async def test_dry_run_and_off_modes_admit_every_request(
 async def test_explain_reports_priority_without_side_effects(site: OverloadedSite) -> None:
     def explain(path: str, client: str) -> Any:
         headers = [line.decode().split(": ") for line in BROWSER]
-        query = {"url": f"http://site.test{path}", "client": client, "headers": headers}
-        return site.edge.service.explainer.explain(parse_explain_query(query))["overload"]
+        query: dict[str, Any] = {
+            "url": f"http://site.test{path}",
+            "client": client,
+            "headers": headers,
+        }
+        return site.edge.service.explainer.explain(parse_explain_query(**query))["overload"]
 
     regular = await site.make_returning_client("192.0.2.1")
     assert explain("/page", regular) is None

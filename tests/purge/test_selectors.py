@@ -9,7 +9,7 @@ from neuro.cache.purge_rule import PurgeInvalid, parse_selector
 from neuro.cli.ctl.purge import _print_result
 from neuro.http.caching.surrogate_headers import parse_tags
 from neuro.http.headers import Headers
-from neuro.purge.request_parser import parse_document, parse_method
+from neuro.purge.request_parser import parse_method, parse_selectors
 from tests.cache.decisions import variant_suffix
 
 RESPONSE = {"sequence": 7, "soft": False, "dry_run": False, "objects": 0, "bytes": 0, "sample": []}
@@ -80,13 +80,10 @@ def test_tags_come_from_both_headers_and_are_bounded() -> None:
     assert len(parse_tags(many)) == 1_000
 
 
-@pytest.mark.parametrize(
-    "document",
-    [[], {}, {"urls": "http://h/"}, {"urls": [1]}, {"soft": True}, {"all": 1}, {"nope": []}, None],
-)
-def test_ambiguous_purge_requests_are_rejected(document: object) -> None:
+@pytest.mark.parametrize("count", [0, 501])
+def test_purge_with_no_or_too_many_selectors_is_rejected(count: int) -> None:
     with pytest.raises(PurgeInvalid):
-        parse_document(document)
+        parse_selectors(hosts=["h"] * count, tags=["t"] * count)
 
 
 # -- Output of `neurocache ctl purge`.

@@ -23,8 +23,11 @@ def login(text: bytes) -> bytes:
 
 
 def explain(site: OverloadedSite, path: str, line: bytes) -> Any:
-    query = {"url": f"http://site.test{path}", "headers": [line.decode().split(": ")]}
-    return site.edge.service.explainer.explain(parse_explain_query(query))["decision"]["reason"]
+    query: dict[str, Any] = {
+        "url": f"http://site.test{path}",
+        "headers": [line.decode().split(": ")],
+    }
+    return site.edge.service.explainer.explain(parse_explain_query(**query))["decision"]["reason"]
 
 
 @pytest.fixture

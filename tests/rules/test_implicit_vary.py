@@ -281,8 +281,8 @@ async def test_disabling_implicit_vary_stores_one_variant(start_edge: Any, origi
 
 async def test_explain_reports_the_request_type(edge: Any, origin: Any) -> None:
     echo_request_headers(origin)
-    fields = [line.decode().split(": ", 1) for line in SCRIPT]
-    query = parse_explain_query({"url": "http://site.test/", "headers": fields})
+    fields = [line.decode().partition(": ")[::2] for line in SCRIPT]
+    query = parse_explain_query(url="http://site.test/", headers=fields)
     await edge.get(b"/")
     assert edge.service.explainer.explain(query)["decision"]["cache_status"] == "MISS"
     await edge.get(b"/", *SCRIPT)

@@ -9,7 +9,7 @@ import pytest
 
 from neuro.cache.purge_rule import PurgeInvalid
 from neuro.http.headers import Headers
-from neuro.purge.request_parser import parse_document, parse_method
+from neuro.purge.request_parser import parse_method, parse_selectors
 from tests.rules.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=600"
@@ -159,9 +159,9 @@ def test_values_that_only_resemble_patterns_are_accepted() -> None:
 @pytest.mark.parametrize("ending", ["*", ".*"])
 def test_purge_with_a_trailing_star_selects_the_prefix(member: str, ending: str) -> None:
     url = "http://a.test/blog/" + ending
-    expected = parse_document({"prefixes": ["http://a.test/blog/"]})
-    assert parse_document({member: [url]}) == expected
-    assert parse_method(url, Headers([(b"NeuroCache-Purge", b"prefix")])) == expected
+    expected = parse_selectors(prefixes=["http://a.test/blog/"])
+    assert parse_selectors(**{member: [url]}, is_all=False) == expected
+    assert parse_method(url, Headers([(b"NeuroCache-Purge", b"prefix")])).selectors == expected
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ def test_purge_with_a_trailing_star_selects_the_prefix(member: str, ending: str)
 )
 def test_purge_with_any_other_star_is_rejected(document: dict[str, Any]) -> None:
     with pytest.raises(PurgeInvalid):
-        parse_document(document)
+        parse_selectors(**document)
 
 
 def test_purge_method_with_any_other_star_is_rejected() -> None:

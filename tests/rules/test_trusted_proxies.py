@@ -161,7 +161,7 @@ async def test_explain_uses_the_requested_scheme(origin: Any, start_edge: Any) -
         async with start_edge(origin.url, **options) as edge:
             await edge.get(b"/page")
             await edge.get(b"/page", BY_TLS)
-            query = parse_explain_query({"url": "https://site.test/page"})
+            query = parse_explain_query(url="https://site.test/page")
             assert edge.service.explainer.explain(query)["decision"]["status"] == status
 
 

@@ -214,8 +214,11 @@ async def test_post_response_with_an_unkeyed_header_is_not_stored(edge: Any, ori
 async def test_explain_lists_unkeyed_headers(edge: Any, origin: Any) -> None:
     reflects(origin, b"/a", FRESH)
     await edge.get(b"/a", EVIL)
-    query = {"url": "http://site.test/a", "headers": [["X-Evil", "1"], ["Accept", "*/*"]]}
-    told = edge.service.explainer.explain(parse_explain_query(query))
+    query: dict[str, Any] = {
+        "url": "http://site.test/a",
+        "headers": [["X-Evil", "1"], ["Accept", "*/*"]],
+    }
+    told = edge.service.explainer.explain(parse_explain_query(**query))
     assert told["key"]["unkeyed"] == ["x-evil"]
     assert told["storability"]["reason"] == "unkeyed-header"
 

@@ -13,6 +13,7 @@ from neuro.cluster.pki.ca import CertificateError
 from neuro.cluster.service import cert_expiry
 from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.cluster.service.peer_tls_contexts import CertificateWatch
+from neuro.telemetry.schemas.status import CertificateFile
 from tests.certificate_files import issue, write
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -92,11 +93,15 @@ def test_each_certificate_is_named_once_a_day_also_one_that_lives_no_longer(
     monkeypatch.setattr(cert_expiry, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     warning, told = ExpiryWarner(), []
 
-    def describe() -> list[dict[str, object]]:
+    def describe() -> list[CertificateFile]:
         now = START + timedelta(seconds=clock.now_s)
         ends = {file: START + timedelta(days=left) for file, (_, left) in ENDS.items()}
         return [
-            {"file": file, **describe_expiry(end - timedelta(days=ENDS[file][0]), end, now)}
+            {
+                "file": file,
+                "fix": "",
+                **describe_expiry(end - timedelta(days=ENDS[file][0]), end, now),
+            }
             for file, end in ends.items()
         ]
 

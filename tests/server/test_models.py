@@ -14,6 +14,7 @@ from neuro.prefetch.learned_data_erasure import ErasureSync
 from neuro.prefetch.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
 from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model
 from neuro.prefetch.predictors.model_store import ModelStore
+from neuro.telemetry.schemas.prediction import Forgotten
 from tests.prefetch.predictors.test_model_store import make_model
 
 
@@ -99,7 +100,7 @@ async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -
     vault, forgotten = LocalSecretStore(tmp_path), dict[int, list[str]]()
 
     def make_node(number: int) -> ErasureSync:
-        async def forget(prefix: str) -> dict[str, Any]:
+        async def forget(prefix: str) -> Forgotten:
             forgotten.setdefault(number, []).append(prefix)
             return {"forgotten": number}
 
@@ -121,7 +122,7 @@ async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -
 
 
 async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Path) -> None:
-    async def forget(_: str) -> dict[str, Any]:
+    async def forget(_: str) -> Forgotten:
         return {"forgotten": 0}
 
     vault = LocalSecretStore(tmp_path)

@@ -3,95 +3,28 @@
 from __future__ import annotations
 
 import struct
-from pathlib import Path
 from typing import Any
 
 from neuro.cluster.service.peer_tls_contexts import RENEW_HINT
-from neuro.config import Config, load_config
 from neuro.http.headers import Headers
-from neuro.server.reload import Reloader
-from neuro.server.reports.admin_api_backend import NodeStatus, describe_cache
 from neuro.server.reports.alerts import evaluate_alerts
+from neuro.server.reports.node_status import describe_cache
 from neuro.server.reports.object_search import ROWS_MAX, search_objects
 from neuro.server.reports.stats_sampler import (
     BLOCK_RECORDS_MAX,
     NAMES_KEPT,
-    StatsSampler,
     TopTraffic,
 )
 from neuro.storage import ObjectHead, ObjectStore
 from neuro.storage.object_head import SECONDS_MAX
-from neuro.telemetry.loop_lag import LoopLag
-from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
+from neuro.telemetry.metrics import OUTCOMES
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS
 from tests.cli.parsing import parse
-from tests.manual_clock import ManualClock
-from tests.telemetry.samples import engine_stats, slab_stats, upstream_stats
+from tests.telemetry.samples import engine_stats, slab_stats
 
 NOW_S = 1_800_000_000
 _RECORD = struct.Struct("=QQQQQQIHBBQ")
 KEYS = {1: b"http://a.test/one", 2: b"http://b.test/two", 3: b"cache:/three"}
-
-
-def make_status(clock: ManualClock, origins: dict[str, dict[str, Any]]) -> NodeStatus:
-    watch = StatsSampler(Path("nowhere"), lambda _: None, clock)
-    metrics = NodeMetrics(
-        version="1",
-        engine_stats=engine_stats,
-        slab_stats=slab_stats,
-        upstream_stats=lambda: origins,
-        loop_lag=LoopLag(),
-        log_records_dropped=lambda: 0,
-    )
-    return NodeStatus(
-        node_id=3,
-        version="1",
-        clock=clock,
-        metrics=metrics,
-        sampler=watch,
-        engine_stats=engine_stats,
-        slab_stats=slab_stats,
-        edge_explain=_explain_nothing,
-        search=_find_nothing,
-        slab_pages=lambda first, count: [(None, 0, False), (0, 5, True)][first : first + count],
-        upstream_stats=lambda: origins,
-        reloader=Reloader(load_config({}, {}), lambda: load_config({}, {}), _apply_nothing),
-    )
-
-
-async def _explain_nothing(*_: object) -> dict[str, Any]:
-    return {}
-
-
-async def _find_nothing(_: str, now_s: int, is_wanted: object) -> dict[str, Any]:
-    return {"scanned": 0, "now": now_s}
-
-
-async def _apply_nothing(_: Config) -> None:
-    return None
-
-
-def test_every_reason_against_readiness_is_named() -> None:
-    status = make_status(ManualClock(), {})
-    assert list(status.get_unready_reasons()) == ["slab_closed", "edge_not_listening"]
-    status.is_slab_open = status.is_edge_listening = True
-    assert not status.get_unready_reasons()
-    status.is_draining = True
-    assert list(status.get_unready_reasons()) == ["draining"]
-
-
-def test_the_document_has_text_ids_and_seconds() -> None:
-    clock = ManualClock(wall_ms=1_700_000_000_000)
-    status = make_status(clock, {"http://o": upstream_stats(requests=2)})
-    clock.advance_ms(1_500)
-    document = status.describe()
-    assert document["schema_version"] == 2
-    assert document["id"] == "3"
-    assert document["started_at"] == "2023-11-14T22:13:20Z"
-    assert document["uptime_s"] == 1.5
-    assert document["origins"][0]["url"] == "http://o"
-    assert document["origins"][0]["first_byte_mean_s"] is None
-    assert document["slab"]["size_classes"][0]["slot_bytes"] == 1024
 
 
 def test_the_hit_ratio_counts_only_what_could_have_hit() -> None:
@@ -102,21 +35,10 @@ def test_the_hit_ratio_counts_only_what_could_have_hit() -> None:
     assert describe_cache(engine_stats(), slab_stats())["hit_ratio"] is None
 
 
-def test_slab_map_says_where_to_go_on() -> None:
-    status = make_status(ManualClock(), {})
-    status._slab_stats = lambda: slab_stats(pages_total=1, arena_bytes=2 << 20)
-    whole = status.describe_slab_pages(0, 10)
-    assert whole["pages"] == [[None, 0, 0], [0, 5, 1]]
-    assert (whole["page_bytes"], whole["next"]) == (1 << 20, None)
-    assert whole["size_classes"] == [{"slot_bytes": 1024, "slots": 1024}]
-    assert status.describe_slab_pages(0, 1)["next"] == 1
-    assert status.describe_slab_pages(9, 1)["pages"] == []
-
-
 # -- Alerts on the dashboard.
 
 
-def status(**changes: Any) -> dict[str, Any]:
+def status(**changes: Any) -> Any:
     return {
         "id": "1",
         "members": [],

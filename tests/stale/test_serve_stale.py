@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import pytest
 
@@ -16,6 +16,7 @@ from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.http.dates import format_date
+from neuro.telemetry.schemas.tuning import StaleTally
 from neuro.tuning.core.controller import PolicySettings, TuningController
 from tests.explain.test_explain import explain
 from tests.nodes.edge import Edge, Origin, OriginRequest, run_edge
@@ -68,9 +69,8 @@ class Page:
             await request.respond(self.text, *lines, status=self.status)
 
 
-def count(edge: Edge, account: str = "active") -> dict[str, int]:
-    found: dict[str, int] = edge.service.stale_budget.describe()[account]
-    return found
+def count(edge: Edge, account: Literal["active", "projected"] = "active") -> StaleTally:
+    return edge.service.stale_budget.describe()[account]
 
 
 async def settle(edge: Edge) -> None:
@@ -85,7 +85,9 @@ async def is_served_stale(edge: Edge, path: bytes, *lines: bytes) -> bool:
     return STALE_DETAIL in reply.cache_status
 
 
-async def fill_budget(edge: Edge, origin: Origin, requests: int, account: str = "active") -> None:
+async def fill_budget(
+    edge: Edge, origin: Origin, requests: int, account: Literal["active", "projected"] = "active"
+) -> None:
     origin.gives(b"/fresh", b"fresh", b"Cache-Control: max-age=999")
     client = await edge.connect()
     for _ in range(requests + UNCOUNTED_MAX):

@@ -19,9 +19,8 @@ from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue
 from neuro.prefetch.sessionizer import REASONS
 from neuro.server.reports.member_health import ClusterView, evaluate_members
 from neuro.stale.budget import Tally
-from neuro.telemetry.cluster_metrics import EtcdCollector, PurgeCollector
+from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
-from neuro.telemetry.member_health_schema import MemberCollector
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.metrics_docs_generator import render_metrics_reference
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
@@ -93,7 +92,7 @@ def upstream_stats(**changes: Any) -> dict[str, Any]:
     return stats | changes
 
 
-def store_stats() -> dict[str, Any]:
+def store_stats() -> Any:
     """Return stats of two members: this one leads, and the other lags and is low on space."""
     peer = {"lag": 5, "silent_s": 0.1, "queue_messages": 2, "queue_bytes": 90}
     alone = {"lag": 0, "silent_s": None, "queue_messages": 0, "queue_bytes": 0}
@@ -133,7 +132,7 @@ def peer_stats() -> dict[str, dict[str, int]]:
     }
 
 
-def prediction_stats() -> dict[str, Any]:
+def prediction_stats() -> Any:
     """What a node that has just begun says of prediction."""
     return {
         "threshold": 3.87,
@@ -143,14 +142,14 @@ def prediction_stats() -> dict[str, Any]:
     }
 
 
-def pattern_stats() -> dict[str, Any]:
+def pattern_stats() -> Any:
     """Return access pattern stats in which every value is different."""
-    watch = {"sampled": 0.5, "clients": 1, "visits": 2, "published": 3}
+    sampling = {"sampled": 0.5, "clients": 1, "requests": 2, "published": 3}
     left_out = {reason: number for number, reason in enumerate(REASONS, 6)}
-    return {"batches": 4, "bytes": 5, "lost": 6, "watch": {**watch, "excluded": left_out}}
+    return {"batches": 4, "bytes": 5, "lost": 6, "sampling": {**sampling, "excluded": left_out}}
 
 
-def etcd_stats() -> dict[str, Any]:
+def etcd_stats() -> Any:
     """What a node says of its control plane in etcd."""
     names = ("revision", "log_bytes", "requests", "failures", "restores", "states_stored")
     return {
@@ -167,14 +166,14 @@ class PurgeStats:
         return {"catchup_active": 1, "lag": 2, "revalidating": 1}
 
 
-def https_state() -> dict[str, Any]:
+def https_state() -> Any:
     """What a node says of its certificates."""
     names = [["example.org", "www.example.org"], []]
     life = {"expires_at": "2040-01-01T00:00:00Z", "expiring_soon": False}
     return {"certificates": [{"names": each, **life} for each in names], "error": None}
 
 
-def overload_state() -> dict[str, Any]:
+def overload_state() -> Any:
     """Return the overload protection state of one overloaded origin."""
     origin = {
         "url": "http://o",
@@ -189,7 +188,7 @@ def overload_state() -> dict[str, Any]:
 class ClusterCertificates:
     """A control plane that knows of one certificate."""
 
-    def describe_certificates(self) -> list[dict[str, Any]]:
+    def describe_certificates(self) -> list[Any]:
         life = {"expires_at": "2040-01-01T00:00:00Z", "expiring_soon": False}
         return [{"file": "/etc/neurocache/node-1.pem", **life}]
 
@@ -225,7 +224,7 @@ def collect_all() -> list[Metric]:
     registry.register(EtcdCollector(etcd_stats))
     registry.register(CertificateCollector(https_state, ClusterCertificates))
     registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
-    dns = {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}
+    dns: Any = {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}
     registry.register(DnsCollector(lambda: dns))
     registry.register(OverloadCollector(overload_state))
     registry.register(PurgeCollector(PurgeStats))
@@ -233,7 +232,7 @@ def collect_all() -> list[Metric]:
     registry.register(MemberCollector(lambda: evaluate_members(view)))
     agent = Agent(None)
     agent.learner(PREFETCH)
-    parts = {"stale": {"active": Tally().describe()}, "learning": agent.describe()}
+    parts: Any = {"stale": {"active": Tally().describe()}, "learning": agent.describe()}
     registry.register(
         PolicyCollector(lambda: TuningController(PolicySettings(), 0).describe() | parts)
     )

@@ -16,6 +16,7 @@ from neuro.raft import Role
 from neuro.telemetry.cluster_metrics import ALARMS, ROLES, peer_metrics, store_metrics
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES
+from neuro.telemetry.schemas.status import Expiry
 from neuro.tls.metrics import CertificateCollector
 from tests.telemetry.samples import (
     engine_stats,
@@ -134,7 +135,7 @@ def test_every_counter_says_what_it_counts() -> None:
 def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
     now = datetime.now(UTC)
 
-    def live(hours: float, left: float) -> dict[str, object]:
+    def live(hours: float, left: float) -> Expiry:
         end = now + timedelta(hours=left)
         return describe_expiry(end - timedelta(hours=hours), end, now)
 
@@ -144,7 +145,7 @@ def test_a_certificate_for_a_day_ends_soon_when_a_sixth_of_it_is_left() -> None:
         {"names": ["late.test"], **live(24, 20)},
         {"names": ["year.test"], **live(8_760, 240)},
     ]
-    state = {"certificates": rows, "error": None}
+    state: Any = {"certificates": rows, "error": None}
     found = {
         (family.name, sample.labels["host"]): sample.value
         for family in CertificateCollector(lambda: state, lambda: None).collect()

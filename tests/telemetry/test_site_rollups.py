@@ -126,7 +126,9 @@ def test_metrics_do_not_grow_with_sites_and_origins_and_lose_nothing() -> None:
     metrics.registry.register(SiteCollector(lambda: counts))
     (line,) = overload_state()["origins"]
     lines = [line | {"url": f"http://o{n}", "overloaded_for_s": None} for n in range(999)]
-    metrics.registry.register(OverloadCollector(lambda: {"origins": [*lines, line]}))
+    metrics.registry.register(
+        OverloadCollector(lambda: {"returning": 0, "origins": [*lines, line]})
+    )
     found = {each.name: [one.value for one in each.samples] for each in metrics.registry.collect()}
     assert found["neurocache_site_requests"] == [1] * SITES_MAX + [1_000 - SITES_MAX]
     assert found["neurocache_origin_requests"] == [2] * ORIGINS_MAX + [2 * (1_000 - ORIGINS_MAX)]

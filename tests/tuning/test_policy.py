@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from neuro.prefetch.predictors.prefetch_budget import PrefetchBudget, PrefetchRecord
+from neuro.telemetry.schemas.tuning import Knob
 from neuro.tuning.core.controller import BUSY_WINDOWS, NodeStats, PolicySettings, TuningController
 from neuro.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
 from neuro.tuning.core.origin_slowdown_cost import compute_median
@@ -49,7 +50,7 @@ class Node:
         ("bytes", "2", (0, 2, 1, 2)),
     ],
 )
-def test_presets_set_the_knobs(goal: str, origin_work: str, values: tuple[float, ...]) -> None:
+def test_presets_set_the_knobs(goal: Any, origin_work: str, values: tuple[float, ...]) -> None:
     knobs = TuningController(PolicySettings(goal, origin_work), 0).knobs
     names = ("eviction_goal", "origin_cost", "extra_requests", "wasted_bytes")
     assert tuple(knobs[name] for name in names) == values
@@ -149,7 +150,7 @@ def test_occasional_10_ms_from_a_nearby_origin_is_not_slow() -> None:
 # -- Who may set a knob on a running node, and which setting wins.
 
 
-def row(knobs: Knobs, name: str) -> dict[str, object]:
+def row(knobs: Knobs, name: str) -> Knob:
     return next(knob for knob in knobs.describe()["knobs"] if knob["name"] == name)
 
 

@@ -34,7 +34,7 @@ _MS_PER_S: Final = 1_000
 _LISTS: Final = ("urls", "hosts", "statuses", "misses", "clients", "networks", "user_agents")
 _HITS: Final = ("HIT", "STALE", "PREFETCHED")
 _LOOKUPS: Final = (*_HITS, "MISS", "REVALIDATED", "COLLAPSED")
-"""The denominator of the hit ratio, as in neuro.server.reports.admin_api_backend."""
+"""The denominator of the hit ratio, as in neuro.server.reports.node_status."""
 _DEFAULT_INTERVAL_MS: Final = duration("2s")
 
 app = App()

@@ -1,7 +1,7 @@
 """`neurocache ctl predict policy`: inspect a node's tuning policy and override its knobs."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from http import HTTPStatus
 from itertools import pairwise
@@ -195,7 +195,7 @@ def _print_knob(output: str, state: dict[str, Any], name: str) -> None:
         print(_describe_knob(knob))
 
 
-def describe(state: dict[str, Any], *, has_cluster_config: bool = False) -> Iterator[str]:
+def describe(state: Mapping[str, Any], *, has_cluster_config: bool = False) -> Iterator[str]:
     """Format the policy status as lines of text."""
     cost = state["cost"]
     yield f"goal: {state['goal']}"

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.pki.cert_renewal import is_expiring_soon
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable
     from datetime import datetime
+
+    from neuro.telemetry.schemas.status import Expiry
 
 _WARN_INTERVAL_S: Final = 86_400.0
 _CHECK_INTERVAL_S: Final = 600.0
@@ -19,7 +21,7 @@ _S_PER_DAY: Final = 86_400
 _log = logging.getLogger("neuro.server")
 
 
-def describe_expiry(begin: datetime, end: datetime, now: datetime) -> dict[str, Any]:
+def describe_expiry(begin: datetime, end: datetime, now: datetime) -> Expiry:
     """Return a certificate's expiry time, days left and warning flag for the status document."""
     return {
         "expires_at": end.isoformat().replace("+00:00", "Z"),
@@ -35,7 +37,7 @@ class ExpiryWarner:
         self._next_s = 0.0
         self._warned_s: dict[tuple[str, str], float] = {}
 
-    def check(self, describe: Callable[[], Iterable[Mapping[str, Any]]]) -> None:
+    def check(self, describe: Callable[[], Iterable[Expiry]]) -> None:
         """Log the expiry warnings that are due, checking at most every 10 minutes.
 
         Args:
@@ -49,7 +51,7 @@ class ExpiryWarner:
         for row in describe():
             if not row["expiring_soon"]:
                 continue
-            which = row.get("file") or row["from"], row["expires_at"]
+            which = str(row.get("file") or row.get("from")), row["expires_at"]
             warned_s = before.get(which)
             if warned_s is None or now_s - warned_s >= _WARN_INTERVAL_S:
                 _log.warning("certificate expiring or expired", extra=dict(row))

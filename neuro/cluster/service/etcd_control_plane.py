@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import ssl
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.api.server import reject_clients
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from neuro.cluster.service.status import StoreStatus
     from neuro.config import Config
     from neuro.config.sections.cluster import EtcdConfig
+    from neuro.telemetry.schemas.status import CertificateFile, ControlPlane
 
 _MS_PER_S: Final = 1_000
 
@@ -150,7 +151,7 @@ class EtcdControlPlane:
         endpoints = self._config.cluster.control_plane
         return EtcdAccess(endpoints, context, config.user or "", password)
 
-    def describe_certificates(self) -> list[dict[str, Any]]:
+    def describe_certificates(self) -> list[CertificateFile]:
         """Return the expiry status of the certificates used for peers and for etcd."""
         return [row for watch in self._certificates for row in watch.describe()]
 
@@ -164,7 +165,7 @@ class EtcdControlPlane:
             return ["etcd_unreachable"]
         return ["etcd_read_only"] if self._log.write_error else []
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> ControlPlane:
         """Return the state of the etcd connection, for the status document and metrics."""
         client, log, maintenance = self._client, self._log, self._maintenance
         if client is None or log is None or maintenance is None:

@@ -13,10 +13,9 @@ from neuro.cluster.protocol.errors import ClientError
 from neuro.errors import ClusterChangeRejected, NeuroCacheError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from neuro.cluster.service.etcd_control_plane import EtcdControlPlane
     from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
+    from neuro.telemetry.schemas.members import Leader, MemberList, NewJoinToken, NodeList
 
     Control = RaftControlPlane | EtcdControlPlane
 
@@ -26,30 +25,31 @@ _log = logging.getLogger("neuro.server")
 
 
 class MembershipAdmin:
-    """Runs an operator's membership commands. `find_control` returns the control plane, if any."""
+    """Runs an operator's membership commands. `control` is the control plane, if any."""
 
-    def __init__(self, find_control: Callable[[], Control | None]) -> None:
-        self._find_control = find_control
+    def __init__(self, control: Control | None) -> None:
+        self._control = control
         self.is_drained = False
         """Whether the node is out of rotation. It still serves requests, but `/readyz` fails."""
 
-    async def transfer(self, node: int, *, by: str) -> dict[str, Any]:
+    async def transfer(self, node: int, *, by: str) -> Leader:
         """Transfer Raft leadership to `node`, logging `by` as the requester.
 
         Raises:
             ClusterChangeRejected: The transfer failed, or its outcome is unknown.
         """
-        return await self._change(by, "transfer", target=node)
+        return {"leader": (await self._change(by, "transfer", target=node))["leader"]}
 
-    async def remove(self, node: int, *, by: str) -> dict[str, Any]:
+    async def remove(self, node: int, *, by: str) -> MemberList:
         """Remove a member permanently, logging `by` as the requester. Its ID is never reused.
 
         Raises:
             ClusterChangeRejected: The removal failed, or its outcome is unknown.
         """
-        return await self._change(by, "member_change", changes=[{"kind": "remove", "node": node}])
+        reply = await self._change(by, "member_change", changes=[{"kind": "remove", "node": node}])
+        return {"members": reply["members"]}
 
-    async def create_join_token(self, *, by: str) -> dict[str, Any]:
+    async def create_join_token(self, *, by: str) -> NewJoinToken:
         """Register a token that admits one node, and return it with its Unix expiry time.
 
         Raises:
@@ -63,13 +63,13 @@ class MembershipAdmin:
         _log.warning("join token created", extra={"by": by})
         return {"token": token.to_text(), "expires_at": token.expires_at_s}
 
-    async def forget(self, node: int, *, by: str) -> dict[str, Any]:
+    async def forget(self, node: int, *, by: str) -> NodeList:
         """Stop counting a node that is down as a member, until it returns.
 
         Raises:
             ClusterChangeRejected: The node is running or is a Raft voter, or the write failed.
         """
-        control = self._find_control()
+        control = self._control
         if control is None or control.plane is None:
             text = "this node is a witness or has no cluster: send the request to another member"
             raise ClusterChangeRejected(text, reason="no_store")
@@ -104,7 +104,7 @@ class MembershipAdmin:
 
     def _find_member(self) -> RaftControlPlane | None:
         """Return the Raft control plane, or None if there is none or the cluster uses etcd."""
-        control = self._find_control()
+        control = self._control
         return cast("RaftControlPlane", control) if hasattr(control, "open_client") else None
 
     async def _change(self, by: str, op: str, **arguments: Any) -> dict[str, Any]:

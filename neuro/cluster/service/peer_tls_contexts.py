@@ -10,7 +10,7 @@ import logging
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.pki.ca import (
     CertificateError,
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.config import Config
+    from neuro.telemetry.schemas.status import CertificateFile
 
 POLL_S = 10.0
 RENEW_HINT: Final = "neurocache ctl ca renew ./ca"
@@ -129,7 +130,7 @@ class CertificateWatch:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[CertificateFile]:
         """Return the expiry status of each certificate file, for the status document."""
         now = datetime.now(UTC)
         return [

@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from neuro.cluster.transport import MemberTransport
     from neuro.config import Config
     from neuro.raft import NodeId
+    from neuro.telemetry.schemas.status import CertificateFile, ControlPlane
 
 _log = logging.getLogger("neuro.server")
 
@@ -227,11 +228,11 @@ class RaftControlPlane:
         if self._driver is not None and not self.ended.done():
             await _resign(self._driver)
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> ControlPlane:
         """Return `{"kind": "raft"}`, which names the control plane backend in the node's status."""
         return {"kind": "raft"}
 
-    def describe_certificates(self) -> list[dict[str, Any]]:
+    def describe_certificates(self) -> list[CertificateFile]:
         """Return the expiry status of this member's cluster certificates."""
         return [] if self._certificates is None else self._certificates.describe()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from neuro.cluster.replica_interfaces import split_member_address
 from neuro.raft import Role
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from neuro.cluster.replica_interfaces import ReplicaStatus
     from neuro.cluster.transport import MemberTransport
     from neuro.raft import LogIndex, NodeId, Term
-    from neuro.telemetry.member_health_schema import MemberRole
+    from neuro.telemetry.schemas.kv_stats import Member, Store, StoreStats, TermChange
+    from neuro.telemetry.schemas.member_health import MemberRole
 
 CHANGES_MAX: Final = 100
 _MS_PER_S: Final = 1_000
@@ -117,7 +118,7 @@ class StoreStatus:
             reasons.append("store_removed")
         return reasons
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Store:
         """Return the `store` section of the status document, with durations in seconds."""
         status, machine, pending = self._driver.status(), self._machine, self._driver.pending
         snapshot = status.snapshot
@@ -184,7 +185,7 @@ class StoreStatus:
             "members": self._describe_members(status),
         }
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> StoreStats:
         """Return the status document plus the WAL sync histogram, as input for metrics."""
         disk = self._driver.status().disk
         return {
@@ -193,12 +194,12 @@ class StoreStatus:
             "sync_us_counts": disk.sync_us_counts,
         }
 
-    def _describe_members(self, status: ReplicaStatus) -> list[dict[str, Any]]:
+    def _describe_members(self, status: ReplicaStatus) -> list[Member]:
         """Return one row per member. Replication progress is known only on the leader."""
         node, configuration = self._driver.node, status.configuration
         positions = {position.node: position for position in status.peers}
         links = {link.node: link for link in self._transport.peers()}
-        rows = []
+        rows: list[Member] = []
         for member in sorted(configuration.members()):
             position, link = positions.get(member), links.get(member)
             match = position.match_index if position else None
@@ -225,7 +226,7 @@ class StoreStatus:
         return rows
 
 
-def _kind_of(member: int, configuration: Any) -> MemberRole:
+def _kind_of(member: int, configuration: Any) -> Literal["voter", "learner", "witness"]:
     if member in configuration.witnesses:
         return "witness"
     return "voter" if configuration.is_voter(member) else "learner"
@@ -251,6 +252,6 @@ class LeaderHistory:
         """Record a leader change with the current time."""
         self._changes.append((self._clock.wall_ms() / _MS_PER_S, term, leader))
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[TermChange]:
         """Return the recorded leader changes, oldest first, with Unix timestamps."""
         return [{"at": at, "term": term, "leader": leader} for at, term, leader in self._changes]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from typing import Literal
 
 from neuro.config.option_declaration import option
 from neuro.config.value_types import BOOLEAN, INTEGER, ONE_IN, SIZE, ValueType, choice
@@ -43,7 +44,7 @@ _ORIGIN_COST = ValueType(
 class PolicyConfig:
     """Goals and budgets for automatic cache tuning; see `neurocache ctl predict policy`."""
 
-    goal: str = option(
+    goal: Literal["hits", "bytes", "latency"] = option(
         choice("latency", "hits", "bytes"),
         "What to optimize. `latency` minimizes client wait time, `hits` minimizes origin "
         "requests, and `bytes` minimizes origin bandwidth",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Literal
 
 from neuro.config.option_declaration import option
 from neuro.config.sites.conditions import PATHS
@@ -21,7 +22,7 @@ class OverloadConfig:
     are prioritized.
     """
 
-    mode: str = option(
+    mode: Literal["auto", "dry-run", "off"] = option(
         choice("auto", "dry-run", "off"),
         "`auto` enables overload protection. `dry-run` measures the load and counts the requests "
         "that would be shed, but admits all of them. `off` disables it",

@@ -17,6 +17,7 @@ from neuro.prefetch.predictors.onnx_inference import OTHER, OnnxModel
 
 if TYPE_CHECKING:
     from neuro.prefetch.predictors.model_store import ModelStore
+    from neuro.telemetry.schemas.prediction import LoadedModel
 
 _log = logging.getLogger("neuro.prefetch.predictors")
 
@@ -130,7 +131,7 @@ class ActiveModel:
         if self.load_error:
             _log.warning("cannot load the trained model", extra={"reason": self.load_error})
 
-    def describe(self) -> dict[str, str]:
+    def describe(self) -> LoadedModel:
         """Return the active model's short name and its load error, if any."""
         return {"name": self._name[:SHORT_NAME_LENGTH], "error": self.load_error}
 

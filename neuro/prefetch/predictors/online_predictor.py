@@ -8,12 +8,13 @@ decides which candidates are fetched. A predictor is not thread-safe. A request 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro import native
 
 if TYPE_CHECKING:
     from neuro.native import SequenceModel
+    from neuro.telemetry.schemas.prediction import Accuracy
 
 TRAIN_STEPS_MAX: Final = 8
 """Training steps per call of `learn`, 2 ms of CPU time each."""
@@ -130,12 +131,12 @@ class Predictor:
         found = [url for url in self._model.urls() if url.startswith(prefix)]
         return sum(map(self._model.forget_url, found))
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> Accuracy:
         """Return each component's cumulative top-k accuracy and mean reciprocal rank, as JSON."""
         experts = self._model.report()
         evaluated = next(iter(experts.values()))["asked"]
         return {
-            "evaluated": evaluated,
+            "evaluated": int(evaluated),
             "experts": [
                 {
                     "name": name,

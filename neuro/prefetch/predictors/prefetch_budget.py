@@ -13,6 +13,9 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import Final, Literal, Protocol
 
+from neuro.telemetry.schemas.prediction import Outcomes as OutcomesDocument
+from neuro.telemetry.stat_declarations import copy_stats
+
 Reason = Literal["refresh", "prefetch"]
 """Reason for a background fetch: the object is about to expire, or is predicted to be requested."""
 THRESHOLD_MIN: Final = 0.05
@@ -343,9 +346,10 @@ class Outcomes:
             self.wasted += 1
             self.wasted_bytes += record.size_bytes
 
-    def describe(self, *others: Outcomes) -> dict[str, int]:
+    def describe(self, *others: Outcomes) -> OutcomesDocument:
         """Return the prefetch counters by name, with those of `others` added."""
-        return {
+        counts = {
             name: count + sum(getattr(other, name) for other in others)
             for name, count in asdict(self).items()
         }
+        return copy_stats(OutcomesDocument, counts)

@@ -11,7 +11,10 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.prediction import FetchQueue
 
 WAITING_MAX: Final = 1_024
 """Queue capacity. Beyond it, the lowest-priority entry is dropped."""
@@ -194,7 +197,7 @@ class PrefetchQueue:
         self._running.discard(request.key)
         self._origin_state(request.origin).running -= 1
 
-    def describe(self, now_s: float) -> dict[str, Any]:
+    def describe(self, now_s: float) -> FetchQueue:
         """Return the queue length, drop counts and per-origin windows as JSON data."""
         return {
             "waiting": len(self._waiting),
@@ -205,7 +208,7 @@ class PrefetchQueue:
                 {
                     "url": url,
                     "window": int(state.window) if state.window >= 1 else round(state.window, 2),
-                    "quiet_ms": round(1_000 * state.baseline_latency_s),
+                    "baseline_latency_ms": round(1_000 * state.baseline_latency_s),
                     "paused_for_s": round(max(0.0, state.paused_until_s - now_s)),
                 }
                 for url, state in self.origins.items()

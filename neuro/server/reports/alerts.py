@@ -6,12 +6,18 @@ condition.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.units import format_age
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
+
+    from neuro.telemetry.schemas.kv_stats import Store
+    from neuro.telemetry.schemas.member_health import MemberHealth
+    from neuro.telemetry.schemas.node_stats import Origin
+    from neuro.telemetry.schemas.overload import OriginOverload
+    from neuro.telemetry.schemas.status import Alert, Dns, Https, Status
 
 ERRORS_SHARE_MAX: Final = 0.01
 """Share of recent responses that may be 5xx. Occasional origin errors below this are normal."""
@@ -25,7 +31,6 @@ _DAYS_MIN: Final = 2.0
 """Shorter remaining validity is shown in hours, because some certificates last only a day."""
 
 _REASONS: Final = {
-    "slab_closed": ("the cache is not open yet", "neurocache ctl health"),
     "edge_not_listening": ("the edge is not listening yet", "neurocache ctl health"),
     "store_starting": (
         "the KV store is still catching up with the leader after the restart",
@@ -70,10 +75,10 @@ _STORE_REASONS: Final = {
 
 
 def evaluate_alerts(
-    status: Mapping[str, Any],
+    status: Status,
     minutes: Sequence[Mapping[str, float]],
-    overloads: Sequence[Mapping[str, Any]] = (),
-) -> list[dict[str, str]]:
+    overloads: Sequence[OriginOverload] = (),
+) -> list[Alert]:
     """Return the node's current alerts, errors first.
 
     Args:
@@ -92,13 +97,13 @@ def evaluate_alerts(
     ]
     for origin in status["origins"]:
         rows += _check_origin(origin)
-    if apply_error := (status.get("revision") or {}).get("error"):
+    if (revision := status.get("revision")) and (apply_error := revision["error"]):
         text = f"this node cannot apply the cluster configuration: {apply_error}"
         rows.append(("error", text, "neurocache ctl config history"))
     if (dns := status.get("dns")) is not None:
         rows += _check_dns(dns)
-    if status.get("https") is not None:
-        rows += _check_https(status["https"])
+    if (https := status.get("https")) is not None:
+        rows += _check_https(https)
     rows += [
         _make_expiry_alert(
             each["file"], each["days_left"], each["fix"] or "neurocache ctl status -o json"
@@ -108,14 +113,17 @@ def evaluate_alerts(
     ]
     if status["store"] is not None:
         rows += _check_kv_store(status["store"])
-    found = [{"level": level, "text": text, "command": command} for level, text, command in rows]
+    found: list[Alert] = [
+        {"level": level, "text": text, "command": command} for level, text, command in rows
+    ]
     return sorted(found, key=lambda row: row["level"] != "error")
 
 
-Row = tuple[str, str, str]
+Level = Literal["error", "warning"]
+Row = tuple[Level, str, str]
 
 
-def _check_https(https: Mapping[str, Any]) -> Iterator[Row]:
+def _check_https(https: Https) -> Iterator[Row]:
     if https["error"]:
         yield "error", f"certificates: {https['error']}", "neurocache ctl config reload --dry-run"
     if reason := https.get("http3_error"):
@@ -136,7 +144,7 @@ def _check_https(https: Mapping[str, Any]) -> Iterator[Row]:
             )
 
 
-def _check_dns(dns: Mapping[str, Any]) -> Iterator[Row]:
+def _check_dns(dns: Dns) -> Iterator[Row]:
     if dns["error"]:
         yield "error", f"DNS server: {dns['error']}", "neurocache doctor"
     for node in dns["nodes"]:
@@ -155,7 +163,7 @@ def _make_expiry_alert(subject: str, days_left: float, command: str) -> Row:
     return "warning", f"{subject} expires in {left}", command
 
 
-def _check_node(status: Mapping[str, Any]) -> Iterator[Row]:
+def _check_node(status: Status) -> Iterator[Row]:
     for reason in status["reasons"]:
         if reason in _STORE_REASONS or reason.startswith("etcd_"):
             continue  # Reported separately, even if the node is ready.
@@ -180,15 +188,15 @@ def _check_node(status: Mapping[str, Any]) -> Iterator[Row]:
         yield "warning", text, "neurocache ctl health"
 
 
-def _check_members(status: Mapping[str, Any]) -> Iterator[Row]:
+def _check_members(status: Status) -> Iterator[Row]:
     """Report the other members. This node's problems have more specific rules."""
     for member in status["members"]:
         if str(member["node"]) != status["id"] and member["state"] != "up":
-            level = "error" if member["state"] in ("down", "no_origin") else "warning"
+            level: Level = "error" if member["state"] in ("down", "no_origin") else "warning"
             yield level, describe_member(member), "neurocache ctl status"
 
 
-def describe_member(member: Mapping[str, Any]) -> str:
+def describe_member(member: MemberHealth) -> str:
     """Describe the state of a member in one sentence, given its row in the status document."""
     name, state = f"node {member['node']}", member["state"]
     if state == "no_origin":
@@ -210,7 +218,7 @@ def _check_error_rate(minutes: Sequence[Mapping[str, float]]) -> Iterator[Row]:
         yield "error", share, "neurocache ctl log --status 5xx"
 
 
-def _make_overload_alert(overload: Mapping[str, Any]) -> Row:
+def _make_overload_alert(overload: OriginOverload) -> Row:
     done = (
         "requests are being queued"
         if overload["is_active"]
@@ -223,7 +231,7 @@ def _make_overload_alert(overload: Mapping[str, Any]) -> Row:
     )
 
 
-def _check_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
+def _check_origin(origin: Origin) -> Iterator[Row]:
     url = origin["url"]
     if origin["state"] == "unreachable":
         yield "error", f"origin {url} is unreachable", "neurocache doctor"
@@ -243,7 +251,7 @@ def _check_origin(origin: Mapping[str, Any]) -> Iterator[Row]:
         yield "warning", f"origin {url} fails intermittently", "neurocache ctl log --status 5xx"
 
 
-def _check_kv_store(store: Mapping[str, Any]) -> Iterator[Row]:
+def _check_kv_store(store: Store) -> Iterator[Row]:
     for reason in store["reasons"]:
         if reason in _STORE_REASONS:
             yield "error", _STORE_REASONS[reason], "neurocache ctl members list"

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sections.node import NodeConfig
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.node_stats import Capacity, Restoring
 
     Samples = Sequence[Mapping[str, Any]]
 
@@ -111,10 +112,10 @@ class CapacityMonitor:
         for code in before - {warning.code for warning in found}:
             _log.info("cache warning cleared", extra={"warning": code})
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Capacity:
         """Return disk latency, restore progress and warnings for the status document's `slab`."""
         found = self._store.restore_status()
-        restoring = {"objects": found.objects, "bytes": found.bytes}
+        restoring: Restoring = {"objects": found.objects, "bytes": found.bytes}
         return {
             "disk_read_mean_s": compute_read_mean_s(self._samples),
             "restoring": restoring if found.is_scanning else None,

@@ -24,7 +24,7 @@ from neuro.cluster.control_plane.member_reports import MemberReport
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from neuro.telemetry.member_health_schema import MemberHealth, MemberRole, MemberState
+    from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole, MemberState
 
 _DRAIN_REASONS: Final = frozenset(("drained", "draining"))
 _NO_REPORT: Final = MemberReport()

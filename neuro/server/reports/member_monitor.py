@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from neuro.cluster.service.status import StoreStatus
     from neuro.config import Config
     from neuro.server.reports.origin_health import OriginHealth
-    from neuro.telemetry.member_health_schema import MemberHealth, MemberRole
+    from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole
 
 POLL_S: Final = 0.5
 LEADER_POLL_MS: Final = 2_000

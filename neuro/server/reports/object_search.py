@@ -16,11 +16,13 @@ from neuro.cache.entry_meta import EntryMalformed, EntryMeta
 from neuro.cache.http_messages import TIME_MAX_S
 from neuro.cache.key import primary_of, url_of
 from neuro.native import VARIANTS, slice_nonce
+from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.storage import ObjectStore
+    from neuro.telemetry.schemas.cache import ObjectList
 
 SCANNED_MAX: Final = 500_000
 """Objects scanned per search, about one second of work. Beyond that, the result is incomplete."""
@@ -62,11 +64,14 @@ class _SearchTotals:
         else:
             heapq.heappushpop(self._largest, row)
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self, scanned: int) -> ObjectList:
         return {
+            "schema_version": SCHEMA_VERSION,
+            "scanned": scanned,
+            "is_complete": scanned < SCANNED_MAX,
             "objects": self._count,
             "bytes": self._size,
-            "grid": {"sizes": SIZES, "ages_s": AGES_S, "bytes": self._grid},
+            "grid": {"sizes": list(SIZES), "ages_s": list(AGES_S), "bytes": self._grid},
             "rows": [
                 {
                     "url": row.url,
@@ -83,7 +88,7 @@ class _SearchTotals:
 
 async def search_objects(
     store: ObjectStore, text: str, now_s: int, is_wanted: Callable[[str], bool] | None = None
-) -> dict[str, Any]:
+) -> ObjectList:
     """Return totals and the largest cached objects whose URL contains `text`, as a JSON document.
 
     A sliced file counts as one object, with its manifest's freshness and the size of its cached
@@ -115,7 +120,7 @@ async def search_objects(
         found.add(row._replace(size=sizes[nonce]))
         if count % STEP == 0:
             await asyncio.sleep(0)
-    return {"scanned": scanned, "is_complete": scanned < SCANNED_MAX, **found.describe()}
+    return found.describe(scanned)
 
 
 def _nonce_of_manifest(data: bytes) -> int | None:

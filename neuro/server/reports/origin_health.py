@@ -24,6 +24,8 @@ from neuro.errors import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
 
+    from neuro.telemetry.schemas.node_stats import RecentHealth
+
 WINDOW_SAMPLES: Final = 30
 """Samples, one per second: smooths over one lost packet, and is short enough to act on."""
 FAILURES_MIN: Final = 5
@@ -161,7 +163,7 @@ class OriginHealth:
                 origins[url]["state"] = "unreachable"
         return origins
 
-    def classify(self, url: str, stats: Mapping[str, Any]) -> str:
+    def classify(self, url: str, stats: Mapping[str, Any]) -> RecentHealth:
         """Return an origin's health over the last 30 s, given its current counters in `stats`.
 
         The result is `ok` (only successes), `failing` (only errors), `degraded` (both) or `idle`

@@ -11,13 +11,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError, StartError
 from neuro.tasks import keep_running
 from neuro.telemetry import site_rollups as numbers
+from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.site_rollups import MINUTE_S, SPANS, Rollup, add_counts, describe_counts
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
     from neuro.server.edge_service import EdgeService
+    from neuro.telemetry.schemas.stats import Analytics, TrafficSite
     from neuro.telemetry.site_rollups import Counts, Sites
 
 PREFIX: Final = "analytics/"
@@ -100,7 +102,7 @@ class SiteAnalytics:
             async with asyncio.timeout(_FINAL_WRITE_TIMEOUT_S):
                 await self._write(self._clock.wall_s())
 
-    async def describe(self, span: str, site: str, node: int) -> dict[str, Any]:
+    async def describe(self, span: str, site: str, node: int) -> Analytics:
         """Return the `/api/v1/analytics` document. Other nodes' data is up to a minute old.
 
         An empty `site` selects all sites, and `node` 0 selects all nodes.
@@ -215,7 +217,7 @@ class _View:
 
     def describe(
         self, rollups: Mapping[_RollupLocation, Rollup], own: _RollupLocation, unrecorded: Sites
-    ) -> dict[str, Any]:
+    ) -> Analytics:
         by_site: Sites = {}
         by_node: dict[int, list[Counts]] = {location.node: [] for location in rollups}
         by_time: dict[int, list[Counts]] = {start_s: [] for start_s in self._starts}
@@ -237,6 +239,7 @@ class _View:
                     numbers.add_sites(by_site, sites)
         points = {start_s: add_counts(rows) for start_s, rows in by_time.items()}
         return {
+            "schema_version": SCHEMA_VERSION,
             "span": self._span,
             "now": self._now_s,
             "total": describe_counts(add_counts(points.values())),
@@ -245,13 +248,13 @@ class _View:
             "points": [{"time": time_s, **describe_counts(row)} for time_s, row in points.items()],
         }
 
-    def _name_sites(self, counts: Sites) -> list[dict[str, Any]]:
+    def _name_sites(self, counts: Sites) -> list[TrafficSite]:
         """Return per-site rows, busiest first, and a last unnamed row for all remaining traffic."""
         numbered = {numbers.hash_site_name(title): title for title in self._titles}
         ranked = sorted(numbered, key=lambda site: -counts.get(site, numbers.ZERO_COUNTS)[0])
-        rows = [
-            {"name": numbered[site]} | describe_counts(counts.pop(site, numbers.ZERO_COUNTS))
+        rows: list[TrafficSite] = [
+            {"name": numbered[site], **describe_counts(counts.pop(site, numbers.ZERO_COUNTS))}
             for site in ranked[:SITES_SHOWN_MAX]
         ]
-        others = {"name": "", **describe_counts(add_counts(counts.values()))}
+        others: TrafficSite = {"name": "", **describe_counts(add_counts(counts.values()))}
         return [*rows, others] if counts else rows

@@ -11,7 +11,7 @@ import logging
 import random
 import struct
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.cache.key import primary_of, url_of
 from neuro.server.reports.origin_health import OriginHealth
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from neuro.clock import Clock
     from neuro.server.edge_service import EdgeService
+    from neuro.telemetry.schemas.stats import Ranked, SampledTraffic
 
 FILE_NAME: Final = "history"
 TICK_S: Final = 1.0
@@ -175,7 +176,7 @@ class TopTraffic:
 
     def describe(
         self, count: int, is_wanted: Callable[[str], bool] | None = None
-    ) -> dict[str, Any]:
+    ) -> SampledTraffic:
         """Return estimated totals and the top `count` URLs and hosts, as a JSON document.
 
         `is_wanted` optionally filters the lists by URL.
@@ -229,7 +230,7 @@ def _add(counts: Counters, is_hit: bool, size: int, weight: int) -> None:
 
 def _rank(
     windows: list[dict[str, Counters]], count: int, is_wanted: Callable[[str], bool] | None
-) -> list[dict[str, Any]]:
+) -> list[Ranked]:
     """Return the `count` most requested names across all windows, as JSON rows."""
     return [
         {"name": name, "requests": requests, "hits": hits, "bytes": size}

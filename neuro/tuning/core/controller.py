@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import log2
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.tuning.core.goal_and_cost_presets import budgets_of, eviction_goal_of, parse_origin_cost
 from neuro.tuning.core.knobs import OFF, By, Knobs
 from neuro.tuning.core.origin_slowdown_cost import Histogram, OriginSlowdown
 from neuro.tuning.core.prefetch_guardrail import TRIP_REASON, Guardrail
 from neuro.tuning.core.prefetch_reward import RewardLedger
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.tuning import Policy
 
 WINDOW_REQUESTS: Final = 250
 WINDOW_S: Final = 5.0
@@ -30,7 +33,7 @@ BUSY_WINDOWS: Final = 200
 class PolicySettings:
     """Tuning settings from the `[policy]` section of the configuration."""
 
-    goal: str = "latency"
+    goal: Literal["hits", "bytes", "latency"] = "latency"
     origin_cost: str = "normal"
     knobs: Mapping[str, float | None] = field(default_factory=dict)
     """Knob values fixed by the operator. None leaves a knob to the node."""
@@ -92,8 +95,9 @@ class TuningController:
         self._decide(now_s)
         return True
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> Policy:
         """Return the knobs, reward and guardrail state as JSON data."""
+        knobs = self.knobs.describe()
         return {
             "schema_version": 3,
             "goal": self._settings.goal,
@@ -103,7 +107,8 @@ class TuningController:
                 "now": round(self.knobs["origin_cost"], 3),
                 "slowdown": round(self._slowdown.now, 2),
             },
-            **self.knobs.describe(),
+            "knobs": knobs["knobs"],
+            "decisions": knobs["decisions"],
             "reward": self.reward.describe(self._slowdown.latency_ms),
             "guardrail": self.guardrail.describe(),
         }

@@ -22,6 +22,9 @@ from neuro.errors import NeuroCacheError
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from neuro.telemetry.schemas.tuning import Knob as KnobDocument
+    from neuro.telemetry.schemas.tuning import KnobDecision, KnobState
+
 By = Literal["operator", "baseline", "guardrail"]
 
 OFF: Final = math.inf
@@ -122,7 +125,7 @@ class Decision(NamedTuple):
     by: By
     reason: str
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> KnobDecision:
         """Return the knob change as JSON data, with `off` as null."""
         return {
             "at": _format_time(self.at_s),
@@ -212,7 +215,7 @@ class Knobs:
         unlogged, self._unlogged = self._unlogged, []
         return unlogged
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> KnobState:
         """Return all knobs and their recent changes as JSON data, with `off` as null."""
         return {
             "knobs": [_describe(KNOBS[name], state) for name, state in self._states.items()],
@@ -252,7 +255,7 @@ def _format_time(at_s: float) -> str:
     return datetime.fromtimestamp(at_s, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-def _describe(knob: Knob, state: _State) -> dict[str, Any]:
+def _describe(knob: Knob, state: _State) -> KnobDocument:
     by, reason = state.explain()
     return {
         "name": knob.name,

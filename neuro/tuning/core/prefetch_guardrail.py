@@ -8,7 +8,10 @@ The pause doubles each time it trips again soon. Rewards arrive late, so
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.tuning import Guardrail as GuardrailDocument
 
 LOSS_MIN: Final = 5.0
 """Smallest loss that trips, in client waits. On a quiet site, 1% is only a fetch or two."""
@@ -60,7 +63,7 @@ class Guardrail:
         self._latest.clear()
         return True
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> GuardrailDocument:
         """Return the guardrail's state and trip count as JSON data."""
         return {
             "is_tripped": self.pause > 0,

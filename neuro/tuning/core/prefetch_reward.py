@@ -11,7 +11,10 @@ cost to clients and origins, which bounds the harm of wrong predictions.
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.tuning import Reward
 
 REPORTED_WINDOWS: Final = 60
 """Number of recent windows whose rewards are reported."""
@@ -102,7 +105,7 @@ class RewardLedger:
         self._credit += LOSS_MAX * baseline_cost - self._credit / CREDIT_WINDOWS
         return WindowResult(reward, baseline_cost)
 
-    def describe(self, wait_ms: float) -> dict[str, Any]:
+    def describe(self, wait_ms: float) -> Reward:
         """Return the cumulative reward statistics as JSON data.
 
         Args:

@@ -49,6 +49,7 @@ from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
 from neuro.raft import Change, ChangeKind
 from neuro.raft.messages import Propose
+from neuro.telemetry.schemas.kv_stats import Store
 from neuro.units import Address, parse_address
 from tests.certificate_files import write
 from tests.ports import reserve_ports
@@ -160,7 +161,7 @@ class Cluster:
         await machine.call(self.first, "health")  # the change is committed
         return machine
 
-    def describe(self, node: int = 1) -> dict[str, Any]:
+    def describe(self, node: int = 1) -> Store:
         status = self.running[node].status
         assert status is not None
         return status.describe()

@@ -79,7 +79,7 @@ async def test_a_video_is_found_as_one_object_that_is_as_fresh_as_its_origin_sai
     found = await search_objects(store, "clip", int(time.time()))
     (row,) = found["rows"]
     assert (found["objects"], row["bytes"], row["is_variant"]) == (1, 2 * MIB, False)
-    assert 0 < row["ttl_s"] <= 600
+    assert 0 < (row["ttl_s"] or 0) <= 600
 
 
 async def test_clients_of_one_slice_share_one_fetch(nginx: Nginx, edge: Any) -> None:

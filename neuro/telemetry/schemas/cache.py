@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import Annotated
+
+from typing_extensions import TypedDict
 
 
 class ObjectSummary(TypedDict):
@@ -60,18 +62,6 @@ class SlabPages(TypedDict):
         "and for page 0, the superblock); the slots in use (live, filling or still being "
         "read); and 1 while the page is moving to another size class",
     ]
-
-
-class PurgeRequest(TypedDict, total=False):
-    """What to purge. A request needs at least 1 and at most 1,000 selectors."""
-
-    urls: Annotated[list[str], "Exact URLs, each with all its variants"]
-    prefixes: Annotated[list[str], "URL prefixes, compared byte for byte"]
-    hosts: Annotated[list[str], "Hosts; a host without a port matches every port"]
-    tags: Annotated[list[str], "Tags from `Surrogate-Key` or `Cache-Tag`, compared byte for byte"]
-    all: Annotated[bool, "Purge everything that came from an origin"]
-    soft: Annotated[bool, "Mark objects as stale instead of removing them"]
-    dry_run: Annotated[bool, "Report what would be purged, without purging"]
 
 
 class PurgeNodes(TypedDict):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NotRequired, TypedDict
+from typing import Annotated, Literal, NotRequired
+
+from typing_extensions import TypedDict
 
 
 class OriginCost(TypedDict):
@@ -143,23 +145,21 @@ class Learning(TypedDict):
     decisions: list[LearnedDecision]
 
 
-class Policy(TypedDict):
+class KnobState(TypedDict):
+    """The fields of `Policy` that describe the knobs."""
+
+    knobs: list[Knob]
+    decisions: Annotated[list[KnobDecision], "Up to 200 knob changes, newest first"]
+
+
+class Policy(KnobState):
     """The node's tuning state: goal, knobs and rewards."""
 
     schema_version: int
     goal: Literal["hits", "bytes", "latency"]
     origin_cost: str
     cost: OriginCost
-    knobs: list[Knob]
-    decisions: Annotated[list[KnobDecision], "Up to 200 knob changes, newest first"]
     reward: NotRequired[Reward]
     guardrail: NotRequired[Guardrail]
     stale: NotRequired[Stale]
     learning: NotRequired[Learning]
-
-
-class KnobRequest(TypedDict, total=False):
-    """Knobs to set or reset."""
-
-    set: Annotated[dict[str, float | str], "Value by knob name: a number, or `off`"]
-    reset: Annotated[list[str], "Knobs to return to automatic control"]

@@ -2,23 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, NotRequired, TypedDict
+from typing import Annotated, NotRequired
 
-
-class ExplainRequest(TypedDict):
-    """A hypothetical request. It is not sent to an origin and does not count against rate
-    limits."""
-
-    url: Annotated[str, "Absolute URL: `http://HOST/PATH?QUERY`"]
-    method: NotRequired[Annotated[str, "Request method; default `GET`"]]
-    headers: NotRequired[
-        Annotated[
-            list[tuple[str, str]],
-            "Request headers as name and value pairs. `Accept-Encoding` defaults to that of a "
-            "browser; an empty value omits it",
-        ]
-    ]
-    client: NotRequired[Annotated[str, "Client IP address; default `127.0.0.1`"]]
+from typing_extensions import TypedDict
 
 
 class Reasons(TypedDict):
@@ -42,6 +28,7 @@ class Decision(TypedDict):
         Annotated[int | None, "HTTP status, if it is known without contacting the origin"]
     ]
     then: NotRequired[Annotated[str | None, "Further action, such as a background revalidation"]]
+    forward: NotRequired[Annotated[str | None, "The `fwd` parameter of `Cache-Status`"]]
 
 
 class CacheEvent(TypedDict):
@@ -58,13 +45,18 @@ class CacheEvent(TypedDict):
     origin: str | None
 
 
-class ExplainedRule(TypedDict):
-    """A site rule whose conditions on the request match."""
+class RulePosition(TypedDict):
+    """The fields of `ExplainedRule` that locate a rule in the configuration."""
 
     table: Annotated[str, "Table below `[[site]]`, such as `ttl`, or a setting of the node"]
     index: Annotated[int, "Position among the site's rules in that table, from 0"]
     name: Annotated[str, "The table or setting as it is written, such as `[[site.ttl]]`"]
     location: Annotated[str | None, "`FILE:LINE`, `revision N:LINE`, a flag or a variable"]
+
+
+class ExplainedRule(RulePosition):
+    """A site rule whose conditions on the request match."""
+
     summary: Annotated[str, "The rule's mode or action and its paths; may be empty"]
     responds: Annotated[bool, "Whether this rule sends the response"]
     note: Annotated[str | None, "Whether the rule applies to the response, or only to misses"]
@@ -103,6 +95,8 @@ class ExplainedKey(TypedDict):
     parameters_dropped: NotRequired[Annotated[list[str], "Query parameters that are ignored"]]
     selected_by: NotRequired[list[SelectingHeader]]
     variants_known: NotRequired[Annotated[int, "Number of known variants of this key"]]
+    unkeyed: NotRequired[Annotated[list[str], "Unknown request headers that are not in the key"]]
+    made_of: NotRequired[Annotated[str, "How the key is derived; only for the object API"]]
 
 
 class StoredObject(TypedDict):
@@ -116,6 +110,13 @@ class StoredObject(TypedDict):
     flags: list[str]
     headers: Annotated[list[tuple[str, str]], "Stored response headers as name and value pairs"]
     is_filling: Annotated[bool, "Whether the body is still being received"]
+    key: str
+    is_variant: bool
+    slice_bytes: Annotated[int | None, "Null unless the body is stored in slices"]
+    content_hash: str | None
+    validators: Annotated[dict[str, str | None], "`etag` and `last-modified`"]
+    groups: Annotated[list[str], "Cache groups (RFC 9875)"]
+    cache_control: Annotated[dict[str, str], "The headers that control caching, by name"]
 
 
 class StoredVariant(TypedDict):
@@ -161,6 +162,14 @@ class ExplainedPurge(TypedDict):
     recent: list[RecentPurge]
 
 
+class FetchState(TypedDict):
+    """Whether an origin fetch is in progress, and how many requests wait for it."""
+
+    is_fetching: bool
+    waiting: int
+    filling: Annotated[int, "Responses that are being stored"]
+
+
 class Holders(TypedDict):
     """Nodes that have the object cached."""
 
@@ -178,11 +187,32 @@ class Advice(TypedDict):
     lines: Annotated[list[str], "TOML lines to add to the `[[site]]` table"]
 
 
-class ExplainResponse(TypedDict):
-    """The cache state of a URL, and how a request for it would be handled."""
+class KeyState(TypedDict):
+    """The fields of `ExplainResponse` that describe the recent history of a cache key."""
+
+    filled_from: NotRequired[str | None]
+    storability: NotRequired[
+        Annotated[CacheEvent | None, "Whether the last origin response was stored, and why"]
+    ]
+    purge: NotRequired[ExplainedPurge]
+    uncacheable_for_s: NotRequired[
+        Annotated[float, "Remaining hit-for-miss time, during which requests are not collapsed"]
+    ]
+    fetch: NotRequired[FetchState]
+    holders: NotRequired[Holders]
+    events: NotRequired[
+        Annotated[
+            list[CacheEvent],
+            "Up to 8 recent decisions for this key, excluding plain hits. Kept in memory for "
+            "the 4,096 most recent keys",
+        ]
+    ]
+
+
+class Explanation(KeyState):
+    """The fields of `ExplainResponse` that the explainer reports."""
 
     schema_version: int
-    node: str
     now: Annotated[int, "Unix time"]
     decision: Decision
     overload: NotRequired[
@@ -204,25 +234,9 @@ class ExplainResponse(TypedDict):
         Annotated[list[StoredVariant], "The oldest and newest variants on this node, up to 32"]
     ]
     freshness: NotRequired[Freshness | None]
-    filled_from: NotRequired[str | None]
-    storability: NotRequired[
-        Annotated[CacheEvent | None, "Whether the last origin response was stored, and why"]
-    ]
-    purge: NotRequired[ExplainedPurge]
-    uncacheable_for_s: NotRequired[
-        Annotated[float, "Remaining hit-for-miss time, during which requests are not collapsed"]
-    ]
-    fetch: NotRequired[
-        Annotated[
-            dict[str, Any],
-            "Whether an origin fetch is in progress, and how many requests wait for it",
-        ]
-    ]
-    holders: NotRequired[Holders]
-    events: NotRequired[
-        Annotated[
-            list[CacheEvent],
-            "Up to 8 recent decisions for this key, excluding plain hits. Kept in memory for "
-            "the 4,096 most recent keys",
-        ]
-    ]
+
+
+class ExplainResponse(Explanation):
+    """The cache state of a URL, and how a request for it would be handled."""
+
+    node: str

@@ -2,34 +2,64 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NotRequired, TypedDict
+from typing import Annotated, Literal, NotRequired
 
-from neuro.telemetry.kv_stats_schema import Store
-from neuro.telemetry.member_health_schema import MemberHealth
-from neuro.telemetry.node_stats_schema import Cache, Edge, Origin, Slab
+from typing_extensions import TypedDict
 
-Certificate = TypedDict(
-    "Certificate",
-    {"names": list[str], "from": str, "expires_at": str, "days_left": float, "expiring_soon": bool},
-)
-Certificate.__doc__ = "A certificate served to clients. `from` is its file or its issuing CA."
+from neuro.telemetry.schemas.kv_stats import Store
+from neuro.telemetry.schemas.member_health import MemberHealth
+from neuro.telemetry.schemas.node_stats import Cache, Edge, Origin, Slab
+from neuro.telemetry.schemas.prediction import PatternStats
 
 
-class CertificateFile(TypedDict):
-    """A certificate used between nodes or for etcd."""
+class Expiry(TypedDict):
+    """The end of a certificate's validity."""
 
-    file: str
     expires_at: str
     days_left: float
     expiring_soon: Annotated[bool, "Whether the certificate should be replaced now"]
+
+
+_Source = TypedDict("_Source", {"from": str})
+
+
+class Certificate(_Source, Expiry):
+    """A certificate served to clients. `from` is its file or its issuing CA."""
+
+    names: list[str]
+    remarks: list[str]
+
+
+class CertificateFile(Expiry):
+    """A certificate used between nodes or for etcd."""
+
+    file: str
     fix: Annotated[str, "Command that replaces it, if there is one"]
 
 
-class Https(TypedDict):
-    """The certificates served to clients, and their source."""
+class AcmeOrder(TypedDict):
+    """The state of the ACME certificate for one host name."""
+
+    name: str
+    has_certificate: bool
+    failures: int
+    reason: Annotated[str | None, "Why the last attempt failed"]
+    next_try_at: str | None
+
+
+class ServedCertificates(TypedDict):
+    """The fields of `Https` that the certificate store reports."""
 
     source: str
     certificates: list[Certificate]
+    error: str | None
+    http3_error: Annotated[str | None, "Why the UDP port cannot be opened"]
+
+
+class Https(ServedCertificates):
+    """The certificates served to clients, and their source."""
+
+    acme: Annotated[list[AcmeOrder] | None, "Null if ACME is not used"]
 
 
 class Admin(TypedDict):
@@ -87,44 +117,20 @@ class Alert(TypedDict):
     command: Annotated[str, "Command that shows details or fixes the problem"]
 
 
-class Status(TypedDict):
-    """The current state of a node."""
-
-    schema_version: int
-    id: str
-    version: str
-    started_at: Annotated[str, "RFC 3339"]
-    uptime_s: float
-    ready: bool
-    reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
-    members: Annotated[list[MemberHealth], "All members of the cluster, including this node"]
-    report_pending: NotRequired[
-        Annotated[bool, "Whether the cluster has yet to store this node's region and version"]
-    ]
-    alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
-    failures: NotRequired[Failures | None]
-    edge: Edge
-    https: NotRequired[Https | None]
-    dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]
-    site_count: NotRequired[int]
-    certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
-    admin: Admin
-    cache: Cache
-    slab: Slab
-    origins: list[Origin]
-    store: Annotated[Store | None, "Null if the node runs without the KV store"]
-    shared: Annotated[Shared | None, "Null on a node without a cluster"]
-    revision: NotRequired[
-        Annotated[RevisionStatus | None, "Null if the node uses a local configuration"]
-    ]
-
-
 class ControlPlane(TypedDict):
-    """The backend that stores the cluster's shared state."""
+    """The backend that stores the cluster's shared state. Only etcd has the optional fields."""
 
     kind: Literal["raft", "etcd"]
     endpoint: NotRequired[str]
     error: NotRequired[str]
+    following: NotRequired[bool]
+    writable: NotRequired[bool]
+    revision: NotRequired[int]
+    log_bytes: NotRequired[int]
+    requests: NotRequired[int]
+    failures: NotRequired[int]
+    restores: NotRequired[int]
+    states_stored: NotRequired[int]
 
 
 class LiveNode(TypedDict):
@@ -155,3 +161,36 @@ class Shared(TypedDict):
     ]
     pending: Annotated[int, "Announcements that are not sent yet"]
     counts: dict[str, int]
+    patterns: PatternStats
+
+
+class Status(TypedDict):
+    """The current state of a node."""
+
+    schema_version: int
+    id: str
+    version: str
+    started_at: Annotated[str, "RFC 3339"]
+    uptime_s: float
+    ready: bool
+    reasons: Annotated[list[str], "Why the node is not ready, as in `/readyz`"]
+    members: Annotated[list[MemberHealth], "All members of the cluster, including this node"]
+    report_pending: NotRequired[
+        Annotated[bool, "Whether the cluster has yet to store this node's region and version"]
+    ]
+    alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
+    failures: NotRequired[Failures | None]
+    edge: Edge
+    https: NotRequired[Https | None]
+    dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]
+    site_count: NotRequired[int]
+    certificates: Annotated[list[CertificateFile], "Certificates used within the cluster"]
+    admin: Admin
+    cache: Cache
+    slab: Slab
+    origins: list[Origin]
+    store: Annotated[Store | None, "Null if the node runs without the KV store"]
+    shared: Annotated[Shared | None, "Null on a node without a cluster"]
+    revision: NotRequired[
+        Annotated[RevisionStatus | None, "Null if the node uses a local configuration"]
+    ]

@@ -6,7 +6,9 @@ The OpenAPI schema and the Prometheus metrics are derived from these classes; se
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal
+
+from typing_extensions import TypedDict
 
 from neuro.telemetry.stat_declarations import Counter, Gauge
 
@@ -177,3 +179,10 @@ class Store(TypedDict):
     counts: StoreCounts
     terms: Annotated[list[TermChange], "Up to 100 leader changes seen by this member"]
     members: list[Member]
+
+
+class StoreStats(Store):
+    """The state of a member, with the fsync histogram that only the metrics show."""
+
+    sync_us_sum: int
+    sync_us_counts: tuple[int, ...]

@@ -6,15 +6,18 @@ see `neuro.telemetry.stat_declarations`. Class docstrings appear in the admin AP
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Literal
+
+from typing_extensions import TypedDict
 
 from neuro.telemetry.stat_declarations import Counter, Gauge
 
+RecentHealth = Literal["ok", "degraded", "failing", "idle"]
 
-class Edge(TypedDict):
-    """Client connections and requests since the node started."""
 
-    address: Annotated[str, "Address that clients connect to"]
+class EdgeCounters(TypedDict):
+    """The fields of `Edge` that the engine counts."""
+
     connections_open: Annotated[int, Gauge("connections_open", "Open client connections")]
     connections_accepted: Annotated[
         int, Counter("connections_accepted", "Client connections accepted")
@@ -52,6 +55,12 @@ class Edge(TypedDict):
     ]
     bytes_received: Annotated[int, Counter("received_bytes", "Bytes received from clients")]
     bytes_sent: Annotated[int, Counter("sent_bytes", "Bytes sent to clients")]
+
+
+class Edge(EdgeCounters):
+    """Client connections and requests since the node started."""
+
+    address: Annotated[str, "Address that clients connect to"]
 
 
 class Cache(TypedDict):
@@ -104,8 +113,8 @@ class Warning(TypedDict):  # noqa: A001 - the name of the type in the OpenAPI do
     fix: str
 
 
-class Slab(TypedDict):
-    """The cache storage: a file that is partly or completely held in memory."""
+class SlabCounters(TypedDict):
+    """The fields of `Slab` that the allocator counts."""
 
     arena_bytes: Annotated[int, "Size of the cache file", Gauge("slab_arena_bytes")]
     memory_bytes_max: Annotated[
@@ -133,15 +142,25 @@ class Slab(TypedDict):
         "1 while the file system rejects writes, otherwise 0",
         Gauge("cache_disk_read_only", "1 while the file system of the cache rejects writes"),
     ]
+    pages_total: Annotated[int, "Slab pages of 1 MiB each", Gauge("slab_pages")]
+    pages_free: Annotated[int, Gauge("slab_pages_free", "Slab pages not assigned to a size class")]
+
+
+class Capacity(TypedDict):
+    """The fields of `Slab` that the capacity monitor reports."""
+
     disk_read_mean_s: Annotated[
         float | None,
         "Mean duration of a disk read in the last minute; null if there were too few reads",
     ]
     restoring: Annotated[Restoring | None, "Null once the recovery scan has finished"]
     warnings: list[Warning]
-    pages_total: Annotated[int, "Slab pages of 1 MiB each", Gauge("slab_pages")]
-    pages_free: Annotated[int, Gauge("slab_pages_free", "Slab pages not assigned to a size class")]
-    policy: Annotated[dict[str, Any], "Eviction policy and its current parameters"]
+
+
+class Slab(SlabCounters, Capacity):
+    """The cache storage: a file that is partly or completely held in memory."""
+
+    policy: Annotated[dict[str, int | str], "Eviction policy and its current parameters"]
     size_classes: Annotated[list[SizeClass], "Size classes that own at least one page"]
 
 
@@ -150,7 +169,7 @@ class Origin(TypedDict):
 
     url: str
     health: Annotated[
-        Literal["ok", "degraded", "failing", "idle"],
+        RecentHealth,
         "Based on the requests of the last 30 s: `ok`, `degraded` (some failed), `failing` "
         "(all failed) or `idle` (none). Connection errors and 5xx responses count as "
         "failures",

@@ -6,9 +6,13 @@ The OpenAPI schema and the per-origin gauges are derived from these classes; see
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal
+
+from typing_extensions import TypedDict
 
 from neuro.telemetry.stat_declarations import Gauge
+
+OverloadMode = Literal["auto", "dry-run", "off"]
 
 
 class OverloadCounts(TypedDict):
@@ -35,7 +39,7 @@ class OriginOverload(TypedDict):
     """Overload protection state of one origin."""
 
     url: str
-    mode: Literal["auto", "dry-run", "off"]
+    mode: OverloadMode
     overloaded_for_s: Annotated[float | None, "Null if the origin is not overloaded"]
     is_active: Annotated[bool, "Whether the concurrency limit is being enforced"]
     baseline_latency_s: Annotated[

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, NotRequired, TypedDict
+from typing import Annotated, Any, NotRequired
+
+from typing_extensions import TypedDict
 
 
 class Outcomes(TypedDict):
@@ -39,13 +41,26 @@ class Expert(TypedDict):
     top1: float
     top5: float
     top10: float
+    mrr: Annotated[float, "Mean reciprocal rank"]
 
 
-class Next(Outcomes):
+class LoadedModel(TypedDict):
+    """The trained model that this node runs."""
+
+    name: str
+    error: str
+
+
+class Accuracy(TypedDict):
+    """The accuracy of the predictors."""
+
+    evaluated: Annotated[int, "Requests on which the accuracy was measured"]
+    experts: list[Expert]
+    model: NotRequired[LoadedModel]
+
+
+class Next(Outcomes, Accuracy):
     """Results of prefetching the predicted next requests."""
-
-    evaluated: NotRequired[Annotated[int, "Requests on which the accuracy was measured"]]
-    experts: NotRequired[list[Expert]]
 
 
 class RequestCounts(TypedDict):
@@ -65,11 +80,36 @@ class RequestCounts(TypedDict):
     too_many: Annotated[int, "Skipped by sampling under load"]
 
 
+class PrefetchOrigin(TypedDict):
+    """The limits on prefetching from one origin."""
+
+    url: str
+    window: Annotated[float, "Concurrent prefetches allowed"]
+    baseline_latency_ms: int
+    paused_for_s: int
+
+
 class FetchQueue(TypedDict):
     """The prefetch queue."""
 
     waiting: int
     running: int
+    held: int
+    rejected: Annotated[dict[str, int], "Dropped prefetches by reason"]
+    origins: list[PrefetchOrigin]
+
+
+class SpeculationHints(TypedDict):
+    """The fields of `Hints` that count speculation rules."""
+
+    rules: int
+    used: int
+
+
+class Hints(SpeculationHints):
+    """Counts of Early Hints (`early`) and of speculation rules sent to browsers."""
+
+    early: int
 
 
 class Prediction(TypedDict):
@@ -97,6 +137,7 @@ class Prediction(TypedDict):
         ]
     ]
     queue: NotRequired[FetchQueue]
+    hints: NotRequired[Hints]
 
 
 class Successor(TypedDict):
@@ -105,7 +146,8 @@ class Successor(TypedDict):
     url: str
     sessions: Annotated[float, "Observed sessions; older ones have less weight"]
     share: Annotated[float, "Share of the sessions, 0 to 1"]
-    state: NotRequired[Annotated[str, "`stored` or `missing` in the cache"]]
+    state: Annotated[str, "`stored` or `missing` in the cache"]
+    may_fetch: Annotated[bool, "Whether the URL is eligible for prefetching"]
 
 
 class Successors(TypedDict):
@@ -113,15 +155,6 @@ class Successors(TypedDict):
 
     url: str
     successors: list[Successor]
-
-
-class Forget(TypedDict):
-    """Learned data to delete. Give one of the two fields."""
-
-    url_prefix: NotRequired[
-        Annotated[str, "URL prefix such as `http://HOST/PATH`; applies to all nodes"]
-    ]
-    client: NotRequired[Annotated[str, "Client IP address; applies to this node"]]
 
 
 class Forgotten(TypedDict):
@@ -156,3 +189,54 @@ class Patterns(TypedDict):
     """The most recent stored access patterns, newest last."""
 
     sessions: list[Pattern]
+
+
+class KnownModel(TypedDict):
+    """A trained prediction model in the cluster."""
+
+    model: Annotated[str, "Model ID: a prefix of its hash"]
+    active: Annotated[bool, "Whether all nodes use the model, or will once they have downloaded it"]
+    created_s: Annotated[int, "Unix time at which it was trained"]
+    size_bytes: int
+    url_count: int
+    scores: Annotated[dict[str, Any], "Evaluation results from training"]
+    nodes: Annotated[list[str], "Nodes that have the model"]
+
+
+class ModelList(TypedDict):
+    """The trained models of the cluster, newest first."""
+
+    error: Annotated[str, "Why this node is not using the active model"]
+    models: list[KnownModel]
+
+
+class ShownModel(KnownModel):
+    """A prediction model with its training report and the URLs that it can predict."""
+
+    report: Annotated[dict[str, Any], "Training report"]
+    urls: list[str]
+
+
+class ActiveModel(TypedDict):
+    """The model that all nodes now use."""
+
+    active: Annotated[str, "Model ID; empty if no model is active"]
+
+
+class PatternSampling(TypedDict):
+    """The access patterns that this node has recorded since it started."""
+
+    sampled: Annotated[float, "Share of clients, 0 to 1"]
+    clients: int
+    requests: int
+    published: int
+    excluded: Annotated[dict[str, int], "Counts by reason"]
+
+
+class PatternStats(TypedDict):
+    """The access patterns that the cluster stores."""
+
+    batches: int
+    bytes: int
+    lost: Annotated[int, "Sessions that could not be published"]
+    sampling: Annotated[PatternSampling | None, "Null if this node records no patterns"]

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated, NotRequired, TypedDict
+from typing import Annotated, Literal, NotRequired
 
-from neuro.admin.schemas.prediction import Prediction
-from neuro.admin.schemas.status import Alert, Status
-from neuro.admin.schemas.tuning import Policy
-from neuro.overload.stats_schema import Overload
+from typing_extensions import TypedDict
 
-Point = list[float]
+from neuro.telemetry.schemas.overload import Overload
+from neuro.telemetry.schemas.prediction import Prediction
+from neuro.telemetry.schemas.status import Alert, Status
+from neuro.telemetry.schemas.tuning import Policy
+
+Point = tuple[float, ...]
 
 
 class Readiness(TypedDict):
@@ -78,11 +80,9 @@ class Missed(TypedDict):
     ]
 
 
-class Top(TypedDict):
-    """The most requested URLs and hosts of the last minutes, estimated from a sample. Totals cover
-    all sites."""
+class SampledTraffic(TypedDict):
+    """The fields of `Top` that come from sampled access records."""
 
-    schema_version: int
     seconds: Annotated[float, "Length of the period"]
     requests: int
     hits: int
@@ -90,6 +90,13 @@ class Top(TypedDict):
     unnamed: Annotated[int, "Responses that could not be attributed to a URL"]
     urls: list[Ranked]
     hosts: list[Ranked]
+
+
+class Top(SampledTraffic):
+    """The most requested URLs and hosts of the last minutes, estimated from a sample. Totals cover
+    all sites."""
+
+    schema_version: int
     costly: Annotated[list[Costly], "URLs with the most origin time; exact, not sampled"]
     missed: Annotated[list[Missed], "Recent misses, newest first"]
 
@@ -198,3 +205,37 @@ class Reload(TypedDict):
     changes: list[Change]
     needs_restart: Annotated[list[str], "Changed keys that take effect only after a restart"]
     errors: Annotated[list[str], "Why the configuration was rejected, with line numbers"]
+
+
+class Restart(TypedDict):
+    """A restart that has begun."""
+
+    pid: Annotated[int, "ID of the new process"]
+
+
+class LogLine(TypedDict):
+    """One access log entry."""
+
+    node: NotRequired[Annotated[int, "The member that served the request; only with `cluster`"]]
+    ts: Annotated[str, "Time at which the request arrived, RFC 3339"]
+    client: str | None
+    scheme: NotRequired[Literal["http", "https"]]
+    host: str
+    method: str
+    target: str
+    protocol: str
+    status: int
+    bytes: Annotated[int, "Response body size"]
+    duration_s: float
+    aborted: NotRequired[
+        Annotated[bool, "Whether the client disconnected before the response was complete"]
+    ]
+    cache: Annotated[str, "Cache status, such as `HIT` or `MISS`"]
+    reason: str
+    referer: str
+    user_agent: str
+    headers: Annotated[
+        list[tuple[str, str]],
+        "Request headers that commonly select a variant. For credentials and cookies, only "
+        "their presence is shown",
+    ]

@@ -1,0 +1,120 @@
+"""Whether a node should receive traffic, and the problems that do not prevent it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.cluster.service.membership_admin import Control, MembershipAdmin
+    from neuro.cluster.service.status import StoreStatus
+    from neuro.purge.purger import Purger
+    from neuro.rollout.revision_admin_commands import RevisionCommands
+    from neuro.server.cache_sharing_service import SharedCache
+    from neuro.server.reports.capacity_monitor import CapacityMonitor
+    from neuro.telemetry.schemas.member_health import MemberHealth
+
+_MEMBER_WARNINGS = {
+    "down": "member_down",
+    "lagging": "member_lagging",
+    "no_origin": "member_without_origin",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterServices:
+    """A node's connection to its cluster. A member is None if its feature is disabled."""
+
+    membership: MembershipAdmin
+    control: Control | None
+    shared: SharedCache | None
+    revisions: RevisionCommands | None
+
+    @property
+    def store(self) -> StoreStatus | None:
+        """The status of this node's member of the KV store."""
+        return None if self.control is None else self.control.status
+
+
+class NodeReadiness:
+    """The readiness of one node. `purger` is None on a node that has nothing to purge."""
+
+    def __init__(
+        self,
+        node_id: int,
+        cluster: ClusterServices,
+        capacity: CapacityMonitor,
+        purger: Purger | None,
+        is_unregistered: Callable[[], bool],
+    ) -> None:
+        self._node_id = node_id
+        self._cluster = cluster
+        self._capacity = capacity
+        self._purger = purger
+        self._is_unregistered = is_unregistered
+        self.is_edge_listening = False
+        self.is_draining = False
+
+    def get_unready_reasons(self) -> list[str]:
+        """Return the codes of the reasons why the node is not ready; empty if it is ready.
+
+        The codes are stable, and documented in docs/reference/admin-api.md.
+        """
+        reasons = []
+        if not self.is_edge_listening:
+            reasons.append("edge_not_listening")
+        store = self._cluster.store
+        if (shared := self._cluster.shared) is not None:
+            reasons += shared.find_unready_reasons()
+        elif store is not None:  # A witness has only a KV store.
+            reasons += store.find_faults()
+        if store is not None and not store.can_vote:
+            # A rolling restart must not take the next voter away while this one does not count.
+            reasons.append("store_cannot_vote")
+        if self._is_unregistered():
+            reasons.append("unregistered")
+        if self._cluster.revisions is not None and self._cluster.revisions.reconciler.is_missing:
+            reasons.append("config_missing")
+        if self._purger is not None and self._purger.is_disk_failing:
+            reasons.append("purges_failing")
+        if self._cluster.membership.is_drained:
+            reasons.append("drained")
+        if self.is_draining:
+            reasons.append("draining")
+        return reasons
+
+    def get_store_unready_reasons(self) -> list[str] | None:
+        """Return why this member cannot serve KV clients, or None if it runs no KV store."""
+        store = self._cluster.store
+        if store is None:
+            return None
+        reasons = list(store.find_unready_reasons())
+        if self._cluster.membership.is_drained:
+            reasons.append("drained")
+        return [*reasons, "draining"] if self.is_draining else reasons
+
+    def get_warnings(self, members: Sequence[MemberHealth]) -> list[str]:
+        """Return the codes of problems that do not make the node unready."""
+        warnings = self._find_lag_warnings()
+        warnings += [warning.code for warning in self._capacity.warnings]
+        for member in members:
+            if member["node"] != self._node_id:
+                warnings.append(_MEMBER_WARNINGS.get(member["state"], ""))
+            elif member["unreachable_origins"]:
+                warnings.append("no_origin")
+        return [code for code in dict.fromkeys(warnings) if code]
+
+    def find_member_reasons(self) -> list[str]:
+        """Return the codes of why this node is not ready or is behind the cluster."""
+        found = self._capacity.warnings
+        disk = [one.code for one in found if one.code in ("disk_frozen", "disk_read_only")]
+        return [*self.get_unready_reasons(), *self._find_lag_warnings(), *disk]
+
+    def _find_lag_warnings(self) -> list[str]:
+        shared = self._cluster.shared
+        warnings = [] if shared is None else list(shared.find_warnings())
+        if self._cluster.revisions is not None and self._cluster.revisions.reconciler.apply_error:
+            warnings.append("config_behind")
+        return warnings

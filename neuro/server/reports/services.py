@@ -1,0 +1,75 @@
+"""The services of a running node, as the admin API and the status reports use them.
+
+`neuro.server.node` creates these records once all their members exist.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from neuro.clock import Clock
+    from neuro.dns.service import DnsService
+    from neuro.prefetch.model_sync import ModelSync
+    from neuro.server.access_log_controller import AccessLogController
+    from neuro.server.edge_service import EdgeService
+    from neuro.server.reload import Reloader
+    from neuro.server.reports.capacity_monitor import CapacityMonitor
+    from neuro.server.reports.member_monitor import MemberMonitor
+    from neuro.server.reports.readiness import ClusterServices, NodeReadiness
+    from neuro.server.reports.site_analytics import SiteAnalytics
+    from neuro.server.reports.stats_sampler import StatsSampler
+    from neuro.storage import ObjectStore
+    from neuro.telemetry.metrics import NodeMetrics
+    from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
+    from neuro.tls.service import HttpsService
+    from neuro.tuning.service import TuningService
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Identity:
+    """The attributes of a node that stay the same until it restarts."""
+
+    id: int
+    is_witness: bool
+    edge_address: str
+    admin_address: str
+    started_wall_ms: int
+    started_monotonic_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Monitors:
+    """The collectors of a node's statistics and health."""
+
+    sampler: StatsSampler
+    analytics: SiteAnalytics
+    capacity: CapacityMonitor
+    members: MemberMonitor
+    failures: UnhandledErrorCounter
+    metrics: NodeMetrics
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeServices:
+    """The components of a running node."""
+
+    identity: Identity
+    clock: Clock
+    edge: EdgeService
+    store: ObjectStore
+    https: HttpsService
+    dns: DnsService
+    policy: TuningService
+    models: ModelSync | None
+    """None if prediction is disabled."""
+    cluster: ClusterServices
+    monitors: Monitors
+    readiness: NodeReadiness
+    access_log: AccessLogController
+    reloader: Reloader
+    restart: Callable[[str], Awaitable[int]]
+    """Given the requester, begins a restart and returns the new PID, or raises `RestartFailed`."""

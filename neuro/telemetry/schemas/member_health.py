@@ -1,0 +1,43 @@
+"""Health of the cluster's members: the `members` field of `GET /api/v1/status`, and its metrics.
+
+`neuro.server.reports.member_health` computes the values.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal, get_args
+
+from typing_extensions import TypedDict
+
+from neuro.telemetry.stat_declarations import Gauge
+
+MemberRole = Literal["leader", "voter", "learner", "witness", "node"]
+MemberState = Literal["up", "down", "draining", "lagging", "no_origin", "unknown"]
+STATES: Final = get_args(MemberState)
+
+
+class MemberHealth(TypedDict):
+    """The health of one cluster member."""
+
+    node: int
+    role: Annotated[MemberRole, "The Raft role, or `node` in a cluster without Raft"]
+    state: Annotated[
+        MemberState,
+        "`down`: its lease has ended, or a witness does not respond to the leader. `draining`: "
+        "drained or shutting down. `lagging`: starting, or behind the cluster. `no_origin`: it "
+        "reaches no origin, or not one that another member reaches. `unknown`: the responding "
+        "node has no current information",
+    ]
+    reasons: Annotated[
+        list[str],
+        "Why it is draining or lagging: codes of `/readyz`, `purges_behind` or `log_behind`",
+    ]
+    unreachable_origins: Annotated[list[str], "The origins that cause `no_origin`, at most 32"]
+    region: str | None
+    version: Annotated[str | None, "Null for a witness and for a build that does not report it"]
+    dns: Annotated[str | None, "Its state in the DNS zone; null if it is not in a zone"]
+    last_seen_s: Annotated[
+        float | None,
+        "Time since its last lease renewal or Raft message; null if none was observed",
+        Gauge("member_last_seen_seconds", "Time since the last sign of life of the member"),
+    ]

@@ -1,0 +1,73 @@
+"""Schemas of the cluster configuration: revisions and their rollout."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from typing_extensions import TypedDict
+
+RevisionState = Literal["active", "rolling_out", "superseded", "aborted"]
+
+
+class Pushed(TypedDict):
+    """A revision whose rollout has started."""
+
+    number: Annotated[int, "0 for a dry run, or if nothing changed"]
+    lines: Annotated[list[str], "Description of the changes"]
+    replay: Annotated[list[str], "How the revision would affect this node's recent requests"]
+
+
+class Difference(TypedDict):
+    """The differences between two revisions."""
+
+    old: int
+    new: int
+    lines: list[str]
+
+
+class RevisionText(TypedDict):
+    """The content of one revision."""
+
+    number: int
+    text: str
+    files: Annotated[list[str], "Names of the files stored with the revision"]
+
+
+class RevisionRow(TypedDict):
+    """One entry of the revision history."""
+
+    number: int
+    state: RevisionState
+    at: Annotated[int, "Unix time of the push"]
+    node: Annotated[int, "Node that received the push"]
+    note: str
+    canary_s: int
+    decision: Annotated[str, "Why the rollout was aborted, or the result of the canary phase"]
+
+
+class RevisionNode(TypedDict):
+    """The revision that a live node runs."""
+
+    node: int
+    revision: int
+    error: Annotated[str, "Why the node cannot apply the active revision"]
+
+
+class Revisions(TypedDict):
+    """The history and rollout state of the cluster configuration."""
+
+    stable: Annotated[int, "The active revision; 0 if there is none yet"]
+    next: Annotated[int, "The revision being rolled out; 0 if there is none"]
+    step: Annotated[
+        Literal["", "check", "canary"], "Phase of the rollout; empty if none is in progress"
+    ]
+    canary_node: int
+    canary_elapsed_s: int
+    revisions: Annotated[list[RevisionRow], "Newest first"]
+    nodes: list[RevisionNode]
+    unmanaged_nodes: Annotated[
+        list[int],
+        "Nodes that use a local configuration or run a version without cluster configuration",
+    ]
+    down_nodes: Annotated[list[int], "Members that are down. They catch up when they return"]
+    replay: Annotated[list[str], "How the newest revision affects the recent requests of all nodes"]

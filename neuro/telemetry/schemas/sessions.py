@@ -1,0 +1,32 @@
+"""Schemas of dashboard logins."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from typing_extensions import TypedDict
+
+
+class Code(TypedDict):
+    """A single-use login code for the dashboard."""
+
+    code: str
+    valid_s: Annotated[float, "Time until the code expires"]
+    read_only: bool
+
+
+class Opened(TypedDict):
+    """A new session."""
+
+    proof: Annotated[str, "Value to send in `X-NeuroCache-Action` together with the session cookie"]
+
+
+class Session(TypedDict):
+    """The permissions of the caller."""
+
+    can_read: Annotated[bool, "May read URLs, client addresses and settings"]
+    can_purge: Annotated[bool, "Has a session that may purge"]
+    can_operate: Annotated[
+        bool, "Has a session that may change the cluster, its configuration, models and knobs"
+    ]
+    is_local: Annotated[bool, "Whether this is a local request"]
