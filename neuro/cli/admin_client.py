@@ -12,7 +12,7 @@ import math
 import time
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from neuro.cli.admin_token_lookup import read_own_token, read_token
 from neuro.errors import AdminError, AdminRejected, AdminTimeout, AdminUnreachable
@@ -23,12 +23,17 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Iterator
 
+    from neuro.cli.admin_endpoints import Endpoint
+
 RESPONSE_BYTES_MAX: Final = 32 << 20
 """The largest response is the text of a configuration."""
 _READ_BYTES: Final = 65_536
 _DENIED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _FOLLOW_SILENCE_S: Final = 30.0
 """A node sends a keepalive on a stream every 10 seconds."""
+
+
+_Response = TypeVar("_Response")
 
 
 class MissingField(KeyError):
@@ -50,30 +55,36 @@ class AdminClient:
     timeout_ms: int
     token_file: str | None = None
 
-    def get(self, path: str) -> dict[str, Any]:
+    def get(self, endpoint: Endpoint[_Response]) -> _Response:
         """Send a GET request and return the JSON response."""
-        return self.request(path, None)
+        return self.request(endpoint, None)
 
-    def post(self, path: str, document: object) -> dict[str, Any]:
+    def post(self, endpoint: Endpoint[_Response], document: object) -> _Response:
         """Send a JSON document and return the JSON response."""
-        return self.request(path, json.dumps(document).encode("ascii"))
+        return self.request(endpoint, json.dumps(document).encode("ascii"))
 
-    def request(self, path: str, body: bytes | None) -> dict[str, Any]:
+    def request(self, endpoint: Endpoint[_Response], body: bytes | None) -> _Response:
         """Send a POST request, or a GET request if `body` is None; return the JSON response."""
         token = read_token(self.token_file)
-        return request_json(self.address, path, timeout_ms=self.timeout_ms, body=body, token=token)
+        document = request_json(
+            self.address, endpoint.path, timeout_ms=self.timeout_ms, body=body, token=token
+        )
+        return cast("_Response", document)
 
     def fetch(self, path: str, method: str = "GET") -> tuple[int, bytes]:
         """Return the status and body of a response, whatever the status is."""
         token = read_token(self.token_file)
         return fetch(self.address, path, timeout_ms=self.timeout_ms, method=method, token=token)
 
-    def fetch_json(self, path: str, *statuses: int, method: str = "GET") -> dict[str, Any]:
+    def fetch_json(
+        self, endpoint: Endpoint[_Response], *statuses: int, method: str = "GET"
+    ) -> _Response:
         """Return the JSON response, which must have one of the given statuses."""
+        path = endpoint.path
         status, body = self.fetch(path, method)
         document = _parse_document(body)
         if status in statuses and document is not None:
-            return document
+            return cast("_Response", document)
         if status in _DENIED:
             _raise_rejection(status, document, self.address, path)
         raise _not_an_admin_port(self.address, path, f"status {status}")
@@ -114,9 +125,24 @@ def fetch(
         return response.status, bytes(data)
 
 
+def fetch_document(
+    address: Address, endpoint: Endpoint[_Response], *, timeout_ms: int
+) -> _Response:
+    """Read a public endpoint without a token, whatever the status of its response is.
+
+    Raises:
+        ValueError: The response is not a JSON object.
+        AdminError: See `fetch`.
+    """
+    document = _parse_document(fetch(address, endpoint.path, timeout_ms=timeout_ms)[1])
+    if document is None:
+        raise ValueError("the response is not a JSON object")
+    return cast("_Response", document)
+
+
 def request_json(
     address: Address, path: str, *, timeout_ms: int, body: bytes | None, token: str | None
-) -> dict[str, Any]:
+) -> Document:
     """Send a POST request, or a GET request if `body` is None; return the JSON response.
 
     If a node on this host requires a token and the user can read its token file, retry with that.
@@ -220,12 +246,12 @@ def _read_block(
     return response.read1(_READ_BYTES)
 
 
-def _parse_document(data: bytes) -> dict[str, Any] | None:
+def _parse_document(data: bytes) -> Document | None:
     try:
         document = json.loads(data, object_hook=Document)
     except ValueError:
         return None
-    return document if isinstance(document, dict) else None
+    return document if isinstance(document, Document) else None
 
 
 def _not_an_admin_port(address: Address, url: str, reason: str) -> AdminError:
@@ -233,7 +259,7 @@ def _not_an_admin_port(address: Address, url: str, reason: str) -> AdminError:
 
 
 def _raise_rejection(
-    status: int, document: dict[str, Any] | None, address: Address, path: str
+    status: int, document: Document | None, address: Address, path: str
 ) -> NoReturn:
     if document is None:
         raise AdminError(f"`{address}` rejected the request (status {status})", url=path)

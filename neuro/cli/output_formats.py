@@ -7,12 +7,12 @@ would break a line or control a terminal are escaped as in Python.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from neuro.cluster.protocol.json_bytes import parse_bytes
 
-Row = dict[str, Any]
+Row = Mapping[str, Any]
 FORMATS: Final = ("plain", "table", "json", "jsonl")
 
 

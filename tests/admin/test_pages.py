@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gzip
 import re
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, get_args
 
 import httpx
 import pytest
@@ -12,6 +12,7 @@ from starlette.applications import Starlette
 
 import admin_api
 from neuro.admin import static_files
+from neuro.cli import admin_endpoints
 
 if TYPE_CHECKING:
     from tests.admin.conftest import Admin
@@ -81,3 +82,14 @@ async def test_a_node_describes_every_path_that_it_serves(admin: Admin) -> None:
     assert document["openapi"].startswith("3.1")
     assert set(document["paths"]["/api/v1/session"]) == {"get", "post"}
     assert set(document["paths"]) == {each.path for each in admin_api.describe_api()[0]}
+
+
+def test_cli_expects_the_response_types_that_the_endpoints_declare() -> None:
+    declared = {
+        (route.path, f"Endpoint[{body if get_args(body) else body.__name__}]")
+        for route in admin_api.describe_api()[0]
+        for body in get_args(route.endpoint.__annotations__["return"])
+    }
+    expected = admin_endpoints.__annotations__.items()
+    assert expected
+    assert {(getattr(admin_endpoints, name).path, hint) for name, hint in expected} <= declared

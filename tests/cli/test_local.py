@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cli import exit_codes
+from neuro.cli import admin_client, exit_codes
 from neuro.cli.local import doctor_checks
 from neuro.cli.local.config import render_file
 from neuro.cli.local.doctor import Redactor
@@ -142,7 +142,7 @@ def test_doctor_shows_the_acme_server_error(
     facts = {"name": "a.test", "has_certificate": False, "failures": 1}
     rows = [{**facts, "reason": "no such name", "next_try_at": "2030-01-01T00:00:00Z"}]
     document = json.dumps({"https": {"acme": rows}}).encode()
-    monkeypatch.setattr(doctor_checks, "fetch", lambda *_, **__: (200, document))
+    monkeypatch.setattr(admin_client, "fetch", lambda *_, **__: (200, document))
     config = load_config({"--tls": "acme", "--tls-names": "a.example.org"}, {}).config
     (finding,) = check_https(config)
     assert finding.level == "fail"
@@ -169,7 +169,7 @@ def test_doctor_names_members_that_are_silent_or_run_an_older_build(
     if silent_s:
         health[1] |= {"state": "down", "last_seen_s": silent_s}
     document = json.dumps({"members": health, "store": {"members": members}}).encode()
-    monkeypatch.setattr(doctor_checks, "fetch", lambda *_, **__: (200, document))
+    monkeypatch.setattr(admin_client, "fetch", lambda *_, **__: (200, document))
     found = list(doctor_checks.check_members(load_config({}, {}).config))
     assert [finding.level for finding in found] == levels
     assert all("node 2" in finding.text for finding in found[1:] if finding.level == "warn")

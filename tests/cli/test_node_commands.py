@@ -32,7 +32,9 @@ def test_explain_names_the_command_that_applies_its_advice(
         "/api/v1/explain": {"node": "1", "decision": decision, "advice": advice},
         "/api/v1/status": {"revision": revision},
     }
-    monkeypatch.setattr(AdminClient, "request", lambda _self, path, _body: responses[path])
+    monkeypatch.setattr(
+        AdminClient, "request", lambda _self, endpoint, _body: responses[endpoint.path]
+    )
     assert main(["ctl", "explain", "http://a.test/", "--admin", "127.0.0.1:1"]) == 0
     output = capsys.readouterr().out
     assert expected in output

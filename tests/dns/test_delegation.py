@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import socketserver
 import threading
+from typing import Any
 
 import pytest
 
@@ -53,7 +54,7 @@ def advise(nodes: dict[int, str], servers: dict[str, list[str]]) -> list[tuple[b
     with socketserver.TCPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,)).start()
         try:
-            dns = {"zone": ZONE, "nodes": told}
+            dns: Any = {"zone": ZONE, "nodes": told}
             changes = find_changes(dns, ["127.0.0.1"], server.server_address[1])
         finally:
             server.shutdown()

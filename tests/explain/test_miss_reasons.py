@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 FRESH = b"Cache-Control: max-age=600"
 
 
-def format_lines(document: dict[str, Any]) -> list[str]:
+def format_lines(document: Any) -> list[str]:
     return [line.strip() for line in describe("URL", document | {"node": "1"})]
 
 

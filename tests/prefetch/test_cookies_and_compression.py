@@ -41,7 +41,7 @@ async def test_cookies_of_analytics_are_learned_from_and_the_rest_is_accounted_f
         state = prediction.describe()
     left_out = dict.fromkeys(("cookie", "bot", "ineligible", "not_stored", "private_url"), 1)
     assert state["requests"] == {"learned": 2, "too_many": 0, **left_out}
-    text = "\n".join(describe({"enabled": True, **state}))
+    text = "\n".join(describe(state))
     assert "access patterns learned from 2 of 7 requests\n  1 had a session cookie" in text
 
 

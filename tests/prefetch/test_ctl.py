@@ -9,7 +9,7 @@ from neuro.prefetch.predictors.prefetch_budget import Outcomes
 from neuro.prefetch.predictors.prefetch_queue import PrefetchQueue, PrefetchRequest
 
 
-def state(**changes: Any) -> dict[str, Any]:
+def state(**changes: Any) -> Any:
     return {
         "enabled": True,
         "threshold": 3.87,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from neuro.cache.key import primary_of, variant_key
@@ -12,7 +14,14 @@ from neuro.http.headers import Headers
 from neuro.purge.request_parser import parse_method, parse_selectors
 from tests.cache.decisions import variant_suffix
 
-RESPONSE = {"sequence": 7, "soft": False, "dry_run": False, "objects": 0, "bytes": 0, "sample": []}
+RESPONSE: Any = {
+    "sequence": 7,
+    "soft": False,
+    "dry_run": False,
+    "objects": 0,
+    "bytes": 0,
+    "sample": [],
+}
 
 
 @pytest.mark.parametrize(

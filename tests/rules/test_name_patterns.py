@@ -91,7 +91,7 @@ async def test_response_header_pattern_is_removed(start_edge: Any, origin: Any) 
 
 async def test_user_agent_pattern_matches(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/", b"page", FRESH)
-    rules = read_site('[[site.client]]\nagents = ["*GPT*bot"]')
+    rules = read_site('[[site.client]]\nuser_agents = ["*GPT*bot"]')
     async with start_edge(origin.url, rules=rules) as edge:
         assert (await edge.get(b"/", b"User-Agent: Firefox")).status == 200
         assert (await edge.get(b"/", b"User-Agent: Mozilla/5.0 (GPTBot/1.2)")).status == 403

@@ -2,11 +2,11 @@
 
 import json
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Final
-from urllib.parse import urlencode
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_error, print_warnings
@@ -14,7 +14,9 @@ from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.output_formats import escape
 from neuro.cli.typer_extensions import App, Shared
 
-PATH: Final = "/api/v1/log"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.stats import LogLine
+
 
 AllNodes = Annotated[
     bool, typer.Option("--cluster", help="Follow all nodes of the cluster, not just one.")
@@ -99,7 +101,7 @@ def log(
 def check_site(node: AdminClient, site: str | None) -> None:
     """Raise `AdminError` for an unknown site, so that a typo does not look like an idle site."""
     if site:
-        node.get(f"/api/v1/site?{urlencode({'name': site})}")
+        node.get(admin_endpoints.SITE.with_query(name=site))
 
 
 def follow_log(
@@ -108,16 +110,16 @@ def follow_log(
     *,
     all_nodes: bool,
     deadline_s: float | None = None,
-) -> Iterator[dict[str, Any]]:
+) -> "Iterator[LogLine]":
     """Yield log entries, until a monotonic deadline if one is given.
 
     With `all_nodes`, `node` merges the logs of all members, and each entry has the field `node`.
     Dropped entries and members whose log is unavailable are reported on stderr.
     """
     check_site(node, filters.get("site"))
-    query = urlencode({**filters, "cluster": "true"} if all_nodes else filters)
+    query = {**filters, "cluster": "true"} if all_nodes else filters
     event = ""
-    for line in node.follow(f"{PATH}?{query}" if query else PATH, deadline_s):
+    for line in node.follow(admin_endpoints.LOG.with_query(**query).path, deadline_s):
         name, _, value = line.partition(": ")
         if name == "event":
             event = value
@@ -132,7 +134,7 @@ def follow_log(
             event = ""
 
 
-def format_entry(entry: dict[str, Any]) -> str:
+def format_entry(entry: "LogLine") -> str:
     """Format a log entry as one line of text, with control characters escaped."""
     cells = (entry["ts"], entry["cache"], entry["reason"], entry["status"], entry["method"])
     url = f"{entry['host']}{entry['target']}"

@@ -1,16 +1,18 @@
 """`neurocache ctl config`: show and reload a node's configuration."""
 
-from collections.abc import Mapping
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from neuro.cli import exit_codes
+from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.ctl import config_revisions
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.stats import Reload
 
 _OK: Final = 200
 _UNPROCESSABLE: Final = 422
@@ -23,7 +25,7 @@ config.add_typer(config_revisions.commands)
 @config.command("show", examples=["ctl config show --json"])
 def show(*, node: Node, output: Output) -> None:
     """Print the active configuration of a node."""
-    document = node.fetch_json("/api/v1/config", _OK)
+    document = node.fetch_json(admin_endpoints.CONFIG, _OK)
     if output in ("json", "jsonl"):
         print_json(output, document)
     else:
@@ -46,8 +48,8 @@ def reload(
     old rules. Other changes are listed and need a restart. If the file has errors, the node keeps
     its configuration and the exit code is 2.
     """
-    path = "/api/v1/config/reload" + ("?dry_run=1" if dry_run else "")
-    report = node.fetch_json(path, _OK, _UNPROCESSABLE, method="POST")
+    endpoint = admin_endpoints.RELOAD.with_query(dry_run=int(dry_run))
+    report = node.fetch_json(endpoint, _OK, _UNPROCESSABLE, method="POST")
     if output in ("json", "jsonl"):
         print_json(output, report)
     else:
@@ -56,7 +58,7 @@ def reload(
         raise typer.Exit(exit_codes.USAGE)
 
 
-def _print_report(report: Mapping[str, Any], *, is_dry_run: bool) -> None:
+def _print_report(report: "Reload", *, is_dry_run: bool) -> None:
     if report["errors"]:
         print_error("the new configuration was rejected; the old one stays active")
         for error in report["errors"]:

@@ -9,12 +9,13 @@ import dataclasses
 import sys
 import time
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from neuro.cli import exit_codes
+from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.admin_client import AdminClient
+from neuro.cli.admin_endpoints import Endpoint
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail, print_error, print_warnings
 from neuro.cli.option_value_parsers import duration_ms, whole_number
@@ -22,7 +23,9 @@ from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import ConfigError
 
-PATH: Final = "/api/v1/config/"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.revisions import Pushed, RevisionRow, Revisions, RevisionText
+
 POLL_S: Final = 0.1
 SUBMIT_TIMEOUT_MS: Final = 60_000
 """The node validates a revision before it responds, and thousands of new sites take seconds."""
@@ -86,14 +89,14 @@ def push(
     """
     from neuro.config.revision import gather_files, read_text  # noqa: PLC0415 (slow to import)
 
-    active = node.get(PATH + "history")["stable"]
+    active = node.get(admin_endpoints.CONFIG_HISTORY)["stable"]
     base = active if base is None else base
     try:
         revision = gather_files(read_text(file), file.parent)
     except ConfigError as error:
         fail(f"{file}: {error.message}")
     if active and base == active and not (yes or dry_run):  # Another base is a conflict.
-        _confirm_removals(file, node.get(f"{PATH}revision?number={base}")["text"], revision.text)
+        _confirm_removals(file, _fetch_revision(node, base)["text"], revision.text)
     request = {
         "text": revision.text,
         "name": str(file),
@@ -104,7 +107,7 @@ def push(
     }
     if canary_ms is not None:
         request["canary_s"] = -(-canary_ms // _MS_PER_S)
-    response = _submit(node, output, "push", request)
+    response = _submit(node, output, admin_endpoints.CONFIG_PUSH, request)
     if response["number"]:
         _follow_rollout(node, output, response["number"])
     elif output in _JSON:
@@ -139,7 +142,7 @@ def get(
     output: Output,
 ) -> None:
     """Print a revision of the cluster configuration."""
-    revision = node.get(f"{PATH}revision?number={number}")
+    revision = _fetch_revision(node, number)
     if output in _JSON:
         print_json(output, revision)
     else:
@@ -149,7 +152,7 @@ def get(
 @commands.command("history", examples=["ctl config history"])
 def show_history(*, node: Node, output: Output) -> None:
     """List the revisions of the cluster configuration and their states."""
-    history = node.get(PATH + "history")
+    history = node.get(admin_endpoints.CONFIG_HISTORY)
     if output in _JSON:
         print_json(output, history)
         return
@@ -176,7 +179,7 @@ def diff(
     output: Output,
 ) -> None:
     """Show the differences between two revisions."""
-    found = node.get(f"{PATH}diff?old={old}&new={new}")
+    found = node.get(admin_endpoints.CONFIG_DIFF.with_query(old=old, new=new))
     if output in _JSON:
         print_json(output, found)
     else:
@@ -202,15 +205,21 @@ def roll_back(
     A rollback creates a new revision, which has no canary phase. Sites whose caching rules differ
     from those of the active revision are purged.
     """
-    stop = 0 if number else node.get(PATH + "history")["next"]
+    stop = 0 if number else node.get(admin_endpoints.CONFIG_HISTORY)["next"]
     request = {"stop": stop} if stop else {"to": number, "keep_cache": keep_cache}
-    created = _submit(node, output, "rollback", request)["number"]
+    created = _submit(node, output, admin_endpoints.CONFIG_ROLLBACK, request)["number"]
     _follow_rollout(node, output, created, is_stopped=bool(stop))
 
 
-def _submit(node: AdminClient, output: str, action: str, request: object) -> dict[str, Any]:
+def _fetch_revision(node: AdminClient, number: int) -> "RevisionText":
+    return node.get(admin_endpoints.CONFIG_REVISION.with_query(number=number))
+
+
+def _submit(
+    node: AdminClient, output: str, endpoint: "Endpoint[Pushed]", request: object
+) -> "Pushed":
     patient = dataclasses.replace(node, timeout_ms=max(node.timeout_ms, SUBMIT_TIMEOUT_MS))
-    response = patient.post(PATH + action, request)
+    response = patient.post(endpoint, request)
     if response["lines"] and output not in _JSON:
         print(*response["lines"], sep="\n", flush=True)
     return response
@@ -223,7 +232,7 @@ def _follow_rollout(
     is_reported = is_stopped or output in _JSON
     last, deadline_s = None, 0.0
     while True:
-        history = node.get(PATH + "history")
+        history = node.get(admin_endpoints.CONFIG_HISTORY)
         row = next(each for each in history["revisions"] if each["number"] == number)
         is_over = history["next"] != number
         if not is_reported and (is_over or history["canary_node"]):
@@ -246,7 +255,7 @@ def _follow_rollout(
 
 
 def _report_result(
-    output: str, history: dict[str, Any], row: dict[str, Any], *, is_stopped: bool
+    output: str, history: "Revisions", row: "RevisionRow", *, is_stopped: bool
 ) -> None:
     number, is_accepted = row["number"], row["state"] != "aborted"
     if output in _JSON:
@@ -255,7 +264,7 @@ def _report_result(
         if row["decision"]:
             print(row["decision"])
         count = sum(node["revision"] >= number for node in history["nodes"])
-        total = sum(len(history.get(key, ())) for key in ("nodes", "unmanaged_nodes", "down_nodes"))
+        total = sum(len(history[key]) for key in ("nodes", "unmanaged_nodes", "down_nodes"))
         print(f"revision {number} is active on {count} of {total} nodes")
     elif is_stopped:
         print(f"revision {number} was stopped; revision {history['stable']} stays active")
@@ -269,7 +278,7 @@ def _report_result(
         raise typer.Exit(exit_codes.FAILED)
 
 
-def _warn_about_nodes(history: dict[str, Any]) -> None:
+def _warn_about_nodes(history: "Revisions") -> None:
     print_warnings(
         f"node {node} is down: it applies the active revision when it returns"
         for node in history.get("down_nodes", ())

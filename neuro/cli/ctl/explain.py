@@ -2,16 +2,28 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import escape, print_json
 from neuro.cli.typer_extensions import App
 
-PATH: Final = "/api/v1/explain"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.explain import (
+        CacheEvent,
+        Decision,
+        ExplainedKey,
+        ExplainedRule,
+        ExplainedSite,
+        ExplainResponse,
+        Freshness,
+        StoredVariant,
+    )
+
 _PLACEMENT: Final = "Put these lines before the site's other rules."
 _APPLY_LOCAL: Final = (
     "Then run `neurocache ctl config reload`. `neurocache info` shows the configuration file;",
@@ -71,7 +83,7 @@ def explain(
     request = {"url": url, "method": method, "headers": [*map(_parse_header, headers or ())]}
     if client:
         request["client"] = client
-    response = node.post(PATH, request)
+    response = node.post(admin_endpoints.EXPLAIN, request)
     if output in ("json", "jsonl"):
         print_json(output, response)
         return
@@ -81,17 +93,17 @@ def explain(
 
 def uses_cluster_config(node: AdminClient) -> bool:
     """Whether the node's sites are changed with `config push` instead of `config reload`."""
-    return node.get("/api/v1/status").get("revision") is not None
+    return node.get(admin_endpoints.STATUS).get("revision") is not None
 
 
 def describe(
-    url: str, response: dict[str, Any], *, has_cluster_config: bool = False
+    url: str, response: "ExplainResponse", *, has_cluster_config: bool = False
 ) -> Iterator[str]:
     """Format an explanation as lines of text. Values from clients and origins are escaped."""
     yield f"{_escape(url)} on node {response['node']}"
     yield from _section("decision", _describe_decision(response))
     yield from _section(
-        "overload protection", [response["overload"]] if response.get("overload") else []
+        "overload protection", [overload] if (overload := response.get("overload")) else []
     )
     if advice := response.get("advice"):
         lines = [_INDENT + line for line in advice["lines"]]
@@ -102,7 +114,8 @@ def describe(
     ]
     yield from _section("request headers", headers)
     yield from _section("site", _describe_site(response.get("site")))
-    yield from _section("cache key", _describe_key(response.get("key") or {}))
+    if "key" in response:
+        yield from _section("cache key", _describe_key(response["key"]))
     yield from _section("stored", _describe_stored(response))
     yield from _section("stored variants", [*map(_describe_variant, response.get("variants", ()))])
     yield from _section("freshness", _describe_freshness(response.get("freshness")))
@@ -129,18 +142,19 @@ def _format_time(seconds: int) -> str:
         return f"{seconds} s"
 
 
-def _describe_decision(response: dict[str, Any]) -> list[str]:
+def _describe_decision(response: "ExplainResponse") -> list[str]:
     """Describe the decision. For a miss, lead with why the last response was not stored."""
     decision, last = response["decision"], response.get("storability")
     status = f" (status {decision['status']})" if decision.get("status") else ""
     is_absent = decision["cache_status"] == "MISS" and not response.get("stored")
-    cause, reason = decision, decision["reason"]
+    cause: Decision | CacheEvent = decision
+    reason = decision["reason"]
     if is_absent and last and last["cache_status"] == "NOT-STORED":
         cause, reason = last, f"not cacheable ({last['reason']})"
     lines = [
         f"{decision['cache_status']}{status}: {reason}",
         f"{cause['explanation']} [{cause['source']}]",
-        *([decision["then"]] if decision.get("then") else []),
+        *([then] if (then := decision.get("then")) else []),
     ]
     if is_absent and not last and (owner := response["holders"].get("owner")):
         lines.append(
@@ -150,13 +164,13 @@ def _describe_decision(response: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _describe_variant(variant: dict[str, Any]) -> str:
+def _describe_variant(variant: "StoredVariant") -> str:
     headers = "; ".join(f"{name}: {value}" for name, value in variant["headers"])
     state = f"fresh for {variant['ttl_s']} s" if variant["ttl_s"] > 0 else "stale"
     return f"{_escape(headers)}; status {variant['status']}, {variant['bytes']} bytes, {state}"
 
 
-def _describe_site(site: dict[str, Any] | None) -> list[str]:
+def _describe_site(site: "ExplainedSite | None") -> list[str]:
     if site is None:
         return []
     rules = [*map(_describe_rule, site["rules"])] or ["no rule matches this request"]
@@ -173,20 +187,21 @@ def _describe_site(site: dict[str, Any] | None) -> list[str]:
     ]
 
 
-def _describe_rule(rule: dict[str, Any]) -> str:
+def _describe_rule(rule: "ExplainedRule") -> str:
     note = "responds" if rule["responds"] else rule["note"]
     text = rule["name"] + (f" at {rule['location']}" if rule["location"] else "")
     text += f": {rule['summary']}" if rule["summary"] else ""
     return _escape(f"{text} ({note})" if note else text)
 
 
-def _describe_key(key: dict[str, Any]) -> list[str]:
-    lines = [f"primary  {_escape(key['primary'])}"] if key else []
+def _describe_key(key: "ExplainedKey") -> list[str]:
+    lines = [f"primary  {_escape(key['primary'])}"]
     if key.get("has_implicit_vary"):
         lines.append("implicit Vary: an XHR, JSON or prefetch request, cached separately")
-    for name, label in (("parameters_kept", "params"), ("parameters_dropped", "ignored")):
-        if key.get(name):
-            lines.append(f"{label:<8} {_escape(' '.join(key[name]))}")
+    kept, dropped = key.get("parameters_kept"), key.get("parameters_dropped")
+    for label, parameters in (("params", kept), ("ignored", dropped)):
+        if parameters:
+            lines.append(f"{label:<8} {_escape(' '.join(parameters))}")
     for item in key.get("selected_by", ()):
         value = "(absent)" if item["value"] is None else _escape(item["value"])
         lines.append(f"variant  {_escape(item['name'])} = {value}, selected by {item['because']}")
@@ -198,9 +213,9 @@ def _describe_key(key: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _describe_stored(response: dict[str, Any]) -> list[str]:
+def _describe_stored(response: "ExplainResponse") -> list[str]:
     stored = response.get("stored")
-    if stored is None and (count := (response.get("key") or {}).get("variants_known")):
+    if stored is None and "key" in response and (count := response["key"].get("variants_known")):
         return [
             f"no variant for these request headers; variants for other headers: {count}",
             "pass the client's headers with -H; for curl's default, pass -H 'Accept-Encoding:'",
@@ -223,7 +238,7 @@ def _describe_stored(response: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _describe_freshness(freshness: dict[str, Any] | None) -> list[str]:
+def _describe_freshness(freshness: "Freshness | None") -> list[str]:
     if freshness is None:
         return []
     lines = ["fresh" if freshness["is_fresh"] else "not fresh"]
@@ -235,7 +250,7 @@ def _describe_freshness(freshness: dict[str, Any] | None) -> list[str]:
     return lines
 
 
-def _describe_state(response: dict[str, Any]) -> list[str]:
+def _describe_state(response: "ExplainResponse") -> list[str]:
     fetch, purge, holders = response["fetch"], response["purge"], response["holders"]
     storability = response["storability"]
     lines = []
@@ -265,7 +280,7 @@ def _describe_state(response: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _describe_event(event: dict[str, Any]) -> str:
+def _describe_event(event: "CacheEvent") -> str:
     origin = f" from {event['origin']}" if event["origin"] else ""
     status = f" {event['status']}" if event["status"] else ""
     time = datetime.fromtimestamp(event["at_ms"] / _MS, UTC)

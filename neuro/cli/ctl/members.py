@@ -1,6 +1,5 @@
 """`neurocache ctl members` and `alarm`: list and change the members of the cluster."""
 
-import json
 import sys
 import time
 from dataclasses import dataclass
@@ -8,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from neuro.cli import exit_codes
-from neuro.cli.admin_client import fetch
+from neuro.cli import admin_endpoints, exit_codes
+from neuro.cli.admin_client import fetch_document
 from neuro.cli.ctl import join_tokens, rotation_report
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import Node, Output
@@ -23,6 +22,7 @@ from neuro.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient
+    from neuro.telemetry.schemas.status import Status
 
 MEMBER: Final = ("node", "role", "leader", "raft_address", "client_address", "version")
 POLL_S: Final = 0.5
@@ -114,7 +114,7 @@ def forget(*, member: NodeId, node: Node, output: Output) -> None:
 
     The node counts as a member again if it returns. For a Raft voter, use `remove`.
     """
-    print_one(output, ("nodes",), node.post("/api/v1/members/forget", {"node": member}))
+    print_one(output, ("nodes",), node.post(admin_endpoints.FORGET_MEMBER, {"node": member}))
 
 
 @members.command("promote", examples=["ctl members promote 4"])
@@ -200,29 +200,31 @@ def list_alarms(*, cluster: Cluster, output: Output) -> None:
         raise typer.Exit(exit_codes.UNHEALTHY)
 
 
-def _read_local_status(cluster: ClusterOptions) -> dict[str, Any]:
-    """Return the status document of the node on this host; empty if none responds."""
+def _read_local_status(cluster: ClusterOptions) -> "Status | None":
+    """Return the status document of the node on this host, or None if none responds."""
     if (admin := cluster.find_own_admin_address()) is None:
-        return {}
+        return None
     try:
-        return dict(json.loads(fetch(admin, "/api/v1/status", timeout_ms=cluster.timeout_ms)[1]))
-    except (AdminError, ValueError, TypeError):
-        return {}
+        return fetch_document(admin, admin_endpoints.STATUS, timeout_ms=cluster.timeout_ms)
+    except (AdminError, ValueError):
+        return None
 
 
 def _find_region(cluster: ClusterOptions, old: int) -> str | None:
     """Return the region of a member for its replacement, and warn if it cannot be determined."""
     status = _read_local_status(cluster)
-    for row in status.get("members", ()):
+    for row in status.get("members", ()) if status else ():
         if row["node"] == old and (row["region"] or row.get("version")):
-            return str(row["region"] or "") or None
+            return row["region"]
     print_warnings([f"the region of node {old} is unknown: if it had one, add `--region NAME`"])
     return None
 
 
 def _warn_about_delegation(cluster: ClusterOptions, leaving: int) -> None:
     """Warn if the leaving member is a name server of the local node's DNS zone."""
-    for node in (_read_local_status(cluster).get("dns") or {}).get("nodes", ()):
+    status = _read_local_status(cluster)
+    dns = status.get("dns") if status else None
+    for node in dns["nodes"] if dns else ():
         if node["node"] == leaving and node["is_server"]:
             print(
                 f"In the parent zone, remove the name server {node['name']} (it may have another "

@@ -3,23 +3,23 @@
 import sys
 import time
 from dataclasses import replace
-from http import HTTPStatus
-from typing import Annotated, Any, Final
-from urllib.parse import urlencode
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from neuro.cli import exit_codes
+from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.access_log import check_site
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
-from neuro.errors import AdminError, AdminUnreachable
+from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 
-_RESTART_PATH: Final = "/api/v1/restart"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.status import Status
+
 _RESTART_TIMEOUT_MS: Final = 300_000
 _RESTART_POLL_S: Final = 0.1
 
@@ -40,7 +40,7 @@ def list_objects(
 ) -> None:
     """List the largest objects in the node's cache."""
     check_site(node, site)
-    found = node.get(f"/api/v1/objects?{urlencode({'contains': contains, 'site': site})}")
+    found = node.get(admin_endpoints.OBJECTS.with_query(contains=contains, site=site))
     rows = found["rows"]
     if output not in ("json", "jsonl"):
         rows = [row | {"url": escape(row["url"].encode("latin-1"))} for row in rows]
@@ -63,7 +63,7 @@ def list_patterns(
     Prints the latest sessions of all nodes, oldest first, with one row per URL. `client` is a
     pseudonym that changes every day. docs/guides/prefetch/prediction.md lists what is not recorded.
     """
-    sessions = node.request(f"/api/v1/patterns?count={limit}", b"")["sessions"]
+    sessions = node.request(admin_endpoints.PATTERNS.with_query(count=limit), b"")["sessions"]
     if output in ("json", "jsonl"):
         print_rows(output, (), sessions)
         return
@@ -90,7 +90,7 @@ def print_dashboard_link(
     the node's own host, you do not need a link: open the admin address in a browser.
     """
     # The browser gets a one-time code, never the token.
-    session = node.post("/api/v1/session/code", {"read_only": read_only})
+    session = node.post(admin_endpoints.LOGIN_CODE, {"read_only": read_only})
     address, port = node.address, node.address.port
     if not address.is_loopback:
         text = f"First forward the port: ssh -L {port}:127.0.0.1:{port} {address.host}"
@@ -116,7 +116,7 @@ def drain(
     The node still serves requests that reach it, and transfers cluster leadership to another
     member. Draining ends with `--undo` or a restart.
     """
-    readiness = node.post("/api/v1/drain", {"drained": not undo})
+    readiness = node.post(admin_endpoints.DRAIN, {"drained": not undo})
     row = {"ready": readiness["ready"], "reasons": ",".join(readiness["reasons"])}
     print_one(output, ("ready", "reasons"), row)
 
@@ -131,14 +131,7 @@ def restart(*, node: Node, output: Output) -> None:
     """
     node = replace(node, timeout_ms=max(node.timeout_ms, _RESTART_TIMEOUT_MS))
     started_s = time.monotonic()
-    try:
-        pid = node.post(_RESTART_PATH, {})["pid"]
-    except AdminError as error:
-        is_unreachable = isinstance(error, AdminUnreachable)
-        if is_unreachable or node.fetch(_RESTART_PATH)[0] != HTTPStatus.NOT_FOUND:
-            raise
-        text = "the running version of the node does not support `ctl restart`"
-        fail(text, "systemctl restart neurocache", exit_codes.NOT_FOUND)
+    pid = node.post(admin_endpoints.RESTART, {})["pid"]
     while (left_s := started_s + node.timeout_ms / 1_000 - time.monotonic()) > 0:
         status = _read_status(replace(node, timeout_ms=int(left_s * 1_000) + 1))
         # The old process may still respond. It started before this command did.
@@ -149,10 +142,10 @@ def restart(*, node: Node, output: Output) -> None:
     fail("the node has restarted, but is not ready", "neurocache ctl health", exit_codes.UNHEALTHY)
 
 
-def _read_status(node: AdminClient) -> dict[str, Any] | None:
+def _read_status(node: AdminClient) -> "Status | None":
     """Return a restarting node's status, or None if the old process closed the connection."""
     try:
-        return node.get("/api/v1/status")
+        return node.get(admin_endpoints.STATUS)
     except AdminError as error:
         if isinstance(error.__cause__, ConnectionRefusedError):
             fail("the node stopped during the restart", "see the node's log", exit_codes.FAILED)

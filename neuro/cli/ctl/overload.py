@@ -2,13 +2,16 @@
 
 import time
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
+from neuro.cli import admin_endpoints
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App
 
-PATH: Final = "/api/v1/overload"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.overload import OriginOverload
+
 _DAY_S: Final = 86_400
 
 app = App()
@@ -20,7 +23,7 @@ def overload(*, node: Node, output: Output) -> None:
 
     Counts are for this node, since it started. See docs/guides/traffic/overload-protection.md.
     """
-    response = node.get(PATH)
+    response = node.get(admin_endpoints.OVERLOAD)
     if output in ("json", "jsonl"):
         print_json(output, response)
         return
@@ -31,7 +34,7 @@ def overload(*, node: Node, output: Output) -> None:
     print(f"known returning clients: {response['returning']:,}")
 
 
-def _describe(origin: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _describe(origin: "OriginOverload") -> Iterator[tuple[str, str]]:
     counts = origin["counts"]
     yield "state", _describe_state(origin)
     if origin["is_active"]:
@@ -52,7 +55,7 @@ def _describe(origin: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "returning", f"{percent}% of {returning:,} requests from returning clients unaffected"
 
 
-def _describe_state(origin: dict[str, Any]) -> str:
+def _describe_state(origin: "OriginOverload") -> str:
     if origin["mode"] == "off":
         return "overload protection is disabled (`site.overload.mode` is `off`)"
     if origin["baseline_latency_s"] is None:
@@ -62,7 +65,7 @@ def _describe_state(origin: dict[str, Any]) -> str:
         return f"normal, baseline latency {baseline}"
     pattern = "%H:%M" if for_s < _DAY_S else "%Y-%m-%d %H:%M"
     since = time.strftime(pattern, time.localtime(time.time() - for_s))
-    latency = _format_latency(origin["latency_s"])
+    latency = "unknown" if origin["latency_s"] is None else _format_latency(origin["latency_s"])
     return f"overloaded since {since}, latency {latency}, baseline {baseline}"
 
 

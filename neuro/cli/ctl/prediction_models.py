@@ -7,15 +7,13 @@ admin API of one node, and apply to its whole cluster.
 import json
 import os
 from datetime import UTC, datetime
-from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from neuro.cli import exit_codes
-from neuro.cli.admin_client import AdminClient, Document
-from neuro.cli.ctl import prefetch_stats_and_predictions
+from neuro.cli import admin_endpoints, exit_codes
+from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.ctl.training_subprocess import (
     NICE_DEFAULT,
@@ -31,7 +29,9 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 
-PATH: Final = "/api/v1/models"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel
+
 _COLUMNS: Final = (
     "model",
     "active",
@@ -87,7 +87,7 @@ def train(
         is_active = is_uploaded and report["is_won"]
         print(json.dumps({"model": name, "file": str(file), "active": is_active, **report}))
     else:
-        _print_report({"model": name[:_SHORT_ID_LENGTH], "report": report})
+        _print_report(name[:_SHORT_ID_LENGTH], report)
         print(f"file        {file}")
 
 
@@ -118,11 +118,7 @@ def list_models(*, node: Node, output: Output) -> None:
 
     The columns `without_model` and `with_model` show top-1/top-10 accuracy.
     """
-    status, body = node.fetch(PATH)
-    response = json.loads(body, object_hook=Document) if status == HTTPStatus.OK else {}
-    if "models" not in response:
-        message = f"`{node.address}` returned no model list (HTTP {status})"
-        raise AdminError(f"{message}; check that prediction is enabled", url=PATH)
+    response = node.get(admin_endpoints.MODELS)
     print_rows(output, _COLUMNS, map(_make_row, response["models"]))
     if response["error"]:
         print_detail(f"this node is running without the active model: {response['error']}")
@@ -141,11 +137,11 @@ def show(
     output: Output,
 ) -> None:
     """Show a model's training data and evaluation results."""
-    response = node.post(f"{PATH}/show", {"model": prefix or ""})
+    response = node.post(admin_endpoints.MODEL_SHOW, {"model": prefix or ""})
     if output in ("json", "jsonl"):
         print(json.dumps(response))
     else:
-        _print_report(response)
+        _print_report(response["model"], response["report"])
         print(f"nodes       {', '.join(response['nodes'])}")
 
 
@@ -162,13 +158,13 @@ def activate_model(
 ) -> None:
     """Activate a model on all nodes, or deactivate the current one."""
     request = {"model": "" if prefix == "none" else prefix}
-    _print_active(output, node.post(f"{PATH}/activate", request))
+    _print_active(output, node.post(admin_endpoints.MODEL_ACTIVATE, request))
 
 
 @model.command("rollback", examples=["ctl predict model rollback"])
 def rollback(*, node: Node, output: Output) -> None:
     """Roll back to the previously active model."""
-    _print_active(output, node.post(f"{PATH}/rollback", {}))
+    _print_active(output, node.post(admin_endpoints.MODEL_ROLLBACK, {}))
 
 
 @model.command(
@@ -200,7 +196,7 @@ def forget(
             "neurocache ctl predict model forget --help",
         )
     request = {"client": client} if client else {"url_prefix": url_prefix}
-    response = node.post(f"{prefetch_stats_and_predictions.PATH}/forget", request)
+    response = node.post(admin_endpoints.PREDICTION_FORGET, request)
     if output in ("json", "jsonl"):
         print(json.dumps(response))
     elif client:
@@ -213,8 +209,8 @@ def forget(
         print_detail("the deletion did not reach the other nodes; run the command again")
 
 
-def _upload(node: AdminClient, data: bytes, *, activate: bool) -> dict[str, Any]:
-    return node.request(f"{PATH}?activate={int(activate)}", data)
+def _upload(node: AdminClient, data: bytes, *, activate: bool) -> "KnownModel":
+    return node.request(admin_endpoints.MODEL_UPLOAD.with_query(activate=int(activate)), data)
 
 
 def _try_upload(node: AdminClient, file: Path, *, activate: bool) -> bool:
@@ -234,11 +230,11 @@ def _find_directory() -> Path:
     return default_data_home(os.environ) / "models"
 
 
-def _print_active(output: str, response: dict[str, Any]) -> None:
+def _print_active(output: str, response: "ActiveModel") -> None:
     print_one(output, ("active",), {"active": response["active"] or "none"})
 
 
-def _make_row(model: dict[str, Any]) -> dict[str, Any]:
+def _make_row(model: "KnownModel") -> dict[str, object]:
     return {
         "model": model["model"],
         "active": model["active"],
@@ -258,10 +254,9 @@ def _format_score(score: dict[str, float] | None) -> str:
     return f"{100 * score['hit_at_1']:.1f}/{100 * score['hit_at_10']:.1f}%"
 
 
-def _print_report(model: dict[str, Any]) -> None:
+def _print_report(name: str, report: dict[str, Any]) -> None:
     """Print a model's training data and evaluation results."""
-    report = model["report"]
-    print(f"model       {model['model']}, {report.get('created', '')}")
+    print(f"model       {name}, {report.get('created', '')}")
     print(f"trained on  {report['requests']:,} requests in {report['visits']:,} sessions")
     print(f"evaluated   on {report['evaluated_requests']:,} later, held-out requests")
     print("accuracy    top-1/top-10")

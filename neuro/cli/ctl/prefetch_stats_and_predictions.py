@@ -1,28 +1,29 @@
 """`neurocache ctl predict`: prefetch statistics, and the predicted successors of a URL."""
 
-import json
 from collections.abc import Iterator
-from http import HTTPStatus
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
-from neuro.cli.admin_client import AdminClient, Document
+from neuro.cli import admin_endpoints
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
-from neuro.errors import AdminError
 from neuro.units import format_size_rounded
 
-PATH: Final = "/api/v1/prediction"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.prediction import Next, Outcomes, Prediction, Successor
+
 _COLUMNS: Final = ("share", "state", "url")
-_KINDS: Final = (
+_Kind = Literal["refresh", "next", "subresources", "sequences"]
+_KINDS: Final[tuple[tuple[_Kind, str], ...]] = (
     ("refresh", "refresh-ahead (revalidated before expiry)"),
     ("next", "prefetch of predicted next pages"),
     ("subresources", "prefetch of subresources"),
     ("sequences", "prefetch of the next item in a sequence"),
 )
-_EXCLUSIONS: Final = (
+_Exclusion = Literal["cookie", "bot", "ineligible", "not_stored", "private_url", "too_many"]
+_EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
     ("cookie", "had a session cookie; list other cookies in `site.key.ignored_cookies`"),
     ("bot", "came from bots or had no `User-Agent`"),
     ("ineligible", "were not GET requests for a site, or had credentials or a signature"),
@@ -45,7 +46,7 @@ def show_status(*, node: Node, output: Output) -> None:
 
     Counts are since the node started. See docs/guides/prefetch/prediction.md.
     """
-    response = _fetch_status(node)
+    response = node.get(admin_endpoints.PREDICTION)
     if output in ("json", "jsonl"):
         print_json(output, response)
     else:
@@ -60,31 +61,19 @@ def list_successors(
     output: Output,
 ) -> None:
     """List the pages that clients request after a URL."""
-    response = node.post(f"{PATH}/next", {"url": url})
+    response = node.post(admin_endpoints.PREDICTION_NEXT, {"url": url})
     if output in ("json", "jsonl"):
         print_json(output, response)
     else:
         print_rows(output, _COLUMNS, map(_make_row, response["successors"]))
 
 
-def _make_row(successor: dict[str, Any]) -> dict[str, Any]:
+def _make_row(successor: "Successor") -> dict[str, str]:
     state = successor["state"] + ("" if successor["may_fetch"] else ", too few clients to prefetch")
     return {"share": f"{successor['share']:.0%}", "state": state, "url": successor["url"]}
 
 
-def _fetch_status(node: AdminClient) -> dict[str, Any]:
-    status, body = node.fetch(PATH)
-    try:
-        state = json.loads(body, object_hook=Document) if status == HTTPStatus.OK else None
-    except ValueError:
-        state = None
-    if not isinstance(state, dict):
-        message = f"`{node.address}` returned no prediction status (HTTP {status})"
-        raise AdminError(message, url=PATH)
-    return state
-
-
-def describe(state: dict[str, Any]) -> Iterator[str]:
+def describe(state: "Prediction") -> Iterator[str]:
     """Format the prediction status as lines of text."""
     if not state["enabled"]:
         yield "prediction is disabled: enable it with `--prediction` or `prediction.enabled`"
@@ -99,7 +88,8 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
         yield f"  103 Early Hints: {hints['early']} sent"
         yield f"  speculation rules: {hints['rules']} sent, {hints['used']} used"
     if counts := state.get("requests"):
-        yield f"access patterns learned from {counts['learned']} of {sum(counts.values())} requests"
+        total = counts["learned"] + sum(counts[name] for name, _ in _EXCLUSIONS)
+        yield f"access patterns learned from {counts['learned']} of {total} requests"
         yield from (f"  {counts[name]} {text}" for name, text in _EXCLUSIONS if counts[name])
     learned = state.get("next", {})
     if learned.get("evaluated"):
@@ -107,8 +97,8 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
         for expert in learned["experts"]:
             yield f"  {expert['name']}: top-1 {expert['top1']:.0%}, top-10 {expert['top10']:.0%}"
     yield "budgets"
-    for name, text in _BUDGETS:
-        yield f"  {text}: {100 * max(0.0, state['budgets'][name]):.0f}% left"
+    for budget, text in _BUDGETS:
+        yield f"  {text}: {100 * max(0.0, state['budgets'][budget]):.0f}% left"
     threshold = state["threshold"]
     yield f"  admission threshold: {threshold:g} (0.05 admits almost all, 10 almost none)"
     queue = state["queue"]
@@ -119,8 +109,8 @@ def describe(state: dict[str, Any]) -> Iterator[str]:
         yield f"  {origin['url']}: concurrency limit {origin['window']}{pause}"
 
 
-def _describe_model(predicted: dict[str, Any], from_model: dict[str, Any]) -> Iterator[str]:
-    model = predicted.get("model", {})
+def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:
+    model = predicted.get("model", {"name": "", "error": ""})
     if model.get("error"):
         yield f"GPT-2 model: not loaded: {model['error']}"
     else:
@@ -133,15 +123,12 @@ def _describe_model(predicted: dict[str, Any], from_model: dict[str, Any]) -> It
         yield f"  share of useful next-page prefetches: {share}"
 
 
-def _describe_outcomes(text: str, outcomes: dict[str, Any]) -> Iterator[str]:
+def _describe_outcomes(text: str, outcomes: "Outcomes") -> Iterator[str]:
+    size = format_size_rounded
     yield text
     confirmed = f", {outcomes['confirmed']} of them not modified (304)"
-    yield f"  fetched: {outcomes['fetched']} ({_size(outcomes, 'fetched')}){confirmed}"
-    yield f"  used: {outcomes['used']} ({_size(outcomes, 'used')}), late: {outcomes['late']}"
-    wasted = f"{outcomes['wasted']} ({_size(outcomes, 'wasted')})"
+    yield f"  fetched: {outcomes['fetched']} ({size(outcomes['fetched_bytes'])}){confirmed}"
+    yield f"  used: {outcomes['used']} ({size(outcomes['used_bytes'])}), late: {outcomes['late']}"
+    wasted = f"{outcomes['wasted']} ({size(outcomes['wasted_bytes'])})"
     yield f"  wasted: {wasted}, failed: {outcomes['failed']}"
     yield f"  misses avoided: {outcomes['saved']}"
-
-
-def _size(outcomes: dict[str, Any], name: str) -> str:
-    return format_size_rounded(outcomes[f"{name}_bytes"])

@@ -1,16 +1,18 @@
 """`neurocache ctl purge`: remove responses from the cache, or mark them stale."""
 
 import sys
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from neuro.cli import exit_codes
+from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App, fail
 
-PATH: Final = "/api/v1/purge"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.cache import PurgeNodes, PurgeReport
+
 
 app = App()
 
@@ -80,13 +82,13 @@ def purge(
         "soft": soft,
         "dry_run": dry_run,
     }
-    response = node.post(PATH, request)
+    response = node.post(admin_endpoints.PURGE, request)
     _print_result(output, response)
     if (nodes := response["nodes"]) and (nodes["pending"] or nodes["down"]):
         raise typer.Exit(exit_codes.PARTIAL)
 
 
-def _print_result(output: str, response: dict[str, Any]) -> None:
+def _print_result(output: str, response: "PurgeReport") -> None:
     if output in ("json", "jsonl"):
         print_json(output, response)
         return
@@ -107,9 +109,9 @@ def _print_result(output: str, response: dict[str, Any]) -> None:
         print(f"purge {response['sequence']}: {what} {verb}{_describe_nodes(response['nodes'])}")
 
 
-def _describe_nodes(nodes: dict[str, list[int]] | None) -> str:
+def _describe_nodes(nodes: "PurgeNodes | None") -> str:
     """Describe which nodes have applied the purge. The object count is only this node's."""
-    count = 0 if nodes is None else sum(map(len, nodes.values()))
+    count = 0 if nodes is None else len(nodes["applied"] + nodes["pending"] + nodes["down"])
     if nodes is None or count < 2:
         return ""
     others = [

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from neuro.cli import exit_codes
+from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
 from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOption, connect_node
 from neuro.cli.output_formats import print_json, print_rows
@@ -16,6 +16,8 @@ from neuro.units import Address, format_age, format_size_rounded, parse_address
 if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient
     from neuro.cluster.client.blocking import BlockingClient
+    from neuro.telemetry.schemas.member_health import MemberHealth
+    from neuro.telemetry.schemas.status import Status
 
 MEMBER_STATUS: Final = (
     "endpoint", "node", "role", "term", "leader", "commit_index", "applied_index", "revision",
@@ -54,7 +56,7 @@ def show_status(
         _print_member_status(_connect_each(cluster, all_members=all_members), output)
         return
     node = _connect_node(cluster, admin, node_id, _find_token_file(ctx, token_file))
-    document = node.fetch_json("/api/v1/status", _HTTP_OK)
+    document = node.fetch_json(admin_endpoints.STATUS, _HTTP_OK)
     if output in ("json", "jsonl"):
         print_json(output, document)
     else:
@@ -82,7 +84,7 @@ def check_health(
         _check_members(_connect_each(cluster, all_members=all_members), output)
         return
     node = _connect_node(cluster, admin, node_id, _find_token_file(ctx, token_file))
-    document = node.fetch_json("/readyz", _HTTP_OK, _HTTP_UNAVAILABLE)
+    document = node.fetch_json(admin_endpoints.READINESS, _HTTP_OK, _HTTP_UNAVAILABLE)
     is_ready = document["ready"] is True
     reasons = ", ".join(document["reasons"] or document.get("warnings", ()))
     if output in ("json", "jsonl"):
@@ -170,7 +172,7 @@ def _check_members(clients: list["BlockingClient"], output: str) -> None:
         raise typer.Exit(exit_codes.UNHEALTHY)
 
 
-def _print_summary(address: Address, document: dict[str, Any]) -> None:
+def _print_summary(address: Address, document: "Status") -> None:
     """Print the overall health, the members, the alerts and the node's own figures."""
     members, alerts = document["members"], document["alerts"]
     health = "degraded" if alerts else "healthy"
@@ -196,7 +198,7 @@ def _print_summary(address: Address, document: dict[str, Any]) -> None:
         print(f"{name:<9}{text}")
 
 
-def _format_member(member: dict[str, Any]) -> dict[str, Any]:
+def _format_member(member: "MemberHealth") -> dict[str, object]:
     seen_s = member["last_seen_s"]
     return {
         **{name: member[name] or "-" for name in ("node", "state", "role", "region", "version")},
@@ -205,8 +207,9 @@ def _format_member(member: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _describe_node(address: Address, document: dict[str, Any]) -> dict[str, str]:
-    cache, slab, edge, origins = (document[key] for key in ("cache", "slab", "edge", "origins"))
+def _describe_node(address: Address, document: "Status") -> dict[str, str]:
+    cache, slab = document["cache"], document["slab"]
+    edge, origins = document["edge"], document["origins"]
     size, ratio = format_size_rounded, cache["hit_ratio"]
     lines = {
         "node": f"{document['id']} at {address}, version {document['version']}, "

@@ -11,11 +11,11 @@ import shutil
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Final, Literal
-from urllib.parse import urlencode
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import typer
 
+from neuro.cli import admin_endpoints
 from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.access_log import AllNodes, Filters, follow_log
 from neuro.cli.ctl.options import Node, Output
@@ -25,6 +25,9 @@ from neuro.cli.output_formats import escape, print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.telemetry.top_k import HeavyHitters
 from neuro.units import format_size_rounded
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.stats import LogLine
 
 DURATIONS_MAX: Final = 10_000
 """Size of the reservoir, enough to estimate p99 to within a few percent."""
@@ -51,7 +54,7 @@ class Window:
         self.body_bytes = 0
         self._durations_s: list[float] = []
 
-    def add(self, entry: dict[str, Any]) -> None:
+    def add(self, entry: "LogLine") -> None:
         """Count one access log entry."""
         cache_status = entry["cache"]
         self.requests += 1
@@ -175,7 +178,7 @@ def _print_totals(
     if filters.keys() - {"site"}:
         fail("`--all` can only be filtered by `--site`", "neurocache ctl top --all --site NAME")
     site_name = filters.get("site", "")
-    found = node.get(f"/api/v1/analytics?{urlencode({'span': span, 'site': site_name})}")
+    found = node.get(admin_endpoints.ANALYTICS.with_query(span=span, site=site_name))
     is_known = site_name in ("", *(site["name"] for site in found["sites"]))
     if not is_known and not found["total"]["requests"]:
         fail(f"site `{site_name}` does not exist or had no requests", "neurocache ctl top --all")
@@ -192,7 +195,10 @@ def _print_totals(
             "requests": row["requests"],
             "hit%": f"{100 * row['hits'] / row['lookups']:.1f}" if row["lookups"] else "-",
             "sent": format_size_rounded(row["bytes"]) if output == "table" else row["bytes"],
-            **{kind: row[f"status_{kind}"] for kind in ("2xx", "3xx", "4xx", "5xx")},
+            "2xx": row["status_2xx"],
+            "3xx": row["status_3xx"],
+            "4xx": row["status_4xx"],
+            "5xx": row["status_5xx"],
             "mean_ms": "-" if row["mean_s"] is None else f"{row['mean_s'] * _MS_PER_S:.1f}",
         }
         for name, row in named

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 import typer
 
-from neuro.cli import exit_codes
+from neuro.cli import admin_endpoints, exit_codes
 from neuro.cli.error_output import print_detail, unescaped
 from neuro.cli.option_value_parsers import whole_number
 from neuro.cli.typer_extensions import fail
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from neuro.cli.admin_client import AdminClient
+    from neuro.telemetry.schemas.prediction import Pattern
 
 _HINTS: Final = {
     "missing": "install the training dependencies, see docs/guides/prefetch/training-models.md",
@@ -171,12 +172,14 @@ def write_sessions(node: AdminClient, file: Path) -> None:
                 log.write(json.dumps(line) + "\n")
 
 
-def _read_sessions(node: AdminClient) -> Iterator[dict[str, Any]]:
+def _read_sessions(node: AdminClient) -> Iterator[Pattern]:
     """Yield each session once, although new sessions shift the pages while they are read."""
     seen: set[tuple[str, str]] = set()
     skip = 0
     while True:
-        response = node.request(f"/api/v1/patterns?count={SESSIONS_AT_ONCE}&skip={skip}", b"")
+        response = node.request(
+            admin_endpoints.PATTERNS.with_query(count=SESSIONS_AT_ONCE, skip=skip), b""
+        )
         for session in response["sessions"]:
             name = session["client"], session["started_at"]
             if name not in seen:

@@ -1,16 +1,14 @@
 """`neurocache ctl predict policy`: inspect a node's tuning policy and override its knobs."""
 
-import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
-from http import HTTPStatus
 from itertools import pairwise
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from neuro.cli.admin_client import Document
+from neuro.cli import admin_endpoints
 from neuro.cli.ctl.explain import uses_cluster_config
 from neuro.cli.ctl.options import Node, Output
 from neuro.cli.ctl.training_subprocess import (
@@ -23,10 +21,19 @@ from neuro.cli.ctl.training_subprocess import (
 from neuro.cli.option_value_parsers import duration, duration_ms, parser_for
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App
-from neuro.errors import AdminError, UnitError
+from neuro.errors import UnitError
 from neuro.units import format_size_rounded, parse_size_bytes
 
-PATH: Final = "/api/v1/policy"
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.tuning import (
+        Knob,
+        Learning,
+        LearningCurvePoint,
+        Policy,
+        Stale,
+        StaleTally,
+    )
+
 _SHOWN_MAX: Final = 10
 _CURVE_COLUMNS: Final = 6
 _TRAINING_STEPS: Final = {
@@ -57,14 +64,7 @@ def show_status(*, node: Node, output: Output) -> None:
 
     See docs/guides/prefetch/tuning.md for how to read the output.
     """
-    status, body = node.fetch(PATH)
-    try:
-        state = json.loads(body, object_hook=Document) if status == HTTPStatus.OK else None
-    except ValueError:
-        state = None
-    if not isinstance(state, dict) or "knobs" not in state:
-        message = f"`{node.address}` returned no policy status (HTTP {status})"
-        raise AdminError(message, url=PATH)
+    state = node.get(admin_endpoints.POLICY)
     if output in ("json", "jsonl"):
         print_json(output, state)
     else:
@@ -90,13 +90,15 @@ def set_knob(
     The value takes precedence over the policy until `ctl predict policy reset` or a restart. To
     keep it across restarts, set it in the configuration.
     """
-    _print_knob(output, node.post(PATH, {"set": {knob: _parse_value(value)}}), knob)
+    _print_knob(
+        output, node.post(admin_endpoints.POLICY, {"set": {knob: _parse_value(value)}}), knob
+    )
 
 
 @policy.command("reset", examples=["ctl predict policy reset refresh_threshold"])
 def reset_knob(*, knob: _Knob, node: Node, output: Output) -> None:
     """Remove an override, so that the policy controls the knob again."""
-    _print_knob(output, node.post(PATH, {"reset": [knob]}), knob)
+    _print_knob(output, node.post(admin_endpoints.POLICY, {"reset": [knob]}), knob)
 
 
 @policy.command(
@@ -145,14 +147,16 @@ def train(
     if not one_in or ttl_ms <= 0:
         raise typer.BadParameter("nothing is served stale with `--outdated-max off` or `--ttl 0s`")
     if install:
-        node.get(PATH)  # Detect an unreachable node before training, not after it.
+        node.get(
+            admin_endpoints.POLICY
+        )  # Detect an unreachable node before training, not after it.
     args = ["--ttl-s", str(ttl_ms / 1_000), "--one-in", str(one_in), "--seed", str(seed)]
     last = run_training("policy", args, _TRAINING_STEPS, logs=logs, nice=nice, node=node)
     if "report" not in last:
         fail_training(last)
     report = last["report"] | {"is_installed": install and last["report"]["is_better"]}
     if report["is_installed"]:
-        node.request(f"{PATH}/weights", last["weights"].encode("ascii"))
+        node.request(admin_endpoints.POLICY_WEIGHTS, last["weights"].encode("ascii"))
     if output in ("json", "jsonl"):
         print_json(output, report)
     else:
@@ -187,7 +191,7 @@ def _parse_value(text: str) -> float | str:
     return text
 
 
-def _print_knob(output: str, state: dict[str, Any], name: str) -> None:
+def _print_knob(output: str, state: "Policy", name: str) -> None:
     knob = next(knob for knob in state["knobs"] if knob["name"] == name)
     if output in ("json", "jsonl"):
         print_json(output, knob)
@@ -195,7 +199,7 @@ def _print_knob(output: str, state: dict[str, Any], name: str) -> None:
         print(_describe_knob(knob))
 
 
-def describe(state: Mapping[str, Any], *, has_cluster_config: bool = False) -> Iterator[str]:
+def describe(state: "Policy", *, has_cluster_config: bool = False) -> Iterator[str]:
     """Format the policy status as lines of text."""
     cost = state["cost"]
     yield f"goal: {state['goal']}"
@@ -221,7 +225,7 @@ def describe(state: Mapping[str, Any], *, has_cluster_config: bool = False) -> I
         yield "  none"
 
 
-def _describe_learning(learning: dict[str, Any]) -> Iterator[str]:
+def _describe_learning(learning: "Learning") -> Iterator[str]:
     yield "learned policies (PPO); reward is client waits avoided, minus their cost"
     if not learning["is_on"]:
         yield "  `policy.online_learning` is off, so they are neither trained nor used"
@@ -245,7 +249,7 @@ def _describe_learning(learning: dict[str, Any]) -> Iterator[str]:
     yield "  That of evict is also one while the cache has free space."
 
 
-def _compute_gains(curve: list[dict[str, Any]]) -> Iterator[float]:
+def _compute_gains(curve: "list[LearningCurvePoint]") -> Iterator[float]:
     """Yield the learned policy's lead per 100 outcomes in consecutive parts of a learning curve."""
     leads = [(0, 0.0), *((each["samples"], each["learned"] - each["baseline"]) for each in curve)]
     ends = sorted({len(curve) * part // _CURVE_COLUMNS for part in range(_CURVE_COLUMNS + 1)})
@@ -253,7 +257,7 @@ def _compute_gains(curve: list[dict[str, Any]]) -> Iterator[float]:
         yield 100 * (after - before) / (last - first)
 
 
-def _describe_stale(stale: dict[str, Any], command: str) -> Iterator[str]:
+def _describe_stale(stale: "Stale", command: str) -> Iterator[str]:
     """Describe the effect of each staleness budget, or its projected effect if it is disabled."""
     yield "staleness budget"
     for row in stale["budgets"]:
@@ -276,11 +280,11 @@ def _describe_stale(stale: dict[str, Any], command: str) -> Iterator[str]:
         yield f"  disabled; almost none of the {requests:,} requests so far would have benefited"
 
 
-def _compute_stale_percent(row: dict[str, Any]) -> int:
+def _compute_stale_percent(row: "StaleTally") -> int:
     return min(100, round(100 * int(row["served_stale"]) / max(1, int(row["requests"]))))
 
 
-def _describe_knob(knob: dict[str, Any]) -> str:
+def _describe_knob(knob: "Knob") -> str:
     number, unit = knob["value"], knob["unit"]
     if number is not None and unit.startswith("B"):
         value = format_size_rounded(number) + unit[1:]

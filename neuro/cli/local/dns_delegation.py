@@ -12,7 +12,7 @@ import secrets
 import socket
 import struct
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.config.sections.dns import is_in_zone
 from neuro.dns.zone import messages
@@ -20,7 +20,9 @@ from neuro.dns.zone.delegation_check import DelegationProblem, compare_glue
 from neuro.dns.zone.messages import AAAA, NS, A, Record
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
+
+    from neuro.telemetry.schemas.status import Dns
 
 PORT: Final = 53
 TIMEOUT_S: Final = 3.0
@@ -29,7 +31,7 @@ SERVERS_MAX: Final = 3
 _RESOLVERS_FILE: Final = Path("/etc/resolv.conf")
 
 
-def list_records(dns: Mapping[str, Any]) -> list[str]:
+def list_records(dns: Dns) -> list[str]:
     """Return the records that the parent zone needs, given `dns` from a node's status."""
     lines = []
     for name, addresses in _find_wanted(dns).items():
@@ -48,9 +50,7 @@ def read_resolvers() -> list[str]:
     return [parts[1] for parts in lines if parts[1:] and parts[0] == "nameserver"]
 
 
-def find_changes(
-    dns: Mapping[str, Any], resolvers: Sequence[str], port: int = PORT
-) -> list[DelegationProblem]:
+def find_changes(dns: Dns, resolvers: Sequence[str], port: int = PORT) -> list[DelegationProblem]:
     """Return the changes that the parent zone needs; see `compare_glue`.
 
     Raises:
@@ -85,7 +85,7 @@ def is_authoritative(server: tuple[str, int], zone: str) -> bool:
     return False
 
 
-def _find_wanted(dns: Mapping[str, Any]) -> dict[str, list[str]]:
+def _find_wanted(dns: Dns) -> dict[str, list[str]]:
     return {node["name"]: node["addresses"] for node in dns["nodes"] if node["is_server"]}
 
 

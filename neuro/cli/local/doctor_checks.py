@@ -6,7 +6,6 @@ that they write is a temporary one for measuring disk latency.
 
 from __future__ import annotations
 
-import json
 import os
 import resource
 import shutil
@@ -18,7 +17,8 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from urllib.parse import urlsplit
 
-from neuro.cli.admin_client import fetch
+from neuro.cli import admin_endpoints
+from neuro.cli.admin_client import fetch_document
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative, read_resolvers
 from neuro.config import cache_sizing
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from neuro.config import Config
+    from neuro.telemetry.schemas.status import Status
 
 Level = Literal["ok", "warn", "fail"]
 
@@ -107,10 +108,14 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
             yield CheckResult("fail", subject, f"{error.filename or ''} {error.strerror}".strip())
 
 
+def _fetch_status(config: Config) -> Status:
+    return fetch_document(config.admin.bind, admin_endpoints.STATUS, timeout_ms=TIMEOUT_MS)
+
+
 def _is_disk_unwritable(config: Config) -> bool:
     """Whether the running node reports that its file system is frozen or read-only."""
     try:
-        status = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)[1])
+        status = _fetch_status(config)
         return bool(status["slab"]["disk_frozen"] or status["slab"]["disk_read_only"])
     except (AdminError, ValueError, KeyError, TypeError):
         return False
@@ -120,8 +125,7 @@ def check_node(config: Config) -> CheckResult | None:
     """Check the readiness of the node. Return None if nothing responds at its admin address."""
     address = config.admin.bind
     try:
-        _, body = fetch(address, "/readyz", timeout_ms=TIMEOUT_MS)
-        document = json.loads(body)
+        document = fetch_document(address, admin_endpoints.READINESS, timeout_ms=TIMEOUT_MS)
         reasons = [str(reason) for reason in document["reasons"]]
         warnings = [str(warning) for warning in document.get("warnings", ())]
     except AdminError:
@@ -204,8 +208,7 @@ def check_cache(config: Config) -> Iterator[CheckResult]:
     than this process.
     """
     try:
-        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
-        slab = json.loads(body)["slab"]
+        slab = _fetch_status(config)["slab"]
         text = cache_sizing.describe_sizes(slab["arena_bytes"], slab["memory_bytes_max"])
         if slab["disk_read_mean_s"] is not None:
             text += f"; mean disk read latency {slab['disk_read_mean_s'] * _MS_PER_S:.1f} ms"
@@ -342,7 +345,7 @@ def check_certificates(config: Config) -> Iterator[CheckResult]:
 def check_members(config: Config) -> Iterator[CheckResult]:
     """Check that all members are up and support the same features. Requires a running node."""
     try:
-        status = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)[1])
+        status = _fetch_status(config)
         members = status.get("members", ())
         problems = [
             CheckResult("warn", "members", describe_member(each), _MEMBER_FIXES[each["state"]])
@@ -370,9 +373,9 @@ def check_members(config: Config) -> Iterator[CheckResult]:
 def check_zone(config: Config) -> Iterator[CheckResult]:
     """Check that the nodes serve the DNS zone and that it is delegated to them only."""
     try:
-        dns = json.loads(fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)[1])[
-            "dns"
-        ]
+        dns = _fetch_status(config)["dns"]
+        if dns is None:
+            return
         zone, nodes = dns["zone"], dns["nodes"]
     except (AdminError, ValueError, KeyError, TypeError):
         return
@@ -454,8 +457,8 @@ def check_https(config: Config) -> Iterator[CheckResult]:
 def _check_acme(config: Config) -> Iterator[CheckResult]:
     """Report the state of the running node's ACME orders."""
     try:
-        _, body = fetch(config.admin.bind, "/api/v1/status", timeout_ms=TIMEOUT_MS)
-        names = json.loads(body)["https"]["acme"] or ()
+        https = _fetch_status(config)["https"]
+        names = (https["acme"] if https else None) or ()
     except (AdminError, ValueError, KeyError, TypeError):
         return
     for name in names:

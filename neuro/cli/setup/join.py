@@ -11,7 +11,7 @@ import asyncio
 import ipaddress
 import sys
 import time
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -22,7 +22,7 @@ from neuro.cli.ctl.join_tokens import format_expiry
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
 from neuro.cli.setup import install_layout as homes
 from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption
-from neuro.cli.setup.service_launcher import Service, Status, stop_unit
+from neuro.cli.setup.service_launcher import Service, get_store, stop_unit
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.join.join_protocol import JoinResponse, NoResponse, encode_request, send_request
 from neuro.cluster.join.join_token import (
@@ -38,6 +38,9 @@ from neuro.engine.settings import OriginSettings
 from neuro.peers.round_trips import measure_round_trips
 from neuro.raft import Options
 from neuro.units import format_address, parse_address
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.status import Status
 
 CONTACT_S: Final = 15.0
 """If no leader has contacted the node by then, its ports are probably blocked."""
@@ -112,7 +115,7 @@ def _join(home: Home, host: str, token: JoinToken) -> None:
         fail(message, service.log_hint, exit_codes.TIMEOUT)
     # If this host fails, `ctl members replace` needs the region from its report.
     service.wait_for(lambda status: not status.get("report_pending"), CONTACT_S)
-    kinds = {each["node"]: each["kind"] for each in status["store"]["members"]}
+    kinds = {each["node"]: each["kind"] for each in get_store(status)["members"]}
     print(f"node {node} is a {kinds[node]} in a cluster of {len(kinds)} members")
     if replaces:
         print(f"node {replaces} was removed; delete its DNS records and wipe its disk")
@@ -205,19 +208,21 @@ def _has_leader(status: Status) -> bool:
     Raises:
         JoinError: The node was removed from the cluster.
     """
-    if "store_removed" in status["store"]["reasons"]:
+    if "store_removed" in get_store(status)["reasons"]:
         hint = (
             "stop the node, delete its configuration and data, and join with a new token: "
             f"{REISSUE_HINT}"
         )
         raise JoinError(f"node {status['id']} was removed from the cluster", hint=hint)
-    return bool(status["store"]["leader"])
+    return bool(get_store(status)["leader"])
 
 
 def _has_joined(status: Status, replaces: int) -> bool:
     """Whether the node is ready, and has a vote unless the cluster has all its voters."""
-    kinds = {each["node"]: each["kind"] for each in status["store"]["members"]}
+    kinds = {each["node"]: each["kind"] for each in get_store(status)["members"]}
     own = kinds.get(int(status["id"]))
     is_full = sum(kind != "learner" for kind in kinds.values()) >= Options().voter_count_max
     is_placed = own is not None and (own != "learner" or is_full) and replaces not in kinds
-    return bool(_has_leader(status) and is_placed and status["ready"] and status["store"]["ready"])
+    return bool(
+        _has_leader(status) and is_placed and status["ready"] and get_store(status)["ready"]
+    )

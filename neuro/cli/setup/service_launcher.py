@@ -7,7 +7,6 @@ user. Otherwise it runs as a detached process, with a warning that it does not s
 from __future__ import annotations
 
 import ipaddress
-import json
 import os
 import pwd
 import subprocess
@@ -16,7 +15,8 @@ from importlib import resources
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.cli.admin_client import fetch
+from neuro.cli import admin_endpoints
+from neuro.cli.admin_client import fetch_document
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.dns_delegation import list_records
 from neuro.cli.setup.install_layout import write_file
@@ -29,7 +29,9 @@ from neuro.testbed.detached_processes import ProcessId, program_command, program
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-Status = dict[str, Any]
+    from neuro.telemetry.schemas.kv_stats import Store
+    from neuro.telemetry.schemas.status import AcmeOrder, Status
+
 UNIT: Final = "neurocache.service"
 USER: Final = "neurocache"
 STATE: Final = Path("/var/lib/neurocache")
@@ -101,8 +103,9 @@ class Service:
     def fetch_status(self) -> Status | None:
         """Return the node's status document, or None if the node does not respond."""
         try:
-            _, body = fetch(self.values["admin.bind"], "/api/v1/status", timeout_ms=_TIMEOUT_MS)
-            status: Status = json.loads(body)
+            status = fetch_document(
+                self.values["admin.bind"], admin_endpoints.STATUS, timeout_ms=_TIMEOUT_MS
+            )
             return status if status["id"] == str(self.values["node.id"]) else None
         except (AdminError, ValueError, KeyError, TypeError):
             return None
@@ -134,7 +137,8 @@ class Service:
         """
 
         def is_settled(status: Status) -> bool:
-            return not status["dns"] or status["dns"]["is_listening"] or status["dns"]["error"]
+            dns = status["dns"]
+            return not dns or dns["is_listening"] or bool(dns["error"])
 
         status = self.wait_for(is_settled, HTTPS_S)
         if status is None or not (dns := status["dns"]):
@@ -155,8 +159,8 @@ class Service:
     def print_certificates(self, host: str) -> None:
         """Print for each ACME name whether it has a certificate, or why it has none."""
 
-        def list_names(status: Status | None) -> list[dict[str, Any]]:
-            return (status and status["https"]["acme"]) or []
+        def list_names(status: Status | None) -> list[AcmeOrder]:
+            return (status["https"]["acme"] if status and status["https"] else None) or []
 
         def is_settled(status: Status) -> bool:
             return all(each["has_certificate"] or each["reason"] for each in list_names(status))
@@ -213,3 +217,15 @@ def _run(*command: str, **options: Any) -> int:
     except OSError:
         return 1
     return ran.returncode
+
+
+def get_store(status: Status) -> Store:
+    """Return the state of the node's cluster member.
+
+    Raises:
+        StartError: The node runs without one.
+    """
+    if status["store"] is None:
+        hint = "check that `cluster.enabled` is true and that the data directory is writable"
+        raise StartError(f"node {status['id']} is running without its Raft member", hint=hint)
+    return status["store"]

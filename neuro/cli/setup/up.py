@@ -22,7 +22,7 @@ from neuro.cli.serve import read_flags
 from neuro.cli.setup import first_member
 from neuro.cli.setup import install_layout as homes
 from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption, quote
-from neuro.cli.setup.service_launcher import Service
+from neuro.cli.setup.service_launcher import Service, get_store
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.pki import ca
@@ -152,7 +152,7 @@ def _start(home: Home) -> None:
         )
     service.print_delegation()
     service.print_certificates(homes.find_own_address(service.values).host)
-    _print_join_commands(service, _MEMBERS_WANTED - len(status["store"]["members"]))
+    _print_join_commands(service, _MEMBERS_WANTED - len(get_store(status)["members"]))
 
 
 def _has_same_settings(file: Path, text: str) -> bool:

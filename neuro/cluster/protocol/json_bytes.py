@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import base64
 import binascii
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from neuro.cluster.protocol.errors import InvalidRequest
 
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
-def parse_bytes(message: dict[str, Any], name: str) -> bytes | None:
+
+def parse_bytes(message: Mapping[str, Any], name: str) -> bytes | None:
     """Return the bytes in field `name` or `name_b64`, or None if neither is present.
 
     Raises:

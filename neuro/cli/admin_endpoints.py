@@ -1,0 +1,76 @@
+"""The admin API endpoints that the CLI calls, each with the type of its response.
+
+The types are imported only for mypy. A test compares this list with the routes of `neuro.admin`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Generic, TypeVar
+from urllib.parse import urlencode
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.cache import ObjectList, PurgeReport
+    from neuro.telemetry.schemas.explain import ExplainResponse
+    from neuro.telemetry.schemas.members import NodeList
+    from neuro.telemetry.schemas.overload import Overload
+    from neuro.telemetry.schemas.prediction import (
+        ActiveModel,
+        Forgotten,
+        KnownModel,
+        ModelList,
+        Patterns,
+        Prediction,
+        ShownModel,
+        Successors,
+    )
+    from neuro.telemetry.schemas.revisions import Difference, Pushed, Revisions, RevisionText
+    from neuro.telemetry.schemas.sessions import Code
+    from neuro.telemetry.schemas.stats import Analytics, LogLine, Readiness, Reload, Restart, Site
+    from neuro.telemetry.schemas.status import Status
+    from neuro.telemetry.schemas.tuning import Policy
+
+_Response_co = TypeVar("_Response_co", covariant=True)
+
+
+class Endpoint(Generic[_Response_co]):
+    """The request target of an endpoint, with its response type as the type parameter."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+
+    def with_query(self, **parameters: str | int) -> Endpoint[_Response_co]:
+        """Return the same endpoint with a query string."""
+        return Endpoint(f"{self.path}?{urlencode(parameters)}") if parameters else self
+
+
+READINESS: Endpoint[Readiness] = Endpoint("/readyz")
+STATUS: Endpoint[Status] = Endpoint("/api/v1/status")
+CONFIG: Endpoint[dict[str, str]] = Endpoint("/api/v1/config")
+RELOAD: Endpoint[Reload] = Endpoint("/api/v1/config/reload")
+RESTART: Endpoint[Restart] = Endpoint("/api/v1/restart")
+DRAIN: Endpoint[Readiness] = Endpoint("/api/v1/drain")
+OVERLOAD: Endpoint[Overload] = Endpoint("/api/v1/overload")
+LOG: Endpoint[LogLine] = Endpoint("/api/v1/log")
+ANALYTICS: Endpoint[Analytics] = Endpoint("/api/v1/analytics")
+SITE: Endpoint[Site] = Endpoint("/api/v1/site")
+OBJECTS: Endpoint[ObjectList] = Endpoint("/api/v1/objects")
+EXPLAIN: Endpoint[ExplainResponse] = Endpoint("/api/v1/explain")
+PURGE: Endpoint[PurgeReport] = Endpoint("/api/v1/purge")
+LOGIN_CODE: Endpoint[Code] = Endpoint("/api/v1/session/code")
+FORGET_MEMBER: Endpoint[NodeList] = Endpoint("/api/v1/members/forget")
+CONFIG_HISTORY: Endpoint[Revisions] = Endpoint("/api/v1/config/history")
+CONFIG_REVISION: Endpoint[RevisionText] = Endpoint("/api/v1/config/revision")
+CONFIG_DIFF: Endpoint[Difference] = Endpoint("/api/v1/config/diff")
+CONFIG_PUSH: Endpoint[Pushed] = Endpoint("/api/v1/config/push")
+CONFIG_ROLLBACK: Endpoint[Pushed] = Endpoint("/api/v1/config/rollback")
+PATTERNS: Endpoint[Patterns] = Endpoint("/api/v1/patterns")
+PREDICTION: Endpoint[Prediction] = Endpoint("/api/v1/prediction")
+PREDICTION_NEXT: Endpoint[Successors] = Endpoint("/api/v1/prediction/next")
+PREDICTION_FORGET: Endpoint[Forgotten] = Endpoint("/api/v1/prediction/forget")
+POLICY: Endpoint[Policy] = Endpoint("/api/v1/policy")
+POLICY_WEIGHTS: Endpoint[Policy] = Endpoint("/api/v1/policy/weights")
+MODEL_UPLOAD: Endpoint[KnownModel] = Endpoint("/api/v1/models")
+MODELS: Endpoint[ModelList] = Endpoint("/api/v1/models")
+MODEL_SHOW: Endpoint[ShownModel] = Endpoint("/api/v1/models/show")
+MODEL_ACTIVATE: Endpoint[ActiveModel] = Endpoint("/api/v1/models/activate")
+MODEL_ROLLBACK: Endpoint[ActiveModel] = Endpoint("/api/v1/models/rollback")
