@@ -150,18 +150,18 @@ test-torch: $(TOOLS_STAMP)
 	@flock $(VENV) packaging/train_packages.sh
 
 test-zig: $(COMPILERS_STAMP) libraries
-	@NEUROCACHE_ZIG_OPTIMIZE=debug $(PYTHON) build/zig_archive.py test
+	@NEUROCACHE_ZIG_OPTIMIZE=debug $(PYTHON) build/zig_archive.py test --summary line
 
 # The same tests, optimized as in a release. They take several times as long to compile.
 test-zig-release: $(COMPILERS_STAMP) libraries
-	@$(PYTHON) build/zig_archive.py test
+	@$(PYTHON) build/zig_archive.py test --summary line
 
 # Only compiles the slab benchmark, so that it cannot break unnoticed.
 test-zig-bench: $(COMPILERS_STAMP) libraries
-	@$(PYTHON) build/zig_archive.py bench >/dev/null
+	@$(PYTHON) build/zig_archive.py bench
 
 test-race: $(COMPILERS_STAMP) libraries
-	@$(PYTHON) build/zig_archive.py race
+	@$(PYTHON) build/zig_archive.py race --summary line
 
 test-python: tools
 	@$(PYTEST) -m "not extended" $(PYTEST_ARGS)
@@ -174,8 +174,7 @@ check: tools ## run linters, formatters, type checks, import layer checks, the C
 	@$(BIN)/ruff format --check --quiet
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports --no-cache
-	@$(PYTHON) build/zig_archive.py format-check
-	@$(PYTHON) build/zig_archive.py abi-check
+	@$(PYTHON) build/zig_archive.py check
 	@$(PYTHON) build/dashboard.py check
 	@echo "check: all green"
 

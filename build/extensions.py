@@ -106,7 +106,7 @@ class BuildExtensions(build_ext):
         """Build the archive and the extensions that are out of date."""
         with ThreadPoolExecutor(1) as beside:
             if self.extensions:
-                self.archive = beside.submit(build_native)
+                self.archive = beside.submit(zig_archive.build_archive)
                 translate(self.extensions)
             super().run()
 
@@ -135,12 +135,6 @@ class BuildExtensions(build_ext):
         if duration_s > TOLD_S:
             name = extension.name.rpartition(".")[2]
             print(f"  compiled {name} in {duration_s:.0f} s", file=sys.stderr, flush=True)
-
-
-def build_native() -> Path:
-    """Build the Zig archive, fetch the libraries that it needs, and return the archive's path."""
-    protocol_libraries.library_folder()
-    return zig_archive.build_archive()
 
 
 def translate(modules: list[Extension]) -> None:

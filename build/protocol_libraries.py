@@ -1,12 +1,14 @@
 """Fetches and locates the TLS, HTTP/2, HTTP/3 and compression libraries that the engine links.
 
 Debian 13's static libnghttp2, libngtcp2, libnghttp3, zlib, libbrotlienc and libzstd are unpacked
-into build/out/libraries. libssl, libcrypto and libgnutls come from the host.
+into build/out/libraries. libssl, libcrypto and libgnutls come from the host; only their headers
+are unpacked. The engine may call only what OpenSSL 3.0 and GnuTLS 3.7 (Debian 12) provide.
 
 The same packages are used on Debian 12. libngtcp2 and libnghttp3 come from Debian 13's backports,
 because the releases in both distributions let a client abort the server. No version is pinned, so
 each fetch picks up updates; `make clean` forces a fetch, and so does raising `VERSIONS_MIN`. Run as
-a program, this fetches the libraries and prints their directory.
+a program, this fetches the libraries and prints the include directory and the linker's inputs, one
+per line, for zig/build.zig.
 """
 
 from __future__ import annotations
@@ -33,6 +35,8 @@ PACKAGES = (
     *("libnghttp2-dev", "libngtcp2-dev", "libngtcp2-crypto-gnutls-dev", "libnghttp3-dev"),
     *("zlib1g-dev", "libbrotli-dev", "libzstd-dev"),
 )
+HEADERS = {"openssl/ssl.h": "libssl-dev", "gnutls/gnutls.h": "libgnutls28-dev"}
+"""A header of each shared library, and its Debian package."""
 VERSIONS_MIN = {"nghttp2": "1.64.0", "nghttp3": "1.15.0", "ngtcp2": "1.22.1"}
 """The oldest releases that the engine is tested with. Raise them when a fault becomes known."""
 PACKAGE_VERSIONS = "packages.json"
@@ -86,6 +90,9 @@ def _find_problem(folder: Path) -> str | None:
     for name in ARCHIVES:
         if not (folder / "lib" / name).exists():
             return f"lib/{name} is missing"
+    for name in HEADERS:
+        if not (folder / "include" / name).exists():
+            return f"include/{name} is missing"
     for library, minimum in VERSIONS_MIN.items():
         version = read_version(folder, library)
         if version is None:
@@ -98,8 +105,8 @@ def _find_problem(folder: Path) -> str | None:
 def _describe_own_folder() -> str:
     versions = ", ".join(f"{library} {minimum}" for library, minimum in VERSIONS_MIN.items())
     return (
-        f"Put {', '.join(ARCHIVES)} into DIR/lib, their headers into DIR/include, and set "
-        f"{FOLDER_VARIABLE}=DIR (at least {versions})"
+        f"Put {', '.join(ARCHIVES)} into DIR/lib, their headers and those of OpenSSL and GnuTLS "
+        f"into DIR/include, and set {FOLDER_VARIABLE}=DIR (at least {versions})"
     )
 
 
@@ -127,7 +134,7 @@ def _fetch(folder: Path) -> None:
     with tempfile.TemporaryDirectory(dir=folder.parent, prefix="libraries-") as scratch:
         work = Path(scratch)
         try:
-            versions = debian_packages.unpack(PACKAGES, work / "root")
+            versions = debian_packages.unpack([*PACKAGES, *HEADERS.values()], work / "root")
         except debian_packages.PackagesUnavailable as error:
             raise SystemExit(
                 f"cannot fetch the libraries for HTTP/2 and HTTP/3: {error}\n"
@@ -143,10 +150,14 @@ def _fetch(folder: Path) -> None:
             (found,) = (work / "root").rglob(name)
             found.rename(staging / "lib" / "pkgconfig" / name)
         (work / "root" / "usr" / "include").rename(staging / "include")
-        (staging / PACKAGE_VERSIONS).write_text(json.dumps(versions))
+        # Debian keeps OpenSSL's configuration headers in a directory for each architecture.
+        for header in list(staging.glob("include/*/openssl/*.h")):
+            header.rename(staging / "include" / "openssl" / header.name)
+        linked = {name: versions[name] for name in PACKAGES}
+        (staging / PACKAGE_VERSIONS).write_text(json.dumps(linked))
         shutil.rmtree(folder, ignore_errors=True)
         staging.rename(folder)  # Atomic, even if two builds run concurrently.
 
 
 if __name__ == "__main__":
-    print(library_folder())
+    print(library_folder().resolve() / "include", *link_inputs(), sep="\n")

@@ -53,7 +53,7 @@ def build_launcher() -> Path:
     WORK.mkdir(parents=True, exist_ok=True)
     launcher, stamp = WORK / "launcher", WORK / "stamp"
     state = hashlib.sha256(version("zstandard").encode() + version("ziglang").encode())
-    for file in sorted(SOURCES.glob("*.zig")):
+    for file in sorted(SOURCES.iterdir()):
         state.update(file.read_bytes())
     if launcher.exists() and stamp.exists() and stamp.read_text() == state.hexdigest():
         return launcher
@@ -65,7 +65,8 @@ def build_launcher() -> Path:
         zig_archive.run_zig("cc", *target, *flags, "-c", source, "-o", made)
     zig_archive.run_zig(
         *("build-exe", f"-femit-bin={launcher}", *target, "-lc", "-O", "safe", "-fstrip"),
-        *("--gc-sections", str(SOURCES / "main.zig"), str(decoder)),
+        *("--gc-sections", str(decoder)),
+        *zig_archive.translate_modules(SOURCES / "main.zig", WORK),
     )
     stamp.write_text(state.hexdigest())
     return launcher

@@ -7,6 +7,7 @@
 //! keeps only the seeds, which shows what that feedback adds. Equal arguments give equal runs.
 
 const std = @import("std");
+const c = @import("c");
 const targets = @import("test/rules_fuzz.zig");
 
 const input_bytes_max = 16384;
@@ -17,16 +18,14 @@ const memory = std.heap.c_allocator;
 extern var __start___sancov_cntrs: u8;
 extern var __stop___sancov_cntrs: u8;
 
-extern "c" fn dprintf(fd: c_int, format: [*:0]const u8, ...) c_int;
-
 var current: []const u8 = "";
 
 pub const panic = std.debug.FullPanic(reportFailure);
 
 fn reportFailure(message: []const u8, _: ?usize) noreturn {
-    _ = dprintf(2, "%.*s\ninput: ", @as(c_int, @intCast(message.len)), message.ptr);
-    for (current) |byte| _ = dprintf(2, if (std.ascii.isPrint(byte) and byte != '\\') "%c" else "\\x%02x", @as(c_int, byte));
-    _ = dprintf(2, "\n");
+    _ = c.dprintf(2, "%.*s\ninput: ", @as(c_int, @intCast(message.len)), message.ptr);
+    for (current) |byte| _ = c.dprintf(2, if (std.ascii.isPrint(byte) and byte != '\\') "%c" else "\\x%02x", @as(c_int, byte));
+    _ = c.dprintf(2, "\n");
     std.c._exit(1);
 }
 
@@ -97,7 +96,7 @@ fn fuzz(target: targets.Target, run_count: u64, seed: u64, is_guided: bool) !voi
         edges += @intFromBool(bits != 0);
         features += @popCount(bits);
     }
-    _ = dprintf(1, "{\"edges\": %zu, \"features\": %zu, \"corpus\": %zu}\n", edges, features, corpus.items.len);
+    _ = c.dprintf(1, "{\"edges\": %zu, \"features\": %zu, \"corpus\": %zu}\n", edges, features, corpus.items.len);
 }
 
 fn runCommand(arguments: []const [*:0]const u8) !void {

@@ -99,8 +99,8 @@ def find_contenders(*, require_all: bool) -> dict[str, Path | None]:
 def build_program() -> Path:
     """Compile the Zig benchmark program in the release build mode, and return its path."""
     command = [sys.executable, "build/zig_archive.py", "bench"]
-    done = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
-    return ROOT / done.stdout.split()[-1]
+    subprocess.run(command, cwd=ROOT, check=True)
+    return ROOT / "build/out/bin/slab_bench"
 
 
 def call(program: Path, *arguments: object, preload: Path | None = None, text: str = "") -> Any:

@@ -18,22 +18,23 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def source_copy(tmp_path: Path) -> Path:
+def source_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Copy zig/ and build/ into a directory with a different name."""
     copy = tmp_path / "copy"
     shutil.copytree(ROOT / "zig", copy / "zig")
     (copy / "build").mkdir()
     for name in ("debian_packages.py", "protocol_libraries.py", "zig_archive.py"):
         shutil.copy(ROOT / "build" / name, copy / "build")
+    monkeypatch.setenv("NEUROCACHE_LIBRARIES", str(protocol_libraries.library_folder()))
+    monkeypatch.setenv("ZIG_GLOBAL_CACHE_DIR", str(ROOT / "build/out/zig-cache/global"))
     return copy
 
 
 def build(directory: Path, **environment: str) -> Path:
-    cache = ROOT / "build" / "out" / "zig-cache" / "global"
     result = subprocess.run(
         [sys.executable, "build/zig_archive.py", "archive"],
         cwd=directory,
-        env=os.environ | {"ZIG_GLOBAL_CACHE_DIR": str(cache)} | environment,
+        env=os.environ | environment,
         capture_output=True,
         text=True,
         check=False,
@@ -66,10 +67,7 @@ def test_extension_links_the_archive_of_the_current_mode(source_copy: Path) -> N
     (source_copy / "_core" / "slab.pyx").write_text("cdef extern void nc_first()\nnc_first()\n")
 
     def link(mode: str) -> bytes:
-        variables = {
-            "NEUROCACHE_ZIG_OPTIMIZE": mode,
-            "NEUROCACHE_LIBRARIES": str(protocol_libraries.library_folder()),
-        }
+        variables = {"NEUROCACHE_ZIG_OPTIMIZE": mode}
         build(source_copy, **variables)
         command = [sys.executable, "setup.py", "-q", "build_ext", "--inplace"]
         subprocess.run(command, cwd=source_copy, env=os.environ | variables, check=True)

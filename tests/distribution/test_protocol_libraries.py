@@ -12,6 +12,7 @@ from protocol_libraries import FOLDER_VARIABLE, VERSIONS_MIN, library_folder, re
 
 def write_libraries(folder: Path, **versions: str) -> None:
     files = {f"lib/{name}": "" for name in protocol_libraries.ARCHIVES}
+    files |= {f"include/{name}": "" for name in protocol_libraries.HEADERS}
     files[protocol_libraries.PACKAGE_VERSIONS] = '{"libnghttp3-dev": "1"}'
     for name, version in (VERSIONS_MIN | versions).items():
         files[f"include/{name}/version.h"] = f'#define {name.upper()}_VERSION "{version}"\n'

@@ -68,7 +68,8 @@ def fuzz(program: Path, table: bytes, target: str, run_count: int, mode: str) ->
 @pytest.mark.slow
 def test_no_input_breaks_an_invariant(tmp_path: Path) -> None:
     build = [sys.executable, "build/zig_archive.py", "fuzzer"]
-    program = ROOT / subprocess.check_output(build, cwd=ROOT, text=True).strip()
+    subprocess.run(build, cwd=ROOT, check=True)
+    program = ROOT / "build/out/bin/fuzz"
     files = {"secret": "0123456789abcdef", "password": "team:open-sesame", "page": "Sorry"}
     for name, text in files.items():
         (tmp_path / name).write_text(text)

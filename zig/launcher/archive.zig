@@ -1,13 +1,8 @@
 //! Streaming extraction of the launcher's payload, a zstd-compressed ustar archive.
 
 const std = @import("std");
+const c = @import("c");
 const libc = @import("libc.zig");
-
-const In = extern struct { bytes: [*]const u8, size: usize, position: usize };
-const Out = extern struct { bytes: [*]u8, size: usize, position: usize };
-extern "c" fn ZSTD_createDCtx() ?*anyopaque;
-extern "c" fn ZSTD_decompressStream(context: *anyopaque, to: *Out, from: *In) usize;
-extern "c" fn ZSTD_isError(code: usize) c_uint;
 
 pub const Error = error{
     /// The archive is corrupt or truncated.
@@ -20,7 +15,7 @@ const block_bytes = 512;
 
 /// Extract the archive at `[offset, offset + size)` of `fd` into `directory`.
 pub fn unpack(fd: c_int, offset: u64, size: u64, directory: [:0]const u8) Error!void {
-    const context = ZSTD_createDCtx() orelse return Error.Damaged;
+    const context = c.ZSTD_createDCtx() orelse return Error.Damaged;
     const buffer = struct {
         var packed_bytes: [256 << 10]u8 = undefined;
         var plain: [1 << 20]u8 = undefined;
@@ -30,16 +25,16 @@ pub fn unpack(fd: c_int, offset: u64, size: u64, directory: [:0]const u8) Error!
     var hint: usize = 1; // 0 once a frame and its checksum are complete.
     while (taken < size) {
         const wanted = @min(buffer.packed_bytes.len, size - taken);
-        const count = libc.pread(fd, &buffer.packed_bytes, wanted, @intCast(offset + taken));
+        const count = c.pread(fd, &buffer.packed_bytes, wanted, @intCast(offset + taken));
         if (count <= 0) return Error.Damaged;
         taken += @intCast(count);
-        var in: In = .{ .bytes = &buffer.packed_bytes, .size = @intCast(count), .position = 0 };
+        var in: c.ZSTD_inBuffer = .{ .src = &buffer.packed_bytes, .size = @intCast(count), .pos = 0 };
         while (true) {
-            var out: Out = .{ .bytes = &buffer.plain, .size = buffer.plain.len, .position = 0 };
-            hint = ZSTD_decompressStream(context, &out, &in);
-            if (ZSTD_isError(hint) != 0) return Error.Damaged;
-            try reader.feed(buffer.plain[0..out.position]);
-            if (in.position == in.size and out.position < out.size) break;
+            var out: c.ZSTD_outBuffer = .{ .dst = &buffer.plain, .size = buffer.plain.len, .pos = 0 };
+            hint = c.ZSTD_decompressStream(context, &out, &in);
+            if (c.ZSTD_isError(hint) != 0) return Error.Damaged;
+            try reader.feed(buffer.plain[0..out.pos]);
+            if (in.pos == in.size and out.pos < out.size) break;
         }
     }
     if (hint != 0 or !reader.has_ended) return Error.Damaged;
@@ -94,16 +89,16 @@ const Reader = struct {
         const mode = try octal(self.header[100..108]);
         const size = try octal(self.header[124..136]);
         const is_done = switch (self.header[156]) {
-            '5' => libc.mkdir(path, 0o755) == 0 or libc.errno() == libc.EEXIST,
+            '5' => c.mkdir(path, 0o755) == 0 or libc.errno() == c.EEXIST,
             '2' => blk: {
                 var target: [101:0]u8 = @splat(0);
                 const value = text(self.header[157..257]);
                 @memcpy(target[0..value.len], value);
-                break :blk libc.symlink(&target, path) == 0;
+                break :blk c.symlink(&target, path) == 0;
             },
             '0' => blk: {
-                const flags = libc.O_WRONLY | libc.O_CREAT | libc.O_EXCL | libc.O_CLOEXEC;
-                self.file = libc.open(path, flags, @as(c_uint, @intCast(mode & 0o755)));
+                const flags = c.O_WRONLY | c.O_CREAT | c.O_EXCL | c.O_CLOEXEC;
+                self.file = c.open(path, flags, @as(c_uint, @intCast(mode & 0o755)));
                 self.file_bytes = size;
                 self.padding_bytes = (block_bytes - size % block_bytes) % block_bytes;
                 if (self.file >= 0 and size == 0) try self.endFile();
@@ -115,7 +110,7 @@ const Reader = struct {
     }
 
     fn endFile(self: *Reader) Error!void {
-        const status = libc.close(self.file); // Some file systems report a full disk here.
+        const status = c.close(self.file); // Some file systems report a full disk here.
         self.file = -1;
         if (status != 0) return Error.Unwritable;
     }

@@ -5,6 +5,7 @@
 //! too, with symbolic links resolved.
 
 const std = @import("std");
+const c = @import("c");
 const libc = @import("libc.zig");
 const linux = std.os.linux;
 
@@ -26,14 +27,14 @@ pub fn ensurePrivate(path: [:0]const u8, buffer: *libc.Path) Error![:0]const u8 
 }
 
 fn find(path: [:0]const u8, buffer: *libc.Path) Error![:0]const u8 {
-    if (libc.realpath(path, buffer)) |real| return std.mem.span(real);
-    if (libc.errno() != libc.ENOENT) return error.Unusable;
+    if (c.realpath(path, buffer)) |real| return std.mem.span(real);
+    if (libc.errno() != c.ENOENT) return error.Unusable;
     const slash = std.mem.lastIndexOfScalar(u8, std.mem.trimEnd(u8, path, "/"), '/');
     var above: libc.Path = undefined;
     const parent = if (slash) |at| path[0..@max(at, 1)] else ".";
     try checkPath(try find(libc.join(&above, "{s}", .{parent}), buffer), .above);
-    if (libc.mkdir(path, 0o700) != 0 and libc.errno() != libc.EEXIST) return error.Unusable;
-    return std.mem.span(libc.realpath(path, buffer) orelse return error.Unusable);
+    if (c.mkdir(path, 0o700) != 0 and libc.errno() != c.EEXIST) return error.Unusable;
+    return std.mem.span(c.realpath(path, buffer) orelse return error.Unusable);
 }
 
 fn checkPath(real: [:0]const u8, place: Place) Error!void {
@@ -49,12 +50,12 @@ fn checkPath(real: [:0]const u8, place: Place) Error!void {
 pub fn check(path: [:0]const u8, place: Place) Error!void {
     const info = try stat(path);
     if (info.mode & linux.S.IFMT != linux.S.IFDIR) {
-        libc.setErrno(libc.ENOTDIR);
+        libc.setErrno(c.ENOTDIR);
         return error.Unusable;
     }
     // Root is always trusted. For ancestors, so is the owner of `/`: in a container root may have
     // another uid, and all unmapped users share one.
-    const is_known = info.uid == libc.geteuid() or info.uid == 0;
+    const is_known = info.uid == c.geteuid() or info.uid == 0;
     if (!is_known and (place == .ours or info.uid != (try stat("/")).uid)) return error.Shared;
     const is_sticky = info.mode & linux.S.ISVTX != 0;
     if (place == .above and is_sticky) return;
@@ -74,6 +75,6 @@ fn stat(path: [:0]const u8) Error!linux.Statx {
 
 /// Return the user's home directory from the password database, ignoring $HOME.
 pub fn findHome() ?[]const u8 {
-    const entry = std.c.getpwuid(libc.geteuid()) orelse return null;
+    const entry = std.c.getpwuid(c.geteuid()) orelse return null;
     return std.mem.span(entry.dir orelse return null);
 }

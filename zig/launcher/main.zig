@@ -5,6 +5,7 @@
 //! trailer.
 
 const std = @import("std");
+const c = @import("c");
 const libc = @import("libc.zig");
 const unpack_dir = @import("unpack_dir.zig");
 
@@ -28,9 +29,9 @@ const Part = struct { offset: u64, size: u64, id: [32]u8 };
 const starts_max = 3;
 
 pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.c) c_int {
-    const self_fd = libc.open("/proc/self/exe", libc.O_RDONLY | libc.O_CLOEXEC);
+    const self_fd = c.open("/proc/self/exe", c.O_RDONLY | c.O_CLOEXEC);
     if (self_fd < 0) libc.fail("cannot read this file: {s}", .{libc.reason(libc.errno())}, "");
-    const end: u64 = @intCast(libc.lseek(self_fd, 0, libc.SEEK_END));
+    const end: u64 = @intCast(c.lseek(self_fd, 0, c.SEEK_END));
     const part = findPart(self_fd, end, program_magic) orelse
         libc.fail("this file has no end", .{}, "Download it again");
 
@@ -48,11 +49,11 @@ pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.
             continue;
         };
         unpack_dir.check(path);
-        _ = libc.execv(program, arguments);
+        _ = c.execv(program, @ptrCast(arguments));
         const code = libc.errno();
-        _ = libc.close(held);
-        if (code == libc.ENOENT) continue; // A concurrent cleanup removed it.
-        const cause = if (code == libc.EACCES) "programs may not run there (noexec?)" else libc.reason(code);
+        _ = c.close(held);
+        if (code == c.ENOENT) continue; // A concurrent cleanup removed it.
+        const cause = if (code == c.EACCES) "programs may not run there (noexec?)" else libc.reason(code);
         libc.fail("cannot start {s}: {s}", .{ program, cause }, unpack_dir.directory_hint);
     }
     libc.fail("{s} has no program", .{path}, "Remove that folder, and start again");
@@ -63,7 +64,7 @@ fn findPart(self_fd: c_int, end: u64, magic: []const u8) ?Part {
     if (end < @sizeOf(Trailer)) return null;
     var trailer: Trailer = undefined;
     const at = end - @sizeOf(Trailer);
-    const count = libc.pread(self_fd, @ptrCast(&trailer), @sizeOf(Trailer), @intCast(at));
+    const count = c.pread(self_fd, @ptrCast(&trailer), @sizeOf(Trailer), @intCast(at));
     const is_intact = count == @sizeOf(Trailer) and std.mem.eql(u8, &trailer.magic, magic) and
         trailer.archive_bytes < at;
     if (!is_intact) return null;
@@ -75,7 +76,7 @@ fn unpackLearning(above: [:0]const u8, self_fd: c_int, end: u64) c_int {
     const part = findPart(self_fd, end, learning_magic) orelse return has_none_status;
     var buffer: [2]libc.Path = undefined;
     const root = libc.join(&buffer[0], "{s}/learning", .{above});
-    _ = libc.mkdir(root, 0o700);
+    _ = c.mkdir(root, 0o700);
     const path = libc.join(&buffer[1], "{s}/{s}", .{ root, part.id });
     while (true) {
         if (unpack_dir.hold(path)) |_| break;
@@ -88,8 +89,8 @@ fn unpackLearning(above: [:0]const u8, self_fd: c_int, end: u64) c_int {
 /// Export this file's path as NEUROCACHE_PROGRAM, which is used to start further nodes.
 fn exportProgramPath() void {
     var buffer: libc.Path = undefined;
-    const length = libc.readlink("/proc/self/exe", &buffer, buffer.len - 1);
+    const length = c.readlink("/proc/self/exe", &buffer, buffer.len - 1);
     if (length <= 0) return;
     buffer[@intCast(length)] = 0;
-    _ = libc.setenv("NEUROCACHE_PROGRAM", @ptrCast(&buffer), 1);
+    _ = c.setenv("NEUROCACHE_PROGRAM", @ptrCast(&buffer), 1);
 }

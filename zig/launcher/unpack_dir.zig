@@ -4,16 +4,12 @@
 //! Cleanup removes only directories that it can lock exclusively.
 
 const std = @import("std");
+const c = @import("c");
 const libc = @import("libc.zig");
 const archive = @import("archive.zig");
 const ownership = @import("dir_ownership.zig");
 
 pub const directory_hint = "Name a folder that can be written and executed: NEUROCACHE_CACHE_DIR=/path neurocache ...";
-
-extern "c" fn opendir(path: [*:0]const u8) ?*anyopaque;
-extern "c" fn closedir(directory: *anyopaque) c_int;
-extern "c" fn readdir(directory: *anyopaque) ?*std.c.dirent;
-extern "c" fn fstat(fd: c_int, to: *anyopaque) c_int;
 
 /// Return the cache directory: the configured one, or else the first private one under
 /// $XDG_CACHE_HOME or $HOME, the user's own home, and /var/tmp. Root may be running with another
@@ -39,14 +35,14 @@ pub fn chooseRoot(buffer: *libc.Path) [:0]const u8 {
 /// Create a per-user directory inside a shared one, such as /tmp or a container's tmpfs.
 fn createInShared(shared: []const u8, buffer: *libc.Path) [:0]const u8 {
     var wanted: libc.Path = undefined;
-    const path = libc.join(&wanted, "{s}/neurocache-{d}", .{ shared, libc.geteuid() });
+    const path = libc.join(&wanted, "{s}/neurocache-{d}", .{ shared, c.geteuid() });
     return ownership.ensurePrivate(path, buffer) catch |problem| failRoot(path, problem);
 }
 
 fn createInHome(home: ?[]const u8, buffer: *libc.Path) ?[:0]const u8 {
     var wanted: libc.Path = undefined;
     const path = libc.join(&wanted, "{s}", .{home orelse return null});
-    if (libc.access(path, libc.X_OK) != 0) return null; // Never create a home directory.
+    if (c.access(path, c.X_OK) != 0) return null; // Never create a home directory.
     return ownership.ensurePrivate(libc.join(&wanted, "{s}/.cache/neurocache", .{home.?}), buffer) catch null;
 }
 
@@ -59,14 +55,14 @@ fn failRoot(root: [:0]const u8, problem: ownership.Error) noreturn {
 
 /// Open a build's directory with a shared lock, or return null if it does not exist.
 pub fn hold(path: [:0]const u8) ?c_int {
-    const fd = libc.open(path, libc.O_RDONLY | libc.O_DIRECTORY);
+    const fd = c.open(path, c.O_RDONLY | c.O_DIRECTORY);
     if (fd < 0) {
         const code = libc.errno();
-        if (code == libc.ENOENT) return null;
+        if (code == c.ENOENT) return null;
         libc.fail("cannot open {s}: {s}", .{ path, libc.reason(code) }, directory_hint);
     }
-    _ = libc.flock(fd, libc.LOCK_SH);
-    _ = libc.futimens(fd, null); // Record the last use. A read-only cache is never cleaned up.
+    _ = c.flock(fd, c.LOCK_SH);
+    _ = c.futimens(fd, null); // Record the last use. A read-only cache is never cleaned up.
     return fd;
 }
 
@@ -74,17 +70,17 @@ pub fn hold(path: [:0]const u8) ?c_int {
 pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: u64) void {
     var buffer: [3]libc.Path = undefined;
     const lock_path = libc.join(&buffer[0], "{s}/lock", .{root});
-    const flags = libc.O_RDWR | libc.O_CREAT | libc.O_CLOEXEC;
-    const lock = libc.open(lock_path, flags, @as(c_uint, 0o600));
+    const flags = c.O_RDWR | c.O_CREAT | c.O_CLOEXEC;
+    const lock = c.open(lock_path, flags, @as(c_uint, 0o600));
     if (lock < 0) failUnpack(root, libc.errno());
-    while (libc.flock(lock, libc.LOCK_EX) != 0 and libc.errno() == libc.EINTR) {}
-    defer _ = libc.close(lock);
+    while (c.flock(lock, c.LOCK_EX) != 0 and libc.errno() == c.EINTR) {}
+    defer _ = c.close(lock);
     const path = libc.join(&buffer[1], "{s}/{s}", .{ root, id });
-    if (libc.access(path, libc.X_OK) == 0) return;
+    if (c.access(path, c.X_OK) == 0) return;
     const staging = libc.join(&buffer[2], "{s}/new", .{root});
     removeTree(staging);
-    if (libc.mkdir(staging, 0o755) != 0) failUnpack(root, libc.errno());
-    if (libc.isatty(2) != 0) libc.print("first start of this build, unpacking into {s}", .{path});
+    if (c.mkdir(staging, 0o755) != 0) failUnpack(root, libc.errno());
+    if (c.isatty(2) != 0) libc.print("first start of this build, unpacking into {s}", .{path});
     archive.unpack(file, offset, size, staging) catch |problem| {
         const code = libc.errno();
         removeTree(staging);
@@ -94,13 +90,13 @@ pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: 
         }
     };
     // Sync before the rename, so that a named directory is complete even after a power failure.
-    const fd = libc.open(staging, libc.O_RDONLY | libc.O_DIRECTORY | libc.O_CLOEXEC);
-    if (fd < 0 or libc.syncfs(fd) != 0 or libc.rename(staging, path) != 0) {
+    const fd = c.open(staging, c.O_RDONLY | c.O_DIRECTORY | c.O_CLOEXEC);
+    if (fd < 0 or c.syncfs(fd) != 0 or c.rename(staging, path) != 0) {
         const code = libc.errno();
         removeTree(staging);
         failUnpack(root, code);
     }
-    _ = libc.close(fd);
+    _ = c.close(fd);
     removeOlder(root, id);
 }
 
@@ -120,17 +116,17 @@ fn removeOlder(root: [:0]const u8, id: []const u8) void {
     var newest: [32]u8 = undefined;
     var newest_at: i64 = -1;
     for ([_]bool{ false, true }) |is_second| {
-        const directory = opendir(root) orelse return;
-        defer _ = closedir(directory);
-        while (readdir(directory)) |entry| {
-            const name = std.mem.sliceTo(@as([*:0]const u8, @ptrCast(&entry.name)), 0);
+        const directory = c.opendir(root) orelse return;
+        defer _ = c.closedir(directory);
+        while (c.readdir(directory)) |entry| {
+            const name = std.mem.sliceTo(@as([*:0]const u8, @ptrCast(&entry.*.d_name)), 0);
             if (name.len != 32 or std.mem.eql(u8, name, id)) continue;
             const path = libc.join(&buffer[0], "{s}/{s}", .{ root, name });
-            const flags = libc.O_RDONLY | libc.O_DIRECTORY | libc.O_CLOEXEC;
-            const fd = libc.open(path, flags);
+            const flags = c.O_RDONLY | c.O_DIRECTORY | c.O_CLOEXEC;
+            const fd = c.open(path, flags);
             if (fd < 0) continue;
-            defer _ = libc.close(fd);
-            if (libc.flock(fd, libc.LOCK_EX | libc.LOCK_NB) != 0) continue;
+            defer _ = c.close(fd);
+            if (c.flock(fd, c.LOCK_EX | c.LOCK_NB) != 0) continue;
             if (!is_second) {
                 const used_at = modifiedAt(path);
                 if (used_at <= newest_at) continue;
@@ -139,7 +135,7 @@ fn removeOlder(root: [:0]const u8, id: []const u8) void {
             } else if (!std.mem.eql(u8, name, &newest)) {
                 // Rename first, so that a partly deleted program cannot be started.
                 const old = libc.join(&buffer[1], "{s}/new", .{root});
-                if (libc.rename(path, old) == 0) removeTree(old);
+                if (c.rename(path, old) == 0) removeTree(old);
             }
         }
     }
@@ -154,11 +150,9 @@ fn modifiedAt(path: [:0]const u8) i64 {
 }
 
 fn removeTree(path: [:0]const u8) void {
-    const depth_first = 8;
-    const no_links = 1;
-    _ = libc.nftw(path, removeOne, 16, depth_first | no_links);
+    _ = c.nftw(path, removeOne, 16, c.FTW_DEPTH | c.FTW_PHYS);
 }
 
-fn removeOne(path: [*:0]const u8, _: *const anyopaque, _: c_int, _: *anyopaque) callconv(.c) c_int {
-    return libc.remove(path);
+fn removeOne(path: [*c]const u8, _: ?*const c.struct_stat, _: c_int, _: ?*c.struct_FTW) callconv(.c) c_int {
+    return c.remove(path);
 }

@@ -4,7 +4,6 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const c = std.c;
 
 pub const os_page_bytes = std.heap.page_size_min;
 pub const Error = error{NoMemory};
@@ -24,7 +23,7 @@ pub const Failpoint = struct {
 /// Map zeroed memory, with huge pages if it is large, which speeds up random access.
 pub fn map(failpoint: *Failpoint, bytes: usize) Error!Region {
     const region = try mapSparse(failpoint, bytes);
-    if (region.len >= 4 << 20) _ = c.madvise(@ptrCast(region.ptr), region.len, c.MADV.HUGEPAGE);
+    if (region.len >= 4 << 20) _ = std.c.madvise(@ptrCast(region.ptr), region.len, std.c.MADV.HUGEPAGE);
     return region;
 }
 
@@ -32,14 +31,14 @@ pub fn map(failpoint: *Failpoint, bytes: usize) Error!Region {
 pub fn mapSparse(failpoint: *Failpoint, bytes: usize) Error!Region {
     if (!failpoint.passes()) return error.NoMemory;
     const length = std.mem.alignForward(usize, @max(bytes, 1), os_page_bytes);
-    const flags: c.MAP = .{ .TYPE = .PRIVATE, .ANONYMOUS = true, .NORESERVE = true };
-    const address = c.mmap(null, length, .{ .READ = true, .WRITE = true }, flags, -1, 0);
-    if (address == c.MAP_FAILED) return error.NoMemory;
+    const flags: std.c.MAP = .{ .TYPE = .PRIVATE, .ANONYMOUS = true, .NORESERVE = true };
+    const address = std.c.mmap(null, length, .{ .READ = true, .WRITE = true }, flags, -1, 0);
+    if (address == std.c.MAP_FAILED) return error.NoMemory;
     return @as([*]align(os_page_bytes) u8, @ptrCast(@alignCast(address)))[0..length];
 }
 
 pub fn unmap(region: Region) void {
-    _ = c.munmap(@ptrCast(region.ptr), region.len);
+    _ = std.c.munmap(@ptrCast(region.ptr), region.len);
 }
 
 /// A zero-initialized array of `T` in its own mapping.

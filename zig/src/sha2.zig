@@ -6,35 +6,36 @@
 //! OpenSSL 3 deprecates these functions in favor of EVP. They are used because they cannot fail, and
 //! because their state is a plain value that can be copied and need not be freed.
 const std = @import("std");
+const c = @import("c");
 
-pub const Sha256 = Hasher("SHA256", 32, 112);
-pub const Sha512 = Hasher("SHA512", 64, 216);
+pub const Sha256 = Hasher("SHA256");
+pub const Sha512 = Hasher("SHA512");
 
-/// `state_bytes` is the size of SHA256_CTX or SHA512_CTX, which is part of OpenSSL's ABI.
-fn Hasher(comptime name: []const u8, comptime digest_bytes: usize, comptime state_bytes: usize) type {
+fn Hasher(comptime name: []const u8) type {
     return extern struct {
-        state: [state_bytes]u8 align(8),
+        state: @field(c, name ++ "_CTX"),
 
         const Self = @This();
-        const c_init = @extern(*const fn (*Self) callconv(.c) c_int, .{ .name = name ++ "_Init" });
-        const c_update = @extern(*const fn (*Self, [*]const u8, usize) callconv(.c) c_int, .{ .name = name ++ "_Update" });
-        const c_final = @extern(*const fn (*[digest_bytes]u8, *Self) callconv(.c) c_int, .{ .name = name ++ "_Final" });
+        const digest_bytes = @field(c, name ++ "_DIGEST_LENGTH");
+        const c_init = @field(c, name ++ "_Init");
+        const c_update = @field(c, name ++ "_Update");
+        const c_final = @field(c, name ++ "_Final");
 
         pub fn init() Self {
             var self: Self = undefined;
-            _ = c_init(&self);
+            _ = c_init(&self.state);
             return self;
         }
 
         pub fn update(self: *Self, bytes: []const u8) void {
-            _ = c_update(self, bytes.ptr, bytes.len);
+            _ = c_update(&self.state, bytes.ptr, bytes.len);
         }
 
         /// Return the digest of the bytes so far. More bytes may be added afterward.
         pub fn peek(self: *const Self) [digest_bytes]u8 {
             var copy = self.*;
             var digest: [digest_bytes]u8 = undefined;
-            _ = c_final(&digest, &copy);
+            _ = c_final(&digest, &copy.state);
             return digest;
         }
     };

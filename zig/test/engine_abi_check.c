@@ -2,7 +2,7 @@
  * Checks the C layout of the engine's structs. zig/src/shared/abi_types.zig asserts the same
  * values.
  *
- * `python build/zig_archive.py abi-check` compiles this file with -fsyntax-only.
+ * `zig build check` compiles this file.
  */
 #include "neurocache.h"
 

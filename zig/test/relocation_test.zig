@@ -8,7 +8,6 @@ const Object = slab_api.object.Object;
 const fill = slab_api.fill;
 const catalog = slab_api.catalog;
 const relocation = slab_api.relocation;
-const c = std.c;
 const testing = std.testing;
 
 const arena_bytes = 16 << 20;
@@ -108,23 +107,23 @@ const Images = struct {
         // A copy has four steps. An odd interval samples all of them, far apart.
         if (steps % 53 != 0 or count == images_max) return;
         for (&present[count], 0..) |*is_there, number| is_there.* = peek(slab, @intCast(number)) != null;
-        const file = c.open(pathOf(count).ptr, .{ .ACCMODE = .WRONLY, .CREAT = true, .TRUNC = true }, @as(c.mode_t, 0o600));
-        defer _ = c.close(file);
+        const file = std.c.open(pathOf(count).ptr, .{ .ACCMODE = .WRONLY, .CREAT = true, .TRUNC = true }, @as(std.c.mode_t, 0o600));
+        defer _ = std.c.close(file);
         var at: usize = 0;
-        while (at < arena_bytes) at += @intCast(c.write(file, slab.arena.bytes[at..].ptr, arena_bytes - at));
+        while (at < arena_bytes) at += @intCast(std.c.write(file, slab.arena.bytes[at..].ptr, arena_bytes - at));
         count += 1;
     }
 
     var path_buffer: [64]u8 = undefined;
     fn pathOf(at: u32) [:0]const u8 {
-        return std.fmt.bufPrintSentinel(&path_buffer, "/dev/shm/nc-relocation-{d}-{d}", .{ c.getpid(), at }, 0) catch unreachable;
+        return std.fmt.bufPrintSentinel(&path_buffer, "/dev/shm/nc-relocation-{d}-{d}", .{ std.c.getpid(), at }, 0) catch unreachable;
     }
 };
 
 fn checkImage(at: u32) !void {
-    defer _ = c.unlink(Images.pathOf(at).ptr);
+    defer _ = std.c.unlink(Images.pathOf(at).ptr);
     const slab = try open(Images.pathOf(at).ptr);
-    while (!slab.recovery.is_done.load(.acquire)) _ = c.sched_yield();
+    while (!slab.recovery.is_done.load(.acquire)) _ = std.c.sched_yield();
     var live: u64 = 0;
     for (Images.present[at], 0..) |is_there, number| {
         const object = peek(slab, @intCast(number));
@@ -142,7 +141,7 @@ fn checkImage(at: u32) !void {
 
 test "a crash during a copy leaves one valid object and resurrects none" {
     const path = Images.pathOf(images_max);
-    defer _ = c.unlink(Images.pathOf(images_max).ptr);
+    defer _ = std.c.unlink(Images.pathOf(images_max).ptr);
     const slab = try open(path.ptr);
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
     // Replace and delete some objects, so that the journal has records for them.

@@ -4,6 +4,7 @@
 //! its mapping can block on the file system. The tables have one entry per 256 bytes of arena, the
 //! smallest slot size, and use memory only for head pages: at most 2% of their size.
 const std = @import("std");
+const c = @import("c");
 const Atomic = std.atomic.Value;
 const memory = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
@@ -86,12 +87,10 @@ pub const AccessCounters = struct {
     /// Free the memory of a slab page's counters. No reader may have access to the page.
     pub fn release(self: *AccessCounters, page: usize) void {
         // A larger OS page would include the counters of other slab pages.
-        if (getpagesize() > entries_per_page) return;
+        if (c.getpagesize() > entries_per_page) return;
         inline for (.{ self.pins.items, self.hits.items, self.revalidated.items }) |items| {
             const bytes = std.mem.sliceAsBytes(items[page * entries_per_page ..][0..entries_per_page]);
             _ = std.c.madvise(@ptrCast(@alignCast(bytes.ptr)), bytes.len, std.c.MADV.DONTNEED);
         }
     }
 };
-
-extern "c" fn getpagesize() c_int;

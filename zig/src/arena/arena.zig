@@ -5,6 +5,7 @@
 //! is truncated first, so that none of its old contents can reappear.
 
 const std = @import("std");
+const c = @import("c");
 const memory = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const journal = @import("removal_journal.zig");
@@ -13,7 +14,6 @@ const Span = @import("../disk/residency_bitmap.zig").Span;
 const Residency = @import("../disk/residency.zig").Residency;
 const GranuleChecksums = @import("../disk/granule_checksums.zig").GranuleChecksums;
 const WriteProbe = @import("../disk/write_probe.zig").WriteProbe;
-const c = std.c;
 
 pub const page_bytes = size_class.page_bytes;
 pub const pages_min = 8;
@@ -23,7 +23,7 @@ const journal_offset = class_map_offset + bytes_max / page_bytes;
 
 pub const Arena = struct {
     bytes: memory.Region,
-    file: c.fd_t,
+    file: std.c.fd_t,
     block: superblock.Superblock,
     /// State in which the file was found when it was opened.
     previous: superblock.PreviousState,
@@ -56,18 +56,18 @@ pub const Arena = struct {
             return self;
         };
         if (!failpoint.passes()) return error.NoMemory;
-        const flags: c.O = .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true };
-        self.file = c.open(name, flags, @as(c.mode_t, 0o600));
-        if (c.errno(self.file) == .ROFS) {
+        const flags: std.c.O = .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true };
+        self.file = std.c.open(name, flags, @as(std.c.mode_t, 0o600));
+        if (std.c.errno(self.file) == .ROFS) {
             self.bytes = try memory.mapSparse(failpoint, length);
             self.probe.result = .init(.read_only);
             return self;
         }
         if (self.file < 0) return fail(errno);
-        errdefer _ = c.close(self.file);
-        if (c.flock(self.file, c.LOCK.EX | c.LOCK.NB) != 0) return fail(errno);
+        errdefer _ = std.c.close(self.file);
+        if (std.c.flock(self.file, std.c.LOCK.EX | std.c.LOCK.NB) != 0) return fail(errno);
         self.classify(length);
-        if (!self.previous.isReusable() and c.ftruncate(self.file, 0) != 0) return fail(errno);
+        if (!self.previous.isReusable() and std.c.ftruncate(self.file, 0) != 0) return fail(errno);
         try self.mapFile(length, errno);
         errdefer memory.unmap(self.bytes);
         const is_current = self.previous == .clean or self.previous == .killed;
@@ -84,13 +84,13 @@ pub const Arena = struct {
     /// truncated file would raise SIGBUS.
     fn classify(self: *Arena, length: u64) void {
         var area: [superblock.area_bytes]u8 = @splat(0);
-        const size: u64 = @intCast(@max(0, c.lseek(self.file, 0, c.SEEK.END)));
+        const size: u64 = @intCast(@max(0, std.c.lseek(self.file, 0, std.c.SEEK.END)));
         if (size == 0) return;
         self.previous = .damaged;
         if (size < page_bytes) return;
         var read: usize = 0;
         while (read < area.len) {
-            const count = c.pread(self.file, area[read..].ptr, area.len - read, @intCast(read));
+            const count = std.c.pread(self.file, area[read..].ptr, area.len - read, @intCast(read));
             if (count <= 0) return;
             read += @intCast(count);
         }
@@ -102,30 +102,30 @@ pub const Arena = struct {
     }
 
     fn mapFile(self: *Arena, length: u64, errno: *i32) OpenError!void {
-        if (c.ftruncate(self.file, @intCast(length)) != 0) return fail(errno);
+        if (std.c.ftruncate(self.file, @intCast(length)) != 0) return fail(errno);
         // Preallocate, so that a full disk is an error here and not SIGBUS during a write.
-        const reserved = posix_fallocate(self.file, 0, @intCast(length));
+        const reserved = c.posix_fallocate(self.file, 0, @intCast(length));
         if (reserved != 0) {
             // Release the partial allocation, which would keep the disk full for everyone.
-            if (!self.previous.isReusable()) _ = c.ftruncate(self.file, 0);
+            if (!self.previous.isReusable()) _ = std.c.ftruncate(self.file, 0);
             errno.* = reserved;
             return error.System;
         }
-        const protection: c.PROT = .{ .READ = true, .WRITE = true };
-        const address = c.mmap(null, length, protection, .{ .TYPE = .SHARED }, self.file, 0);
-        if (address == c.MAP_FAILED) return fail(errno);
+        const protection: std.c.PROT = .{ .READ = true, .WRITE = true };
+        const address = std.c.mmap(null, length, protection, .{ .TYPE = .SHARED }, self.file, 0);
+        if (address == std.c.MAP_FAILED) return fail(errno);
         self.bytes = @as([*]align(memory.os_page_bytes) u8, @ptrCast(@alignCast(address)))[0..length];
     }
 
     fn fail(errno: *i32) error{System} {
-        errno.* = c._errno().*;
+        errno.* = std.c._errno().*;
         return error.System;
     }
 
     /// Start residency tracking and the threads of a file-backed arena, which must not move
     /// afterward. `memory_bytes` limits how much of the file is in memory; 0 means no limit.
     pub fn manageMemory(self: *Arena, failpoint: *memory.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
-        const descriptor = c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
+        const descriptor = std.c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
         if (descriptor < 0) return fail(errno);
         try self.residency.init(failpoint, path, .{ .descriptor = descriptor, .bytes = self.bytes }, &self.checksums, memory_bytes);
         if (!self.residency.hold(self.pageBytes(0))) return fail(errno);
@@ -138,18 +138,17 @@ pub const Arena = struct {
         self.residency.deinit();
         self.checksums.close();
         memory.unmap(self.bytes);
-        if (self.file >= 0) _ = c.close(self.file);
+        if (self.file >= 0) _ = std.c.close(self.file);
     }
 
     /// Move `region`, which has the arena's length, to the arena's address, and close and unlock
     /// the file. The I/O threads must have stopped.
     pub fn replaceMapping(self: *Arena, region: memory.Region) memory.Error!void {
-        const may_move_fixed = 1 | 2; // MREMAP_MAYMOVE, MREMAP_FIXED
-        if (mremap(region.ptr, region.len, region.len, may_move_fixed, self.bytes.ptr) == c.MAP_FAILED) return error.NoMemory;
+        if (std.c.mremap(region.ptr, region.len, region.len, .{ .MAYMOVE = true, .FIXED = true }, self.bytes.ptr) == std.c.MAP_FAILED) return error.NoMemory;
         self.residency.detach();
         self.probe.stop();
         self.checksums.close();
-        _ = c.close(self.file);
+        _ = std.c.close(self.file);
         self.file = -1;
     }
 
@@ -167,12 +166,12 @@ pub const Arena = struct {
     /// Write the superblock and sync it to disk.
     pub fn commit(self: *Arena, errno: *i32) error{System}!void {
         self.heartbeat(self.block.generation);
-        if (msync(self.bytes.ptr, superblock.area_bytes, ms_sync) != 0) return fail(errno);
+        if (std.c.msync(self.bytes.ptr, superblock.area_bytes, std.c.MSF.SYNC) != 0) return fail(errno);
     }
 
     /// Make all earlier writes durable.
     pub fn sync(self: *Arena) error{System}!void {
-        if (c.fdatasync(self.file) != 0) return error.System;
+        if (std.c.fdatasync(self.file) != 0) return error.System;
         try self.checksums.sync();
     }
 
@@ -229,10 +228,5 @@ pub fn markDirty(bytes: []u8) void {
 
 /// Sync part of the mapping to disk. `part` must start at an OS page boundary.
 pub fn syncPart(part: []align(memory.os_page_bytes) u8) error{System}!void {
-    if (msync(part.ptr, part.len, ms_sync) != 0) return error.System;
+    if (std.c.msync(part.ptr, part.len, std.c.MSF.SYNC) != 0) return error.System;
 }
-
-const ms_sync = 4;
-extern "c" fn msync(address: *align(memory.os_page_bytes) anyopaque, length: usize, flags: c_int) c_int;
-extern "c" fn mremap(address: [*]u8, length: usize, new_length: usize, flags: c_int, ...) *anyopaque;
-extern "c" fn posix_fallocate(fd: c.fd_t, offset: c.off_t, length: c.off_t) c_int;

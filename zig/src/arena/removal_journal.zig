@@ -23,7 +23,6 @@ const Atomic = std.atomic.Value;
 const memory = @import("../anonymous_mappings.zig");
 const crc32c = @import("../crc32c.zig");
 const arena = @import("arena.zig");
-const c = std.c;
 
 pub const half_bytes = 95 * 4096;
 pub const area_bytes = 2 * half_bytes;
@@ -152,7 +151,7 @@ pub const Journal = struct {
     /// Whether a sync failed. Later syncs may not report the lost pages, so nothing counts as
     /// durable until all pages have been rewritten (see slab/maintenance/thread.zig).
     has_failed: Atomic(bool) = .init(false),
-    sync_word: c.pthread_mutex_t = .{},
+    sync_word: std.c.pthread_mutex_t = .{},
 
     /// Load the journal from `area`. An all-zero area is an empty journal.
     pub fn open(failpoint: *memory.Failpoint, area: []align(memory.os_page_bytes) u8) memory.Error!Journal {
@@ -371,8 +370,8 @@ pub const Journal = struct {
     /// Clear the failure state after the whole arena was rewritten. `appended` is the record count
     /// from before the rewrite.
     pub fn clearFailure(self: *Journal, appended: u64) void {
-        _ = c.pthread_mutex_lock(&self.sync_word);
-        defer _ = c.pthread_mutex_unlock(&self.sync_word);
+        _ = std.c.pthread_mutex_lock(&self.sync_word);
+        defer _ = std.c.pthread_mutex_unlock(&self.sync_word);
         self.synced.store(appended, .release);
         self.has_failed.store(false, .release);
     }
@@ -385,8 +384,8 @@ pub const Journal = struct {
     pub fn flush(self: *Journal) error{System}!void {
         const wanted = self.appended.load(.acquire);
         if (self.synced.load(.acquire) >= wanted) return;
-        _ = c.pthread_mutex_lock(&self.sync_word);
-        defer _ = c.pthread_mutex_unlock(&self.sync_word);
+        _ = std.c.pthread_mutex_lock(&self.sync_word);
+        defer _ = std.c.pthread_mutex_unlock(&self.sync_word);
         if (self.synced.load(.acquire) >= wanted) return;
         if (self.has_failed.load(.acquire)) return error.System;
         const reached = self.appended.load(.acquire);

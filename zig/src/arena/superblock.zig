@@ -4,11 +4,11 @@
 //! intact.
 
 const std = @import("std");
+const c = @import("c");
 const crc32c = @import("../crc32c.zig");
 const size_class = @import("../size_class.zig");
 const Object = @import("object_layout.zig").Object;
 const monotonic_clock = @import("../wall_clock_offset.zig");
-const c = std.c;
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
 const schema: u32 = 5;
@@ -184,11 +184,11 @@ fn layoutChecksum() u32 {
 
 /// Return a hash of the kernel's boot id, or zeros if it is unavailable.
 fn bootId() [2]u64 {
-    const file = c.open("/proc/sys/kernel/random/boot_id", .{ .ACCMODE = .RDONLY, .CLOEXEC = true });
+    const file = std.c.open("/proc/sys/kernel/random/boot_id", .{ .ACCMODE = .RDONLY, .CLOEXEC = true });
     if (file < 0) return .{ 0, 0 };
-    defer _ = c.close(file);
+    defer _ = std.c.close(file);
     var text: [36]u8 = @splat(0);
-    if (c.read(file, &text, text.len) != text.len) return .{ 0, 0 };
+    if (std.c.read(file, &text, text.len) != text.len) return .{ 0, 0 };
     return .{
         std.hash.Wyhash.hash(1, &text),
         std.hash.Wyhash.hash(2, &text),
@@ -196,10 +196,8 @@ fn bootId() [2]u64 {
 }
 
 pub fn wallSeconds() u64 {
-    return @intCast(@max(0, time(null)));
+    return @intCast(@max(0, c.time(null)));
 }
-
-extern "c" fn time(out: ?*c_long) c_long;
 
 comptime {
     std.debug.assert(@sizeOf(Superblock) == 88);

@@ -8,10 +8,10 @@
 //! crash, or if a version without it has used the cache. Granules without an entry are accepted,
 //! and get one when the checksum of their entire body is verified (slab/checksum.zig).
 const std = @import("std");
+const c = @import("c");
 const Atomic = std.atomic.Value;
 const crc32c = @import("../crc32c.zig");
 const granule_bytes = @import("../size_class.zig").granule_bytes;
-const c = std.c;
 
 /// Appended to the path of the cache file.
 const suffix = ".checksums";
@@ -20,35 +20,35 @@ const suffix = ".checksums";
 pub const Entry = packed struct(u64) { crc32c: u32, length: u32 };
 
 pub const GranuleChecksums = struct {
-    descriptor: c.fd_t = -1,
+    descriptor: std.c.fd_t = -1,
     /// Empty if there is no table. Granule 0 holds no body data, so its word is the stamp.
     words: []align(std.heap.page_size_min) Atomic(u64) = &.{},
 
     /// Map the table of the cache file at `path`, and keep its entries if it has the stamp
     /// `expected`. If the disk has no space for the table, the cache runs without one.
     pub fn open(path: [*:0]const u8, arena_bytes: u64, expected: ?u64) GranuleChecksums {
-        var name: [c.PATH_MAX + suffix.len]u8 = @splat(0);
+        var name: [std.c.PATH_MAX + suffix.len]u8 = @splat(0);
         _ = std.fmt.bufPrint(name[0 .. name.len - 1], "{s}" ++ suffix, .{path}) catch return .{};
-        const file = c.open(@ptrCast(&name), .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true }, @as(c.mode_t, 0o600));
+        const file = std.c.open(@ptrCast(&name), .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true }, @as(std.c.mode_t, 0o600));
         var self: GranuleChecksums = .{ .descriptor = file };
         if (file < 0) return self;
         var found: u64 = 0;
-        const is_current = c.pread(file, std.mem.asBytes(&found), 8, 0) == 8 and found == expected;
-        if (!is_current and c.ftruncate(file, 0) != 0) return self;
+        const is_current = std.c.pread(file, std.mem.asBytes(&found), 8, 0) == 8 and found == expected;
+        if (!is_current and std.c.ftruncate(file, 0) != 0) return self;
         const count = arena_bytes / granule_bytes;
-        if (posix_fallocate(file, 0, @intCast(count * 8)) != 0) {
-            _ = c.ftruncate(file, 0);
+        if (c.posix_fallocate(file, 0, @intCast(count * 8)) != 0) {
+            _ = std.c.ftruncate(file, 0);
             return self;
         }
-        const address = c.mmap(null, count * 8, .{ .READ = true, .WRITE = true }, .{ .TYPE = .SHARED }, file, 0);
-        if (address == c.MAP_FAILED) return self;
+        const address = std.c.mmap(null, count * 8, .{ .READ = true, .WRITE = true }, .{ .TYPE = .SHARED }, file, 0);
+        if (address == std.c.MAP_FAILED) return self;
         self.words = @as([*]align(std.heap.page_size_min) Atomic(u64), @ptrCast(@alignCast(address)))[0..count];
         return self;
     }
 
     pub fn close(self: *GranuleChecksums) void {
-        if (self.words.len != 0) _ = c.munmap(@ptrCast(self.words.ptr), self.words.len * 8);
-        if (self.descriptor >= 0) _ = c.close(self.descriptor);
+        if (self.words.len != 0) _ = std.c.munmap(@ptrCast(self.words.ptr), self.words.len * 8);
+        if (self.descriptor >= 0) _ = std.c.close(self.descriptor);
         self.* = .{};
     }
 
@@ -59,7 +59,7 @@ pub const GranuleChecksums = struct {
 
     /// Make the table durable. Blocking.
     pub fn sync(self: *GranuleChecksums) error{System}!void {
-        if (self.words.len != 0 and c.fdatasync(self.descriptor) != 0) return error.System;
+        if (self.words.len != 0 and std.c.fdatasync(self.descriptor) != 0) return error.System;
     }
 
     // In the following functions, `offset` is a position in the cache file.
@@ -108,5 +108,3 @@ pub const GranuleChecksums = struct {
         return corrupt;
     }
 };
-
-extern "c" fn posix_fallocate(fd: c.fd_t, offset: c.off_t, length: c.off_t) c_int;

@@ -2,9 +2,9 @@
 //!
 //! All functions except `present` may block on the disk, so serving threads must not call them.
 const std = @import("std");
+const c = @import("c");
 const size_class = @import("../size_class.zig");
 
-const c = std.c;
 const granule_bytes = size_class.granule_bytes;
 /// Bytes per fadvise call. One call reads at most the device's read-ahead, which is at least this.
 const advice_bytes = 128 << 10;
@@ -13,17 +13,17 @@ const zeros: [granule_bytes]u8 = @splat(0);
 pub const File = struct {
     /// A dedicated descriptor. The kernel reports a write error once per open file, and the arena's
     /// own descriptor must see it too.
-    descriptor: c.fd_t = -1,
+    descriptor: std.c.fd_t = -1,
     bytes: []u8 = &.{},
 
     /// Read a range into memory and map it. Returns false on a disk error.
     pub fn read(self: *const File, offset: u64, length: u64) bool {
         // Start read-ahead, because page faults would read the range piece by piece.
-        self.advise(offset, length, advice_will_need);
+        self.advise(offset, length, c.POSIX_FADV_WILLNEED);
         var at: u64 = advice_bytes;
-        while (at < length) : (at += advice_bytes) self.advise(offset + at, @min(advice_bytes, length - at), advice_will_need);
-        if (madvise(self.bytes.ptr + offset, length, advice_populate_read) == 0) return true;
-        if (c._errno().* == @backingInt(c.E.FAULT) or c._errno().* == @backingInt(c.E.HWPOISON)) return false;
+        while (at < length) : (at += advice_bytes) self.advise(offset + at, @min(advice_bytes, length - at), c.POSIX_FADV_WILLNEED);
+        if (c.madvise(self.bytes.ptr + offset, length, c.MADV_POPULATE_READ) == 0) return true;
+        if (std.c._errno().* == @backingInt(std.c.E.FAULT) or std.c._errno().* == @backingInt(std.c.E.HWPOISON)) return false;
         // Fall back to touching each page: Linux is older than 5.14, or memory is short.
         at = 0;
         while (at < length) : (at += std.heap.page_size_min) {
@@ -43,7 +43,7 @@ pub const File = struct {
     fn writeAll(self: *const File, offset: u64, data: []const u8) bool {
         var done: usize = 0;
         while (done < data.len) {
-            const count = c.pwrite(self.descriptor, data.ptr + done, data.len - done, @intCast(offset + done));
+            const count = std.c.pwrite(self.descriptor, data.ptr + done, data.len - done, @intCast(offset + done));
             if (count <= 0) return false;
             done += @intCast(count);
         }
@@ -52,31 +52,31 @@ pub const File = struct {
 
     /// Start write-back of a range. Blocks only if the disk queue is full.
     pub fn writeBehind(self: *const File, offset: u64, length: u64) void {
-        _ = sync_file_range(self.descriptor, @intCast(offset), @intCast(length), range_write);
+        _ = c.sync_file_range(self.descriptor, @intCast(offset), @intCast(length), c.SYNC_FILE_RANGE_WRITE);
     }
 
     /// Unmap a range and start its write-back. This is step 1 of 3 in releasing memory.
     pub fn unmap(self: *const File, offset: u64, length: u64) void {
-        _ = madvise(self.bytes.ptr + offset, length, advice_dont_need);
+        _ = c.madvise(self.bytes.ptr + offset, length, c.MADV_DONTNEED);
         self.writeBehind(offset, length);
     }
 
     /// Wait for write-back (step 2). Returns false if any write to the file failed, which only one
     /// caller is told.
     pub fn waitForDisk(self: *const File, offset: u64, length: u64) bool {
-        return sync_file_range(self.descriptor, @intCast(offset), @intCast(length), range_write | range_wait) == 0;
+        return c.sync_file_range(self.descriptor, @intCast(offset), @intCast(length), c.SYNC_FILE_RANGE_WRITE_AND_WAIT) == 0;
     }
 
     /// Drop a range from the page cache (step 3).
     pub fn discard(self: *const File, offset: u64, length: u64) void {
-        self.advise(offset, length, advice_dont_need);
+        self.advise(offset, length, c.POSIX_FADV_DONTNEED);
     }
 
     /// Return the mask of a slab page's granules that are in the page cache.
     pub fn present(self: *const File, page: u32) u64 {
         var states: [size_class.page_bytes / 4096]u8 = undefined;
-        if (mincore(self.bytes.ptr + @as(u64, page) * size_class.page_bytes, size_class.page_bytes, &states) != 0) return 0;
-        const unit: usize = @intCast(getpagesize());
+        if (c.mincore(self.bytes.ptr + @as(u64, page) * size_class.page_bytes, size_class.page_bytes, &states) != 0) return 0;
+        const unit: usize = @intCast(c.getpagesize());
         var found: u64 = 0;
         for (0..size_class.granules_per_page) |granule| {
             const parts = states[granule * granule_bytes / unit ..][0..@max(1, granule_bytes / unit)];
@@ -88,19 +88,6 @@ pub const File = struct {
     }
 
     fn advise(self: *const File, offset: u64, length: u64, advice: c_int) void {
-        _ = posix_fadvise(self.descriptor, @intCast(offset), @intCast(length), advice);
+        _ = c.posix_fadvise(self.descriptor, @intCast(offset), @intCast(length), advice);
     }
 };
-
-const advice_will_need = 3;
-const advice_dont_need = 4;
-const advice_populate_read = 22;
-const range_write = 2;
-/// SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WAIT_AFTER.
-const range_wait = 1 | 4;
-
-extern "c" fn getpagesize() c_int;
-extern "c" fn madvise(address: [*]u8, length: usize, advice: c_int) c_int;
-extern "c" fn mincore(address: [*]u8, length: usize, states: [*]u8) c_int;
-extern "c" fn posix_fadvise(descriptor: c.fd_t, offset: c.off_t, length: c.off_t, advice: c_int) c_int;
-extern "c" fn sync_file_range(descriptor: c.fd_t, offset: c.off_t, length: c.off_t, flags: c_uint) c_int;

@@ -12,7 +12,6 @@ const std = @import("std");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
 const threads = @import("../thread_spawn_and_mutex.zig");
-const c = std.c;
 
 const lease_us = 2000;
 /// A probe that has been running for this long is blocked. Callers wait for it until then, so that
@@ -31,15 +30,15 @@ pub const WriteProbe = struct {
     is_requested: Atomic(bool) = .init(false),
     /// Protects the following fields, and changes of `is_requested`.
     mutex: threads.Mutex = .{},
-    has_request: c.pthread_cond_t = .{},
-    has_result: c.pthread_cond_t = .{},
+    has_request: std.c.pthread_cond_t = .{},
+    has_result: std.c.pthread_cond_t = .{},
     count: u64 = 0,
     is_stopping: bool = false,
     thread: ?std.Thread = null,
 
     /// Start probing the file system of `descriptor`. Nothing else may `write` to that file, or the
     /// probe would wait for its lock. The probe must not move afterward.
-    pub fn start(self: *WriteProbe, descriptor: c.fd_t) error{System}!void {
+    pub fn start(self: *WriteProbe, descriptor: std.c.fd_t) error{System}!void {
         self.thread = threads.spawn(run, .{ self, descriptor }) catch return error.System;
         self.valid_until_us.store(0, .release);
     }
@@ -50,7 +49,7 @@ pub const WriteProbe = struct {
         self.mutex.lock();
         self.is_stopping = true;
         self.mutex.unlock();
-        _ = c.pthread_cond_signal(&self.has_request);
+        _ = std.c.pthread_cond_signal(&self.has_request);
         if (self.thread) |thread| thread.join();
         self.thread = null;
         self.valid_until_us.store(std.math.maxInt(u64), .release);
@@ -72,7 +71,7 @@ pub const WriteProbe = struct {
         self.mutex.lock();
         defer self.mutex.unlock();
         self.is_requested.store(true, .monotonic);
-        _ = c.pthread_cond_signal(&self.has_request);
+        _ = std.c.pthread_cond_signal(&self.has_request);
         const seen = self.count;
         while (left_us == 0 and self.count == seen) {
             if (self.peek() == .frozen) return .frozen;
@@ -96,16 +95,16 @@ pub const WriteProbe = struct {
 
     fn awaitResult(self: *WriteProbe) void {
         const due_us = sys.wallMicroseconds() + poll_us;
-        const due: c.timespec = .{ .sec = @intCast(due_us / 1_000_000), .nsec = @intCast(due_us % 1_000_000 * 1000) };
-        _ = c.pthread_cond_timedwait(&self.has_result, &self.mutex.word, &due);
+        const due: std.c.timespec = .{ .sec = @intCast(due_us / 1_000_000), .nsec = @intCast(due_us % 1_000_000 * 1000) };
+        _ = std.c.pthread_cond_timedwait(&self.has_result, &self.mutex.word, &due);
     }
 
-    fn run(self: *WriteProbe, descriptor: c.fd_t) void {
+    fn run(self: *WriteProbe, descriptor: std.c.fd_t) void {
         threads.begin("nc-disk-probe");
         while (self.awaitRequest()) {
             const began_us = sys.monotonicMicroseconds();
             self.began_us.store(began_us, .release);
-            const failure = c.errno(c.pwrite(descriptor, "", 0, 0));
+            const failure = std.c.errno(std.c.pwrite(descriptor, "", 0, 0));
             self.began_us.store(0, .release);
             self.mutex.lock();
             self.result.store(if (failure == .ROFS or failure == .IO) .read_only else .writable, .release);
@@ -113,7 +112,7 @@ pub const WriteProbe = struct {
             self.is_requested.store(false, .monotonic);
             self.count += 1;
             self.mutex.unlock();
-            _ = c.pthread_cond_broadcast(&self.has_result);
+            _ = std.c.pthread_cond_broadcast(&self.has_result);
         }
     }
 
@@ -121,7 +120,7 @@ pub const WriteProbe = struct {
     fn awaitRequest(self: *WriteProbe) bool {
         self.mutex.lock();
         defer self.mutex.unlock();
-        while (!self.is_stopping and !self.is_requested.load(.monotonic)) _ = c.pthread_cond_wait(&self.has_request, &self.mutex.word);
+        while (!self.is_stopping and !self.is_requested.load(.monotonic)) _ = std.c.pthread_cond_wait(&self.has_request, &self.mutex.word);
         return !self.is_stopping;
     }
 };

@@ -4,6 +4,7 @@
 //! A batch of pipelined responses takes at most one send. A short write is treated as a full socket
 //! buffer, which saves the system call that would return EAGAIN.
 
+const std = @import("std");
 const sys = @import("../sys.zig");
 const accounting = @import("../proxy/request_logging.zig");
 const events = @import("../proxy/request_events.zig");
@@ -15,6 +16,7 @@ const pipeline = @import("pipeline.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Socket = @import("socket.zig").Socket;
 const Worker = @import("thread_state.zig").Worker;
+const linux = std.os.linux;
 
 /// Bytes that one connection may send per event loop iteration before it yields to the others.
 pub const iteration_bytes_max = 2 << 20;
@@ -203,10 +205,10 @@ pub fn updateInterest(worker: *Worker, socket: *Socket) void {
 }
 
 fn interestOf(socket: *const Socket, exchange: *const Exchange) u32 {
-    if (socket.link.is_blocked) return if (exchange.isBodyWanted()) sys.EPOLLOUT | sys.EPOLLIN else sys.EPOLLOUT;
+    if (socket.link.is_blocked) return if (exchange.isBodyWanted()) linux.EPOLL.OUT | linux.EPOLL.IN else linux.EPOLL.OUT;
     if (socket.inflow == .ended) return 0;
-    if (exchange.state == .head or keepsReading(exchange)) return sys.EPOLLIN;
-    return if (socket.inflow == .shut) 0 else sys.EPOLLRDHUP;
+    if (exchange.state == .head or keepsReading(exchange)) return linux.EPOLL.IN;
+    return if (socket.inflow == .shut) 0 else linux.EPOLL.RDHUP;
 }
 
 /// Whether to keep reading during a request, for its body or for a few pipelined requests.

@@ -105,7 +105,7 @@ pub fn pull(stream: *Stream, out: []u8) session_of.PullResult {
 fn take(worker: *Worker, stream: *Stream, vectors: *const body_source.Vectors, out: []u8) usize {
     var count: usize = 0;
     for (vectors.items[0..vectors.count]) |vector| {
-        const part = vector.base[0..@min(vector.length, out.len - count)];
+        const part = vector.base[0..@min(vector.len, out.len - count)];
         @memcpy(out[count..][0..part.len], part);
         count += part.len;
     }

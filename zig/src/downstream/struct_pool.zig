@@ -23,15 +23,15 @@ pub fn RecordPool(comptime Record: type) type {
 
         pub fn init(self: *Self, capacity: u32) error{NoMemory}!void {
             const chunk_count = capacity / chunk_length + 1;
-            const raw = sys.malloc(chunk_count * @sizeOf(Atomic(?*Chunk))) orelse return error.NoMemory;
+            const raw = std.c.malloc(chunk_count * @sizeOf(Atomic(?*Chunk))) orelse return error.NoMemory;
             const chunks: [*]Atomic(?*Chunk) = @ptrCast(@alignCast(raw));
             self.* = .{ .chunks = chunks[0..chunk_count], .capacity = capacity };
             for (self.chunks) |*chunk| chunk.* = .init(null);
         }
 
         pub fn deinit(self: *Self) void {
-            for (self.chunks) |*chunk| sys.free(chunk.load(.monotonic));
-            if (self.chunks.len > 0) sys.free(self.chunks.ptr);
+            for (self.chunks) |*chunk| std.c.free(chunk.load(.monotonic));
+            if (self.chunks.len > 0) std.c.free(self.chunks.ptr);
             self.* = .{};
         }
 
@@ -56,7 +56,7 @@ pub fn RecordPool(comptime Record: type) type {
             if (self.used == self.capacity) return null;
             const slot = &self.chunks[self.used / chunk_length];
             if (slot.load(.monotonic) == null) {
-                const raw = sys.malloc(@sizeOf(Chunk)) orelse return null;
+                const raw = std.c.malloc(@sizeOf(Chunk)) orelse return null;
                 const chunk: *Chunk = @ptrCast(@alignCast(raw));
                 for (chunk) |*record| record.* = .{};
                 slot.store(chunk, .release);

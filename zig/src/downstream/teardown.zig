@@ -3,6 +3,8 @@
 //! A released record stays readable and reports that it is not open. After any call that may close
 //! a record, check `isOpen` before using it.
 
+const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const accounting = @import("../proxy/request_logging.zig");
@@ -13,6 +15,7 @@ const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;
 const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
 const Worker = @import("thread_state.zig").Worker;
+const linux = std.os.linux;
 
 /// Limits of a lingering close: the time without input, and the total time.
 const linger_silence_ms = 2_000;
@@ -44,7 +47,7 @@ fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     sys.unwatch(worker.epoll, pipe.origin_fd); // See `releaseSocket`.
     UpgradedSocket.of(pipe).close();
     accounting.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
-    sys.free(pipe);
+    std.c.free(pipe);
     events.endRequest(&worker.loop, exchange, 0);
 }
 
@@ -65,9 +68,9 @@ pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     releaseContents(worker, socket);
     if (worker.loop.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
     socket.phase = .closing;
-    _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
+    _ = std.c.shutdown(socket.descriptor.fd, linux.SHUT.WR);
     // Edge-triggered, because a socket that both ends have shut down reports EPOLLHUP until it is closed.
-    socket.watch(worker.epoll, sys.EPOLLET);
+    socket.watch(worker.epoll, linux.EPOLL.ET);
     const timeout_ms = worker.options.send_timeout_ms;
     socket.link = .{
         .carrier = .socket,
@@ -116,7 +119,7 @@ pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
     // A child process shares the socket until it calls exec. Closing alone would leave it in the epoll set,
     // and its events would reach the next client that gets this record.
     sys.unwatch(worker.epoll, socket.descriptor.fd);
-    _ = sys.close(socket.descriptor.fd);
+    _ = std.c.close(socket.descriptor.fd);
     _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
     if (socket.peer.is_node) worker.loop.shared.cluster.count(.connections_closed, 1);
     types.bump(&worker.loop.stats.connections_open, @as(u64, 0) -% 1);
@@ -129,12 +132,12 @@ pub fn linger(worker: *Worker, socket: *Socket) void {
     dropExchange(worker, socket);
     socket.phase = .lingering;
     if (socket.tls) |channel| channel.end();
-    _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
+    _ = std.c.shutdown(socket.descriptor.fd, linux.SHUT.WR);
     if (socket.inflow == .ended) return closeSocket(worker, socket);
     worker.buffers.clear(&socket.link.input);
     socket.link.window_ms = worker.loop.now_ms + linger_total_ms;
     discard(worker, socket);
-    if (socket.isOpen()) socket.watch(worker.epoll, sys.EPOLLIN);
+    if (socket.isOpen()) socket.watch(worker.epoll, linux.EPOLL.IN);
 }
 
 /// Read and discard input during a lingering close. Without this, a client that sends a large body
@@ -142,7 +145,7 @@ pub fn linger(worker: *Worker, socket: *Socket) void {
 pub fn discard(worker: *Worker, socket: *Socket) void {
     socket.link.deadline_ms = @min(worker.loop.now_ms + linger_silence_ms, socket.link.window_ms);
     const result = sys.receive(socket.descriptor.fd, worker.inbox);
-    if (result < 0 and sys.errno() == sys.errno_again) return;
+    if (result < 0 and sys.errno() == c.EAGAIN) return;
     if (result <= 0) closeSocket(worker, socket);
 }
 

@@ -3,6 +3,7 @@
 //! Each thread has its own copy of everything, so a cache hit touches no memory that another thread
 //! writes, except in the slab. The event loop is in engine/event_loop.zig.
 
+const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const request_parser = @import("../http/request_parser.zig");
@@ -76,7 +77,7 @@ pub const Worker = struct {
         try self.streams.init(streams_max);
         try self.exchanges.init(options.connections_max + streams_max);
         self.buffers.large_bytes = @max(inbox_bytes, self.limits.headBytesMax() + channel_of.receive_bytes);
-        const raw = sys.malloc(self.buffers.large_bytes) orelse return error.NoMemory;
+        const raw = std.c.malloc(self.buffers.large_bytes) orelse return error.NoMemory;
         self.inbox = @as([*]u8, @ptrCast(raw))[0..self.buffers.large_bytes];
         try self.loop.makeRings();
     }
@@ -88,8 +89,8 @@ pub const Worker = struct {
         self.exchanges.deinit();
         self.buffers.deinit();
         self.blocks.deinit();
-        if (self.inbox.len > 0) sys.free(self.inbox.ptr);
+        if (self.inbox.len > 0) std.c.free(self.inbox.ptr);
         self.loop.freeRings();
-        _ = sys.close(self.epoll);
+        _ = std.c.close(self.epoll);
     }
 };

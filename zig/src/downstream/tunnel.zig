@@ -6,6 +6,7 @@
 //! may be an HTTP/2 or HTTP/3 stream (RFC 8441, RFC 9220), in which case its session does the
 //! client I/O.
 
+const std = @import("std");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const head_writer = @import("../proxy/head_writer.zig");
@@ -19,6 +20,7 @@ const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;
 const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
 const Worker = @import("thread_state.zig").Worker;
+const linux = std.os.linux;
 
 /// Tag bit in epoll data, set on an (aligned) exchange pointer to denote the tunnel's origin
 /// socket.
@@ -46,7 +48,7 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
     // A client that half-closed before the 101 cannot use a tunnel.
     const is_shut = if (Socket.of(link)) |socket| socket.inflow == .ended else false;
     const is_wanted = exchange.state == .dispatched and !is_shut;
-    const raw = if (is_wanted) sys.malloc(@sizeOf(Pipe)) else null;
+    const raw = if (is_wanted) std.c.malloc(@sizeOf(Pipe)) else null;
     const tunnel: *Pipe = @ptrCast(@alignCast(raw orelse {
         upgrade.origin.close();
         teardown.close(worker, link);
@@ -93,8 +95,8 @@ pub fn start(worker: *Worker, exchange: *Exchange) void {
 pub fn serve(worker: *Worker, exchange: *Exchange, ready: u32, side: Side) void {
     const tunnel = exchange.tunnel orelse return;
     const flow = tunnel.from(side);
-    if (ready & ~sys.EPOLLIN != 0) flush(worker, exchange, side);
-    if (ready & ~sys.EPOLLOUT != 0 and !flow.is_ended and flow.pending.slice().len == 0) {
+    if (ready & ~@as(u32, linux.EPOLL.IN) != 0) flush(worker, exchange, side);
+    if (ready & ~@as(u32, linux.EPOLL.OUT) != 0 and !flow.is_ended and flow.pending.slice().len == 0) {
         receive(worker, exchange, side);
     }
     settle(worker, exchange);
@@ -199,7 +201,7 @@ fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
 /// null.
 fn send(worker: *Worker, exchange: *Exchange, side: Side, bytes: []const u8) ?usize {
     const tunnel = exchange.tunnel.?;
-    const vectors = [_]sys.Vector{.{ .base = bytes.ptr, .length = bytes.len }};
+    const vectors = [_]sys.Vector{.{ .base = bytes.ptr, .len = bytes.len }};
     const sent = if (socketOf(exchange, side)) |socket| socket.send(&vectors, &worker.loop.stats) else UpgradedSocket.of(tunnel).send(bytes);
     const count = sent orelse {
         tunnel.from(side.other()).drop();
@@ -234,7 +236,7 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
     if (client) |socket| {
         if (to_client.isEndDue() and !socket.hasPendingCiphertext()) {
             if (socket.tls) |channel| channel.end();
-            _ = sys.shutdown(socket.descriptor.fd, sys.SHUT_WR);
+            _ = std.c.shutdown(socket.descriptor.fd, linux.SHUT.WR);
             to_client.is_closed = true;
         }
     } else if (to_client.is_ended or to_client.pending.slice().len > 0) {
@@ -243,7 +245,7 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
         stream.parent.?.operations.wake(stream.parent.?, stream);
     }
     if (to_origin.is_closed and to_client.is_closed) {
-        watch(worker, exchange, .client, sys.EPOLLIN);
+        watch(worker, exchange, .client, linux.EPOLL.IN);
         return if (client) |socket| teardown.linger(worker, socket) else teardown.close(worker, exchange.link);
     }
     inline for (.{ Side.client, Side.origin }) |side| {
@@ -251,8 +253,8 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
         const reads = !flow.is_ended and flow.pending.slice().len == 0;
         const writes = tunnel.from(side.other()).pending.slice().len > 0 or
             (side == .client and client != null and client.?.hasPendingCiphertext());
-        const read_bit: u32 = if (reads) sys.EPOLLIN else 0;
-        const write_bit: u32 = if (writes) sys.EPOLLOUT else 0;
+        const read_bit: u32 = if (reads) linux.EPOLL.IN else 0;
+        const write_bit: u32 = if (writes) linux.EPOLL.OUT else 0;
         watch(worker, exchange, side, read_bit | write_bit);
     }
 }

@@ -4,6 +4,7 @@
 //! neither is possible, the new client gets a 503.
 
 const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const remote_address = @import("../net/remote_address.zig");
@@ -13,6 +14,7 @@ const Listeners = @import("listeners.zig").Listeners;
 const Fairness = @import("../downstream/fair_connection_eviction.zig").Fairness;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
+const linux = std.os.linux;
 
 const accepts_per_iteration_max = 64;
 const accept_pause_ms = 100;
@@ -110,7 +112,7 @@ pub const Acceptor = struct {
     pub fn resumeIfDue(self: *Acceptor, worker: *Worker) void {
         if (self.resumes_ms == 0 or worker.loop.now_ms < self.resumes_ms) return;
         self.resumes_ms = 0;
-        self.listeners.rewatch(worker.epoll, sys.EPOLLIN);
+        self.listeners.rewatch(worker.epoll, linux.EPOLL.IN);
     }
 
     /// Accept one connection. Returns false if none is waiting or none can be accepted now.
@@ -120,7 +122,7 @@ pub const Acceptor = struct {
         const fd = self.listeners.accept(&address);
         if (fd < 0) {
             const code = sys.errno();
-            if (!sys.isExhausted(code)) return code != sys.errno_again;
+            if (!sys.isExhausted(code)) return code != c.EAGAIN;
             // Something other than clients has used up the file descriptors.
             if (self.idle_candidates.close(worker)) return true;
             // The listener stays readable, so pause to avoid spinning.
@@ -156,7 +158,7 @@ pub const Acceptor = struct {
 fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     const socket = worker.sockets.take() orelse return false;
     const exchange = worker.exchanges.take();
-    if (exchange == null or !sys.watch(worker.epoll, fd, sys.EPOLLIN, @intFromPtr(socket))) {
+    if (exchange == null or !sys.watch(worker.epoll, fd, linux.EPOLL.IN, @intFromPtr(socket))) {
         if (exchange) |taken| worker.exchanges.give(taken);
         worker.sockets.give(socket);
         return false;
@@ -166,7 +168,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
         worker.loop.sites.trusted.contains(&peer.client.address);
     socket.* = .{
         .descriptor = .{ .fd = fd },
-        .watched = sys.EPOLLIN,
+        .watched = linux.EPOLL.IN,
         .phase = if (expects_proxy_header) .proxy_header else .fresh,
         .peer = peer.*,
         .exchange = exchange,
@@ -183,9 +185,9 @@ fn shed(worker: *Worker, fd: i32) void {
     types.bump(&worker.loop.stats.connections_refused, 1);
     types.bump(&worker.loop.stats.shed, 1);
     const text = synthetic.formatRejection(&worker.loop, 503, &worker.loop.out);
-    _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .length = text.len }});
-    _ = sys.shutdown(fd, sys.SHUT_WR);
+    _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .len = text.len }});
+    _ = std.c.shutdown(fd, linux.SHUT.WR);
     // Read pending input, or close() would send a reset and discard the response.
     _ = sys.receive(fd, worker.inbox);
-    _ = sys.close(fd);
+    _ = std.c.close(fd);
 }

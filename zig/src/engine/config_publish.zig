@@ -62,7 +62,7 @@ pub fn openHttp3(engine: *Engine) c_int {
         const fd = datagrams.open(&address);
         if (fd < 0) return sys.errno();
         unpublished.appendAssumeCapacity(Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
-            defer _ = sys.close(fd);
+            defer _ = std.c.close(fd);
             return sys.errno();
         });
     }

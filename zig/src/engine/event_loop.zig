@@ -39,6 +39,7 @@ const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
 const Session = @import("../http2/session.zig").Session;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
+const linux = std.os.linux;
 
 const tag_commands = 1;
 const tag_datagrams = 2;
@@ -86,10 +87,10 @@ pub const Thread = struct {
         threads.begin("nc-edge");
         const worker = &self.worker;
         const loop = &worker.loop;
-        var ready: [event_count_max]sys.EpollEvent = undefined;
+        var ready: [event_count_max]linux.epoll_event = undefined;
         while (!self.engine.is_stopping.load(.acquire)) {
             if (self.engine.is_pausing.load(.acquire)) return;
-            const count = sys.epoll_wait(worker.epoll, &ready, event_count_max, self.timeoutMs());
+            const count = std.c.epoll_wait(worker.epoll, &ready, event_count_max, self.timeoutMs());
             loop.readClocks();
             worker.tls.hello_count = 0;
             self.loadTables();
@@ -285,7 +286,7 @@ pub const Thread = struct {
         const completions = &self.worker.loop.completions.queue;
         try completions.init();
         errdefer completions.deinit();
-        if (!sys.watch(self.worker.epoll, completions.event_fd, sys.EPOLLIN, tag_completions)) return error.System;
+        if (!sys.watch(self.worker.epoll, completions.event_fd, linux.EPOLL.IN, tag_completions)) return error.System;
         self.fetches = .{ .loop = &self.worker.loop, .pool = .{ .all = &engine.pools, .number = @intCast(number), .epoll = self.worker.epoll } };
         engine.pools.each[number] = &self.fetches.pool;
         var random: u64 = undefined;
@@ -295,7 +296,7 @@ pub const Thread = struct {
         errdefer mappings.unmap(scratch);
         // A random start keeps the nonces of different threads and process runs far apart.
         self.misses = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random >> 2, .scratch_buffer = scratch };
-        if (!sys.watch(self.worker.epoll, self.commands.event_fd, sys.EPOLLIN, tag_commands)) return error.System;
+        if (!sys.watch(self.worker.epoll, self.commands.event_fd, linux.EPOLL.IN, tag_commands)) return error.System;
     }
 
     /// Free the thread's resources. It must have exited or never started.
@@ -342,11 +343,11 @@ fn serveSocket(worker: *Worker, socket: *Socket, ready: u32) void {
     const exchange = socket.exchange.?;
     if (exchange.tunnel != null) return tunnel.serve(worker, exchange, ready, .client);
     socket.sent_in_iteration = 0;
-    const is_readable = ready & sys.EPOLLIN != 0;
-    if (ready & (sys.EPOLLERR | sys.EPOLLHUP) != 0 and !is_readable) return teardown.closeSocket(worker, socket);
-    if (ready & sys.EPOLLOUT != 0) output.proceed(worker, socket);
+    const is_readable = ready & linux.EPOLL.IN != 0;
+    if (ready & (linux.EPOLL.ERR | linux.EPOLL.HUP) != 0 and !is_readable) return teardown.closeSocket(worker, socket);
+    if (ready & linux.EPOLL.OUT != 0) output.proceed(worker, socket);
     // The last response was just sent.
     if (socket.exchange == null) return;
     if (is_readable) return if (socket.phase == .http1) input.receive(worker, socket) else protocol_detect.receive(worker, socket);
-    if (ready & sys.EPOLLRDHUP != 0) input.handleHalfClose(worker, socket);
+    if (ready & linux.EPOLL.RDHUP != 0) input.handleHalfClose(worker, socket);
 }

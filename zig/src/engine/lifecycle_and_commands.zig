@@ -63,8 +63,8 @@ pub const Engine = struct {
         if (!areValid(options)) return error.Invalid;
         const self = std.heap.c_allocator.create(Engine) catch return error.NoMemory;
         errdefer std.heap.c_allocator.destroy(self);
-        const rate_limits = sys.calloc(1, @sizeOf(rate_limit.Buckets)) orelse return error.NoMemory;
-        errdefer sys.free(rate_limits);
+        const rate_limits = std.c.calloc(1, @sizeOf(rate_limit.Buckets)) orelse return error.NoMemory;
+        errdefer std.c.free(rate_limits);
         self.* = .{
             .slab = slab,
             .shared = .{
@@ -163,7 +163,7 @@ pub const Engine = struct {
         if (wanted.port() == 0) for (0..port_attempts_max) |_| {
             const fd = sys.listenOn(address);
             if (fd < 0 or datagrams.probeAddress(address) == 0) return fd;
-            _ = sys.close(fd);
+            _ = std.c.close(fd);
             address.* = wanted;
         };
         return sys.listenOn(address);
@@ -270,7 +270,7 @@ pub const Engine = struct {
         self.pools.deinit();
         self.shared.events.deinit();
         self.shared.cache_groups.deinit();
-        sys.free(self.shared.rate_limits);
+        std.c.free(self.shared.rate_limits);
         self.shared.client_counts.deinit();
         self.shared.learned.deinit();
         self.sites.deinit();

@@ -2,7 +2,10 @@
 //!
 //! Clients are treated the same on every listener. The peer port accepts only other nodes.
 
+const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
+const linux = std.os.linux;
 
 /// Maximum number of additional listeners: plaintext and TLS on IPv4 and IPv6, twice over.
 pub const count_max = 8;
@@ -26,8 +29,8 @@ pub const Listeners = struct {
 
     /// Take ownership of a nonblocking listening socket, before the thread starts.
     pub fn add(self: *Listeners, epoll: i32, fd: i32) error{System}!void {
-        if (!sys.watch(epoll, fd, sys.EPOLLIN, tag)) {
-            _ = sys.close(fd);
+        if (!sys.watch(epoll, fd, linux.EPOLL.IN, tag)) {
+            _ = std.c.close(fd);
             return error.System;
         }
         if (self.first < 0) {
@@ -40,7 +43,7 @@ pub const Listeners = struct {
 
     /// Take ownership of the peer port's socket. It is closed if the other listeners are.
     pub fn addPeerPort(self: *Listeners, epoll: i32, fd: i32) void {
-        if (self.first >= 0 and self.peer_port < 0 and sys.watch(epoll, fd, sys.EPOLLIN, tag)) self.peer_port = fd else _ = sys.close(fd);
+        if (self.first >= 0 and self.peer_port < 0 and sys.watch(epoll, fd, linux.EPOLL.IN, tag)) self.peer_port = fd else _ = std.c.close(fd);
     }
 
     /// Accept the next client, and return its descriptor, or -1 with errno set.
@@ -53,7 +56,7 @@ pub const Listeners = struct {
             self.was_first = index == self.count;
             self.was_peer_port = index > self.count;
             const fd = sys.accept(if (self.was_first) self.first else if (self.was_peer_port) self.peer_port else self.extra[index], address);
-            if (fd >= 0 or sys.errno() != sys.errno_again) return fd;
+            if (fd >= 0 or sys.errno() != c.EAGAIN) return fd;
         }
         return -1;
     }
@@ -77,7 +80,7 @@ pub const Listeners = struct {
             if (fd < 0) continue;
             // close() alone leaves a socket in the epoll set while another process has it open.
             sys.unwatch(epoll, fd);
-            _ = sys.close(fd);
+            _ = std.c.close(fd);
         }
         self.* = .{};
     }

@@ -3,6 +3,7 @@
 //! It handles the socket phases before `http1` and `http2`, so that no protocol depends on another.
 
 const std = @import("std");
+const c = @import("c");
 const proxy_protocol = @import("../net/proxy_protocol.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -10,7 +11,6 @@ const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
 const http2 = @import("../http2/session.zig");
-const openssl = @import("../tls/openssl.zig");
 const peer_connections = @import("peer_connections.zig");
 const Channel = @import("../tls/server_connection.zig").Channel;
 const Socket = @import("../downstream/socket.zig").Socket;
@@ -78,7 +78,7 @@ fn detect(worker: *const Worker, socket: *const Socket) enum { undecided, http1,
 
 fn beginTls(worker: *Worker, socket: *Socket) bool {
     const link = &socket.link;
-    const ssl = if (socket.peer.is_node) worker.tls.peer_credentials.accept() else openssl.SSL_new(worker.tls.credentials.findFirstContext().?);
+    const ssl = if (socket.peer.is_node) worker.tls.peer_credentials.accept() else c.SSL_new(worker.tls.credentials.findFirstContext().?);
     if (socket.peer.is_node) worker.tls.hello_count += 1;
     const channel = Channel.create(&worker.tls, &socket.descriptor, ssl orelse return false) orelse return false;
     socket.tls = channel;

@@ -83,8 +83,8 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
         .decision => |options| options,
     };
     // The allocator would fill all of this in a safe build, and little of it is used.
-    const scratch: *rule_table.Scratch = @ptrCast(@alignCast(sys.malloc(@sizeOf(rule_table.Scratch)) orelse return error.OutOfMemory));
-    defer sys.free(scratch);
+    const scratch: *rule_table.Scratch = @ptrCast(@alignCast(std.c.malloc(@sizeOf(rule_table.Scratch)) orelse return error.OutOfMemory));
+    defer std.c.free(scratch);
     const address = Address.parse(options.address);
     var evaluation = rule_table.Evaluation{};
     try evaluation.evaluate(site.rules, .{
@@ -98,7 +98,7 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     if (options.is_miss) try evaluation.evaluateMiss();
     const decision: *const rule_table.Decision = &evaluation.decision;
     const response = synthetic.allocate(decision, synthetic.describe) orelse return error.OutOfMemory;
-    defer sys.free(response.ptr);
+    defer std.c.free(response.ptr);
     return pack(&.{
         key,
         std.mem.sliceAsBytes(decision.matches),

@@ -21,6 +21,19 @@ pub const Pair = extern struct {
         return .{ .name_start = name_text.ptr, .value_start = value_text.ptr, .name_length = name_text.len, .value_length = value_text.len };
     }
 
+    /// Cast `pairs` to nghttp2_nv or nghttp3_nv. The layouts are compared at compile time.
+    pub fn toLibrary(comptime Nv: type, pairs: []const Pair) [*]const Nv {
+        comptime {
+            std.debug.assert(@sizeOf(Nv) == @sizeOf(Pair));
+            std.debug.assert(@offsetOf(Nv, "name") == @offsetOf(Pair, "name_start"));
+            std.debug.assert(@offsetOf(Nv, "value") == @offsetOf(Pair, "value_start"));
+            std.debug.assert(@offsetOf(Nv, "namelen") == @offsetOf(Pair, "name_length"));
+            std.debug.assert(@offsetOf(Nv, "valuelen") == @offsetOf(Pair, "value_length"));
+            std.debug.assert(@offsetOf(Nv, "flags") == @offsetOf(Pair, "flags"));
+        }
+        return @ptrCast(pairs.ptr);
+    }
+
     pub fn name(self: *const Pair) []const u8 {
         return self.name_start[0..self.name_length];
     }

@@ -8,8 +8,10 @@
 //! It also limits the CONTINUATION frames of a header block (CVE-2024-28182).
 
 const std = @import("std");
-const nghttp2 = @import("nghttp2.zig");
+const c = @import("c");
 
+/// CONTINUATION frames per header block, which is the library's default.
+pub const continuations_max = 8;
 /// Bucket capacity: a burst of 200 resets or 1,000 pings.
 const capacity = 1000;
 const per_second = 20;
@@ -25,15 +27,15 @@ pub const FloodBudget = struct {
     continuation_count: u32 = 0,
 
     /// Charge for a received frame. Returns false if the budget is exhausted.
-    pub fn chargeFrame(self: *FloodBudget, header: *const nghttp2.FrameHeader, now_ms: u64) bool {
-        if (header.kind == nghttp2.Kind.headers) self.rewardRequest();
-        const is_continuation = header.kind == nghttp2.Kind.continuation;
+    pub fn chargeFrame(self: *FloodBudget, header: *const c.nghttp2_frame_hd, now_ms: u64) bool {
+        if (header.type == c.NGHTTP2_HEADERS) self.rewardRequest();
+        const is_continuation = header.type == c.NGHTTP2_CONTINUATION;
         self.continuation_count = if (is_continuation) self.continuation_count + 1 else 0;
-        if (self.continuation_count > nghttp2.continuations_max) return false;
-        return self.charge(switch (header.kind) {
-            nghttp2.Kind.data => @intFromBool(header.length == 0 and header.flags & nghttp2.flag_end_stream == 0),
-            nghttp2.Kind.headers => 0,
-            nghttp2.Kind.reset_stream => reset_cost,
+        if (self.continuation_count > continuations_max) return false;
+        return self.charge(switch (header.type) {
+            c.NGHTTP2_DATA => @intFromBool(header.length == 0 and header.flags & c.NGHTTP2_FLAG_END_STREAM == 0),
+            c.NGHTTP2_HEADERS => 0,
+            c.NGHTTP2_RST_STREAM => reset_cost,
             else => 1,
         }, now_ms);
     }
@@ -70,8 +72,8 @@ pub const FloodBudget = struct {
 };
 
 test "floods exhaust the budget, and downloads and time refill it" {
-    const ping = nghttp2.FrameHeader{ .length = 8, .stream = 0, .kind = 6, .flags = 0, .reserved = 0 };
-    const reset = nghttp2.FrameHeader{ .length = 4, .stream = 1, .kind = 3, .flags = 0, .reserved = 0 };
+    const ping = c.nghttp2_frame_hd{ .length = 8, .type = c.NGHTTP2_PING };
+    const reset = c.nghttp2_frame_hd{ .length = 4, .stream_id = 1, .type = c.NGHTTP2_RST_STREAM };
     var flood_budget = FloodBudget{ .since_ms = 5 };
     for (0..capacity) |_| try std.testing.expect(flood_budget.chargeFrame(&ping, 5));
     try std.testing.expect(!flood_budget.chargeFrame(&ping, 5));

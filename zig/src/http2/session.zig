@@ -8,10 +8,10 @@
 //! the state of the library's parser, so they are submitted only after the library has returned.
 
 const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
-const nghttp2 = @import("nghttp2.zig");
 const teardown = @import("../downstream/teardown.zig");
 const stream_input = @import("../downstream/stream_input.zig");
 const output = @import("../downstream/output.zig");
@@ -23,6 +23,7 @@ const FloodBudget = @import("flood_limit.zig").FloodBudget;
 const SessionMemory = @import("../net/small_block_allocator.zig").SessionMemory;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 const Socket = @import("../downstream/socket.zig").Socket;
+const linux = std.os.linux;
 const Stream = edge.Stream;
 const BaseSession = edge.BaseSession;
 
@@ -58,7 +59,7 @@ const operations = edge.Operations{
 pub const Session = struct {
     parent: BaseSession,
     socket: *Socket,
-    library: *nghttp2.Session,
+    library: *c.nghttp2_session,
     library_memory: SessionMemory,
     flood_budget: FloodBudget = .{},
     /// The request whose headers are arriving. The session holds a buffer only during that time.
@@ -89,7 +90,7 @@ pub const Session = struct {
     /// Switch a socket to HTTP/2. Returns false if out of memory, and the caller must then close
     /// it.
     pub fn begin(worker: *Worker, socket: *Socket) bool {
-        const raw = sys.malloc(@sizeOf(Session)) orelse return false;
+        const raw = std.c.malloc(@sizeOf(Session)) orelse return false;
         const self: *Session = @ptrCast(@alignCast(raw));
         self.* = .{
             .parent = .{ .operations = &operations, .worker = worker, .peer = socket.peer },
@@ -97,9 +98,9 @@ pub const Session = struct {
             .library = undefined,
             .library_memory = .{ .blocks = &worker.blocks },
         };
-        var library: ?*nghttp2.Session = null;
-        if (nghttp2.nghttp2_session_server_new3(&library, callbacks.library_callbacks.?, self, callbacks.library_options.?, self.library_memory.functions()) != 0) {
-            sys.free(raw);
+        var library: ?*c.nghttp2_session = null;
+        if (c.nghttp2_session_server_new3(&library, callbacks.library_callbacks.?, self, callbacks.library_options.?, self.library_memory.functions(c.nghttp2_mem)) != 0) {
+            std.c.free(raw);
             return false;
         }
         self.library = library.?;
@@ -107,16 +108,16 @@ pub const Session = struct {
         teardown.dropExchange(worker, socket);
         socket.session = &self.parent;
         socket.phase = .http2;
-        const settings = [_]nghttp2.Setting{
-            .{ .id = nghttp2.max_concurrent_streams, .value = streams_max },
-            .{ .id = nghttp2.initial_window_size, .value = edge.window_bytes },
-            .{ .id = nghttp2.max_header_list_size, .value = worker.limits.header_bytes_max },
-            .{ .id = nghttp2.enable_connect_protocol, .value = 1 },
-            .{ .id = nghttp2.no_rfc7540_priorities, .value = 1 },
+        const settings = [_]c.nghttp2_settings_entry{
+            .{ .settings_id = c.NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, .value = streams_max },
+            .{ .settings_id = c.NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, .value = edge.window_bytes },
+            .{ .settings_id = c.NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, .value = worker.limits.header_bytes_max },
+            .{ .settings_id = c.NGHTTP2_SETTINGS_ENABLE_CONNECT_PROTOCOL, .value = 1 },
+            .{ .settings_id = c.NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, .value = 1 },
         };
         self.parent.scheduleFlush();
-        return nghttp2.nghttp2_submit_settings(self.library, 0, &settings, settings.len) == 0 and
-            nghttp2.nghttp2_session_set_local_window_size(self.library, 0, 0, window_bytes) == 0;
+        return c.nghttp2_submit_settings(self.library, 0, &settings, settings.len) == 0 and
+            c.nghttp2_session_set_local_window_size(self.library, 0, 0, window_bytes) == 0;
     }
 
     /// Free the session and its streams. The caller then closes the socket or lets it linger.
@@ -125,10 +126,10 @@ pub const Session = struct {
         while (self.parent.streams) |stream| teardown.cancelStream(stream);
         self.parent.cancelFlush();
         self.releaseBuffer();
-        nghttp2.nghttp2_session_del(self.library);
+        c.nghttp2_session_del(self.library);
         self.resets_due.deinit(memory);
         self.socket.session = null;
-        sys.free(self);
+        std.c.free(self);
     }
 
     /// Grow the header buffer if `count` more bytes do not fit. Most requests need only the small
@@ -154,9 +155,9 @@ pub const Session = struct {
     pub fn serve(self: *Session, ready: u32) void {
         const worker = self.parent.worker;
         const socket = self.socket;
-        if (ready & (sys.EPOLLERR | sys.EPOLLHUP) != 0 and ready & sys.EPOLLIN == 0) return teardown.closeSocket(worker, socket);
+        if (ready & (linux.EPOLL.ERR | linux.EPOLL.HUP) != 0 and ready & linux.EPOLL.IN == 0) return teardown.closeSocket(worker, socket);
         self.parent.scheduleFlush();
-        if (ready & sys.EPOLLIN == 0) return;
+        if (ready & linux.EPOLL.IN == 0) return;
         switch (socket.receive(worker.inbox, worker.inbox.len, &worker.loop.stats)) {
             .nothing => {},
             .end, .failed => teardown.closeSocket(worker, socket),
@@ -168,13 +169,13 @@ pub const Session = struct {
     pub fn take(self: *Session, bytes: []const u8) void {
         if (self.flood != .none) return;
         const result = self.parent.callLibrary(
-            nghttp2.nghttp2_session_mem_recv2,
+            c.nghttp2_session_mem_recv2,
             .{ self.library, bytes.ptr, bytes.len },
         );
         if (result >= 0) self.submitScheduled();
         // These are not errors to report in a frame: the input is not HTTP/2, is a flood, or
         // exhausted memory.
-        const queued = nghttp2.nghttp2_session_get_outbound_queue_size(self.library);
+        const queued = c.nghttp2_session_get_outbound_queue_size(self.library);
         if (result < 0 or queued > queued_frames_max) self.socket.link.is_broken = true;
     }
 
@@ -184,7 +185,7 @@ pub const Session = struct {
         self.parent.assertNotInCallback();
         if (self.is_closing) return;
         self.is_closing = true;
-        _ = nghttp2.nghttp2_submit_shutdown_notice(self.library);
+        _ = c.nghttp2_submit_shutdown_notice(self.library);
         // A client that is still reading a response keeps its send deadline.
         if (!self.socket.link.is_blocked) {
             self.own_deadline_ms = null;
@@ -205,8 +206,8 @@ pub const Session = struct {
         link.deadline_ms = 0;
         if (!self.is_closing) types.bump(&worker.loop.stats.timeouts_idle, 1);
         self.is_closing = true;
-        const last = nghttp2.nghttp2_session_get_last_proc_stream_id(self.library);
-        _ = nghttp2.nghttp2_submit_goaway(self.library, 0, last, nghttp2.code_no_error, null, 0);
+        const last = c.nghttp2_session_get_last_proc_stream_id(self.library);
+        _ = c.nghttp2_submit_goaway(self.library, 0, last, c.NGHTTP2_NO_ERROR, null, 0);
         self.parent.scheduleFlush();
     }
 
@@ -233,9 +234,9 @@ pub const Session = struct {
     fn resetEarly(self: *Session) void {
         for (self.early[0..self.early_count], 0..) |id, index| {
             const is_truncated = self.truncated_mask >> @intCast(index) & 1 != 0;
-            const remote_closed = nghttp2.nghttp2_session_get_stream_remote_close(self.library, id);
+            const remote_closed = c.nghttp2_session_get_stream_remote_close(self.library, id);
             if (remote_closed < 0 or (remote_closed > 0 and !is_truncated)) continue;
-            const code: u32 = if (is_truncated) nghttp2.code_internal else nghttp2.code_no_error;
+            const code: u32 = if (is_truncated) c.NGHTTP2_INTERNAL_ERROR else c.NGHTTP2_NO_ERROR;
             self.scheduleReset(id, code);
         }
         self.early_count = 0;
@@ -258,9 +259,9 @@ pub const Session = struct {
             // The library returns other frames one at a time, but DATA frames are already in the
             // output buffer.
             while (worker.loop.out_length < callbacks.gathered_bytes_max) {
-                var start: [*]const u8 = undefined;
+                var start: [*c]const u8 = undefined;
                 const count = self.parent.callLibrary(
-                    nghttp2.nghttp2_session_mem_send2,
+                    c.nghttp2_session_mem_send2,
                     .{ self.library, &start },
                 );
                 if (count < 0) return .dead;
@@ -273,7 +274,7 @@ pub const Session = struct {
     }
 
     fn isOver(self: *Session) bool {
-        return nghttp2.nghttp2_session_want_read(self.library) == 0 and nghttp2.nghttp2_session_want_write(self.library) == 0;
+        return c.nghttp2_session_want_read(self.library) == 0 and c.nghttp2_session_want_write(self.library) == 0;
     }
 
     /// Update the connection's deadline and epoll interest.
@@ -305,26 +306,26 @@ pub const Session = struct {
         link.awaited = if (is_within_head) .head else .nothing;
         self.has_activity = false;
         // Keep reading while blocked, because the next frame may be a needed window update.
-        socket.watch(worker.epoll, if (link.is_blocked) sys.EPOLLIN | sys.EPOLLOUT else sys.EPOLLIN);
+        socket.watch(worker.epoll, if (link.is_blocked) linux.EPOLL.IN | linux.EPOLL.OUT else linux.EPOLL.IN);
     }
 
     // ------------------------------------------------------------ streams
 
     pub fn streamOf(self: *Session, id: i32) ?*Stream {
-        return @ptrCast(@alignCast(nghttp2.nghttp2_session_get_stream_user_data(self.library, id) orelse return null));
+        return @ptrCast(@alignCast(c.nghttp2_session_get_stream_user_data(self.library, id) orelse return null));
     }
 
     pub fn forget(self: *Session, id: i32) void {
-        _ = nghttp2.nghttp2_session_set_stream_user_data(self.library, id, null);
+        _ = c.nghttp2_session_set_stream_user_data(self.library, id, null);
     }
 
     pub fn beginRequest(self: *Session, id: i32, is_ended: bool) void {
         const stream = stream_input.open(&self.parent, id) orelse {
             self.releaseBuffer();
-            self.scheduleReset(id, nghttp2.code_refused);
+            self.scheduleReset(id, c.NGHTTP2_REFUSED_STREAM);
             return;
         };
-        _ = nghttp2.nghttp2_session_set_stream_user_data(self.library, id, stream);
+        _ = c.nghttp2_session_set_stream_user_data(self.library, id, stream);
         self.head_stream = 0;
         stream_input.begin(stream, &self.head, is_ended);
         self.releaseBuffer();
@@ -350,13 +351,13 @@ pub const Session = struct {
         self.parent.assertNotInCallback();
         if (self.flood == .detected) {
             self.flood = .terminated;
-            _ = nghttp2.nghttp2_session_terminate_session(self.library, nghttp2.code_calm_down);
+            _ = c.nghttp2_session_terminate_session(self.library, c.NGHTTP2_ENHANCE_YOUR_CALM);
         }
         if (self.resets_due.items.len == 0) return;
         for (self.resets_due.items) |due| {
             // The client may have reset the stream meanwhile (RFC 9113 section 5.4.2).
-            if (nghttp2.nghttp2_session_get_stream_remote_close(self.library, due.id) < 0) continue;
-            _ = nghttp2.nghttp2_submit_rst_stream(self.library, 0, due.id, due.code);
+            if (c.nghttp2_session_get_stream_remote_close(self.library, due.id) < 0) continue;
+            _ = c.nghttp2_submit_rst_stream(self.library, 0, due.id, due.code);
         }
         self.resets_due.clearAndFree(memory);
     }
@@ -377,17 +378,17 @@ fn respond(parent: *BaseSession, stream: *Stream, status: u16, pairs: []const Pa
     const id: i32 = @intCast(stream.id);
     parent.scheduleFlush();
     if (status < 200) {
-        _ = nghttp2.nghttp2_submit_headers(self.library, 0, id, null, pairs.ptr, pairs.len, null);
+        _ = c.nghttp2_submit_headers(self.library, 0, id, null, Pair.toLibrary(c.nghttp2_nv, pairs), pairs.len, null);
         return;
     }
     if (is_end) self.forget(id);
-    const provider = nghttp2.Provider{ .read = callbacks.readBody };
-    const result = nghttp2.nghttp2_submit_response2(self.library, id, pairs.ptr, pairs.len, if (is_end) null else &provider);
-    if (result != 0) self.scheduleReset(id, nghttp2.code_internal);
+    const provider = c.nghttp2_data_provider2{ .read_callback = callbacks.readBody };
+    const result = c.nghttp2_submit_response2(self.library, id, Pair.toLibrary(c.nghttp2_nv, pairs), pairs.len, if (is_end) null else &provider);
+    if (result != 0) self.scheduleReset(id, c.NGHTTP2_INTERNAL_ERROR);
 }
 
 fn wake(parent: *BaseSession, stream: *Stream) void {
-    _ = nghttp2.nghttp2_session_resume_data(sessionOf(parent).library, @intCast(stream.id));
+    _ = c.nghttp2_session_resume_data(sessionOf(parent).library, @intCast(stream.id));
     parent.scheduleFlush();
 }
 
@@ -396,19 +397,19 @@ fn reset(parent: *BaseSession, stream: *Stream, reason: edge.Reset) void {
     const id: i32 = @intCast(stream.id);
     self.forget(id);
     self.scheduleReset(id, switch (reason) {
-        .internal => nghttp2.code_internal,
-        .refused => nghttp2.code_refused,
-        .cancelled => nghttp2.code_cancelled,
+        .internal => c.NGHTTP2_INTERNAL_ERROR,
+        .refused => c.NGHTTP2_REFUSED_STREAM,
+        .cancelled => c.NGHTTP2_CANCEL,
     });
 }
 
 fn credit(parent: *BaseSession, stream: *Stream, count: usize) void {
-    _ = nghttp2.nghttp2_session_consume_stream(sessionOf(parent).library, @intCast(stream.id), count);
+    _ = c.nghttp2_session_consume_stream(sessionOf(parent).library, @intCast(stream.id), count);
 }
 
 fn widen(parent: *BaseSession, stream: *Stream) void {
     const size = edge.reading_window_bytes;
-    _ = nghttp2.nghttp2_session_set_local_window_size(sessionOf(parent).library, 0, @intCast(stream.id), size);
+    _ = c.nghttp2_session_set_local_window_size(sessionOf(parent).library, 0, @intCast(stream.id), size);
 }
 
 fn flush(parent: *BaseSession) void {

@@ -8,8 +8,8 @@
 //! a new generation when it is full.
 
 const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
-const gnutls = @import("gnutls.zig");
 const Atomic = std.atomic.Value;
 
 /// Table size: 4 MB, paged in as it fills.
@@ -34,32 +34,32 @@ threadlocal var clock_offset_s: isize = 0;
 /// One thread's GnuTLS anti-replay state.
 pub const AntiReplay = struct {
     /// Rejects early data for tickets issued before it was created.
-    handle: *gnutls.AntiReplay,
+    handle: c.gnutls_anti_replay_t,
     generation: u64,
 
     /// Create the state for the current generation. Returns null if out of memory.
     pub fn init() ?AntiReplay {
         const now = generation.load(.acquire);
-        var made: ?*gnutls.AntiReplay = null;
-        if (gnutls.gnutls_anti_replay_init(&made) != 0) return null;
-        gnutls.gnutls_anti_replay_set_window(made.?, std.math.maxInt(c_uint));
-        gnutls.gnutls_anti_replay_set_add_function(made.?, checkReplay);
+        var made: c.gnutls_anti_replay_t = null;
+        if (c.gnutls_anti_replay_init(&made) != 0) return null;
+        c.gnutls_anti_replay_set_window(made.?, std.math.maxInt(c_uint));
+        c.gnutls_anti_replay_set_add_function(made.?, checkReplay);
         return .{ .handle = made.?, .generation = now };
     }
 
     pub fn deinit(self: *AntiReplay) void {
-        gnutls.gnutls_anti_replay_deinit(self.handle);
+        c.gnutls_anti_replay_deinit(self.handle);
     }
 
     /// Enable replay checks and advance the GnuTLS clock. Call this while a ClientHello is
     /// processed, before its ticket is read, and call `restoreClock` afterward.
-    pub fn watch(self: *AntiReplay, session: *gnutls.Session) void {
+    pub fn watch(self: *AntiReplay, session: c.gnutls_session_t) void {
         if (self.generation != generation.load(.monotonic)) if (init()) |next| {
             self.deinit();
             self.* = next;
         };
-        gnutls.gnutls_anti_replay_set_ptr(self.handle, self);
-        gnutls.gnutls_anti_replay_enable(session, self.handle);
+        c.gnutls_anti_replay_set_ptr(self.handle, self);
+        c.gnutls_anti_replay_enable(session, self.handle);
         clock_offset_s = clock_tolerance_s;
     }
 };
@@ -71,18 +71,25 @@ pub fn restoreClock() void {
 
 /// Install the adjustable GnuTLS clock. Runs on Python's thread before engine threads need it.
 pub fn prepare() void {
-    if (gnutls.setClock) |set| set(readClock);
+    if (setClock) |set| set(readClock);
 }
 
-fn readClock(out: *gnutls.Timespec) callconv(.c) void {
+const Clock = fn (*std.c.timespec) callconv(.c) void;
+/// Replace the GnuTLS clock. No header declares this test hook. It is null if the library lacks it.
+const setClock = @extern(?*const fn (*const Clock) callconv(.c) void, .{
+    .name = "_gnutls_global_set_gettime_function",
+    .linkage = .weak,
+});
+
+fn readClock(out: *std.c.timespec) callconv(.c) void {
     const now_us: isize = @intCast(sys.wallMicroseconds());
-    out.* = .{ .seconds = @divFloor(now_us, 1_000_000) + clock_offset_s, .nanoseconds = @mod(now_us, 1_000_000) * 1000 };
+    out.* = .{ .sec = @divFloor(now_us, 1_000_000) + clock_offset_s, .nsec = @mod(now_us, 1_000_000) * 1000 };
 }
 
 /// Return 0 to accept the early data. The key is a 12-byte timestamp followed by the PSK binder.
-fn checkReplay(user_data: ?*anyopaque, _: c_long, name: *const gnutls.Datum, _: *const gnutls.Datum) callconv(.c) c_int {
+fn checkReplay(user_data: ?*anyopaque, _: c_long, name: ?*const c.gnutls_datum_t, _: ?*const c.gnutls_datum_t) callconv(.c) c_int {
     const self: *const AntiReplay = @ptrCast(@alignCast(user_data.?));
-    return if (isNew(self.generation, std.mem.readInt(u64, name.bytes.?[12..20], .little))) 0 else gnutls.err_entry_exists;
+    return if (isNew(self.generation, std.mem.readInt(u64, name.?.data[12..20], .little))) 0 else c.GNUTLS_E_DB_ENTRY_EXISTS;
 }
 
 fn isNew(now: u64, mac: u64) bool {

@@ -8,7 +8,7 @@
 //! requests.zig.
 
 const std = @import("std");
-const gnutls = @import("gnutls.zig");
+const c = @import("c");
 const anti_replay = @import("anti_replay.zig");
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const TicketKey = @import("../tls/certificate_table.zig").TicketKey;
@@ -48,10 +48,10 @@ pub const Tickets = struct {
         hash.final(&self.key);
     }
 
-    pub fn enable(self: *const Tickets, session: *gnutls.Session) bool {
-        const key = gnutls.Datum.from(&self.key);
+    pub fn enable(self: *const Tickets, session: c.gnutls_session_t) bool {
+        const key = c.gnutls_datum_t{ .data = @constCast(&self.key), .size = self.key.len };
         // QUIC flow control limits early data instead (RFC 9001 section 4.6.1).
-        return gnutls.gnutls_session_ticket_enable_server(session, &key) == 0 and
-            gnutls.gnutls_record_set_max_early_data_size(session, std.math.maxInt(u32)) == 0;
+        return c.gnutls_session_ticket_enable_server(session, &key) == 0 and
+            c.gnutls_record_set_max_early_data_size(session, std.math.maxInt(u32)) == 0;
     }
 };

@@ -8,9 +8,9 @@
 //! with Retry, and all sessions by `connections_max`.
 
 const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
-const ngtcp2 = @import("ngtcp2.zig");
 const datagrams = @import("datagrams.zig");
 const certificates = @import("gnutls_credentials.zig");
 const send_buffer = @import("send_buffer.zig");
@@ -19,7 +19,8 @@ const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Worker = @import("../downstream/thread_state.zig").Worker;
-const Id = ngtcp2.Id;
+const linux = std.os.linux;
+const Id = c.ngtcp2_cid;
 
 const memory = std.heap.c_allocator;
 /// One byte for the thread and 56 random bits. RFC 9000 section 5.1 lets the server choose the
@@ -27,11 +28,9 @@ const memory = std.heap.c_allocator;
 pub const id_bytes = 8;
 /// Half-open sessions per thread (59 KB each) above which new clients must validate their address.
 const half_open_max = 64;
-const retry_valid: ngtcp2.Time = 10 * ngtcp2.seconds;
-const token_valid: ngtcp2.Time = 24 * 3600 * ngtcp2.seconds;
-/// The magic first bytes of libngtcp2_crypto tokens.
-const retry_mark = 0xb7;
-const regular_mark = 0x36;
+const retry_valid: c.ngtcp2_duration = 10 * std.time.ns_per_s;
+const token_valid: c.ngtcp2_duration = 24 * 3600 * std.time.ns_per_s;
+const never = std.math.maxInt(c.ngtcp2_tstamp);
 /// A stateless reset is shorter than the packet that caused it, which prevents loops (RFC 9000
 /// section 10.3.3).
 const reset_bytes_min = 21;
@@ -40,15 +39,21 @@ const resets_per_iteration_max = 8;
 /// Buffer size for stateless replies.
 const small_bytes = 1500;
 
+fn idOf(bytes: []const u8) Id {
+    var id = Id{ .datalen = bytes.len };
+    @memcpy(id.data[0..bytes.len], bytes);
+    return id;
+}
+
 const IdContext = struct {
     key: [16]u8,
 
     pub fn hash(self: IdContext, id: Id) u64 {
-        return std.crypto.auth.siphash.SipHash64(1, 3).toInt(id.slice(), &self.key);
+        return std.crypto.auth.siphash.SipHash64(1, 3).toInt(id.data[0..id.datalen], &self.key);
     }
 
     pub fn eql(_: IdContext, a: Id, b: Id) bool {
-        return std.mem.eql(u8, a.slice(), b.slice());
+        return std.mem.eql(u8, a.data[0..a.datalen], b.data[0..b.datalen]);
     }
 };
 const IdTable = std.HashMapUnmanaged(Id, *Session, IdContext, 75);
@@ -68,7 +73,7 @@ pub const Endpoint = struct {
     removed_count: u32 = 0,
     timers: Timers = .{},
     /// When the timer will fire, or `never` if it is not armed.
-    armed_at: ngtcp2.Time = ngtcp2.never,
+    armed_at: c.ngtcp2_tstamp = never,
     tls: certificates.CertificateCache,
     pool: send_buffer.Pool = .{},
     alt_svc: [48]u8 = undefined,
@@ -91,7 +96,7 @@ pub const Endpoint = struct {
         const address = datagrams.addressOf(fd) orelse return error.System;
         const timer = syscalls.createTimer();
         if (timer < 0) return error.System;
-        errdefer _ = sys.close(timer);
+        errdefer _ = std.c.close(timer);
         var tls = certificates.CertificateCache.init() orelse return error.OutOfMemory;
         errdefer tls.deinit();
         const head_buffer = try memory.alloc(u8, worker.buffers.large_bytes);
@@ -121,8 +126,8 @@ pub const Endpoint = struct {
     /// Register the socket and timer with epoll. Called by the owning thread when it first sees the
     /// endpoint.
     pub fn watch(self: *Endpoint, datagrams_tag: u64, alarm_tag: u64) void {
-        self.is_watched = sys.watch(self.worker.epoll, self.fd, sys.EPOLLIN, datagrams_tag) and
-            sys.watch(self.worker.epoll, self.timer, sys.EPOLLIN, alarm_tag);
+        self.is_watched = sys.watch(self.worker.epoll, self.fd, linux.EPOLL.IN, datagrams_tag) and
+            sys.watch(self.worker.epoll, self.timer, linux.EPOLL.IN, alarm_tag);
     }
 
     /// Return the Alt-Svc header line that advertises this endpoint (RFC 7838 section 3).
@@ -141,7 +146,7 @@ pub const Endpoint = struct {
         for ([_]c_int{ self.timer, self.fd }) |fd| {
             // close() alone leaves a descriptor in the epoll set while a starting child shares it.
             sys.unwatch(self.worker.epoll, fd);
-            _ = sys.close(fd);
+            _ = std.c.close(fd);
         }
         memory.destroy(self);
     }
@@ -158,7 +163,7 @@ pub const Endpoint = struct {
 
     /// Return the start time of this event loop iteration. libngtcp2 needs time to be monotonic,
     /// even across sessions.
-    pub fn now(self: *const Endpoint) ngtcp2.Time {
+    pub fn now(self: *const Endpoint) c.ngtcp2_tstamp {
         return self.worker.loop.iteration_us * 1000;
     }
 
@@ -180,16 +185,16 @@ pub const Endpoint = struct {
     }
 
     fn dispatch(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
-        var seen: ngtcp2.VersionId = undefined;
-        switch (ngtcp2.ngtcp2_pkt_decode_version_cid(&seen, bytes.ptr, bytes.len, id_bytes)) {
+        var seen: c.ngtcp2_version_cid = undefined;
+        switch (c.ngtcp2_pkt_decode_version_cid(&seen, bytes.ptr, bytes.len, id_bytes)) {
             0 => {},
-            ngtcp2.err_version_negotiation => return self.offerVersions(route, &seen),
+            c.NGTCP2_ERR_VERSION_NEGOTIATION => return self.offerVersions(route, &seen),
             else => return,
         }
         // Only servers send Version Negotiation, the one packet whose IDs may be longer than an
         // `Id`.
         if (bytes[0] & 0x80 != 0 and seen.version == 0) return;
-        const id = Id.from(seen.destination[0..seen.destination_length]);
+        const id = idOf(seen.dcid[0..seen.dcidlen]);
         if (self.ids.getContext(id, self.context)) |session| return session.read(route, bytes);
         if (bytes[0] & 0x80 == 0) return self.resetUnknown(route, &id, bytes.len);
         self.acceptInitial(route, bytes);
@@ -197,19 +202,19 @@ pub const Endpoint = struct {
 
     /// Create a session if the datagram starts a handshake and the client is admitted.
     fn acceptInitial(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
-        var head: ngtcp2.Header = undefined;
-        if (ngtcp2.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
+        var head: c.ngtcp2_pkt_hd = undefined;
+        if (c.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
         if (self.worker.tls.credentials.findFirstContext() == null) return;
         self.tls.follow(self.worker.tls.credentials, self.worker.tls.credentials_seen.load(.monotonic));
-        var first = First{ .head = &head, .original = head.destination };
+        var first = First{ .head = &head, .original = head.dcid };
         switch (self.readToken(route, &head, &first.original)) {
             .none => {
                 if (self.half_open_count >= half_open_max) return self.sendRetry(route, &head);
                 // libngtcp2 treats any token as address validation, which would lift the
                 // anti-amplification limit.
-                head.token_length = 0;
+                head.tokenlen = 0;
             },
-            .wrong => return self.reject(route, &head, invalid_token),
+            .wrong => return self.reject(route, &head, c.NGTCP2_INVALID_TOKEN),
             .address => {},
             .retry => first.is_retried = true,
         }
@@ -220,7 +225,7 @@ pub const Endpoint = struct {
         if (self.is_draining or is_full) {
             _ = shared.connection_count.fetchSub(1, .monotonic);
             types.bump(&self.worker.loop.stats.connections_refused, 1);
-            return self.reject(route, &head, ngtcp2.connection_refused);
+            return self.reject(route, &head, c.NGTCP2_CONNECTION_REFUSED);
         }
         const session = Session.create(self, route, &first) orelse {
             _ = shared.connection_count.fetchSub(1, .monotonic);
@@ -232,54 +237,53 @@ pub const Endpoint = struct {
     }
 
     /// The values from a client's Initial packet that are needed to create a session.
-    pub const First = struct { head: *const ngtcp2.Header, original: Id, is_retried: bool = false };
-    const invalid_token = 0xb;
+    pub const First = struct { head: *const c.ngtcp2_pkt_hd, original: Id, is_retried: bool = false };
     const Token = enum { none, wrong, address, retry };
 
-    fn readToken(self: *Endpoint, route: *const datagrams.Route, head: *const ngtcp2.Header, original: *Id) Token {
-        if (head.token_length == 0) return .none;
-        const token = head.token.?[0..head.token_length];
+    fn readToken(self: *Endpoint, route: *const datagrams.Route, head: *const c.ngtcp2_pkt_hd, original: *Id) Token {
+        if (head.tokenlen == 0) return .none;
+        const token = head.token[0..head.tokenlen];
         const remote = &route.remote;
-        if (token[0] == retry_mark) {
-            const code = ngtcp2.ngtcp2_crypto_verify_retry_token2(original, token.ptr, token.len, &self.secret, self.secret.len, head.version, &remote.bytes, remote.length, &head.destination, retry_valid, self.now());
+        if (token[0] == c.NGTCP2_CRYPTO_TOKEN_MAGIC_RETRY2) {
+            const code = c.ngtcp2_crypto_verify_retry_token2(original, token.ptr, token.len, &self.secret, self.secret.len, head.version, @ptrCast(&remote.bytes), remote.length, &head.dcid, retry_valid, self.now());
             return if (code == 0) .retry else .wrong;
         }
-        if (token[0] != regular_mark) return .none;
-        const code = ngtcp2.ngtcp2_crypto_verify_regular_token(token.ptr, token.len, &self.secret, self.secret.len, &remote.bytes, remote.length, token_valid, self.now());
+        if (token[0] != c.NGTCP2_CRYPTO_TOKEN_MAGIC_REGULAR) return .none;
+        const code = c.ngtcp2_crypto_verify_regular_token(token.ptr, token.len, &self.secret, self.secret.len, @ptrCast(&remote.bytes), remote.length, token_valid, self.now());
         return if (code == 0) .address else .none;
     }
 
     // ------------------------------------------------------------ stateless replies
 
-    fn offerVersions(self: *Endpoint, route: *const datagrams.Route, seen: *const ngtcp2.VersionId) void {
+    fn offerVersions(self: *Endpoint, route: *const datagrams.Route, seen: *const c.ngtcp2_version_cid) void {
         var to: [small_bytes]u8 = undefined;
         var random: [1]u8 = undefined;
         syscalls.fillRandom(&random);
-        const source = seen.source orelse return;
-        const length = ngtcp2.ngtcp2_pkt_write_version_negotiation(&to, to.len, random[0], source, seen.source_length, seen.destination, seen.destination_length, &[_]u32{ngtcp2.version_1}, 1);
+        const source = seen.scid orelse return;
+        const length = c.ngtcp2_pkt_write_version_negotiation(&to, to.len, random[0], source, seen.scidlen, seen.dcid, seen.dcidlen, &[_]u32{c.NGTCP2_PROTO_VER_V1}, 1);
         self.sendOne(route, &to, length);
     }
 
-    fn sendRetry(self: *Endpoint, route: *const datagrams.Route, head: *const ngtcp2.Header) void {
-        var token: [ngtcp2.token_bytes_max]u8 = undefined;
+    fn sendRetry(self: *Endpoint, route: *const datagrams.Route, head: *const c.ngtcp2_pkt_hd) void {
+        var token: [c.NGTCP2_CRYPTO_MAX_RETRY_TOKENLEN2]u8 = undefined;
         const source = self.makeId();
-        const token_length = ngtcp2.ngtcp2_crypto_generate_retry_token2(&token, &self.secret, self.secret.len, head.version, &route.remote.bytes, route.remote.length, &source, &head.destination, self.now());
+        const token_length = c.ngtcp2_crypto_generate_retry_token2(&token, &self.secret, self.secret.len, head.version, @ptrCast(&route.remote.bytes), route.remote.length, &source, &head.dcid, self.now());
         if (token_length < 0) return;
         var to: [small_bytes]u8 = undefined;
-        const length = ngtcp2.ngtcp2_crypto_write_retry(&to, to.len, head.version, &head.source, &source, &head.destination, &token, @intCast(token_length));
+        const length = c.ngtcp2_crypto_write_retry(&to, to.len, head.version, &head.scid, &source, &head.dcid, &token, @intCast(token_length));
         self.sendOne(route, &to, length);
     }
 
     /// Send a Retry when libngtcp2 requests one (ERR_RETRY). It buffers out-of-order handshake data
     /// only for validated addresses.
     pub fn requestRetry(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8) void {
-        var head: ngtcp2.Header = undefined;
-        if (ngtcp2.ngtcp2_accept(&head, bytes.ptr, bytes.len) == 0) self.sendRetry(route, &head);
+        var head: c.ngtcp2_pkt_hd = undefined;
+        if (c.ngtcp2_accept(&head, bytes.ptr, bytes.len) == 0) self.sendRetry(route, &head);
     }
 
-    fn reject(self: *Endpoint, route: *const datagrams.Route, head: *const ngtcp2.Header, code: u64) void {
+    fn reject(self: *Endpoint, route: *const datagrams.Route, head: *const c.ngtcp2_pkt_hd, code: u64) void {
         var to: [small_bytes]u8 = undefined;
-        const length = ngtcp2.ngtcp2_crypto_write_connection_close(&to, to.len, head.version, &head.source, &head.destination, code, null, 0);
+        const length = c.ngtcp2_crypto_write_connection_close(&to, to.len, head.version, &head.scid, &head.dcid, code, null, 0);
         self.sendOne(route, &to, length);
     }
 
@@ -287,13 +291,13 @@ pub const Endpoint = struct {
     fn resetUnknown(self: *Endpoint, route: *const datagrams.Route, id: *const Id, length: usize) void {
         if (length <= reset_bytes_min or self.resets_in_iteration == resets_per_iteration_max) return;
         self.resets_in_iteration += 1;
-        var token: [ngtcp2.token_bytes]u8 = undefined;
+        var token: [c.NGTCP2_STATELESS_RESET_TOKENLEN]u8 = undefined;
         if (!self.makeResetToken(id, &token)) return;
-        var random: [reset_bytes_max - ngtcp2.token_bytes]u8 = undefined;
+        var random: [reset_bytes_max - c.NGTCP2_STATELESS_RESET_TOKENLEN]u8 = undefined;
         syscalls.fillRandom(&random);
-        const random_length = @min(length - 1, reset_bytes_max) - ngtcp2.token_bytes;
+        const random_length = @min(length - 1, reset_bytes_max) - token.len;
         var to: [reset_bytes_max]u8 = undefined;
-        self.sendOne(route, &to, ngtcp2.ngtcp2_pkt_write_stateless_reset(&to, to.len, &token, &random, random_length));
+        self.sendOne(route, &to, c.ngtcp2_pkt_write_stateless_reset(&to, to.len, &token, &random, random_length));
     }
 
     fn sendOne(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8, length: isize) void {
@@ -324,11 +328,11 @@ pub const Endpoint = struct {
         const round = bytes[0] / self.thread_count * self.thread_count;
         const first = round + self.worker.loop.number;
         bytes[0] = @intCast(if (first > 255) first - self.thread_count else first);
-        return .from(&bytes);
+        return idOf(&bytes);
     }
 
-    pub fn makeResetToken(self: *const Endpoint, id: *const Id, to: *[ngtcp2.token_bytes]u8) bool {
-        return ngtcp2.ngtcp2_crypto_generate_stateless_reset_token(to, &self.secret, self.secret.len, id) == 0;
+    pub fn makeResetToken(self: *const Endpoint, id: *const Id, to: *[c.NGTCP2_STATELESS_RESET_TOKENLEN]u8) bool {
+        return c.ngtcp2_crypto_generate_stateless_reset_token(to, &self.secret, self.secret.len, id) == 0;
     }
 
     /// Route a connection ID to `session`. Returns false if out of memory or another session has
@@ -364,7 +368,7 @@ pub const Endpoint = struct {
 
     pub fn expire(self: *Endpoint) void {
         syscalls.clearTimer(self.timer);
-        self.armed_at = ngtcp2.never;
+        self.armed_at = never;
         // The loop is bounded, so a timer that is immediately due again waits for the next
         // iteration.
         for (0..self.timers.items.items.len) |_| {

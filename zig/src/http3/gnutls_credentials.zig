@@ -4,38 +4,40 @@
 //! credentials on first use and caches them.
 
 const std = @import("std");
-const gnutls = @import("gnutls.zig");
-const ngtcp2 = @import("ngtcp2.zig");
+const c = @import("c");
 const early_data = @import("early_data.zig");
 const credentials_of = @import("../tls/certificate_table.zig");
-const openssl = @import("../tls/openssl.zig");
 const ClientAuth = @import("../tls/client_auth.zig").ClientAuth;
 
 const memory = std.heap.c_allocator;
 /// RFC 9001 section 4.2 requires TLS 1.3. Hardware-accelerated ciphers come first.
 const priorities_text = "NORMAL:-VERS-ALL:+VERS-TLS1.3:-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM:+CHACHA20-POLY1305:" ++
     "-GROUP-ALL:+GROUP-X25519:+GROUP-SECP256R1:+GROUP-SECP384R1:%DISABLE_TLS13_COMPAT_MODE";
-const protocol = gnutls.Datum.from("h3");
+const protocol = datumOf("h3");
+
+fn datumOf(bytes: []const u8) c.gnutls_datum_t {
+    return .{ .data = @constCast(bytes.ptr), .size = @intCast(bytes.len) };
+}
 
 /// Reference-counted GnuTLS credentials. GnuTLS sessions do not keep their credentials alive.
 pub const Certificate = struct {
-    credentials: *gnutls.Credentials,
+    credentials: c.gnutls_certificate_credentials_t,
     user_count: u32 = 1,
 
     fn create(certificate: *const credentials_of.Certificate, clients: *const ClientAuth) ?*Certificate {
-        var made: ?*gnutls.Credentials = null;
-        if (gnutls.gnutls_certificate_allocate_credentials(&made) != 0) return null;
+        var made: c.gnutls_certificate_credentials_t = null;
+        if (c.gnutls_certificate_allocate_credentials(&made) != 0) return null;
         const self = memory.create(Certificate) catch {
-            gnutls.gnutls_certificate_free_credentials(made.?);
+            c.gnutls_certificate_free_credentials(made);
             return null;
         };
-        self.* = .{ .credentials = made.? };
-        const chain = gnutls.Datum.from(certificate.chain);
-        const key = gnutls.Datum.from(certificate.key);
-        const authorities = gnutls.Datum.from(clients.authorities);
-        if (gnutls.gnutls_certificate_set_x509_key_mem(made.?, &chain, &key, gnutls.format_pem) >= 0 and
+        self.* = .{ .credentials = made };
+        const chain = datumOf(certificate.chain);
+        const key = datumOf(certificate.key);
+        const authorities = datumOf(clients.authorities);
+        if (c.gnutls_certificate_set_x509_key_mem(made, &chain, &key, c.GNUTLS_X509_FMT_PEM) >= 0 and
             (clients.mode == .none or
-                gnutls.gnutls_certificate_set_x509_trust_mem(made.?, &authorities, gnutls.format_pem) > 0)) return self;
+                c.gnutls_certificate_set_x509_trust_mem(made, &authorities, c.GNUTLS_X509_FMT_PEM) > 0)) return self;
         self.release();
         return null;
     }
@@ -43,32 +45,32 @@ pub const Certificate = struct {
     pub fn release(self: *Certificate) void {
         self.user_count -= 1;
         if (self.user_count > 0) return;
-        gnutls.gnutls_certificate_free_credentials(self.credentials);
+        c.gnutls_certificate_free_credentials(self.credentials);
         memory.destroy(self);
     }
 };
 
 pub const CertificateCache = struct {
-    priorities: *gnutls.Priorities,
+    priorities: c.gnutls_priority_t,
     tickets: early_data.Tickets,
     made: std.AutoHashMapUnmanaged(*const credentials_of.Certificate, *Certificate) = .empty,
     generation: u64 = std.math.maxInt(u64),
 
     pub fn init() ?CertificateCache {
-        var priorities: ?*gnutls.Priorities = null;
-        if (gnutls.gnutls_priority_init(&priorities, priorities_text, null) != 0) return null;
+        var priorities: c.gnutls_priority_t = null;
+        if (c.gnutls_priority_init(&priorities, priorities_text, null) != 0) return null;
         const tickets = early_data.Tickets.init() orelse {
-            gnutls.gnutls_priority_deinit(priorities.?);
+            c.gnutls_priority_deinit(priorities);
             return null;
         };
-        return .{ .priorities = priorities.?, .tickets = tickets };
+        return .{ .priorities = priorities, .tickets = tickets };
     }
 
     pub fn deinit(self: *CertificateCache) void {
         self.forget();
         self.made.deinit(memory);
         self.tickets.deinit();
-        gnutls.gnutls_priority_deinit(self.priorities);
+        c.gnutls_priority_deinit(self.priorities);
     }
 
     fn forget(self: *CertificateCache) void {
@@ -106,55 +108,56 @@ pub const CertificateCache = struct {
     /// the server name is known, and `check_retry` before a HelloRetryRequest.
     pub fn open(
         self: *CertificateCache,
-        reference: *ngtcp2.Reference,
-        choose: *const fn (*gnutls.Session) callconv(.c) c_int,
-        check_retry: gnutls.Hook,
-    ) ?*gnutls.Session {
-        var made: ?*gnutls.Session = null;
-        const flags = gnutls.flag_server | gnutls.flag_no_automatic_ticket | gnutls.flag_early_data |
-            gnutls.flag_no_end_of_early_data;
-        if (gnutls.gnutls_init(&made, flags) != 0) return null;
-        const session = made.?;
-        const is_ready = gnutls.gnutls_priority_set(session, self.priorities) == 0 and
-            ngtcp2.ngtcp2_crypto_gnutls_configure_server_session(session) == 0 and
-            gnutls.gnutls_alpn_set_protocols(session, @ptrCast(&protocol), 1, gnutls.alpn_mandatory) == 0 and
+        reference: *c.ngtcp2_crypto_conn_ref,
+        choose: *const fn (c.gnutls_session_t) callconv(.c) c_int,
+        check_retry: c.gnutls_handshake_hook_func,
+    ) c.gnutls_session_t {
+        var made: c.gnutls_session_t = null;
+        const flags = c.GNUTLS_SERVER | c.GNUTLS_NO_AUTO_SEND_TICKET | c.GNUTLS_ENABLE_EARLY_DATA |
+            c.GNUTLS_NO_END_OF_EARLY_DATA;
+        if (c.gnutls_init(&made, flags) != 0) return null;
+        const session = made;
+        const is_ready = c.gnutls_priority_set(session, self.priorities) == 0 and
+            c.ngtcp2_crypto_gnutls_configure_server_session(session) == 0 and
+            c.gnutls_alpn_set_protocols(session, &protocol, 1, c.GNUTLS_ALPN_MANDATORY) == 0 and
             self.tickets.enable(session);
         if (!is_ready) {
-            gnutls.gnutls_deinit(session);
+            c.gnutls_deinit(session);
             return null;
         }
-        gnutls.gnutls_handshake_set_post_client_hello_function(session, choose);
-        gnutls.gnutls_handshake_set_hook_function(session, gnutls.message_hello_retry_request, gnutls.hook_before, check_retry);
-        gnutls.gnutls_session_set_ptr(session, reference);
+        c.gnutls_handshake_set_post_client_hello_function(session, choose);
+        c.gnutls_handshake_set_hook_function(session, c.GNUTLS_HANDSHAKE_HELLO_RETRY_REQUEST, c.GNUTLS_HOOK_PRE, check_retry);
+        c.gnutls_session_set_ptr(session, reference);
         return session;
     }
 };
 
 /// Request a client certificate during the handshake, if configured. `verify` is called with the
 /// reply.
-pub fn requestClientCertificate(session: *gnutls.Session, clients: *const ClientAuth, verify: *const fn (*gnutls.Session) callconv(.c) c_int) void {
+pub fn requestClientCertificate(session: c.gnutls_session_t, clients: *const ClientAuth, verify: *const fn (c.gnutls_session_t) callconv(.c) c_int) void {
     if (clients.mode == .none) return;
     const is_required = clients.mode == .required;
-    gnutls.gnutls_certificate_server_set_request(session, if (is_required) gnutls.request_required else gnutls.request_optional);
-    gnutls.gnutls_session_set_verify_function(session, verify);
+    c.gnutls_certificate_server_set_request(session, if (is_required) c.GNUTLS_CERT_REQUIRE else c.GNUTLS_CERT_REQUEST);
+    c.gnutls_session_set_verify_function(session, verify);
 }
 
 /// Verify the client certificate, and return the TLS alert if it is invalid (RFC 8446 section 6.2).
 /// Returns null if it is valid or absent; GnuTLS itself rejects a missing required certificate.
-pub fn checkClientCertificate(session: *gnutls.Session) ?u8 {
+pub fn checkClientCertificate(session: c.gnutls_session_t) ?u8 {
     var count: c_uint = 0;
-    if (gnutls.gnutls_certificate_get_peers(session, &count) == null) return null;
+    if (c.gnutls_certificate_get_peers(session, &count) == null) return null;
+    var purpose = c.gnutls_typed_vdata_st{ .type = c.GNUTLS_DT_KEY_PURPOSE_OID, .data = @constCast(c.GNUTLS_KP_TLS_WWW_CLIENT) };
     var status: c_uint = 0;
-    if (gnutls.gnutls_certificate_verify_peers(session, &gnutls.client_purpose, 1, &status) != 0) return openssl.alert_bad_certificate;
+    if (c.gnutls_certificate_verify_peers(session, &purpose, 1, &status) != 0) return c.GNUTLS_A_BAD_CERTIFICATE;
     if (status == 0) return null;
-    if (status & gnutls.status_unknown_signer != 0) return openssl.alert_unknown_authority;
-    return if (status & gnutls.status_expired != 0) openssl.alert_certificate_expired else openssl.alert_bad_certificate;
+    if (status & c.GNUTLS_CERT_SIGNER_NOT_FOUND != 0) return c.GNUTLS_A_UNKNOWN_CA;
+    return if (status & c.GNUTLS_CERT_EXPIRED != 0) c.GNUTLS_A_CERTIFICATE_EXPIRED else c.GNUTLS_A_BAD_CERTIFICATE;
 }
 
 /// Return the lowercase server name (SNI), or an empty string if the client sent no usable one.
-pub fn nameOf(session: *gnutls.Session, buffer: *[256]u8) []const u8 {
+pub fn nameOf(session: c.gnutls_session_t, buffer: *[256]u8) []const u8 {
     var length: usize = buffer.len;
     var kind: c_uint = 0;
-    if (gnutls.gnutls_server_name_get(session, buffer, &length, &kind, 0) != 0 or length >= buffer.len) return "";
+    if (c.gnutls_server_name_get(session, buffer, &length, &kind, 0) != 0 or length >= buffer.len) return "";
     return std.ascii.lowerString(buffer, buffer[0..length]);
 }

@@ -8,10 +8,9 @@
 //! after the cached object is gone. Request bytes extend their stream's window only when consumed.
 
 const std = @import("std");
+const c = @import("c");
 const stream_input = @import("../downstream/stream_input.zig");
 const teardown = @import("../downstream/teardown.zig");
-const ngtcp2 = @import("ngtcp2.zig");
-const nghttp3 = @import("nghttp3.zig");
 const send_buffer = @import("send_buffer.zig");
 const early_data = @import("early_data.zig");
 const Lines = @import("dropped_header_check.zig").Lines;
@@ -78,7 +77,7 @@ pub const Request = struct {
         self.* = .{ .session = session, .id = id, .next = session.requests };
         if (session.requests) |first| first.previous = self;
         session.requests = self;
-        _ = ngtcp2.ngtcp2_conn_set_stream_user_data(session.quic, id, self);
+        _ = c.ngtcp2_conn_set_stream_user_data(session.quic, id, self);
         return self;
     }
 
@@ -86,7 +85,7 @@ pub const Request = struct {
     fn begin(self: *Request) void {
         const session = self.session;
         session.reading = null;
-        const stream = stream_input.open(&session.parent, self.id) orelse return self.reset(nghttp3.request_rejected);
+        const stream = stream_input.open(&session.parent, self.id) orelse return self.reset(c.NGHTTP3_H3_REQUEST_REJECTED);
         stream.attachment = self;
         self.stream = stream;
         stream_input.begin(stream, &session.endpoint.head, self.is_request_over);
@@ -169,22 +168,22 @@ pub const Request = struct {
 /// client does not allow them or memory is exhausted.
 pub fn open(session: *Session) bool {
     if (session.http != null) return true;
-    var settings: nghttp3.Settings = undefined;
-    nghttp3.nghttp3_settings_default_versioned(1, &settings);
-    settings.field_section_bytes_max = session.parent.worker.limits.headBytesMax();
+    var settings: c.nghttp3_settings = undefined;
+    c.nghttp3_settings_default_versioned(c.NGHTTP3_SETTINGS_VERSION, &settings);
+    settings.max_field_section_size = session.parent.worker.limits.headBytesMax();
     // Disable the dynamic table for requests. It would cost memory per client to save a few bytes.
-    settings.table_capacity = 0;
+    settings.qpack_max_dtable_capacity = 0;
     // WebSocket (RFC 9220).
-    settings.has_extended_connect = 1;
-    var made: ?*nghttp3.Connection = null;
-    if (nghttp3.nghttp3_conn_server_new_versioned(&made, 1, &callbacks, 1, &settings, session.library_memory.functions(), session) != 0) return false;
+    settings.enable_connect_protocol = 1;
+    var made: ?*c.nghttp3_conn = null;
+    if (c.nghttp3_conn_server_new_versioned(&made, c.NGHTTP3_CALLBACKS_VERSION, &callbacks, c.NGHTTP3_SETTINGS_VERSION, &settings, session.library_memory.functions(c.nghttp3_mem), session) != 0) return false;
     const http = made.?;
     session.http = http;
     var ids: [3]i64 = undefined;
-    for (&ids) |*id| if (ngtcp2.ngtcp2_conn_open_uni_stream(session.quic, id, null) != 0) return false;
-    if (nghttp3.nghttp3_conn_bind_control_stream(http, ids[0]) != 0) return false;
-    if (nghttp3.nghttp3_conn_bind_qpack_streams(http, ids[1], ids[2]) != 0) return false;
-    nghttp3.nghttp3_conn_set_max_client_streams_bidi(http, session_of.streams_max);
+    for (&ids) |*id| if (c.ngtcp2_conn_open_uni_stream(session.quic, id, null) != 0) return false;
+    if (c.nghttp3_conn_bind_control_stream(http, ids[0]) != 0) return false;
+    if (c.nghttp3_conn_bind_qpack_streams(http, ids[1], ids[2]) != 0) return false;
+    c.nghttp3_conn_set_max_client_streams_bidi(http, session_of.streams_max);
     if (session.endpoint.is_draining) session.drain();
     return true;
 }
@@ -197,10 +196,10 @@ pub fn applyUpdates(session: *Session) void {
     while (next) |one| : (next = one.next) {
         if (one.is_reset_due) {
             one.cancel();
-            nghttp3.nghttp3_conn_shutdown_stream_write(session.http.?, one.id);
-            _ = ngtcp2.ngtcp2_conn_shutdown_stream(session.quic, 0, one.id, one.reset_code.?);
+            c.nghttp3_conn_shutdown_stream_write(session.http.?, one.id);
+            _ = c.ngtcp2_conn_shutdown_stream(session.quic, 0, one.id, one.reset_code.?);
         } else if (one.credit_due > 0) {
-            _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(session.quic, one.id, one.credit_due);
+            _ = c.ngtcp2_conn_extend_max_stream_offset(session.quic, one.id, one.credit_due);
         }
         one.is_reset_due = false;
         one.credit_due = 0;
@@ -211,8 +210,8 @@ pub fn applyUpdates(session: *Session) void {
 /// There is no callback for that frame, and the stream stays open while the request is unfinished.
 pub fn abandonResponse(session: *Session, id: i64) void {
     session.parent.assertNotInCallback();
-    nghttp3.nghttp3_conn_shutdown_stream_write(session.http.?, id);
-    if (find(session, id)) |one| one.reset(nghttp3.request_cancelled);
+    c.nghttp3_conn_shutdown_stream_write(session.http.?, id);
+    if (find(session, id)) |one| one.reset(c.NGHTTP3_H3_REQUEST_CANCELLED);
 }
 
 fn find(session: *Session, id: i64) ?*Request {
@@ -229,7 +228,7 @@ pub fn stopRequests(session: *Session) void {
     var next = session.requests;
     while (next) |one| : (next = one.next) if (one.is_stop_due) {
         one.is_stop_due = false;
-        _ = ngtcp2.ngtcp2_conn_shutdown_stream_read(session.quic, 0, one.id, nghttp3.no_error);
+        _ = c.ngtcp2_conn_shutdown_stream_read(session.quic, 0, one.id, c.NGHTTP3_H3_NO_ERROR);
     };
 }
 
@@ -260,79 +259,79 @@ pub fn requestOf(user_data: Any) ?*Request {
     return @ptrCast(@alignCast(user_data));
 }
 
-pub fn onStreamData(quic: *ngtcp2.Connection, flags: u32, id: i64, _: u64, bytes: ?[*]const u8, count: usize, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn onStreamData(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, _: u64, bytes: [*c]const u8, count: usize, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
-    const http = session.http orelse return ngtcp2.err_callback;
+    const http = session.http orelse return c.NGTCP2_ERR_CALLBACK_FAILURE;
     const is_request = id & 3 == 0;
-    session.fed = requestOf(stream_data) orelse if (is_request) Request.create(session, id) orelse return ngtcp2.err_callback else null;
+    session.fed = requestOf(stream_data) orelse if (is_request) Request.create(session, id) orelse return c.NGTCP2_ERR_CALLBACK_FAILURE else null;
     if (session.fed) |one| {
         if (one.reset_code != null) {
-            ngtcp2.ngtcp2_conn_extend_max_offset(quic, count);
+            c.ngtcp2_conn_extend_max_offset(quic, count);
             return 0;
         }
         if (bytes) |start| one.lines.read(start[0..count]);
         if (!one.is_waiting) one.resumeHead();
     }
-    session.is_early = flags & ngtcp2.data_early != 0;
+    session.is_early = flags & c.NGTCP2_STREAM_DATA_FLAG_0RTT != 0;
     // curl ends its upload when it sees an error status. libnghttp3 would close the connection
     // because of the short body, so such a request remains unfinished instead.
-    const is_end = flags & ngtcp2.data_fin != 0;
+    const is_end = flags & c.NGTCP2_STREAM_DATA_FLAG_FIN != 0;
     const may_be_short = is_end and if (session.fed) |one| one.hasEarlyResponse() else false;
     const fin = @intFromBool(is_end and !may_be_short);
-    const used = nghttp3.nghttp3_conn_read_stream(http, id, bytes, count, fin);
+    const used = c.nghttp3_conn_read_stream(http, id, bytes, count, fin);
     if (used < 0) return session.failHttp(@intCast(used));
     if (may_be_short and session.fed.?.body_bytes_left == 0) {
-        const result = nghttp3.nghttp3_conn_read_stream(http, id, null, 0, 1);
+        const result = c.nghttp3_conn_read_stream(http, id, null, 0, 1);
         if (result < 0) return session.failHttp(@intCast(result));
     }
-    if (session.reading) |one| if (!one.keepHead()) one.reset(nghttp3.excessive_load);
-    _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(quic, id, @intCast(used));
-    ngtcp2.ngtcp2_conn_extend_max_offset(quic, @intCast(used));
+    if (session.reading) |one| if (!one.keepHead()) one.reset(c.NGHTTP3_H3_EXCESSIVE_LOAD);
+    _ = c.ngtcp2_conn_extend_max_stream_offset(quic, id, @intCast(used));
+    c.ngtcp2_conn_extend_max_offset(quic, @intCast(used));
     return 0;
 }
 
-pub fn acknowledge(_: *ngtcp2.Connection, id: i64, _: u64, count: u64, user_data: Any, _: Any) callconv(.c) c_int {
+pub fn acknowledge(_: ?*c.ngtcp2_conn, id: i64, _: u64, count: u64, user_data: Any, _: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     const http = session.http orelse return 0;
-    const code = nghttp3.nghttp3_conn_add_ack_offset(http, id, count);
+    const code = c.nghttp3_conn_add_ack_offset(http, id, count);
     return if (code == 0) 0 else session.failHttp(code);
 }
 
 /// Pass the new stream limit to libnghttp3, since browsers prioritize requests before sending them
 /// (RFC 9218).
-pub fn allowRequests(_: *ngtcp2.Connection, count: u64, user_data: Any) callconv(.c) c_int {
-    if (session_of.sessionOf(user_data).http) |http| nghttp3.nghttp3_conn_set_max_client_streams_bidi(http, count);
+pub fn allowRequests(_: ?*c.ngtcp2_conn, count: u64, user_data: Any) callconv(.c) c_int {
+    if (session_of.sessionOf(user_data).http) |http| c.nghttp3_conn_set_max_client_streams_bidi(http, count);
     return 0;
 }
 
-pub fn unblock(_: *ngtcp2.Connection, id: i64, _: u64, user_data: Any, _: Any) callconv(.c) c_int {
+pub fn unblock(_: ?*c.ngtcp2_conn, id: i64, _: u64, user_data: Any, _: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     const http = session.http orelse return 0;
-    const code = nghttp3.nghttp3_conn_unblock_stream(http, id);
+    const code = c.nghttp3_conn_unblock_stream(http, id);
     return if (code == 0) 0 else session.failHttp(code);
 }
 
 /// Handle RESET_STREAM, which may arrive before any of the stream's data. QPACK needs no Stream
 /// Cancellation, because there is no dynamic table (RFC 9204 section 2.2.2.2).
-pub fn onStreamReset(_: *ngtcp2.Connection, id: i64, _: u64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn onStreamReset(_: ?*c.ngtcp2_conn, id: i64, _: u64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     if (session.http == null or id & 3 != 0) return 0;
     const one = requestOf(stream_data) orelse Request.create(session, id) orelse
-        return ngtcp2.err_callback;
+        return c.NGTCP2_ERR_CALLBACK_FAILURE;
     // An incomplete request cannot be served, and its stream closes only when our side has ended.
     if (!one.is_request_over and !one.is_response_complete) {
         one.cancel();
-        one.reset(nghttp3.request_cancelled);
+        one.reset(c.NGHTTP3_H3_REQUEST_CANCELLED);
     }
     return 0;
 }
 
-pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn endStream(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, code: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
     if (session.http) |http| {
-        const reason = if (flags & ngtcp2.close_has_code != 0) code else nghttp3.no_error;
-        const result = nghttp3.nghttp3_conn_close_stream(http, id, reason);
-        if (result != 0 and result != nghttp3.err_stream_not_found) return session.failHttp(result);
+        const reason = if (flags & c.NGTCP2_STREAM_CLOSE_FLAG_APP_ERROR_CODE_SET != 0) code else c.NGHTTP3_H3_NO_ERROR;
+        const result = c.nghttp3_conn_close_stream(http, id, reason);
+        if (result != 0 and result != c.NGHTTP3_ERR_STREAM_NOT_FOUND) return session.failHttp(result);
     }
     if (requestOf(stream_data)) |one| {
         const is_response_complete = one.is_response_complete;
@@ -341,13 +340,13 @@ pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_
         if (session.canceled_count >= canceled_max) session.drain();
         // The client canceled the request or provoked a reset.
         if (!is_response_complete and !session.flood_budget.chargeReset(session.parent.worker.loop.now_ms)) {
-            session.http_error = nghttp3.excessive_load;
-            return ngtcp2.err_callback;
+            session.http_error = c.NGHTTP3_H3_EXCESSIVE_LOAD;
+            return c.NGTCP2_ERR_CALLBACK_FAILURE;
         }
     }
     // Let the client open another stream of the same type.
-    if (id & 3 == 0) ngtcp2.ngtcp2_conn_extend_max_streams_bidi(quic, 1);
-    if (id & 3 == 2) ngtcp2.ngtcp2_conn_extend_max_streams_uni(quic, 1);
+    if (id & 3 == 0) c.ngtcp2_conn_extend_max_streams_bidi(quic, 1);
+    if (id & 3 == 2) c.ngtcp2_conn_extend_max_streams_uni(quic, 1);
     return 0;
 }
 
@@ -355,7 +354,7 @@ pub fn endStream(quic: *ngtcp2.Connection, flags: u32, id: i64, code: u64, user_
 
 /// `stop_sending` is not needed. For a request it accompanies `reset_stream`, and the data of an
 /// unknown stream type may be discarded instead (RFC 9114 section 6.2).
-const callbacks = nghttp3.Callbacks{
+const callbacks = c.nghttp3_callbacks{
     .acked_stream_data = releaseBytes,
     .recv_data = takeBody,
     .deferred_consume = consumeLater,
@@ -366,17 +365,17 @@ const callbacks = nghttp3.Callbacks{
     .reset_stream = resetStream,
 };
 
-fn beginHead(http: *nghttp3.Connection, id: i64, user_data: Any, _: Any) callconv(.c) c_int {
+fn beginHead(http: ?*c.nghttp3_conn, id: i64, user_data: Any, _: Any) callconv(.c) c_int {
     const session = session_of.sessionOf(user_data);
-    const one = session.fed orelse return nghttp3.err_callback;
-    _ = nghttp3.nghttp3_conn_set_stream_user_data(http, id, one);
+    const one = session.fed orelse return c.NGHTTP3_ERR_CALLBACK_FAILURE;
+    _ = c.nghttp3_conn_set_stream_user_data(http, id, one);
     session.flood_budget.rewardRequest();
     session.endpoint.head = .{ .buffer = session.endpoint.head_buffer };
     session.reading = one;
     return 0;
 }
 
-fn onHeader(_: *nghttp3.Connection, _: i64, _: i32, name: *nghttp3.Buffer, value: *nghttp3.Buffer, _: u8, _: Any, stream_data: Any) callconv(.c) c_int {
+fn onHeader(_: ?*c.nghttp3_conn, _: i64, _: i32, name: ?*c.nghttp3_rcbuf, value: ?*c.nghttp3_rcbuf, _: u8, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.line_count += 1;
     if (std.mem.eql(u8, textOf(name), "content-length")) {
@@ -386,18 +385,18 @@ fn onHeader(_: *nghttp3.Connection, _: i64, _: i32, name: *nghttp3.Buffer, value
     return 0;
 }
 
-fn textOf(buffer: *nghttp3.Buffer) []const u8 {
-    const vector = nghttp3.nghttp3_rcbuf_get_buf(buffer);
-    return if (vector.base) |base| base[0..vector.length] else "";
+fn textOf(buffer: ?*c.nghttp3_rcbuf) []const u8 {
+    const vector = c.nghttp3_rcbuf_get_buf(buffer);
+    return if (vector.base) |base| base[0..vector.len] else "";
 }
 
-fn endHead(_: *nghttp3.Connection, _: i64, is_end: c_int, _: Any, stream_data: Any) callconv(.c) c_int {
+fn endHead(_: ?*c.nghttp3_conn, _: i64, is_end: c_int, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     const session = one.session;
     if (session.reading != one) return 0;
     if (one.line_count != one.lines.count) {
         session.reading = null;
-        one.reset(nghttp3.message_error);
+        one.reset(c.NGHTTP3_H3_MESSAGE_ERROR);
         return 0;
     }
     one.is_request_over = is_end != 0;
@@ -416,17 +415,17 @@ fn endHead(_: *nghttp3.Connection, _: i64, is_end: c_int, _: Any, stream_data: A
     return 0;
 }
 
-fn takeBody(_: *nghttp3.Connection, _: i64, bytes: [*]const u8, count: usize, _: Any, stream_data: Any) callconv(.c) c_int {
+fn takeBody(_: ?*c.nghttp3_conn, _: i64, bytes: [*c]const u8, count: usize, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.body_bytes_left -|= count;
     // Only requests without a body can wait.
     if (one.is_waiting) one.resumeWaiting(early_data.too_early_status);
-    ngtcp2.ngtcp2_conn_extend_max_offset(one.session.quic, count);
+    c.ngtcp2_conn_extend_max_offset(one.session.quic, count);
     if (one.stream) |stream| stream_input.takeBody(stream, bytes[0..count]);
     return 0;
 }
 
-fn endRequest(_: *nghttp3.Connection, _: i64, _: Any, stream_data: Any) callconv(.c) c_int {
+fn endRequest(_: ?*c.nghttp3_conn, _: i64, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     if (one.is_request_over) return 0;
     one.is_request_over = true;
@@ -434,20 +433,20 @@ fn endRequest(_: *nghttp3.Connection, _: i64, _: Any, stream_data: Any) callconv
     return 0;
 }
 
-fn consumeLater(_: *nghttp3.Connection, id: i64, count: u64, user_data: Any, _: Any) callconv(.c) c_int {
+fn consumeLater(_: ?*c.nghttp3_conn, id: i64, count: usize, user_data: Any, _: Any) callconv(.c) c_int {
     const quic = session_of.sessionOf(user_data).quic;
-    _ = ngtcp2.ngtcp2_conn_extend_max_stream_offset(quic, id, count);
-    ngtcp2.ngtcp2_conn_extend_max_offset(quic, count);
+    _ = c.ngtcp2_conn_extend_max_stream_offset(quic, id, count);
+    c.ngtcp2_conn_extend_max_offset(quic, count);
     return 0;
 }
 
 /// Reject a request that arrived after GOAWAY.
-fn resetStream(_: *nghttp3.Connection, id: i64, code: u64, user_data: Any, _: Any) callconv(.c) c_int {
+fn resetStream(_: ?*c.nghttp3_conn, id: i64, code: u64, user_data: Any, _: Any) callconv(.c) c_int {
     if (find(session_of.sessionOf(user_data), id)) |one| one.reset(code);
     return 0;
 }
 
-fn releaseBytes(_: *nghttp3.Connection, _: i64, count: u64, _: Any, stream_data: Any) callconv(.c) c_int {
+fn releaseBytes(_: ?*c.nghttp3_conn, _: i64, count: u64, _: Any, stream_data: Any) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.sent.acknowledge(&one.session.endpoint.pool, count);
     return 0;

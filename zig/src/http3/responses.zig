@@ -3,9 +3,9 @@
 //! libnghttp3 pulls body bytes when it can send, and they are copied into send_buffer.zig until
 //! acknowledged.
 
+const c = @import("c");
 const stream_output = @import("../downstream/stream_output.zig");
 const edge = @import("../downstream/multiplexed_session.zig");
-const nghttp3 = @import("nghttp3.zig");
 const requests = @import("requests.zig");
 const Pair = @import("../http/header_list_conversion.zig").Pair;
 const Session = @import("session.zig").Session;
@@ -13,39 +13,39 @@ const Stream = edge.Stream;
 
 const Any = ?*anyopaque;
 
-const reader = nghttp3.Reader{ .read = readBody };
+const reader = c.nghttp3_data_reader{ .read_data = readBody };
 
-fn readBody(_: *nghttp3.Connection, _: i64, vectors: [*]nghttp3.Vector, _: usize, flags: *u32, _: Any, stream_data: Any) callconv(.c) isize {
-    const one = requests.requestOf(stream_data) orelse return nghttp3.err_would_block;
+fn readBody(_: ?*c.nghttp3_conn, _: i64, vectors: [*c]c.nghttp3_vec, _: usize, flags: [*c]u32, _: Any, stream_data: Any) callconv(.c) isize {
+    const one = requests.requestOf(stream_data) orelse return c.NGHTTP3_ERR_WOULDBLOCK;
     // Without the engine's stream, a reset is due.
-    const stream = one.stream orelse return nghttp3.err_would_block;
+    const stream = one.stream orelse return c.NGHTTP3_ERR_WOULDBLOCK;
     const pool = &one.session.endpoint.pool;
-    const chunk = pool.take() orelse return nghttp3.err_callback;
+    const chunk = pool.take() orelse return c.NGHTTP3_ERR_CALLBACK_FAILURE;
     const count = switch (stream_output.pull(stream, &chunk.bytes)) {
         .bytes => |count| count,
         .last => |count| last: {
-            flags.* |= nghttp3.flag_eof;
+            flags.* |= c.NGHTTP3_DATA_FLAG_EOF;
             one.end();
             break :last count;
         },
         .waiting => {
             pool.give(chunk);
-            return nghttp3.err_would_block;
+            return c.NGHTTP3_ERR_WOULDBLOCK;
         },
         .failed => {
             pool.give(chunk);
             one.stream = null;
-            one.reset(nghttp3.internal_error);
-            return nghttp3.err_would_block;
+            one.reset(c.NGHTTP3_H3_INTERNAL_ERROR);
+            return c.NGHTTP3_ERR_WOULDBLOCK;
         },
     };
     if (count == 0) {
         pool.give(chunk);
-        return if (flags.* & nghttp3.flag_eof != 0) 0 else nghttp3.err_would_block;
+        return if (flags.* & c.NGHTTP3_DATA_FLAG_EOF != 0) 0 else c.NGHTTP3_ERR_WOULDBLOCK;
     }
     one.session.flood_budget.reward(count);
     one.sent.push(chunk, count);
-    vectors[0] = .{ .base = &chunk.bytes, .length = count };
+    vectors[0] = .{ .base = &chunk.bytes, .len = count };
     return 1;
 }
 
@@ -67,17 +67,17 @@ fn respond(parent: *edge.BaseSession, stream: *Stream, status: u16, pairs: []con
     const http = one.session.http.?;
     one.session.canceled_count = 0;
     const code = if (status < 200)
-        nghttp3.nghttp3_conn_submit_info(http, one.id, pairs.ptr, pairs.len)
+        c.nghttp3_conn_submit_info(http, one.id, Pair.toLibrary(c.nghttp3_nv, pairs), pairs.len)
     else
-        nghttp3.nghttp3_conn_submit_response(http, one.id, pairs.ptr, pairs.len, if (is_end) null else &reader);
+        c.nghttp3_conn_submit_response(http, one.id, Pair.toLibrary(c.nghttp3_nv, pairs), pairs.len, if (is_end) null else &reader);
     if (is_end) one.end();
-    if (code != 0) one.reset(nghttp3.internal_error);
+    if (code != 0) one.reset(c.NGHTTP3_H3_INTERNAL_ERROR);
     parent.scheduleFlush();
 }
 
 fn wake(parent: *edge.BaseSession, stream: *Stream) void {
     const one = ofStream(stream);
-    _ = nghttp3.nghttp3_conn_resume_stream(one.session.http.?, one.id);
+    _ = c.nghttp3_conn_resume_stream(one.session.http.?, one.id);
     parent.scheduleFlush();
 }
 
@@ -85,9 +85,9 @@ fn resetByEngine(_: *edge.BaseSession, stream: *Stream, reason: edge.Reset) void
     const one = ofStream(stream);
     one.stream = null;
     one.reset(switch (reason) {
-        .internal => nghttp3.internal_error,
-        .refused => nghttp3.request_rejected,
-        .cancelled => nghttp3.request_cancelled,
+        .internal => c.NGHTTP3_H3_INTERNAL_ERROR,
+        .refused => c.NGHTTP3_H3_REQUEST_REJECTED,
+        .cancelled => c.NGHTTP3_H3_REQUEST_CANCELLED,
     });
 }
 

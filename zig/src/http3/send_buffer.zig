@@ -24,7 +24,7 @@ pub const Pool = struct {
 
     pub fn take(self: *Pool) ?*Chunk {
         const chunk = self.free orelse {
-            return @ptrCast(@alignCast(sys.malloc(@sizeOf(Chunk)) orelse return null));
+            return @ptrCast(@alignCast(std.c.malloc(@sizeOf(Chunk)) orelse return null));
         };
         self.free = chunk.next;
         self.free_count -= 1;
@@ -32,7 +32,7 @@ pub const Pool = struct {
     }
 
     pub fn give(self: *Pool, chunk: *Chunk) void {
-        if (self.free_count == kept_max) return sys.free(chunk);
+        if (self.free_count == kept_max) return std.c.free(chunk);
         chunk.next = self.free;
         self.free = chunk;
         self.free_count += 1;
@@ -41,7 +41,7 @@ pub const Pool = struct {
     pub fn deinit(self: *Pool) void {
         while (self.free) |chunk| {
             self.free = chunk.next;
-            sys.free(chunk);
+            std.c.free(chunk);
         }
         self.free_count = 0;
     }

@@ -9,11 +9,9 @@
 //!   cache, the KV store and the admin server.
 
 const std = @import("std");
+const c = @import("c");
 const types = @import("../shared/abi_types.zig");
 const edge = @import("../downstream/multiplexed_session.zig");
-const ngtcp2 = @import("ngtcp2.zig");
-const nghttp3 = @import("nghttp3.zig");
-const gnutls = @import("gnutls.zig");
 const datagrams = @import("datagrams.zig");
 const certificates = @import("gnutls_credentials.zig");
 const responses = @import("responses.zig");
@@ -26,7 +24,7 @@ const Endpoint = @import("endpoint.zig").Endpoint;
 const SessionMemory = @import("../net/small_block_allocator.zig").SessionMemory;
 const Usage = @import("../net/connection_memory_usage.zig").Usage;
 const packet_batch = @import("packet_batch.zig");
-const Id = ngtcp2.Id;
+const Id = c.ngtcp2_cid;
 
 const memory = std.heap.c_allocator;
 /// Concurrent requests per connection, the minimum that RFC 9114 section 6.1 recommends.
@@ -45,8 +43,8 @@ const ids_given_max = 32;
 pub const Session = struct {
     parent: edge.BaseSession,
     endpoint: *Endpoint,
-    quic: *ngtcp2.Connection,
-    http: ?*nghttp3.Connection = null,
+    quic: *c.ngtcp2_conn,
+    http: ?*c.nghttp3_conn = null,
     library_memory: SessionMemory,
     usage: Usage = .{},
     requests: ?*requests.Request = null,
@@ -66,8 +64,8 @@ pub const Session = struct {
     is_address_validated: bool,
     /// Bytes held by incomplete request headers.
     partial_bytes: usize = 0,
-    tls: *gnutls.Session,
-    reference: ngtcp2.Reference,
+    tls: c.gnutls_session_t,
+    reference: c.ngtcp2_crypto_conn_ref,
     identity: ?*certificates.Certificate = null,
     /// The TLS alert to send, if GnuTLS has none or a less specific one.
     alert: ?u8 = null,
@@ -108,9 +106,9 @@ pub const Session = struct {
             .quic = undefined,
             .library_memory = .{ .blocks = &endpoint.worker.blocks },
             .tls = undefined,
-            .reference = .{ .find = findConnection, .user_data = self },
-            .first_id = first.head.destination,
-            .is_address_validated = first.head.token_length > 0,
+            .reference = .{ .get_conn = findConnection, .user_data = self },
+            .first_id = first.head.dcid,
+            .is_address_validated = first.head.tokenlen > 0,
         };
         self.tls = endpoint.tls.open(&self.reference, handshake.chooseCertificate, handshake.checkRetry) orelse {
             memory.destroy(self);
@@ -118,9 +116,9 @@ pub const Session = struct {
         };
         if (self.openTransport(route, first)) {
             if (self.register()) return self;
-            ngtcp2.ngtcp2_conn_del(self.quic);
+            c.ngtcp2_conn_del(self.quic);
         }
-        gnutls.gnutls_deinit(self.tls);
+        c.gnutls_deinit(self.tls);
         memory.destroy(self);
         return null;
     }
@@ -128,39 +126,39 @@ pub const Session = struct {
     fn openTransport(self: *Session, route: *const datagrams.Route, first: *const Endpoint.First) bool {
         const endpoint = self.endpoint;
         const options = &endpoint.worker.options;
-        var settings: ngtcp2.Settings = undefined;
-        ngtcp2.ngtcp2_settings_default_versioned(2, &settings);
-        settings.congestion = ngtcp2.congestion_bbr;
-        settings.initial_time = endpoint.now();
-        settings.payload_bytes_max = ngtcp2.payload_bytes_max;
-        settings.handshake_timeout = @as(ngtcp2.Time, options.header_timeout_ms) * ngtcp2.milliseconds;
+        var settings: c.ngtcp2_settings = undefined;
+        c.ngtcp2_settings_default_versioned(c.NGTCP2_SETTINGS_VERSION, &settings);
+        settings.cc_algo = c.NGTCP2_CC_ALGO_BBR;
+        settings.initial_ts = endpoint.now();
+        settings.max_tx_udp_payload_size = c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE;
+        settings.handshake_timeout = @as(u64, options.header_timeout_ms) * std.time.ns_per_ms;
         settings.token = first.head.token;
-        settings.token_length = first.head.token_length;
-        settings.token_type = if (first.is_retried) 1 else if (first.head.token_length > 0) 2 else 0;
+        settings.tokenlen = first.head.tokenlen;
+        settings.token_type = if (first.is_retried) c.NGTCP2_TOKEN_TYPE_RETRY else if (first.head.tokenlen > 0) c.NGTCP2_TOKEN_TYPE_NEW_TOKEN else c.NGTCP2_TOKEN_TYPE_UNKNOWN;
         const source = endpoint.makeId();
-        var parameters: ngtcp2.Parameters = undefined;
-        ngtcp2.ngtcp2_transport_params_default_versioned(1, &parameters);
+        var parameters: c.ngtcp2_transport_params = undefined;
+        c.ngtcp2_transport_params_default_versioned(c.NGTCP2_TRANSPORT_PARAMS_VERSION, &parameters);
         parameters.initial_max_stream_data_bidi_remote = edge.window_bytes;
         parameters.initial_max_stream_data_uni = edge.window_bytes;
         parameters.initial_max_data = window_bytes;
         parameters.initial_max_streams_bidi = streams_max;
         parameters.initial_max_streams_uni = unidirectional_max;
-        parameters.max_idle_timeout = @as(ngtcp2.Time, options.idle_timeout_ms) * ngtcp2.milliseconds;
+        parameters.max_idle_timeout = @as(u64, options.idle_timeout_ms) * std.time.ns_per_ms;
         parameters.active_connection_id_limit = ids_max;
-        parameters.original_destination = first.original;
-        parameters.has_original_destination = 1;
+        parameters.original_dcid = first.original;
+        parameters.original_dcid_present = 1;
         if (first.is_retried) {
-            parameters.retry_source = first.head.destination;
-            parameters.has_retry_source = 1;
+            parameters.retry_scid = first.head.dcid;
+            parameters.retry_scid_present = 1;
         }
         if (!endpoint.makeResetToken(&source, &parameters.stateless_reset_token)) return false;
-        parameters.has_stateless_reset_token = 1;
-        var made: ?*ngtcp2.Connection = null;
+        parameters.stateless_reset_token_present = 1;
+        var made: ?*c.ngtcp2_conn = null;
         const path = packet_batch.pathOf(route);
-        const code = ngtcp2.ngtcp2_conn_server_new_versioned(&made, &first.head.source, &source, &path, first.head.version, 1, &callbacks, 2, &settings, 1, &parameters, self.library_memory.functions(), self);
+        const code = c.ngtcp2_conn_server_new_versioned(&made, &first.head.scid, &source, &path, first.head.version, c.NGTCP2_CALLBACKS_VERSION, &callbacks, c.NGTCP2_SETTINGS_VERSION, &settings, c.NGTCP2_TRANSPORT_PARAMS_VERSION, &parameters, self.library_memory.functions(c.ngtcp2_mem), self);
         if (code != 0) return false;
         self.quic = made.?;
-        ngtcp2.ngtcp2_conn_set_tls_native_handle(self.quic, self.tls);
+        c.ngtcp2_conn_set_tls_native_handle(self.quic, self.tls);
         return true;
     }
 
@@ -170,7 +168,7 @@ pub const Session = struct {
         const endpoint = self.endpoint;
         endpoint.timers.add(memory, &self.alarm) catch return false;
         var ids: [1]Id = undefined;
-        _ = ngtcp2.ngtcp2_conn_get_scid(self.quic, &ids);
+        _ = c.ngtcp2_conn_get_scid(self.quic, &ids);
         if (endpoint.registerId(ids[0], self)) {
             if (endpoint.registerId(self.first_id, self)) {
                 endpoint.half_open_count += 1;
@@ -191,9 +189,9 @@ pub const Session = struct {
         endpoint.timers.remove(&self.alarm);
         self.unregisterAllIds();
         self.endHalfOpen();
-        if (self.http) |http| nghttp3.nghttp3_conn_del(http);
-        ngtcp2.ngtcp2_conn_del(self.quic);
-        gnutls.gnutls_deinit(self.tls);
+        if (self.http) |http| c.nghttp3_conn_del(http);
+        c.ngtcp2_conn_del(self.quic);
+        c.gnutls_deinit(self.tls);
         if (self.identity) |identity| identity.release();
         _ = endpoint.worker.loop.shared.connection_count.fetchSub(1, .monotonic);
         types.bump(&endpoint.worker.loop.stats.connections_open, @as(u64, 0) -% 1);
@@ -202,9 +200,9 @@ pub const Session = struct {
 
     fn unregisterAllIds(self: *Session) void {
         var ids: [ids_given_max]Id = undefined;
-        const count = ngtcp2.ngtcp2_conn_get_scid(self.quic, null);
+        const count = c.ngtcp2_conn_get_scid(self.quic, null);
         if (count > ids.len) return self.endpoint.unregisterAllIds(self);
-        _ = ngtcp2.ngtcp2_conn_get_scid(self.quic, &ids);
+        _ = c.ngtcp2_conn_get_scid(self.quic, &ids);
         for (ids[0..count]) |id| self.endpoint.unregisterId(id, self);
         self.endpoint.unregisterId(self.first_id, self);
     }
@@ -219,31 +217,31 @@ pub const Session = struct {
     /// stateless reset, which has the same effect (RFC 9000 section 10.2).
     fn fail(self: *Session, code: c_int) void {
         switch (code) {
-            ngtcp2.err_draining, ngtcp2.err_drop, ngtcp2.err_retry, ngtcp2.err_idle_close, ngtcp2.err_handshake_timeout, ngtcp2.err_closing => return self.destroy(),
+            c.NGTCP2_ERR_DRAINING, c.NGTCP2_ERR_DROP_CONN, c.NGTCP2_ERR_RETRY, c.NGTCP2_ERR_IDLE_CLOSE, c.NGTCP2_ERR_HANDSHAKE_TIMEOUT, c.NGTCP2_ERR_CLOSING => return self.destroy(),
             else => {},
         }
         if (self.http_error) |http_error| return self.close(http_error);
-        var reason: ngtcp2.CloseError = undefined;
-        if (code == ngtcp2.err_crypto) {
-            const alert = self.alert orelse ngtcp2.ngtcp2_conn_get_tls_alert(self.quic);
-            ngtcp2.ngtcp2_ccerr_set_tls_alert(&reason, alert, null, 0);
-        } else ngtcp2.ngtcp2_ccerr_set_liberr(&reason, code, null, 0);
+        var reason: c.ngtcp2_ccerr = undefined;
+        if (code == c.NGTCP2_ERR_CRYPTO) {
+            const alert = self.alert orelse c.ngtcp2_conn_get_tls_alert(self.quic);
+            c.ngtcp2_ccerr_set_tls_alert(&reason, alert, null, 0);
+        } else c.ngtcp2_ccerr_set_liberr(&reason, code, null, 0);
         self.endWith(&reason);
     }
 
     /// Close and free the session with an HTTP/3 error code. 0 means a normal shutdown.
     pub fn close(self: *Session, code: u64) void {
-        var reason: ngtcp2.CloseError = undefined;
-        ngtcp2.ngtcp2_ccerr_set_application_error(&reason, if (code == 0) nghttp3.no_error else code, null, 0);
+        var reason: c.ngtcp2_ccerr = undefined;
+        c.ngtcp2_ccerr_set_application_error(&reason, if (code == 0) c.NGHTTP3_H3_NO_ERROR else code, null, 0);
         self.endWith(&reason);
     }
 
-    fn endWith(self: *Session, reason: *const ngtcp2.CloseError) void {
+    fn endWith(self: *Session, reason: *const c.ngtcp2_ccerr) void {
         var route: datagrams.Route = .{ .remote = .{}, .local = .{} };
         var path = packet_batch.pathOf(&route);
-        var info = ngtcp2.PacketInfo{};
+        var info = c.ngtcp2_pkt_info{};
         const out = &self.endpoint.out;
-        const length = ngtcp2.ngtcp2_conn_write_connection_close_versioned(self.quic, &path, 1, &info, out, ngtcp2.payload_bytes_max, reason, self.endpoint.now());
+        const length = c.ngtcp2_conn_write_connection_close_versioned(self.quic, &path, c.NGTCP2_PKT_INFO_VERSION, &info, out, c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE, reason, self.endpoint.now());
         if (length > 0) {
             packet_batch.copyLengths(&route, &path);
             self.endpoint.send(&route, out[0..@intCast(length)], @intCast(length));
@@ -264,19 +262,19 @@ pub const Session = struct {
 
     pub fn read(self: *Session, route: *const datagrams.Route, bytes: []const u8) void {
         const path = packet_batch.pathOf(route);
-        const info = ngtcp2.PacketInfo{};
+        const info = c.ngtcp2_pkt_info{};
         const code = self.parent.callLibrary(
-            ngtcp2.ngtcp2_conn_read_pkt_versioned,
-            .{ self.quic, &path, 1, &info, bytes.ptr, bytes.len, self.endpoint.now() },
+            c.ngtcp2_conn_read_pkt_versioned,
+            .{ self.quic, &path, c.NGTCP2_PKT_INFO_VERSION, &info, bytes.ptr, bytes.len, self.endpoint.now() },
         );
-        if (code == ngtcp2.err_retry) self.endpoint.requestRetry(route, bytes);
+        if (code == c.NGTCP2_ERR_RETRY) self.endpoint.requestRetry(route, bytes);
         if (code != 0) return self.fail(code);
         self.parent.scheduleFlush();
     }
 
     pub fn expire(self: *Session) void {
         const code = self.parent.callLibrary(
-            ngtcp2.ngtcp2_conn_handle_expiry,
+            c.ngtcp2_conn_handle_expiry,
             .{ self.quic, self.endpoint.now() },
         );
         if (code != 0) return self.fail(code);
@@ -290,7 +288,7 @@ pub const Session = struct {
         if (self.has_updates_due) requests.applyUpdates(self);
         if (self.is_goaway_due) {
             self.is_goaway_due = false;
-            if (self.http) |http| _ = nghttp3.nghttp3_conn_shutdown(http);
+            if (self.http) |http| _ = c.nghttp3_conn_shutdown(http);
         }
         var run = packet_batch.Run{ .endpoint = endpoint };
         var code = run.fill(self);
@@ -300,13 +298,13 @@ pub const Session = struct {
         }
         run.flush();
         if (code != 0) return self.fail(code);
-        ngtcp2.ngtcp2_conn_update_pkt_tx_time(self.quic, endpoint.now());
+        c.ngtcp2_conn_update_pkt_tx_time(self.quic, endpoint.now());
         if (self.is_draining) {
-            const is_over = if (self.http) |http| nghttp3.nghttp3_conn_is_drained(http) != 0 else true;
+            const is_over = if (self.http) |http| c.nghttp3_conn_is_drained(http) != 0 else true;
             if (is_over) return self.close(0);
         }
         // Round up, because the loop's clock has microsecond resolution.
-        const due_at = ngtcp2.ngtcp2_conn_get_expiry(self.quic) +| 999;
+        const due_at = c.ngtcp2_conn_get_expiry(self.quic) +| 999;
         // libngtcp2 reports the pacing delay as an expiry, but with nothing to send there is no
         // need to wake so soon.
         const soonest = if (self.is_silent) endpoint.now() + timers_of.granularity else 0;
@@ -315,34 +313,34 @@ pub const Session = struct {
     }
 
     pub fn failHttp(self: *Session, code: c_int) c_int {
-        self.http_error = nghttp3.nghttp3_err_infer_quic_app_error_code(code);
-        return ngtcp2.err_callback;
+        self.http_error = c.nghttp3_err_infer_quic_app_error_code(code);
+        return c.NGTCP2_ERR_CALLBACK_FAILURE;
     }
 };
 
 // ---------------------------------------------------------------- library callbacks
 
-const callbacks = ngtcp2.Callbacks{
-    .recv_client_initial = &ngtcp2.ngtcp2_crypto_recv_client_initial_cb,
+const callbacks = c.ngtcp2_callbacks{
+    .recv_client_initial = c.ngtcp2_crypto_recv_client_initial_cb,
     .recv_crypto_data = handshake.onCryptoData,
     .handshake_completed = handshake.complete,
-    .encrypt = &ngtcp2.ngtcp2_crypto_encrypt_cb,
-    .decrypt = &ngtcp2.ngtcp2_crypto_decrypt_cb,
-    .hp_mask = &ngtcp2.ngtcp2_crypto_hp_mask_cb,
+    .encrypt = c.ngtcp2_crypto_encrypt_cb,
+    .decrypt = c.ngtcp2_crypto_decrypt_cb,
+    .hp_mask = c.ngtcp2_crypto_hp_mask_cb,
     .recv_stream_data = requests.onStreamData,
     .acked_stream_data_offset = requests.acknowledge,
     .stream_close = requests.endStream,
     .rand = onRandom,
     .get_new_connection_id = onNewId,
     .remove_connection_id = onRemoveId,
-    .update_key = &ngtcp2.ngtcp2_crypto_update_key_cb,
+    .update_key = c.ngtcp2_crypto_update_key_cb,
     .stream_reset = requests.onStreamReset,
     .extend_max_remote_streams_bidi = requests.allowRequests,
     .extend_max_stream_data = requests.unblock,
-    .delete_crypto_aead_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_aead_ctx_cb,
-    .delete_crypto_cipher_ctx = &ngtcp2.ngtcp2_crypto_delete_crypto_cipher_ctx_cb,
-    .get_path_challenge_data = &ngtcp2.ngtcp2_crypto_get_path_challenge_data_cb,
-    .version_negotiation = &ngtcp2.ngtcp2_crypto_version_negotiation_cb,
+    .delete_crypto_aead_ctx = c.ngtcp2_crypto_delete_crypto_aead_ctx_cb,
+    .delete_crypto_cipher_ctx = c.ngtcp2_crypto_delete_crypto_cipher_ctx_cb,
+    .get_path_challenge_data = c.ngtcp2_crypto_get_path_challenge_data_cb,
+    .version_negotiation = c.ngtcp2_crypto_version_negotiation_cb,
     .recv_tx_key = handshake.onSendKey,
 };
 
@@ -350,23 +348,23 @@ pub fn sessionOf(user_data: ?*anyopaque) *Session {
     return @ptrCast(@alignCast(user_data.?));
 }
 
-fn findConnection(reference: *ngtcp2.Reference) callconv(.c) *ngtcp2.Connection {
-    return sessionOf(reference.user_data).quic;
+fn findConnection(reference: ?*c.ngtcp2_crypto_conn_ref) callconv(.c) ?*c.ngtcp2_conn {
+    return sessionOf(reference.?.user_data).quic;
 }
 
-fn onRandom(to: [*]u8, count: usize, _: ?*anyopaque) callconv(.c) void {
+fn onRandom(to: [*c]u8, count: usize, _: ?*const c.ngtcp2_rand_ctx) callconv(.c) void {
     syscalls.fillRandom(to[0..count]);
 }
 
-fn onNewId(_: *ngtcp2.Connection, id: *Id, token: [*]u8, _: usize, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onNewId(_: ?*c.ngtcp2_conn, id: ?*Id, token: [*c]u8, _: usize, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = sessionOf(user_data);
-    id.* = self.endpoint.makeId();
-    const is_made = self.endpoint.makeResetToken(id, token[0..ngtcp2.token_bytes]) and self.endpoint.registerId(id.*, self);
-    return if (is_made) 0 else ngtcp2.err_callback;
+    id.?.* = self.endpoint.makeId();
+    const is_made = self.endpoint.makeResetToken(id.?, token[0..c.NGTCP2_STATELESS_RESET_TOKENLEN]) and self.endpoint.registerId(id.?.*, self);
+    return if (is_made) 0 else c.NGTCP2_ERR_CALLBACK_FAILURE;
 }
 
-fn onRemoveId(_: *ngtcp2.Connection, id: *const Id, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onRemoveId(_: ?*c.ngtcp2_conn, id: ?*const Id, user_data: ?*anyopaque) callconv(.c) c_int {
     const self = sessionOf(user_data);
-    self.endpoint.unregisterId(id.*, self);
+    self.endpoint.unregisterId(id.?.*, self);
     return 0;
 }

@@ -2,6 +2,7 @@
 //!
 //! An idle connection holds no buffer.
 
+const std = @import("std");
 const sys = @import("../sys.zig");
 
 /// Received bytes that have not been consumed. They start in the thread's shared inbox, and any
@@ -35,7 +36,7 @@ pub const Pending = struct {
     }
 
     pub fn deinit(self: *Pending) void {
-        if (self.buffer.len > 0) sys.free(self.buffer.ptr);
+        if (self.buffer.len > 0) std.c.free(self.buffer.ptr);
         self.* = .{};
     }
 
@@ -49,7 +50,7 @@ pub const Pending = struct {
     pub fn append(self: *Pending, more: []const u8) bool {
         if (more.len == 0) return true;
         const rest = self.slice();
-        const raw = sys.malloc(rest.len + more.len) orelse return false;
+        const raw = std.c.malloc(rest.len + more.len) orelse return false;
         const joined = @as([*]u8, @ptrCast(raw))[0 .. rest.len + more.len];
         @memcpy(joined[0..rest.len], rest);
         @memcpy(joined[rest.len..], more);
@@ -72,7 +73,7 @@ pub const Buffers = struct {
     /// `large_bytes` are not pooled.
     pub fn take(self: *Buffers, wanted: usize) ?[]u8 {
         if (wanted > self.large_bytes) {
-            const own = sys.malloc(wanted) orelse return null;
+            const own = std.c.malloc(wanted) orelse return null;
             return @as([*]u8, @ptrCast(own))[0..wanted];
         }
         const class: usize = if (wanted <= small_bytes) 0 else 1;
@@ -81,14 +82,14 @@ pub const Buffers = struct {
             self.kept_count[class] -= 1;
             return self.kept[class][self.kept_count[class]][0..size];
         }
-        const raw = sys.malloc(size) orelse return null;
+        const raw = std.c.malloc(size) orelse return null;
         return @as([*]u8, @ptrCast(raw))[0..size];
     }
 
     pub fn give(self: *Buffers, buffer: []u8) void {
         const class: usize = if (buffer.len == small_bytes) 0 else 1;
-        if (buffer.len > self.large_bytes) return sys.free(buffer.ptr);
-        if (self.kept_count[class] == kept_max) return sys.free(buffer.ptr);
+        if (buffer.len > self.large_bytes) return std.c.free(buffer.ptr);
+        if (self.kept_count[class] == kept_max) return std.c.free(buffer.ptr);
         self.kept[class][self.kept_count[class]] = buffer.ptr;
         self.kept_count[class] += 1;
     }
@@ -115,7 +116,7 @@ pub const Buffers = struct {
 
     pub fn deinit(self: *Buffers) void {
         for (0..2) |class| {
-            for (self.kept[class][0..self.kept_count[class]]) |pointer| sys.free(pointer);
+            for (self.kept[class][0..self.kept_count[class]]) |pointer| std.c.free(pointer);
             self.kept_count[class] = 0;
         }
     }

@@ -34,10 +34,16 @@ pub const SessionMemory = struct {
     used_bytes: usize = 0,
     table: Functions = undefined,
 
-    /// Return the allocator table to pass to a library. It is valid until `self` moves.
-    pub fn functions(self: *SessionMemory) *const Functions {
+    /// Return the allocator table as the `Table` type of a library. It is valid until `self` moves.
+    pub fn functions(self: *SessionMemory, comptime Table: type) *Table {
+        comptime {
+            std.debug.assert(@sizeOf(Table) == @sizeOf(Functions));
+            for (.{ "malloc", "free", "calloc", "realloc" }) |name| {
+                std.debug.assert(@offsetOf(Table, name) == @offsetOf(Functions, name));
+            }
+        }
         self.table = .{ .memory = self };
-        return &self.table;
+        return @ptrCast(&self.table);
     }
 };
 
@@ -48,7 +54,7 @@ pub const Blocks = struct {
     pub fn deinit(self: *Blocks) void {
         for (&self.free) |*first| while (first.*) |head| {
             first.* = head.next;
-            sys.free(head);
+            std.c.free(head);
         };
         self.kept_bytes = 0;
     }
@@ -76,7 +82,7 @@ fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaqu
         return blockOf(head);
     };
     const total_bytes = std.math.add(usize, size_bytes, @sizeOf(Head)) catch return null;
-    const head: *Head = @ptrCast(@alignCast(sys.malloc(total_bytes) orelse return null));
+    const head: *Head = @ptrCast(@alignCast(std.c.malloc(total_bytes) orelse return null));
     head.* = .{ .size_bytes = size_bytes };
     memory.used_bytes += size_bytes;
     return blockOf(head);
@@ -86,7 +92,7 @@ fn release(block: ?*anyopaque, memory: *SessionMemory) callconv(.c) void {
     const self = memory.blocks;
     const head = headOf(block orelse return);
     memory.used_bytes -= head.size_bytes;
-    if (head.size_bytes > pooled_bytes_max or self.kept_bytes + head.size_bytes > kept_bytes_max) return sys.free(head);
+    if (head.size_bytes > pooled_bytes_max or self.kept_bytes + head.size_bytes > kept_bytes_max) return std.c.free(head);
     self.kept_bytes += head.size_bytes;
     head.next = self.free[classOf(head.size_bytes)];
     self.free[classOf(head.size_bytes)] = head;

@@ -39,7 +39,7 @@ pub const Vectors = struct {
 
     pub fn add(self: *Vectors, part: []const u8) void {
         if (part.len == 0) return;
-        self.items[self.count] = .{ .base = part.ptr, .length = part.len };
+        self.items[self.count] = .{ .base = part.ptr, .len = part.len };
         self.count += 1;
         self.bytes += part.len;
     }

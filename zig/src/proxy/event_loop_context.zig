@@ -169,12 +169,12 @@ pub const LoopContext = struct {
         self.site_rows = try site_counts.create();
         if (options.access_text_bytes > 0) {
             const count = shareOf(options.access_text_bytes, options);
-            const bytes = sys.malloc(count) orelse return error.NoMemory;
+            const bytes = std.c.malloc(count) orelse return error.NoMemory;
             self.text_ring.bytes = @as([*]u8, @ptrCast(bytes))[0..count];
         }
         if (options.access_ring_count == 0) return;
         const count = shareOf(options.access_ring_count, options);
-        const slots = sys.malloc(@as(usize, count) * @sizeOf(types.Access)) orelse return error.NoMemory;
+        const slots = std.c.malloc(@as(usize, count) * @sizeOf(types.Access)) orelse return error.NoMemory;
         self.access_ring.slots = @as([*]types.Access, @ptrCast(@alignCast(slots)))[0..count];
     }
 
@@ -183,8 +183,8 @@ pub const LoopContext = struct {
     }
 
     pub fn freeRings(self: *LoopContext) void {
-        if (self.site_rows.len > 0) sys.free(self.site_rows.ptr);
-        if (self.access_ring.slots.len > 0) sys.free(self.access_ring.slots.ptr);
-        if (self.text_ring.bytes.len > 0) sys.free(self.text_ring.bytes.ptr);
+        if (self.site_rows.len > 0) std.c.free(self.site_rows.ptr);
+        if (self.access_ring.slots.len > 0) std.c.free(self.access_ring.slots.ptr);
+        if (self.text_ring.bytes.len > 0) std.c.free(self.text_ring.bytes.ptr);
     }
 };

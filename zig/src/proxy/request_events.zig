@@ -47,7 +47,7 @@ pub const Blob = struct {
             snapshot.table.release();
             std.heap.c_allocator.destroy(snapshot);
         }
-        sys.free(self);
+        std.c.free(self);
     }
 
     /// Attach the current request and its decision to its REQUEST event.
@@ -102,7 +102,7 @@ pub const Blob = struct {
     }
 
     fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
-        const raw = sys.malloc(@sizeOf(Blob) + extra) orelse return null;
+        const raw = std.c.malloc(@sizeOf(Blob) + extra) orelse return null;
         const self: *Blob = @ptrCast(@alignCast(raw));
         self.* = .{ .event = .{ .kind = kind, .request = if (exchange) |one| one.request else 0 }, .exchange = exchange };
         return self;
@@ -235,7 +235,7 @@ pub const BodyBuilder = struct {
     }
 
     pub fn drop(self: *BodyBuilder) void {
-        sys.free(self.blob);
+        std.c.free(self.blob);
     }
 
     pub fn push(self: *BodyBuilder, loop: *LoopContext, is_last: bool) void {

@@ -6,6 +6,7 @@
 //! response then continues as a miss, which fetches the missing bytes of the same version
 //! (fetch/slices/transfer.zig).
 
+const std = @import("std");
 const sys = @import("../sys.zig");
 const request_quota = @import("../shared/limits/in_flight_request_limit.zig");
 const bodies = @import("../slab/body_disk_reads.zig");
@@ -49,7 +50,7 @@ pub fn open(
     const event = events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key)) orelse return null;
     defer if (part.walk == null) event.destroy();
     event.attachSnapshot(loop, request, site, settings) catch return null;
-    const walk: *Walk = @ptrCast(@alignCast(sys.malloc(@sizeOf(Walk)) orelse return null));
+    const walk: *Walk = @ptrCast(@alignCast(std.c.malloc(@sizeOf(Walk)) orelse return null));
     exchange.has_local_events = true;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
@@ -125,7 +126,7 @@ pub const Walk = struct {
     pub fn destroy(self: *Walk, slab: *Slab) void {
         if (self.event) |event| event.destroy();
         slab.unpin(self.cursor.manifest);
-        sys.free(self);
+        std.c.free(self);
     }
 
     /// Start a miss for the rest of the body, unless that has been done. Returns false if the

@@ -109,7 +109,7 @@ pub fn allocate(subject: anytype, comptime write: fn (@TypeOf(subject), *std.Io.
     var counter = std.Io.Writer.Discarding.init(&.{});
     write(subject, &counter.writer) catch return null;
     const length: usize = @intCast(counter.fullCount());
-    var out = std.Io.Writer.fixed(@as([*]u8, @ptrCast(sys.malloc(length + 1) orelse return null))[0..length]);
+    var out = std.Io.Writer.fixed(@as([*]u8, @ptrCast(std.c.malloc(length + 1) orelse return null))[0..length]);
     write(subject, &out) catch unreachable;
     return out.buffered();
 }

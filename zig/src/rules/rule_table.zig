@@ -116,7 +116,7 @@ pub const Decision = struct {
     /// Copy what a later fetch and response need into one allocation. It still points into the table.
     pub fn createCopy(self: *const Decision) error{OutOfMemory}!*const Decision {
         const size = @sizeOf(Decision) + self.matches.len * @sizeOf(Match) + self.allowed_origin.len + self.rewritten.len;
-        var block = std.heap.FixedBufferAllocator.init(@as([*]u8, @ptrCast(sys.malloc(size) orelse return error.OutOfMemory))[0..size]);
+        var block = std.heap.FixedBufferAllocator.init(@as([*]u8, @ptrCast(std.c.malloc(size) orelse return error.OutOfMemory))[0..size]);
         const memory = block.allocator();
         const copy = try memory.create(Decision);
         copy.* = self.*;
@@ -128,7 +128,7 @@ pub const Decision = struct {
     }
 
     pub fn destroyCopy(self: *const Decision) void {
-        sys.free(@constCast(self));
+        std.c.free(@constCast(self));
     }
 };
 

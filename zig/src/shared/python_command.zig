@@ -61,7 +61,7 @@ pub const Command = struct {
 
     pub fn create(kind: Kind, request: u64, bytes: []const u8) ?*Command {
         const size = @sizeOf(Command) + prefix_bytes + bytes.len + suffix_bytes;
-        const raw = sys.malloc(size) orelse return null;
+        const raw = std.c.malloc(size) orelse return null;
         const self: *Command = @ptrCast(@alignCast(raw));
         self.* = .{ .kind = kind, .request = request, .length = bytes.len };
         @memcpy(self.area()[prefix_bytes..][0..bytes.len], bytes);
@@ -77,7 +77,7 @@ pub const Command = struct {
     }
 
     pub fn destroy(self: *Command) void {
-        sys.free(self);
+        std.c.free(self);
     }
 
     fn area(self: *Command) []u8 {

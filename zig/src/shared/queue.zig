@@ -9,6 +9,7 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
+const linux = std.os.linux;
 
 /// For tests: return whether the descriptor becomes readable before the timeout.
 pub const waitReadable = sys.waitReadable;
@@ -25,7 +26,7 @@ pub const Queue = struct {
 
     /// Initialize in place. The queue points to itself, so it must not move afterwards.
     pub fn init(self: *Queue) error{System}!void {
-        const fd = sys.eventfd(0, sys.EFD_CLOEXEC | sys.EFD_NONBLOCK);
+        const fd = std.c.eventfd(0, linux.EFD.CLOEXEC | linux.EFD.NONBLOCK);
         if (fd < 0) return error.System;
         self.idle = .{};
         self.first = &self.idle;
@@ -35,7 +36,7 @@ pub const Queue = struct {
     }
 
     pub fn deinit(self: *Queue) void {
-        _ = sys.close(self.event_fd);
+        _ = std.c.close(self.event_fd);
     }
 
     /// Append a node and wake the consumer. Thread-safe.
@@ -59,7 +60,7 @@ pub const Queue = struct {
     pub fn wake(self: *Queue) void {
         if (self.signalled.swap(1, .seq_cst) == 0) {
             const one: u64 = 1;
-            _ = sys.write(self.event_fd, @ptrCast(&one), 8);
+            _ = std.c.write(self.event_fd, @ptrCast(&one), 8);
         }
     }
 
@@ -94,7 +95,7 @@ pub const Queue = struct {
     /// late write causes one spurious wake-up, which the unconditional read clears.
     pub fn unsignal(self: *Queue) void {
         var count: u64 = 0;
-        _ = sys.read(self.event_fd, @ptrCast(&count), 8);
+        _ = std.c.read(self.event_fd, @ptrCast(&count), 8);
         _ = self.signalled.swap(0, .seq_cst);
     }
 };

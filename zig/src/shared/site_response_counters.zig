@@ -44,7 +44,7 @@ pub const Row = extern struct {
     }
 };
 
-/// Allocate zeroed rows. Free them with `sys.free`.
+/// Allocate zeroed rows. Free them with `std.c.free`.
 pub fn create() error{NoMemory}![]Row {
     const rows = std.c.calloc(row_count, @sizeOf(Row)) orelse return error.NoMemory;
     return @as([*]Row, @ptrCast(@alignCast(rows)))[0..row_count];

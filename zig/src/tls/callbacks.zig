@@ -5,7 +5,8 @@
 //! on the connection's thread, so they may read the current credentials table.
 
 const std = @import("std");
-const openssl = @import("openssl.zig");
+const c = @import("c");
+const ssl_operations = @import("ssl_operations.zig");
 const scan = @import("../http/char_scan.zig");
 const Channel = @import("server_connection.zig").Channel;
 const Choice = @import("certificate_table.zig").Choice;
@@ -17,60 +18,60 @@ pub const protocol_http2 = "h2";
 const protocol_http1 = "http/1.1";
 const name_bytes_max = 255;
 
-pub fn install(context: *openssl.SSL_CTX) void {
-    openssl.SSL_CTX_set_client_hello_cb(context, chooseCertificate, null);
-    openssl.SSL_CTX_set_alpn_select_cb(context, chooseProtocol, null);
-    _ = openssl.SSL_CTX_set_tlsext_ticket_key_evp_cb(context, onTicketKey);
-    _ = openssl.SSL_CTX_callback_ctrl(context, openssl.ctrl_set_status_callback, @ptrCast(&stapleOcsp));
+pub fn install(context: *c.SSL_CTX) void {
+    c.SSL_CTX_set_client_hello_cb(context, chooseCertificate, null);
+    c.SSL_CTX_set_alpn_select_cb(context, chooseProtocol, null);
+    _ = c.SSL_CTX_set_tlsext_ticket_key_evp_cb(context, onTicketKey);
+    _ = c.SSL_CTX_callback_ctrl(context, c.SSL_CTRL_SET_TLSEXT_STATUS_REQ_CB, @ptrCast(&stapleOcsp));
 }
 
-fn channelOf(ssl: *const openssl.SSL) *Channel {
-    return @ptrCast(@alignCast(openssl.SSL_get_ex_data(ssl, 0).?));
+fn channelOf(ssl: ?*const c.SSL) *Channel {
+    return @ptrCast(@alignCast(c.SSL_get_ex_data(ssl, 0).?));
 }
 
 // ---------------------------------------------------------------- ClientHello
 
-fn chooseCertificate(ssl: *openssl.SSL, alert: *c_int, _: ?*anyopaque) callconv(.c) c_int {
+fn chooseCertificate(ssl: ?*c.SSL, alert: [*c]c_int, _: ?*anyopaque) callconv(.c) c_int {
     const channel = channelOf(ssl);
     const credentials = channel.thread_state.credentials;
     channel.thread_state.hello_count += 1;
     var buffer: [name_bytes_max]u8 = undefined;
-    const name = readName(extensionOf(ssl, openssl.extension_server_name), &buffer);
-    var protocols = Protocols{ .rest = listOf(extensionOf(ssl, openssl.extension_alpn)) };
+    const name = readName(extensionOf(ssl, c.TLSEXT_TYPE_server_name), &buffer);
+    var protocols = Protocols{ .rest = listOf(extensionOf(ssl, c.TLSEXT_TYPE_application_layer_protocol_negotiation)) };
     channel.is_challenge = protocols.has(protocol_challenge);
     const found = if (channel.is_challenge) credentials.findChallenge(name) else credentials.find(name);
     const choice = found orelse {
-        alert.* = openssl.alert_unrecognized_name;
-        return openssl.client_hello_error;
+        alert.* = c.SSL_AD_UNRECOGNIZED_NAME;
+        return c.SSL_CLIENT_HELLO_ERROR;
     };
     const is_offered = offer(ssl, choice);
-    const is_auth_set = if (channel.is_challenge) ClientAuth.disable(ssl) else credentials.clients.apply(ssl);
-    if (is_offered and is_auth_set) return openssl.client_hello_success;
-    alert.* = openssl.alert_internal_error;
-    return openssl.client_hello_error;
+    const is_auth_set = if (channel.is_challenge) ClientAuth.disable(ssl.?) else credentials.clients.apply(ssl.?);
+    if (is_offered and is_auth_set) return c.SSL_CLIENT_HELLO_SUCCESS;
+    alert.* = c.SSL_AD_INTERNAL_ERROR;
+    return c.SSL_CLIENT_HELLO_ERROR;
 }
 
-fn offer(ssl: *openssl.SSL, choice: Choice) bool {
-    _ = openssl.SSL_set_SSL_CTX(ssl, choice.first.open() orelse return false);
+fn offer(ssl: ?*c.SSL, choice: Choice) bool {
+    _ = c.SSL_set_SSL_CTX(ssl, choice.first.open() orelse return false);
     const other = choice.other orelse return true;
-    return openssl.offerCertificateOf(ssl, other.open() orelse return false);
+    return ssl_operations.offerCertificateOf(ssl.?, other.open() orelse return false);
 }
 
 /// Staple the OCSP response of the chosen certificate. OpenSSL calls this if the client requests
 /// it.
-fn stapleOcsp(ssl: *openssl.SSL, _: ?*anyopaque) callconv(.c) c_int {
-    const shown = openssl.SSL_get_certificate(ssl);
+fn stapleOcsp(ssl: ?*c.SSL, _: ?*anyopaque) callconv(.c) c_int {
+    const shown = c.SSL_get_certificate(ssl);
     for (channelOf(ssl).thread_state.credentials.certificates.all.items) |*one| {
         if (one.staple.len == 0) continue;
-        if (openssl.SSL_CTX_get0_certificate(one.findContext() orelse continue) == shown) openssl.staple(ssl, one.staple);
+        if (c.SSL_CTX_get0_certificate(one.findContext() orelse continue) == shown) ssl_operations.staple(ssl.?, one.staple);
     }
-    return openssl.tlsext_ok;
+    return c.SSL_TLSEXT_ERR_OK;
 }
 
-fn extensionOf(ssl: *openssl.SSL, kind: c_uint) []const u8 {
-    var start: [*]const u8 = undefined;
+fn extensionOf(ssl: ?*c.SSL, kind: c_uint) []const u8 {
+    var start: [*c]const u8 = undefined;
     var length: usize = 0;
-    return if (openssl.SSL_client_hello_get0_ext(ssl, kind, &start, &length) == 1) start[0..length] else "";
+    return if (c.SSL_client_hello_get0_ext(ssl, kind, &start, &length) == 1) start[0..length] else "";
 }
 
 /// Return the lowercase host name in a server_name extension (RFC 6066 section 3), or an empty
@@ -113,7 +114,7 @@ const Protocols = struct {
 
 /// Select the ALPN protocol. A client with no protocol in common is rejected, so that clients of
 /// other services are not served by mistake (RFC 7301 section 3.2).
-fn chooseProtocol(ssl: *openssl.SSL, out: *[*]const u8, out_length: *u8, list: [*]const u8, length: c_uint, _: ?*anyopaque) callconv(.c) c_int {
+fn chooseProtocol(ssl: ?*c.SSL, out: [*c][*c]const u8, out_length: [*c]u8, list: [*c]const u8, length: c_uint, _: ?*anyopaque) callconv(.c) c_int {
     const offered = Protocols{ .rest = list[0..length] };
     const wanted: []const []const u8 = if (channelOf(ssl).is_challenge)
         &.{protocol_challenge}
@@ -122,41 +123,41 @@ fn chooseProtocol(ssl: *openssl.SSL, out: *[*]const u8, out_length: *u8, list: [
     for (wanted) |name| if (offered.find(name)) |found| {
         out.* = found.ptr;
         out_length.* = @intCast(found.len);
-        return openssl.tlsext_ok;
+        return c.SSL_TLSEXT_ERR_OK;
     };
-    return openssl.tlsext_alert_fatal;
+    return c.SSL_TLSEXT_ERR_ALERT_FATAL;
 }
 
 // ---------------------------------------------------------------- tickets
 
 /// Set up encryption or decryption of a session ticket. Returns 1 on success, 2 to also reissue the
 /// ticket, 0 for an unknown key (full handshake), and -1 on error.
-fn onTicketKey(ssl: *openssl.SSL, name: *[16]u8, iv: *[16]u8, cipher: *openssl.EVP_CIPHER_CTX, mac: *openssl.EVP_MAC_CTX, is_new: c_int) callconv(.c) c_int {
+fn onTicketKey(ssl: ?*c.SSL, name: [*c]u8, iv: [*c]u8, cipher: ?*c.EVP_CIPHER_CTX, mac: ?*c.EVP_MAC_CTX, is_new: c_int) callconv(.c) c_int {
     const keys = channelOf(ssl).thread_state.credentials.ticket_keys;
     if (keys.len == 0) return 0;
     if (is_new != 0) {
-        name.* = keys[0].name;
-        if (openssl.RAND_bytes(iv, iv.len) != 1) return -1;
-        const kind = openssl.EVP_aes_128_cbc();
-        if (openssl.EVP_EncryptInit_ex(cipher, kind, null, &keys[0].cipher, iv) != 1) return -1;
+        name[0..keys[0].name.len].* = keys[0].name;
+        if (c.RAND_bytes(iv, c.EVP_MAX_IV_LENGTH) != 1) return -1;
+        const kind = c.EVP_aes_128_cbc();
+        if (c.EVP_EncryptInit_ex(cipher, kind, null, &keys[0].cipher, iv) != 1) return -1;
         return if (authenticate(mac, &keys[0])) 1 else -1;
     }
     for (keys, 0..) |*key, index| {
-        if (!std.mem.eql(u8, &key.name, name)) continue;
+        if (!std.mem.eql(u8, &key.name, name[0..key.name.len])) continue;
         if (!authenticate(mac, key)) return -1;
-        if (openssl.EVP_DecryptInit_ex(cipher, openssl.EVP_aes_128_cbc(), null, &key.cipher, iv) != 1) return -1;
+        if (c.EVP_DecryptInit_ex(cipher, c.EVP_aes_128_cbc(), null, &key.cipher, iv) != 1) return -1;
         return if (index == 0) 1 else 2;
     }
     return 0;
 }
 
-fn authenticate(mac: *openssl.EVP_MAC_CTX, key: *const TicketKey) bool {
-    const parameters = [_]openssl.OSSL_PARAM{
-        .{ .key = "key", .data_type = openssl.OSSL_PARAM.octet_string, .data = &key.authentication, .data_size = key.authentication.len },
-        .{ .key = "digest", .data_type = openssl.OSSL_PARAM.utf8_string, .data = "SHA256", .data_size = 6 },
+fn authenticate(mac: ?*c.EVP_MAC_CTX, key: *const TicketKey) bool {
+    const parameters = [_]c.OSSL_PARAM{
+        .{ .key = "key", .data_type = c.OSSL_PARAM_OCTET_STRING, .data = @constCast(&key.authentication), .data_size = key.authentication.len },
+        .{ .key = "digest", .data_type = c.OSSL_PARAM_UTF8_STRING, .data = @constCast("SHA256"), .data_size = 6 },
         .{},
     };
-    return openssl.EVP_MAC_CTX_set_params(mac, &parameters) == 1;
+    return c.EVP_MAC_CTX_set_params(mac, &parameters) == 1;
 }
 
 const testing = std.testing;

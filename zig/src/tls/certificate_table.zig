@@ -10,7 +10,8 @@
 //! only mutation of a published table.
 
 const std = @import("std");
-const openssl = @import("openssl.zig");
+const c = @import("c");
+const ssl_operations = @import("ssl_operations.zig");
 const callbacks = @import("callbacks.zig");
 const ClientAuth = @import("client_auth.zig").ClientAuth;
 const Reader = @import("../shared/binary_reader.zig").Reader;
@@ -43,30 +44,30 @@ pub const Certificate = struct {
     /// OpenSSL's key type ID, for RSA or ECDSA.
     key_kind: c_int = 0,
     /// Null until first use.
-    context: std.atomic.Value(?*openssl.SSL_CTX) = .init(null),
+    context: std.atomic.Value(?*c.SSL_CTX) = .init(null),
 
-    pub fn findContext(self: *const Certificate) ?*openssl.SSL_CTX {
+    pub fn findContext(self: *const Certificate) ?*c.SSL_CTX {
         return self.context.load(.acquire);
     }
 
     /// Return the OpenSSL context, creating it on first use, or null if OpenSSL rejects the
     /// certificate. Lock-free: racing threads get the same context.
-    pub fn open(self: *Certificate) ?*openssl.SSL_CTX {
+    pub fn open(self: *Certificate) ?*c.SSL_CTX {
         if (self.findContext()) |context| return context;
         const made = makeContext(self.chain, self.key) orelse return null;
         const first = self.context.cmpxchgStrong(null, made, .acq_rel, .acquire) orelse return made;
-        openssl.SSL_CTX_free(made);
+        c.SSL_CTX_free(made);
         return first;
     }
 
     fn takeOver(self: *Certificate, former: *const Certificate) void {
         const context = former.findContext() orelse return;
         if (!std.mem.eql(u8, self.chain, former.chain) or !std.mem.eql(u8, self.key, former.key)) return;
-        if (openssl.SSL_CTX_up_ref(context) == 1) self.context = .init(context);
+        if (c.SSL_CTX_up_ref(context) == 1) self.context = .init(context);
     }
 
     fn deinit(self: *const Certificate) void {
-        openssl.SSL_CTX_free(self.findContext());
+        c.SSL_CTX_free(self.findContext());
     }
 };
 
@@ -100,7 +101,7 @@ const Index = struct {
             }
             one.key_kind = key_kinds.get(kind) orelse tried: {
                 const context = one.open() orelse return error.Invalid;
-                const key_kind = openssl.EVP_PKEY_get_base_id(openssl.SSL_CTX_get0_privatekey(context));
+                const key_kind = c.EVP_PKEY_get_base_id(c.SSL_CTX_get0_privatekey(context));
                 if (kind.len > 0) try key_kinds.put(memory, kind, key_kind);
                 break :tried key_kind;
             };
@@ -158,7 +159,7 @@ pub const Table = struct {
 
     /// Return the context that a handshake uses until the server name is known, or null if TLS is
     /// disabled.
-    pub fn findFirstContext(self: *const Table) ?*openssl.SSL_CTX {
+    pub fn findFirstContext(self: *const Table) ?*c.SSL_CTX {
         const all = self.certificates.all.items;
         return if (all.len > 0) all[0].findContext() else null;
     }
@@ -195,36 +196,36 @@ pub const Table = struct {
 
 /// Create a server context. Returns null for invalid PEM, a mismatched key, or a key that OpenSSL
 /// finds too weak.
-fn makeContext(chain: []const u8, key_text: []const u8) ?*openssl.SSL_CTX {
-    defer openssl.ERR_clear_error();
-    const context = openssl.SSL_CTX_new(openssl.TLS_server_method()) orelse return null;
-    if (openssl.harden(context) and useChain(context, chain) and useKey(context, key_text)) {
+fn makeContext(chain: []const u8, key_text: []const u8) ?*c.SSL_CTX {
+    defer c.ERR_clear_error();
+    const context = c.SSL_CTX_new(c.TLS_server_method()) orelse return null;
+    if (ssl_operations.harden(context) and useChain(context, chain) and useKey(context, key_text)) {
         callbacks.install(context);
         return context;
     }
-    openssl.SSL_CTX_free(context);
+    c.SSL_CTX_free(context);
     return null;
 }
 
-fn useChain(context: *openssl.SSL_CTX, text: []const u8) bool {
-    const bio = openssl.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
-    defer _ = openssl.BIO_free(bio);
+fn useChain(context: *c.SSL_CTX, text: []const u8) bool {
+    const bio = c.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    defer _ = c.BIO_free(bio);
     // Pass an empty password, or OpenSSL would prompt on the terminal.
-    const own = openssl.PEM_read_bio_X509(bio, null, null, @constCast("")) orelse return false;
-    defer openssl.X509_free(own);
-    if (openssl.SSL_CTX_use_certificate(context, own) != 1) return false;
-    while (openssl.PEM_read_bio_X509(bio, null, null, @constCast(""))) |above| {
-        if (openssl.addToChain(context, above)) continue;
-        openssl.X509_free(above);
+    const own = c.PEM_read_bio_X509(bio, null, null, @constCast("")) orelse return false;
+    defer c.X509_free(own);
+    if (c.SSL_CTX_use_certificate(context, own) != 1) return false;
+    while (c.PEM_read_bio_X509(bio, null, null, @constCast(""))) |above| {
+        if (ssl_operations.addToChain(context, above)) continue;
+        c.X509_free(above);
         return false;
     }
     return true;
 }
 
-fn useKey(context: *openssl.SSL_CTX, text: []const u8) bool {
-    const bio = openssl.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
-    defer _ = openssl.BIO_free(bio);
-    const key = openssl.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
-    defer openssl.EVP_PKEY_free(key);
-    return openssl.SSL_CTX_use_PrivateKey(context, key) == 1 and openssl.SSL_CTX_check_private_key(context) == 1;
+fn useKey(context: *c.SSL_CTX, text: []const u8) bool {
+    const bio = c.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    defer _ = c.BIO_free(bio);
+    const key = c.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
+    defer c.EVP_PKEY_free(key);
+    return c.SSL_CTX_use_PrivateKey(context, key) == 1 and c.SSL_CTX_check_private_key(context) == 1;
 }

@@ -7,10 +7,11 @@
 //! See "TLS" in docs/development/internals/edge-engine.md.
 
 const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
-const openssl = @import("openssl.zig");
+const ssl_operations = @import("ssl_operations.zig");
 const origin_tls = @import("origin_tls.zig");
 const credentials_of = @import("certificate_table.zig");
 const Descriptor = @import("../net/metered_socket.zig").Descriptor;
@@ -56,7 +57,7 @@ pub const ThreadState = struct {
 };
 
 pub const Channel = struct {
-    ssl: *openssl.SSL,
+    ssl: *c.SSL,
     thread_state: *ThreadState,
     descriptor: *Descriptor,
     /// Bytes that were received before TLS was detected.
@@ -72,9 +73,9 @@ pub const Channel = struct {
     is_challenge: bool = false,
 
     /// Create a channel for a socket, and take ownership of `ssl`. Returns null if out of memory.
-    pub fn create(thread_state: *ThreadState, descriptor: *Descriptor, ssl: *openssl.SSL) ?*Channel {
-        const raw = sys.malloc(@sizeOf(Channel)) orelse {
-            openssl.SSL_free(ssl);
+    pub fn create(thread_state: *ThreadState, descriptor: *Descriptor, ssl: *c.SSL) ?*Channel {
+        const raw = std.c.malloc(@sizeOf(Channel)) orelse {
+            c.SSL_free(ssl);
             return null;
         };
         const self: *Channel = @ptrCast(@alignCast(raw));
@@ -87,12 +88,12 @@ pub const Channel = struct {
     pub fn begin(self: *Channel, first: []const u8) bool {
         const ssl = self.ssl;
         self.early = first;
-        const bio = openssl.BIO_new(method orelse return false) orelse return false;
-        openssl.BIO_set_data(bio, self);
-        openssl.BIO_set_init(bio, 1);
-        openssl.SSL_set_bio(ssl, bio, bio);
-        openssl.SSL_set_accept_state(ssl);
-        if (openssl.SSL_set_ex_data(ssl, 0, self) != 1) return false;
+        const bio = c.BIO_new(method orelse return false) orelse return false;
+        c.BIO_set_data(bio, self);
+        c.BIO_set_init(bio, 1);
+        c.SSL_set_bio(ssl, bio, bio);
+        c.SSL_set_accept_state(ssl);
+        if (c.SSL_set_ex_data(ssl, 0, self) != 1) return false;
         // The client cannot continue before our reply, so any unconsumed bytes are an error.
         const is_going = self.stepHandshake() and self.early.len == 0;
         self.early = "";
@@ -100,15 +101,15 @@ pub const Channel = struct {
     }
 
     fn stepHandshake(self: *Channel) bool {
-        openssl.clearErrors();
-        const result = openssl.SSL_do_handshake(self.ssl);
+        ssl_operations.clearErrors();
+        const result = c.SSL_do_handshake(self.ssl);
         return result == 1 or self.isWaitingForMore(result);
     }
 
     fn isWaitingForMore(self: *Channel, result: c_int) bool {
-        const code = openssl.SSL_get_error(self.ssl, result);
-        if (code == openssl.error_want_read) return true;
-        self.is_failed = code != openssl.error_zero_return;
+        const code = c.SSL_get_error(self.ssl, result);
+        if (code == c.SSL_ERROR_WANT_READ) return true;
+        self.is_failed = code != c.SSL_ERROR_ZERO_RETURN;
         return false;
     }
 
@@ -123,15 +124,15 @@ pub const Channel = struct {
     pub fn destroy(self: *Channel) void {
         if (!self.is_failed and self.is_established and !self.hasPendingCiphertext()) self.end();
         self.pending.deinit();
-        openssl.SSL_free(self.ssl);
-        sys.free(self);
+        c.SSL_free(self.ssl);
+        std.c.free(self);
     }
 
     /// Send close_notify, so that the client can distinguish a normal close from truncation.
     pub fn end(self: *Channel) void {
         if (self.is_failed or !self.is_established) return;
-        openssl.clearErrors();
-        _ = openssl.SSL_shutdown(self.ssl);
+        ssl_operations.clearErrors();
+        _ = c.SSL_shutdown(self.ssl);
         _ = self.push();
     }
 
@@ -145,20 +146,20 @@ pub const Channel = struct {
         var is_drained = false;
         const state: Received = while (count < buffer.len) {
             self.may_receive = !is_drained and buffer.len - count >= receive_bytes;
-            openssl.clearErrors();
-            const result = openssl.SSL_read(self.ssl, buffer[count..].ptr, @intCast(buffer.len - count));
+            ssl_operations.clearErrors();
+            const result = c.SSL_read(self.ssl, buffer[count..].ptr, @intCast(buffer.len - count));
             if (result > 0) {
                 count += @intCast(result);
                 is_drained = is_drained or !self.may_receive;
                 // The common case is a single request. Skip the call that would only report no more
                 // data.
-                if (is_drained and openssl.SSL_has_pending(self.ssl) == 0) break .nothing;
+                if (is_drained and c.SSL_has_pending(self.ssl) == 0) break .nothing;
                 continue;
             }
             if (self.isWaitingForMore(result)) break .nothing;
             break if (self.is_failed) .failed else .end;
         } else .nothing;
-        if (!self.is_established and openssl.SSL_is_init_finished(self.ssl) == 1) self.is_established = true;
+        if (!self.is_established and c.SSL_is_init_finished(self.ssl) == 1) self.is_established = true;
         // Send any alerts, tickets and remaining handshake messages.
         if (!self.push()) return .failed;
         if (self.is_challenge and count > 0) return .failed;
@@ -170,7 +171,7 @@ pub const Channel = struct {
     pub fn isHttp2(self: *const Channel) bool {
         var name: ?[*]const u8 = null;
         var length: c_uint = 0;
-        openssl.SSL_get0_alpn_selected(self.ssl, &name, &length);
+        c.SSL_get0_alpn_selected(self.ssl, &name, &length);
         return length == callbacks.protocol_http2.len;
     }
 
@@ -219,7 +220,7 @@ pub const Channel = struct {
         var staged: usize = 0;
         var count: usize = 0;
         for (vectors) |vector| {
-            var rest = vector.base[0..@min(vector.length, burst_bytes - count)];
+            var rest = vector.base[0..@min(vector.len, burst_bytes - count)];
             count += rest.len;
             if (staged > 0 or rest.len < record_bytes) {
                 const filled = @min(record_bytes - staged, rest.len);
@@ -241,8 +242,8 @@ pub const Channel = struct {
 
     fn write(self: *Channel, plain: []const u8) bool {
         if (self.is_failed) return false;
-        openssl.clearErrors();
-        if (openssl.SSL_write(self.ssl, plain.ptr, @intCast(plain.len)) == plain.len) return true;
+        ssl_operations.clearErrors();
+        if (c.SSL_write(self.ssl, plain.ptr, @intCast(plain.len)) == plain.len) return true;
         self.is_failed = true;
         return false;
     }
@@ -269,7 +270,7 @@ pub const Channel = struct {
         var vectors: [2]sys.Vector = undefined;
         var vector_count: usize = 0;
         for ([_][]const u8{ self.pending.slice(), fresh }) |part| if (part.len > 0) {
-            vectors[vector_count] = .{ .base = part.ptr, .length = part.len };
+            vectors[vector_count] = .{ .base = part.ptr, .len = part.len };
             vector_count += 1;
         };
         if (vector_count == 0) return true;
@@ -285,41 +286,41 @@ pub const Channel = struct {
 
 // ---------------------------------------------------------------- custom BIO
 
-var method: ?*const openssl.BIO_METHOD = null;
+var method: ?*const c.BIO_METHOD = null;
 
 /// Create the BIO method before any thread starts. Returns false if out of memory.
 pub fn prepare() bool {
     if (method != null) return true;
-    const made = openssl.BIO_meth_new(openssl.BIO_get_new_index() | openssl.bio_type_source_sink, "edge") orelse return false;
-    _ = openssl.BIO_meth_set_read(made, readBytes);
-    _ = openssl.BIO_meth_set_write(made, writeBytes);
-    _ = openssl.BIO_meth_set_ctrl(made, control);
+    const made = c.BIO_meth_new(c.BIO_get_new_index() | c.BIO_TYPE_SOURCE_SINK, "edge") orelse return false;
+    _ = c.BIO_meth_set_read(made, readBytes);
+    _ = c.BIO_meth_set_write(made, writeBytes);
+    _ = c.BIO_meth_set_ctrl(made, control);
     method = made;
     return true;
 }
 
-fn channelOf(bio: *openssl.BIO) *Channel {
-    return @ptrCast(@alignCast(openssl.BIO_get_data(bio).?));
+fn channelOf(bio: ?*c.BIO) *Channel {
+    return @ptrCast(@alignCast(c.BIO_get_data(bio).?));
 }
 
-fn readBytes(bio: *openssl.BIO, to: [*]u8, length: c_int) callconv(.c) c_int {
-    openssl.BIO_clear_flags(bio, openssl.bio_flags_all);
+fn readBytes(bio: ?*c.BIO, to: [*c]u8, length: c_int) callconv(.c) c_int {
+    c.BIO_clear_flags(bio, c.BIO_FLAGS_RWS | c.BIO_FLAGS_SHOULD_RETRY);
     const result = channelOf(bio).take(to[0..@intCast(length)]) orelse {
-        openssl.BIO_set_flags(bio, openssl.bio_flags_read_retry);
+        c.BIO_set_flags(bio, c.BIO_FLAGS_READ | c.BIO_FLAGS_SHOULD_RETRY);
         return -1;
     };
     return @intCast(result);
 }
 
-fn writeBytes(bio: *openssl.BIO, from: [*]const u8, length: c_int) callconv(.c) c_int {
-    openssl.BIO_clear_flags(bio, openssl.bio_flags_all);
+fn writeBytes(bio: ?*c.BIO, from: [*c]const u8, length: c_int) callconv(.c) c_int {
+    c.BIO_clear_flags(bio, c.BIO_FLAGS_RWS | c.BIO_FLAGS_SHOULD_RETRY);
     return if (channelOf(bio).put(from[0..@intCast(length)])) length else -1;
 }
 
-fn control(bio: *openssl.BIO, command: c_int, _: c_long, _: ?*anyopaque) callconv(.c) c_long {
+fn control(bio: ?*c.BIO, command: c_int, _: c_long, _: ?*anyopaque) callconv(.c) c_long {
     return @intFromBool(switch (command) {
-        openssl.bio_ctrl_flush => true,
-        openssl.bio_ctrl_eof => channelOf(bio).is_end,
+        c.BIO_CTRL_FLUSH => true,
+        c.BIO_CTRL_EOF => channelOf(bio).is_end,
         else => false,
     });
 }

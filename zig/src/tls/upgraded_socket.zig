@@ -4,17 +4,17 @@
 //! Read-ahead is therefore off, and each read takes one whole record.
 
 const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
-const openssl = @import("openssl.zig");
+const ssl_operations = @import("ssl_operations.zig");
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
+const linux = std.os.linux;
 
 pub const record_bytes_max = 16384;
 
-extern fn SSL_set_read_ahead(ssl: *openssl.SSL, is_enabled: c_int) void;
-
 pub const UpgradedSocket = struct {
     fd: i32,
-    ssl: ?*openssl.SSL,
+    ssl: ?*c.SSL,
 
     pub fn of(pipe: *const Pipe) UpgradedSocket {
         return .{ .fd = pipe.origin_fd, .ssl = @ptrCast(pipe.origin_tls) };
@@ -23,9 +23,9 @@ pub const UpgradedSocket = struct {
     /// Turn read-ahead off, and append the bytes that OpenSSL has already read to `out`.
     pub fn drainReadAhead(self: UpgradedSocket, out: *std.ArrayList(u8)) error{OutOfMemory}!void {
         const ssl = self.ssl orelse return;
-        SSL_set_read_ahead(ssl, 0);
+        c.SSL_set_read_ahead(ssl, 0);
         var record: [record_bytes_max]u8 = undefined;
-        while (openssl.SSL_has_pending(ssl) != 0) switch (self.receive(&record)) {
+        while (c.SSL_has_pending(ssl) != 0) switch (self.receive(&record)) {
             .bytes => |count| try out.appendSlice(std.heap.c_allocator, record[0..count]),
             else => return,
         };
@@ -33,29 +33,29 @@ pub const UpgradedSocket = struct {
 
     pub fn receive(self: UpgradedSocket, buffer: *[record_bytes_max]u8) sys.Received {
         const ssl = self.ssl orelse return sys.tryReceive(self.fd, buffer);
-        openssl.clearErrors();
-        const result = openssl.SSL_read(ssl, buffer, buffer.len);
+        ssl_operations.clearErrors();
+        const result = c.SSL_read(ssl, buffer, buffer.len);
         if (result > 0) return .{ .bytes = @intCast(result) };
-        return switch (openssl.SSL_get_error(ssl, result)) {
-            openssl.error_want_read, openssl.error_want_write => .nothing,
-            openssl.error_zero_return => .end,
+        return switch (c.SSL_get_error(ssl, result)) {
+            c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => .nothing,
+            c.SSL_ERROR_ZERO_RETURN => .end,
             else => .failed,
         };
     }
 
     /// Return how many bytes were accepted, or null if the connection is broken.
     pub fn send(self: UpgradedSocket, bytes: []const u8) ?usize {
-        return if (self.ssl) |ssl| openssl.write(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .length = bytes.len }});
+        return if (self.ssl) |ssl| ssl_operations.write(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .len = bytes.len }});
     }
 
     /// Send EOF. The socket can still be read.
     pub fn shutDown(self: UpgradedSocket) void {
-        if (self.ssl) |ssl| _ = openssl.SSL_shutdown(ssl);
-        _ = sys.shutdown(self.fd, sys.SHUT_WR);
+        if (self.ssl) |ssl| _ = c.SSL_shutdown(ssl);
+        _ = std.c.shutdown(self.fd, linux.SHUT.WR);
     }
 
     pub fn close(self: UpgradedSocket) void {
-        if (self.ssl) |ssl| openssl.SSL_free(ssl);
-        _ = sys.close(self.fd);
+        if (self.ssl) |ssl| c.SSL_free(ssl);
+        _ = std.c.close(self.fd);
     }
 };

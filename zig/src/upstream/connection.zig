@@ -4,15 +4,17 @@
 //! call. pool.zig manages reuse.
 
 const std = @import("std");
+const c = @import("c");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
-const openssl = @import("../tls/openssl.zig");
+const ssl_operations = @import("../tls/ssl_operations.zig");
 const Origin = @import("origin_limits_and_counters.zig").Origin;
 const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
+const linux = std.os.linux;
 
 /// Tag bit in epoll data, set on an (aligned) pointer to denote an origin connection.
 pub const mark: u64 = 2;
-pub const watched = sys.EPOLLIN | sys.EPOLLOUT | sys.EPOLLRDHUP | sys.EPOLLET;
+pub const watched = linux.EPOLL.IN | linux.EPOLL.OUT | linux.EPOLL.RDHUP | linux.EPOLL.ET;
 
 const short_read_bytes = 8192;
 
@@ -34,7 +36,7 @@ pub const Connection = struct {
 
 pub const Transport = struct {
     fd: i32,
-    ssl: ?*openssl.SSL,
+    ssl: ?*c.SSL,
     origin: *Origin,
     made_ms: u64,
     idle_since_ms: u64 = 0,
@@ -50,10 +52,10 @@ pub const Transport = struct {
     is_broken: bool = false,
 
     pub fn recordEvent(self: *Transport, ready: u32) void {
-        const is_ending = ready & (sys.EPOLLRDHUP | sys.EPOLLHUP | sys.EPOLLERR) != 0;
+        const is_ending = ready & (linux.EPOLL.RDHUP | linux.EPOLL.HUP | linux.EPOLL.ERR) != 0;
         self.is_ending = self.is_ending or is_ending;
-        self.is_readable = self.is_readable or is_ending or ready & sys.EPOLLIN != 0;
-        self.is_writable = self.is_writable or is_ending or ready & sys.EPOLLOUT != 0;
+        self.is_readable = self.is_readable or is_ending or ready & linux.EPOLL.IN != 0;
+        self.is_writable = self.is_writable or is_ending or ready & linux.EPOLL.OUT != 0;
     }
 
     pub fn receive(self: *Transport, buffer: []u8) sys.Received {
@@ -68,26 +70,26 @@ pub const Transport = struct {
         return received;
     }
 
-    fn decrypt(self: *Transport, ssl: *openssl.SSL, buffer: []u8) sys.Received {
+    fn decrypt(self: *Transport, ssl: *c.SSL, buffer: []u8) sys.Received {
         var count: usize = 0;
-        const was_empty = openssl.SSL_has_pending(ssl) == 0;
-        openssl.clearErrors();
+        const was_empty = c.SSL_has_pending(ssl) == 0;
+        ssl_operations.clearErrors();
         const state: sys.Received = while (count < buffer.len) {
-            const result = openssl.SSL_read(ssl, buffer[count..].ptr, @intCast(buffer.len - count));
+            const result = c.SSL_read(ssl, buffer[count..].ptr, @intCast(buffer.len - count));
             if (result > 0) {
                 count += @intCast(result);
                 // OpenSSL reads ahead by at least one full record, so a result this small means
                 // that the socket is empty.
-                if (was_empty and count < @min(short_read_bytes, buffer.len) and !self.is_ending and openssl.SSL_has_pending(ssl) == 0) {
+                if (was_empty and count < @min(short_read_bytes, buffer.len) and !self.is_ending and c.SSL_has_pending(ssl) == 0) {
                     self.is_readable = false;
                     break .nothing;
                 }
-            } else switch (openssl.SSL_get_error(ssl, result)) {
-                openssl.error_want_read, openssl.error_want_write => {
+            } else switch (c.SSL_get_error(ssl, result)) {
+                c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => {
                     self.is_readable = false;
                     break .nothing;
                 },
-                openssl.error_zero_return => break .end,
+                c.SSL_ERROR_ZERO_RETURN => break .end,
                 else => break .failed,
             }
         } else .nothing;
@@ -98,7 +100,7 @@ pub const Transport = struct {
 
     /// Send `bytes`, and return how many were accepted, or null if the connection is broken.
     pub fn send(self: *Transport, bytes: []const u8) ?usize {
-        const count = if (self.ssl) |ssl| openssl.write(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .length = bytes.len }});
+        const count = if (self.ssl) |ssl| ssl_operations.write(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .len = bytes.len }});
         if (count == null) self.is_broken = true;
         if ((count orelse return null) < bytes.len) self.is_writable = false;
         return count;
@@ -116,7 +118,7 @@ pub const Transport = struct {
 
     /// After `receive` returned `.end`: whether that may be a truncation instead of the origin's own close.
     pub fn mayBeTruncated(self: *const Transport) bool {
-        return openssl.endedWithoutAlert(self.ssl orelse return false);
+        return ssl_operations.endedWithoutAlert(self.ssl orelse return false);
     }
 
     /// Check an idle connection for unsolicited data or EOF by reading one byte.
@@ -126,7 +128,7 @@ pub const Transport = struct {
     }
 
     pub fn close(self: *Transport) void {
-        if (self.ssl) |ssl| openssl.SSL_free(ssl);
-        if (self.fd >= 0) _ = sys.close(self.fd);
+        if (self.ssl) |ssl| c.SSL_free(ssl);
+        if (self.fd >= 0) _ = std.c.close(self.fd);
     }
 };

@@ -182,7 +182,7 @@ pub const Dial = struct {
         const fetches = self.fetch.fetches;
         const fd = sys.openStream(std.mem.readInt(u16, address[0..2], .native));
         if (fd < 0) return self.fail(attempt, sys.errno());
-        errdefer _ = sys.close(fd);
+        errdefer _ = std.c.close(fd);
         const connection = fetches.pool.all.create(.{ .fd = fd, .ssl = null, .origin = origin, .made_ms = fetches.loop.now_ms, .user = self.fetch }) orelse return error.OutOfMemory;
         attempt.connection = connection;
         sys.sendWithoutDelay(fd);

@@ -23,6 +23,7 @@ const Origin = @import("origin_limits_and_counters.zig").Origin;
 const ResponseReader = @import("response_reader.zig").ResponseReader;
 const Spill = @import("spill.zig").Spill;
 const Stats = @import("origin_limits_and_counters.zig").Stats;
+const linux = std.os.linux;
 pub const Fetches = @import("scheduler.zig").Fetches;
 
 const memory = std.heap.c_allocator;
@@ -426,7 +427,7 @@ pub const Fetch = struct {
             // waiting.
             self.is_send_aborted = true;
             self.sent += self.unsent().len;
-            return transport.recordEvent(sys.EPOLLRDHUP);
+            return transport.recordEvent(linux.EPOLL.RDHUP);
         };
         self.sent += count;
         types.bump(&self.stats().bytes_sent, count);

@@ -16,6 +16,7 @@ const Holder = connection_of.Holder;
 const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
 const Origin = @import("origin_limits_and_counters.zig").Origin;
 const OriginSet = @import("origin_set.zig").OriginSet;
+const linux = std.os.linux;
 
 pub const sweep_interval_ms = 1000;
 
@@ -136,7 +137,7 @@ pub const Pool = struct {
     pub fn findUsed(self: *Pool, tag: u64, ready: u32) ?*Connection {
         const connection: *Connection = @ptrFromInt(tag & ~connection_of.mark);
         if (connection.holder.load(.acquire) == self.holder(.used)) return connection;
-        if (ready == sys.EPOLLOUT) return null;
+        if (ready == linux.EPOLL.OUT) return null;
         self.mutex.lock();
         const is_unusable = connection.holder.load(.acquire) == self.holder(.idle) and !self.isSilent(connection);
         if (is_unusable) self.unlink(connection);

@@ -11,6 +11,7 @@
 //! All file operations run on thread pools, at most one read and one change at a time.
 
 const std = @import("std");
+const c = @import("c");
 const sys = @import("../sys.zig");
 const types = @import("../shared/abi_types.zig");
 const spill_space = @import("../shared/limits/spill_space.zig");
@@ -214,13 +215,13 @@ pub const Spill = struct {
         self.is_change_ok = switch (self.change.?) {
             .create => created: {
                 var path = shared.spill_space.template;
-                self.fd = mkostemp(&path, .{ .CLOEXEC = true });
+                self.fd = c.mkostemp(&path, c.O_CLOEXEC);
                 break :created self.fd >= 0 and std.c.unlink(&path) == 0;
             },
             .write => |write| freeBytes(self.fd) >= shared.options.spill_free_bytes_min and
                 std.c.pwrite(self.fd, write.bytes.ptr, write.bytes.len, @intCast(write.offset)) == write.bytes.len,
-            .punch => |block| fallocate(self.fd, punch_hole_keep_size, 0, @intCast(block * block_bytes)) == 0,
-            .close => self.fd < 0 or sys.close(self.fd) == 0,
+            .punch => |block| c.fallocate(self.fd, c.FALLOC_FL_PUNCH_HOLE | c.FALLOC_FL_KEEP_SIZE, 0, @intCast(block * block_bytes)) == 0,
+            .close => self.fd < 0 or std.c.close(self.fd) == 0,
         };
     }
 
@@ -231,14 +232,6 @@ pub const Spill = struct {
 };
 
 fn freeBytes(fd: c_int) u64 {
-    var status: FileSystemStatus = undefined;
-    return if (fstatvfs(fd, &status) == 0) status.available_fragments *| status.fragment_bytes else 0;
+    var status: c.struct_statvfs = undefined;
+    return if (c.fstatvfs(fd, &status) == 0) status.f_bavail *| status.f_frsize else 0;
 }
-
-const punch_hole_keep_size = 3;
-/// `struct statvfs` on 64-bit Linux.
-const FileSystemStatus = extern struct { block_bytes: u64, fragment_bytes: u64, fragments: u64, free_fragments: u64, available_fragments: u64, rest: [9]u64 };
-
-extern "c" fn mkostemp(template: [*:0]u8, flags: std.c.O) c_int;
-extern "c" fn fallocate(fd: c_int, mode: c_int, offset: i64, length: i64) c_int;
-extern "c" fn fstatvfs(fd: c_int, status: *FileSystemStatus) c_int;

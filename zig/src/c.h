@@ -1,0 +1,40 @@
+/* The C headers that translate-c turns into the Zig module `c`. */
+
+#define _GNU_SOURCE
+#define ZLIB_CONST
+#define ZSTD_STATIC_LINKING_ONLY /* For ZSTD_c_srcSizeHint. */
+
+/* The parts of libc that std.c does not declare. */
+#include <arpa/inet.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/filter.h>
+#include <linux/sock_diag.h>
+#include <malloc.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/statvfs.h>
+#include <time.h>
+#include <unistd.h>
+
+#include <brotli/encode.h>
+#include <zlib.h>
+#include <zstd.h>
+
+#include <gnutls/gnutls.h>
+#include <gnutls/x509.h>
+#include <nghttp2/nghttp2.h>
+#include <nghttp3/nghttp3.h>
+#include <ngtcp2/ngtcp2.h>
+#include <ngtcp2/ngtcp2_crypto.h>
+#include <ngtcp2/ngtcp2_crypto_gnutls.h>
+
+#include <openssl/err.h>
+#include <openssl/rand.h>
+#include <openssl/ssl.h>
+#include <openssl/x509v3.h>
+
+/* The original shifts by a uint64_t, which translates to invalid Zig. */
+#undef SSL_OP_BIT
+#define SSL_OP_BIT(n) (1ULL << (n))
