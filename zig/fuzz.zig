@@ -8,7 +8,7 @@
 
 const std = @import("std");
 const c = @import("c");
-const targets = @import("test/rules_fuzz.zig");
+const rules_fuzz = @import("test/rules_fuzz.zig");
 
 const input_bytes_max = 16384;
 const corpus_count_max = 16384;
@@ -35,7 +35,7 @@ const Coverage = struct {
     seen: []u8,
 
     /// Run `target` on `input`, and return whether that covered anything new.
-    fn run(self: Coverage, target: targets.Target, input: []const u8) bool {
+    fn run(self: Coverage, target: rules_fuzz.Target, input: []const u8) bool {
         @disableInstrumentation();
         current = input;
         @memset(@volatileCast(self.counters), 0);
@@ -69,7 +69,7 @@ fn mutate(random: std.Random, input: *std.ArrayList(u8), other: []const u8, dict
     input.replaceRangeBounded(at, @min(removed, rest), added) catch {};
 }
 
-fn fuzz(target: targets.Target, run_count: u64, seed: u64, is_guided: bool) !void {
+fn fuzz(target: rules_fuzz.Target, run_count: u64, seed: u64, is_guided: bool) !void {
     const edge_count = @intFromPtr(&__stop___sancov_cntrs) - @intFromPtr(&__start___sancov_cntrs);
     const counters: [*]u8 = @ptrCast(&__start___sancov_cntrs);
     const coverage = Coverage{ .counters = counters[0..edge_count], .seen = try memory.alloc(u8, edge_count) };
@@ -108,7 +108,7 @@ fn runCommand(arguments: []const [*:0]const u8) !void {
         if (count <= 0) break;
         length += @intCast(count);
     }
-    const target = try targets.init(std.mem.span(arguments[1]), table[0..length]);
+    const target = try rules_fuzz.init(std.mem.span(arguments[1]), table[0..length]);
     const run_count = try std.fmt.parseInt(u64, std.mem.span(arguments[2]), 10);
     const seed = try std.fmt.parseInt(u64, std.mem.span(arguments[3]), 10);
     try fuzz(target, run_count, seed, std.mem.eql(u8, std.mem.span(arguments[4]), "guided"));

@@ -52,7 +52,7 @@ class CacheRequest:
 
     @property
     def native(self) -> tuple[object, ...]:
-        """The members of `CacheRequest` in zig/src/rules/origin/request.zig."""
+        """The members of `CacheRequest` in zig/src/rules/origin/request_rules.zig."""
         return (self.method, self.message, sorted(self.unkeyed))
 
     @property

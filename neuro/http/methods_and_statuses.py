@@ -1,4 +1,4 @@
-"""Classes of methods and status codes. Wraps zig/src/http/methods_and_statuses.zig."""
+"""Classes of methods and status codes. Wraps zig/src/http/classification.zig."""
 
 from __future__ import annotations
 

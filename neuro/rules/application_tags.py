@@ -1,7 +1,7 @@
 """The implicit tags of responses with an application's tag header (`site.purge.tag_header`).
 
 They give purges the effect that the application expects from a Varnish ban.
-zig/src/rules/origin/response.zig adds them when it translates that header to `Surrogate-Key`.
+zig/src/rules/origin/response_rules.zig adds them when it translates that header to `Surrogate-Key`.
 """
 
 from __future__ import annotations

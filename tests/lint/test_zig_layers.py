@@ -93,7 +93,7 @@ def test_imports_point_downward() -> None:
         ("slab/slab.zig", "../http/date.zig", False),
         ("arena/arena.zig", "../slab/slab.zig", False),
         ("sys.zig", "net/remote_address.zig", False),
-        ("engine/lifecycle_and_commands.zig", "../root.zig", False),
+        ("engine/engine.zig", "../root.zig", False),
     ],
 )
 def test_upward_or_sideways_import_is_reported(name: str, path: str, is_allowed: bool) -> None:

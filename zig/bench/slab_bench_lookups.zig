@@ -3,10 +3,10 @@
 //! Memory latency is measured in the same process, as the lower bound for dependent lookups.
 
 const std = @import("std");
-const bench = @import("slab_bench.zig");
+const slab_bench = @import("slab_bench.zig");
 const slab_api = @import("neurocache").slab;
 const Slab = slab_api.Slab;
-const Object = slab_api.object.Object;
+const Object = slab_api.object_layout.Object;
 const fill = slab_api.fill;
 
 const body_bytes = 32;
@@ -40,9 +40,9 @@ fn store(slab: *Slab, key: *const Key, body: []const u8) !void {
 /// Measure one dependent load that misses all CPU caches, in nanoseconds. Uses huge pages if
 /// allowed.
 fn memoryLatencyNs() f64 {
-    var failpoint: slab_api.memory.Failpoint = .{};
+    var failpoint: slab_api.anonymous_mappings.Failpoint = .{};
     const Line = extern struct { next: u32 align(64) };
-    var lines = slab_api.memory.Table(Line).init(&failpoint, chase_bytes / 64) catch bench.fail("memory");
+    var lines = slab_api.anonymous_mappings.Table(Line).init(&failpoint, chase_bytes / 64) catch slab_bench.fail("memory");
     defer lines.deinit();
     var generator = std.Random.Xoroshiro128.init(5);
     // Sattolo's algorithm yields a single cycle through all lines.
@@ -54,10 +54,10 @@ fn memoryLatencyNs() f64 {
     }
     const steps = 2_000_000;
     var place: u32 = 0;
-    const start = bench.threadCpuNs();
+    const start = slab_bench.threadCpuNs();
     for (0..steps) |_| place = lines.items[place].next;
     std.mem.doNotOptimizeAway(place);
-    return @as(f64, @floatFromInt(bench.threadCpuNs() - start)) / steps;
+    return @as(f64, @floatFromInt(slab_bench.threadCpuNs() - start)) / steps;
 }
 
 /// Measure the unavoidable loads of a random lookup, in nanoseconds: one cache line of the index
@@ -70,7 +70,7 @@ fn bareLoadsNs(slab: *Slab) f64 {
     var generator = std.Random.Xoroshiro128.init(9);
     const steps = 2_000_000;
     var sum: u64 = 0;
-    const start = bench.threadCpuNs();
+    const start = slab_bench.threadCpuNs();
     for (0..steps) |_| {
         const random = generator.next();
         const at = (@as(u128, random) * (objects.len / object_bytes) >> 64) * object_bytes;
@@ -79,14 +79,14 @@ fn bareLoadsNs(slab: *Slab) f64 {
         sum +%= object[0] +% object[64] +% index.ptr[@intCast(line)];
     }
     std.mem.doNotOptimizeAway(sum);
-    return @as(f64, @floatFromInt(bench.threadCpuNs() - start)) / steps;
+    return @as(f64, @floatFromInt(slab_bench.threadCpuNs() - start)) / steps;
 }
 
 pub const Pattern = enum { hot, zipf, uniform, batched, dependent, absent };
 
 const Reader = struct {
     slab: *Slab,
-    gate: *bench.Gate,
+    gate: *slab_bench.Gate,
     pattern: Pattern,
     object_count: u32,
     lookups: u64,
@@ -108,15 +108,15 @@ const Reader = struct {
     }
 
     fn work(self: *Reader) void {
-        const reader = self.slab.registerReader() catch bench.fail("readers");
+        const reader = self.slab.registerReader() catch slab_bench.fail("readers");
         defer self.slab.unregisterReader(reader);
         if (self.pattern == .batched) self.makeKeys();
         self.runBatches(reader, self.lookups / 10 / batch_size);
         self.gate.wait();
         self.found = 0;
-        const start = bench.threadCpuNs();
+        const start = slab_bench.threadCpuNs();
         self.runBatches(reader, self.lookups / batch_size);
-        self.cpu_ns = bench.threadCpuNs() - start;
+        self.cpu_ns = slab_bench.threadCpuNs() - start;
     }
 
     fn runBatches(self: *Reader, reader: u32, count: u64) void {
@@ -143,7 +143,7 @@ const Reader = struct {
 
     fn makeKeys(self: *Reader) void {
         var generator = std.Random.Xoroshiro128.init(self.seed);
-        self.keys = std.heap.page_allocator.alloc(Key, self.lookups) catch bench.fail("memory");
+        self.keys = std.heap.page_allocator.alloc(Key, self.lookups) catch slab_bench.fail("memory");
         for (self.keys) |*key| {
             key.* = .{};
             key.set(self.number(generator.next(), 0));
@@ -159,7 +159,7 @@ const Reader = struct {
 };
 
 fn fillZipf(object_count: u32) []u32 {
-    const table = std.heap.page_allocator.alloc(u32, zipf_table_count) catch bench.fail("memory");
+    const table = std.heap.page_allocator.alloc(u32, zipf_table_count) catch slab_bench.fail("memory");
     // Gray et al., "Quickly generating billion-record synthetic databases", SIGMOD 1994.
     var zeta: f64 = 0;
     for (1..object_count + 1) |rank| zeta += 1 / std.math.pow(f64, @floatFromInt(rank), zipf_exponent);
@@ -178,9 +178,9 @@ fn fillZipf(object_count: u32) []u32 {
 }
 
 fn measure(slab: *Slab, pattern: Pattern, object_count: u32, thread_count: u32, lookups: u64, zipf: []const u32) void {
-    var gate: bench.Gate = .{};
-    var readers: [bench.threads_max]Reader = undefined;
-    var threads: [bench.threads_max]std.Thread = undefined;
+    var gate: slab_bench.Gate = .{};
+    var readers: [slab_bench.threads_max]Reader = undefined;
+    var threads: [slab_bench.threads_max]std.Thread = undefined;
     for (readers[0..thread_count], threads[0..thread_count], 0..) |*reader, *thread, at| {
         reader.* = .{
             .slab = slab,
@@ -191,12 +191,12 @@ fn measure(slab: *Slab, pattern: Pattern, object_count: u32, thread_count: u32, 
             .seed = at + 1,
             .zipf = zipf,
         };
-        thread.* = std.Thread.spawn(.{}, Reader.work, .{reader}) catch bench.fail("threads");
+        thread.* = std.Thread.spawn(.{}, Reader.work, .{reader}) catch slab_bench.fail("threads");
     }
     gate.open(thread_count);
-    const start = bench.wallNs();
+    const start = slab_bench.wallNs();
     for (threads[0..thread_count]) |thread| thread.join();
-    const wall_ns = bench.wallNs() - start;
+    const wall_ns = slab_bench.wallNs() - start;
     var cpu_ns: u64 = 0;
     var found: u64 = 0;
     for (readers[0..thread_count]) |*reader| {
@@ -204,44 +204,44 @@ fn measure(slab: *Slab, pattern: Pattern, object_count: u32, thread_count: u32, 
         found += reader.found;
     }
     const all: f64 = @floatFromInt(lookups / batch_size * batch_size * thread_count);
-    bench.print(", \"{t}\": {{\"cpu_ns\": {d:.1}, \"wall_ns\": {d:.1}, \"found\": {d:.4}}}", .{
+    slab_bench.print(", \"{t}\": {{\"cpu_ns\": {d:.1}, \"wall_ns\": {d:.1}, \"found\": {d:.4}}}", .{
         pattern,                                @as(f64, @floatFromInt(cpu_ns)) / all,
         @as(f64, @floatFromInt(wall_ns)) / all, @as(f64, @floatFromInt(found)) / all,
     });
 }
 
 pub fn run(object_count: u32, thread_count: u32, lookups: u64, only: ?Pattern) void {
-    const slab = bench.openSlab(@as(u64, object_count) * 256 + (64 << 20));
+    const slab = slab_bench.openSlab(@as(u64, object_count) * 256 + (64 << 20));
     const body: [body_bytes]u8 = @splat('b');
     var key: Key = .{};
-    const start = bench.threadCpuNs();
+    const start = slab_bench.threadCpuNs();
     for (0..object_count) |number| {
         key.set(@intCast(number));
-        store(slab, &key, &body) catch bench.fail("store");
+        store(slab, &key, &body) catch slab_bench.fail("store");
     }
-    const fill_ns = bench.threadCpuNs() - start;
+    const fill_ns = slab_bench.threadCpuNs() - start;
     const zipf = fillZipf(object_count);
     var stats: slab_api.stats.SlabStats = undefined;
     slab_api.stats.read(slab, &stats);
     const n: f64 = @floatFromInt(object_count);
-    bench.print("{{\"objects\": {d}, \"threads\": {d}, \"memory_latency_ns\": {d:.1}, \"fill_cpu_ns\": {d:.1}", .{
+    slab_bench.print("{{\"objects\": {d}, \"threads\": {d}, \"memory_latency_ns\": {d:.1}, \"fill_cpu_ns\": {d:.1}", .{
         stats.objects_live, thread_count, memoryLatencyNs(), @as(f64, @floatFromInt(fill_ns)) / n,
     });
-    bench.print(", \"bare_loads_ns\": {d:.1}", .{bareLoadsNs(slab)});
-    bench.print(", \"header_bytes\": {d}, \"index_bytes\": {d:.2}, \"side_bytes\": {d:.2}", .{
-        slab_api.object.header_bytes,
+    slab_bench.print(", \"bare_loads_ns\": {d:.1}", .{bareLoadsNs(slab)});
+    slab_bench.print(", \"header_bytes\": {d}, \"index_bytes\": {d:.2}, \"side_bytes\": {d:.2}", .{
+        slab_api.object_layout.header_bytes,
         @as(f64, @floatFromInt(slab.index.byteCount())) / n,
         @as(f64, @floatFromInt(slab.sideBytes() - slab.index.byteCount())) / n,
     });
     for (std.enums.values(Pattern)) |pattern| {
         if (only == null or only == pattern) measure(slab, pattern, object_count, thread_count, lookups, zipf);
     }
-    bench.print("}}\n", .{});
+    slab_bench.print("}}\n", .{});
 }
 
 const Filler = struct {
     slab: *Slab,
-    gate: *bench.Gate,
+    gate: *slab_bench.Gate,
     first: u32,
     count: u64,
     cpu_ns: u64 = 0,
@@ -250,33 +250,33 @@ const Filler = struct {
         const body: [body_bytes]u8 = @splat('b');
         var key: Key = .{};
         self.gate.wait();
-        const start = bench.threadCpuNs();
+        const start = slab_bench.threadCpuNs();
         for (0..self.count) |at| {
             key.set(self.first + @as(u32, @intCast(at)));
-            store(self.slab, &key, &body) catch bench.fail("store");
+            store(self.slab, &key, &body) catch slab_bench.fail("store");
         }
-        self.cpu_ns = bench.threadCpuNs() - start;
+        self.cpu_ns = slab_bench.threadCpuNs() - start;
     }
 };
 
 /// Measure contention on the slab lock by storing small objects from several threads.
 pub fn runFills(thread_count: u32, count: u64) void {
-    const slab = bench.openSlab(256 << 20);
-    var gate: bench.Gate = .{};
-    var fillers: [bench.threads_max]Filler = undefined;
-    var threads: [bench.threads_max]std.Thread = undefined;
+    const slab = slab_bench.openSlab(256 << 20);
+    var gate: slab_bench.Gate = .{};
+    var fillers: [slab_bench.threads_max]Filler = undefined;
+    var threads: [slab_bench.threads_max]std.Thread = undefined;
     for (fillers[0..thread_count], threads[0..thread_count], 0..) |*filler, *thread, at| {
         filler.* = .{ .slab = slab, .gate = &gate, .first = @intCast(at << 26), .count = count };
-        thread.* = std.Thread.spawn(.{}, Filler.work, .{filler}) catch bench.fail("threads");
+        thread.* = std.Thread.spawn(.{}, Filler.work, .{filler}) catch slab_bench.fail("threads");
     }
     gate.open(thread_count);
-    const start = bench.wallNs();
+    const start = slab_bench.wallNs();
     for (threads[0..thread_count]) |thread| thread.join();
-    const wall_ns = bench.wallNs() - start;
+    const wall_ns = slab_bench.wallNs() - start;
     var cpu_ns: u64 = 0;
     for (fillers[0..thread_count]) |*filler| cpu_ns += filler.cpu_ns;
     const all: f64 = @floatFromInt(count * thread_count);
-    bench.print("{{\"threads\": {d}, \"wall_ns_per_fill\": {d:.1}, \"cpu_ns_per_fill\": {d:.1}}}\n", .{
+    slab_bench.print("{{\"threads\": {d}, \"wall_ns_per_fill\": {d:.1}, \"cpu_ns_per_fill\": {d:.1}}}\n", .{
         thread_count, @as(f64, @floatFromInt(wall_ns)) / all, @as(f64, @floatFromInt(cpu_ns)) / all,
     });
 }

@@ -6,10 +6,10 @@
 //! memory. The slab runs the same functions as real fills and evictions.
 
 const std = @import("std");
-const bench = @import("slab_bench.zig");
+const slab_bench = @import("slab_bench.zig");
 const slab_api = @import("neurocache").slab;
 const Slab = slab_api.Slab;
-const space = slab_api.space;
+const reclaim = slab_api.reclaim;
 const fill = slab_api.fill;
 const size_class = slab_api.size_class;
 
@@ -38,14 +38,14 @@ fn readSizes(size_max: u64) void {
     var lines = std.mem.tokenizeScalar(u8, buffer[0..length], '\n');
     while (lines.next()) |line| {
         var parts = std.mem.tokenizeScalar(u8, line, ' ');
-        const size = std.fmt.parseInt(u64, parts.next().?, 10) catch bench.fail("sizes");
+        const size = std.fmt.parseInt(u64, parts.next().?, 10) catch slab_bench.fail("sizes");
         if (size > size_max) continue;
         bytes[count] = @intCast(size);
-        weights[count] = std.fmt.parseFloat(f64, parts.next().?) catch bench.fail("sizes");
+        weights[count] = std.fmt.parseFloat(f64, parts.next().?) catch slab_bench.fail("sizes");
         total += weights[count];
         count += 1;
     }
-    if (count == 0) bench.fail("no sizes");
+    if (count == 0) slab_bench.fail("no sizes");
     var random = std.Random.DefaultPrng.init(42);
     for (&sizes) |*size| {
         var point = random.random().float(f64) * total;
@@ -66,7 +66,7 @@ const Entry = struct {
 
 const Worker = struct {
     slab: ?*Slab,
-    gate: *bench.Gate,
+    gate: *slab_bench.Gate,
     /// Approximate total size of this thread's objects.
     share_bytes: u64,
     entries: []Entry = &.{},
@@ -92,7 +92,7 @@ const Worker = struct {
     }
 
     fn add(self: *Worker, slab: *Slab, entry: *Entry, class: u8) void {
-        const ref = space.allocate(slab, class, .waits) catch {
+        const ref = reclaim.allocate(slab, class, .waits) catch {
             self.refused += 1;
             return;
         };
@@ -117,7 +117,7 @@ const Worker = struct {
         var count: usize = 0;
         var bytes: u64 = 0;
         while (bytes < self.share_bytes) : (count += 1) bytes += sizes[(first + count) % size_table_count];
-        self.entries = std.heap.page_allocator.alloc(Entry, count) catch bench.fail("memory");
+        self.entries = std.heap.page_allocator.alloc(Entry, count) catch slab_bench.fail("memory");
         for (self.entries, first..) |*entry, at| self.allocate(entry, sizes[at % size_table_count]);
     }
 
@@ -128,9 +128,9 @@ const Worker = struct {
         self.replace(&generator, &spare, rounds_before * self.entries.len);
         self.refused = 0;
         self.gate.wait();
-        const start = bench.threadCpuNs();
+        const start = slab_bench.threadCpuNs();
         self.replace(&generator, &spare, self.steps);
-        self.cpu_ns = bench.threadCpuNs() - start;
+        self.cpu_ns = slab_bench.threadCpuNs() - start;
     }
 
     fn replace(self: *Worker, generator: *std.Random.Xoroshiro128, spare: *u32, steps: u64) void {
@@ -147,15 +147,15 @@ const Worker = struct {
 
 pub fn run(is_slab: bool, thread_count: u32, steps: u64, arena_bytes: u64, size_max: u64) void {
     readSizes(size_max);
-    const slab: ?*Slab = if (is_slab) bench.openSlab(arena_bytes) else null;
+    const slab: ?*Slab = if (is_slab) slab_bench.openSlab(arena_bytes) else null;
     // Prefault the arena. It is long-lived, so first-touch page faults should not be timed.
     if (slab) |one| {
         var at: usize = size_class.page_bytes;
         while (at < one.arena.bytes.len) : (at += 4096) one.arena.bytes[at] = 0;
     }
-    var gate: bench.Gate = .{};
-    var workers: [bench.threads_max]Worker = undefined;
-    var threads: [bench.threads_max]std.Thread = undefined;
+    var gate: slab_bench.Gate = .{};
+    var workers: [slab_bench.threads_max]Worker = undefined;
+    var threads: [slab_bench.threads_max]std.Thread = undefined;
     for (workers[0..thread_count], threads[0..thread_count], 0..) |*worker, *thread, at| {
         worker.* = .{
             .slab = slab,
@@ -164,12 +164,12 @@ pub fn run(is_slab: bool, thread_count: u32, steps: u64, arena_bytes: u64, size_
             .steps = steps,
             .seed = at + 1,
         };
-        thread.* = std.Thread.spawn(.{}, Worker.work, .{worker}) catch bench.fail("threads");
+        thread.* = std.Thread.spawn(.{}, Worker.work, .{worker}) catch slab_bench.fail("threads");
     }
     gate.open(thread_count);
-    const start = bench.wallNs();
+    const start = slab_bench.wallNs();
     for (threads[0..thread_count]) |thread| thread.join();
-    const wall_ns = bench.wallNs() - start;
+    const wall_ns = slab_bench.wallNs() - start;
     var cpu_ns: u64 = 0;
     var refused: u64 = 0;
     var count: u64 = 0;
@@ -179,7 +179,7 @@ pub fn run(is_slab: bool, thread_count: u32, steps: u64, arena_bytes: u64, size_
         refused += worker.refused;
     }
     const all: f64 = @floatFromInt(steps * thread_count);
-    bench.print(
+    slab_bench.print(
         "{{\"threads\": {d}, \"objects\": {d}, \"wall_ns_per_pair\": {d:.2}, " ++
             "\"cpu_ns_per_pair\": {d:.2}, \"refused\": {d}}}\n",
         .{

@@ -7,7 +7,7 @@ const std = @import("std");
 const c = @import("c");
 const libc = @import("libc.zig");
 const archive = @import("archive.zig");
-const ownership = @import("dir_ownership.zig");
+const dir_ownership = @import("dir_ownership.zig");
 
 pub const directory_hint = "Name a folder that can be written and executed: NEUROCACHE_CACHE_DIR=/path neurocache ...";
 
@@ -20,15 +20,15 @@ pub fn chooseRoot(buffer: *libc.Path) [:0]const u8 {
     const of_systemd = if (libc.getEnv("CACHE_DIRECTORY")) |paths| std.mem.sliceTo(paths, ':') else null;
     if (libc.getEnv("NEUROCACHE_CACHE_DIR") orelse of_systemd) |path| {
         const named = libc.join(&wanted, "{s}", .{path});
-        if (ownership.ensurePrivate(named, buffer)) |root| return root else |problem| {
+        if (dir_ownership.ensurePrivate(named, buffer)) |root| return root else |problem| {
             if (problem != error.Shared) failRoot(named, problem);
             return createInShared(named, buffer);
         }
     }
     if (libc.getEnv("XDG_CACHE_HOME")) |path| {
-        if (ownership.ensurePrivate(libc.join(&wanted, "{s}/neurocache", .{path}), buffer)) |root| return root else |_| {}
+        if (dir_ownership.ensurePrivate(libc.join(&wanted, "{s}/neurocache", .{path}), buffer)) |root| return root else |_| {}
     } else if (createInHome(libc.getEnv("HOME"), buffer)) |root| return root;
-    if (createInHome(ownership.findHome(), buffer)) |root| return root;
+    if (createInHome(dir_ownership.findHome(), buffer)) |root| return root;
     return createInShared("/var/tmp", buffer);
 }
 
@@ -36,17 +36,17 @@ pub fn chooseRoot(buffer: *libc.Path) [:0]const u8 {
 fn createInShared(shared: []const u8, buffer: *libc.Path) [:0]const u8 {
     var wanted: libc.Path = undefined;
     const path = libc.join(&wanted, "{s}/neurocache-{d}", .{ shared, c.geteuid() });
-    return ownership.ensurePrivate(path, buffer) catch |problem| failRoot(path, problem);
+    return dir_ownership.ensurePrivate(path, buffer) catch |problem| failRoot(path, problem);
 }
 
 fn createInHome(home: ?[]const u8, buffer: *libc.Path) ?[:0]const u8 {
     var wanted: libc.Path = undefined;
     const path = libc.join(&wanted, "{s}", .{home orelse return null});
     if (c.access(path, c.X_OK) != 0) return null; // Never create a home directory.
-    return ownership.ensurePrivate(libc.join(&wanted, "{s}/.cache/neurocache", .{home.?}), buffer) catch null;
+    return dir_ownership.ensurePrivate(libc.join(&wanted, "{s}/.cache/neurocache", .{home.?}), buffer) catch null;
 }
 
-fn failRoot(root: [:0]const u8, problem: ownership.Error) noreturn {
+fn failRoot(root: [:0]const u8, problem: dir_ownership.Error) noreturn {
     switch (problem) {
         error.Unusable => failUnpack(root, libc.errno()),
         error.Shared => libc.fail("{s} is not this user's alone: others may write there or above it", .{root}, directory_hint),
@@ -107,7 +107,7 @@ fn failUnpack(root: [:0]const u8, code: c_int) noreturn {
 /// Exit if a build's directory is not private. Another user may have planted it before the cache
 /// directory was secured.
 pub fn check(path: [:0]const u8) void {
-    ownership.check(path, .ours) catch |problem| failRoot(path, problem);
+    dir_ownership.check(path, .ours) catch |problem| failRoot(path, problem);
 }
 
 /// Remove other builds, except the most recently used one and any that are running.

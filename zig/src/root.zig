@@ -11,7 +11,7 @@ export fn nc_abi_version() u32 {
 
 /// Slab internals, exposed for zig/test.
 pub const slab = struct {
-    pub const catalog = @import("slab/object_registration.zig");
+    pub const object_registration = @import("slab/object_registration.zig");
     pub const crc32c = @import("crc32c.zig");
     pub const epoch = @import("slab/epoch.zig");
     pub const eviction_list = @import("eviction/list.zig");
@@ -19,14 +19,14 @@ pub const slab = struct {
     pub const eviction_settings = @import("eviction/settings.zig");
     pub const fill = @import("slab/fill.zig");
     pub const index = @import("slab/index.zig");
-    pub const memory = @import("anonymous_mappings.zig");
+    pub const anonymous_mappings = @import("anonymous_mappings.zig");
     pub const arena = @import("arena/arena.zig");
-    pub const object = @import("arena/object_layout.zig");
-    pub const pages = @import("arena/slot_allocator.zig");
+    pub const object_layout = @import("arena/object_layout.zig");
+    pub const slot_allocator = @import("arena/slot_allocator.zig");
     pub const purge = @import("slab/purge.zig");
     pub const relocation = @import("slab/maintenance/relocation.zig");
     pub const size_class = @import("size_class.zig");
-    pub const space = @import("slab/maintenance/reclaim.zig");
+    pub const reclaim = @import("slab/maintenance/reclaim.zig");
     pub const stats = @import("slab/stats.zig");
     pub const Options = @import("slab/slab.zig").Options;
     pub const Slab = @import("slab/slab.zig").Slab;
@@ -51,11 +51,11 @@ pub const caching = struct {
 
 /// The HTTP/1 request parser, exposed for zig/test.
 pub const http1 = struct {
-    pub const body = @import("http/body_decoder.zig");
-    pub const conditional = @import("http/conditional_and_range.zig");
+    pub const body_decoder = @import("http/body_decoder.zig");
+    pub const hit_status = @import("http/hit_status.zig");
     pub const dot_segments = @import("http/dot_segments.zig");
-    pub const head = @import("http/request_parser.zig");
-    pub const request = @import("http/request_semantics.zig");
+    pub const request_parser = @import("http/request_parser.zig");
+    pub const request_semantics = @import("http/request_semantics.zig");
 };
 
 /// The engine's queue and site types, exposed for zig/test.

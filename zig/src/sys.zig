@@ -76,6 +76,15 @@ pub fn fillRandom(out: []u8) bool {
     return std.c.getrandom(out.ptr, out.len, 0) == out.len;
 }
 
+/// Fill `to` with random bytes from the kernel, and retry after an error. Reads of up to 256 bytes are never short.
+pub fn fillRandomRetrying(to: []u8) void {
+    var rest = to;
+    while (rest.len > 0) {
+        const count = std.c.getrandom(rest.ptr, @min(rest.len, 256), 0);
+        if (count > 0) rest = rest[@intCast(count)..];
+    }
+}
+
 pub fn errno() i32 {
     return std.c._errno().*;
 }

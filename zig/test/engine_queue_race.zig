@@ -3,18 +3,18 @@
 //! Runs under ThreadSanitizer. A corrupted list shows up as a race, and a lost wakeup as a timeout.
 
 const std = @import("std");
-const queue_of = @import("neurocache").engine.queue;
+const shared_queue = @import("neurocache").engine.queue;
 
 const test_producer_count = 4;
 const test_node_count = 10_000;
-const TestNode = struct { node: queue_of.Node = .{}, producer: u32 = 0, number: u32 = 0 };
+const TestNode = struct { node: shared_queue.Node = .{}, producer: u32 = 0, number: u32 = 0 };
 
-fn produce(queue: *queue_of.Queue, nodes: []TestNode) void {
+fn produce(queue: *shared_queue.Queue, nodes: []TestNode) void {
     for (nodes) |*item| queue.push(&item.node);
 }
 
 test "nothing is lost or reordered between several producers and a sleeping consumer" {
-    var queue: queue_of.Queue = undefined;
+    var queue: shared_queue.Queue = undefined;
     try queue.init();
     defer queue.deinit();
     const nodes = try std.testing.allocator.alloc(TestNode, test_producer_count * test_node_count);
@@ -40,7 +40,7 @@ test "nothing is lost or reordered between several producers and a sleeping cons
         queue.unsignal();
         if (!queue.isEmpty()) continue;
         // Sleep like the event loop, but with a timeout, because a lost wakeup would hang here.
-        try std.testing.expect(queue_of.waitReadable(queue.event_fd, 60_000));
+        try std.testing.expect(shared_queue.waitReadable(queue.event_fd, 60_000));
     }
     for (threads) |thread| thread.join();
     try std.testing.expectEqual(null, queue.pop());

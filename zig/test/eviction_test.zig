@@ -2,7 +2,7 @@
 
 const std = @import("std");
 const slab = @import("neurocache").slab;
-const settings = slab.eviction_settings;
+const eviction_settings = slab.eviction_settings;
 const Node = slab.eviction_list.Node;
 const Policy = slab.eviction_policy.Policy;
 const expect = std.testing.expect;
@@ -67,13 +67,13 @@ const ArrayStore = struct {
     }
 };
 
-fn make(kind: settings.Kind) !Policy {
-    var failpoint: slab.memory.Failpoint = .{};
-    return Policy.init(&failpoint, settings.Settings.of(kind), 40_000, 400);
+fn make(kind: eviction_settings.Kind) !Policy {
+    var failpoint: slab.anonymous_mappings.Failpoint = .{};
+    return Policy.init(&failpoint, eviction_settings.Settings.of(kind), 40_000, 400);
 }
 
 test "relocation does not change the eviction order" {
-    for ([_]settings.Kind{ .s3_fifo, .gdsf, .lru, .adaptive }) |kind| {
+    for ([_]eviction_settings.Kind{ .s3_fifo, .gdsf, .lru, .adaptive }) |kind| {
         var prng = std.Random.DefaultPrng.init(@backingInt(kind) + 7);
         const random = prng.random();
         var policies = [2]Policy{ try make(kind), try make(kind) };
@@ -83,7 +83,7 @@ test "relocation does not change the eviction order" {
         for (0..20_000) |step| {
             if (step % 8000 == 5000) {
                 // During a policy switch, objects are spread over two sets of queues.
-                const other: settings.Kind = if (kind == .lru) .gdsf else .lru;
+                const other: eviction_settings.Kind = if (kind == .lru) .gdsf else .lru;
                 const next = if (step < 8000) other else kind;
                 for (&policies, &stores) |*policy, *store| policy.change(store, .of(next));
             }
@@ -105,7 +105,7 @@ test "relocation does not change the eviction order" {
 }
 
 test "isWorthKeeping accepts hit objects and rejects cold ones" {
-    for ([_]settings.Kind{ .s3_fifo, .gdsf, .lru, .adaptive }) |kind| {
+    for ([_]eviction_settings.Kind{ .s3_fifo, .gdsf, .lru, .adaptive }) |kind| {
         var policy = try make(kind);
         defer policy.deinit();
         var store: ArrayStore = .{};

@@ -10,18 +10,18 @@ const good = [_][]const u8{
     "GET http://a/b HTTP/1.1\r\nHost: a\r\nIf-None-Match: \"x\"\r\nIf-None-Match: \"y\"\r\n\r\n",
     "OPTIONS * HTTP/1.0\r\n\r\n",
 };
-const limits = http1.head.Limits{
+const limits = http1.request_parser.Limits{
     .request_line_bytes_max = 64,
     .header_bytes_max = 128,
     .field_count_max = 4,
 };
 
-fn parse(bytes: []const u8, head: *http1.head.Head, table: []http1.head.Header) http1.head.Result {
-    return http1.head.parse(bytes, limits, table, head);
+fn parse(bytes: []const u8, head: *http1.request_parser.Head, table: []http1.request_parser.Header) http1.request_parser.Result {
+    return http1.request_parser.parse(bytes, limits, table, head);
 }
 
 /// Feed the input one byte at a time, and return the first final result.
-fn parseByByte(bytes: []const u8, head: *http1.head.Head, table: []http1.head.Header) http1.head.Result {
+fn parseByByte(bytes: []const u8, head: *http1.request_parser.Head, table: []http1.request_parser.Header) http1.request_parser.Result {
     for (1..bytes.len + 1) |length| {
         const result = parse(bytes[0..length], head, table);
         if (result != .incomplete) return result;
@@ -30,10 +30,10 @@ fn parseByByte(bytes: []const u8, head: *http1.head.Head, table: []http1.head.He
 }
 
 test "a head parses into its parts" {
-    var table: [8]http1.head.Header = undefined;
-    var request = http1.request.Request{};
+    var table: [8]http1.request_parser.Header = undefined;
+    var request = http1.request_semantics.Request{};
     try testing.expect(parse(good[1], &request.head, &table) == .complete);
-    try testing.expectEqual(0, http1.request.interpret(&request));
+    try testing.expectEqual(0, http1.request_semantics.interpret(&request));
     try testing.expectEqualStrings("POST", request.head.method);
     try testing.expectEqualStrings("/x?y", request.target);
     try testing.expectEqualStrings("a.example:8080", request.authority.slice());
@@ -47,10 +47,10 @@ test "a head parses into its parts" {
 }
 
 test "repeated headers are iterated in order" {
-    var table: [8]http1.head.Header = undefined;
-    var request = http1.request.Request{};
+    var table: [8]http1.request_parser.Header = undefined;
+    var request = http1.request_semantics.Request{};
     try testing.expect(parse(good[2], &request.head, &table) == .complete);
-    try testing.expectEqual(0, http1.request.interpret(&request));
+    try testing.expectEqual(0, http1.request_semantics.interpret(&request));
     var values = request.values(.if_none_match);
     try testing.expectEqualStrings("\"x\"", values.next().?);
     try testing.expectEqualStrings("\"y\"", values.next().?);
@@ -62,8 +62,8 @@ test "mutated heads parse the same at once and byte by byte, with slices in boun
     const random = generator.random();
     const alphabet = "\r\n\t :;,/#%*[]@\x00\x7f\xff09azAZ-_+";
     var buffer: [512]u8 = undefined;
-    var table: [8]http1.head.Header = undefined;
-    var other_table: [8]http1.head.Header = undefined;
+    var table: [8]http1.request_parser.Header = undefined;
+    var other_table: [8]http1.request_parser.Header = undefined;
     var accepted: usize = 0;
     for (0..20_000) |_| {
         const seed = good[random.uintLessThan(usize, good.len)];
@@ -88,8 +88,8 @@ test "mutated heads parse the same at once and byte by byte, with slices in boun
             @memset(buffer[at..][0..count], 'a');
             length += count;
         }
-        var at_once = http1.request.Request{};
-        var pieces = http1.request.Request{};
+        var at_once = http1.request_semantics.Request{};
+        var pieces = http1.request_semantics.Request{};
         const bytes = buffer[0..length];
         const result = parse(bytes, &at_once.head, &table);
         try testing.expectEqualDeep(result, parseByByte(bytes, &pieces.head, &other_table));
@@ -103,8 +103,8 @@ test "mutated heads parse the same at once and byte by byte, with slices in boun
             try testing.expectEqual(null, std.mem.indexOfAny(u8, value, "\r\n\x00"));
             try testing.expect(a.name_length > 0);
         }
-        const status = http1.request.interpret(&at_once);
-        try testing.expectEqual(status, http1.request.interpret(&pieces));
+        const status = http1.request_semantics.interpret(&at_once);
+        try testing.expectEqual(status, http1.request_semantics.interpret(&pieces));
         if (status == 0) try testing.expectEqualStrings(at_once.target, pieces.target);
     }
     try testing.expect(accepted > 1000);

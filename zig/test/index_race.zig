@@ -50,7 +50,7 @@ fn read(shared: *Shared, seed: u64) void {
 
 /// Insert an entry. There is only one writer, so no lock is needed.
 fn put(shared: *Shared, hash: u64, ref: u32) !void {
-    var failpoint: slab.memory.Failpoint = .{};
+    var failpoint: slab.anonymous_mappings.Failpoint = .{};
     try testing.expectEqual(null, shared.index.insert(&failpoint, shared.epochs.now(), hash, ref));
     // The table cannot grow until the old one is unmapped, so wait for preempted readers.
     while (shared.index.hasEmptied()) {
@@ -62,7 +62,7 @@ fn put(shared: *Shared, hash: u64, ref: u32) !void {
 
 test "no reader misses an entry while the table grows and entries move" {
     for (0..rounds) |round| {
-        var failpoint: slab.memory.Failpoint = .{};
+        var failpoint: slab.anonymous_mappings.Failpoint = .{};
         const shared = try testing.allocator.create(Shared);
         defer testing.allocator.destroy(shared);
         shared.* = .{

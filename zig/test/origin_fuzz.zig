@@ -3,15 +3,15 @@
 const std = @import("std");
 const cache_control = @import("../src/http/caching/cache_control.zig");
 const evaluation = @import("../src/http/caching/evaluation.zig");
-const http = @import("../src/http/headers.zig");
-const origin_request = @import("../src/rules/origin/request.zig");
-const origin_response = @import("../src/rules/origin/response.zig");
-const scan = @import("../src/http/char_scan.zig");
+const http_headers = @import("../src/http/headers.zig");
+const request_rules = @import("../src/rules/origin/request_rules.zig");
+const response_rules = @import("../src/rules/origin/response_rules.zig");
+const char_scan = @import("../src/http/char_scan.zig");
 const types = @import("../src/http/caching/types.zig");
 const Decision = @import("../src/rules/rule_table.zig").Decision;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Lines = @import("../src/http/response_parser.zig").Lines;
-const Options = @import("../src/upstream/origin_limits_and_counters.zig").Options;
+const Options = @import("../src/upstream/origin_state.zig").Options;
 const Request = @import("../src/http/request_semantics.zig").Request;
 const ResponseReader = @import("../src/upstream/response_reader.zig").ResponseReader;
 const Scratch = @import("../src/http/scratch.zig").Scratch;
@@ -107,28 +107,28 @@ const Miss = struct {
     scratch: *Scratch,
     site: *const Site,
     decision: *const Decision,
-    request: origin_request.CacheRequest,
+    request: request_rules.CacheRequest,
     path: []const u8,
 
     fn start(scratch: *Scratch, site: *const Site, decision: *const Decision, client: *const Request) !Miss {
         const authority = client.authority.slice();
         const key = site.writeKey(client, try scratch.alloc(u8, client.head.bytes.len + 16)).?;
-        const lines = try scratch.alloc(http.Header, client.head.headers.len);
+        const lines = try scratch.alloc(http_headers.Header, client.head.headers.len);
         for (client.head.headers, lines) |header, *line| line.* = .{ .name = header.name(client.head.bytes), .value = header.value(client.head.bytes) };
-        const request = try origin_request.prepare(scratch, site, decision, client.head.method, key, .{ .lines = lines }, .{
+        const request = try request_rules.prepare(scratch, site, decision, client.head.method, key, .{ .lines = lines }, .{
             .cdn_id = "nc",
             .client_address = client_address,
             .scheme = "http",
             .authority = authority,
         });
-        try check(mem.endsWith(u8, try origin_request.collapseKey(scratch, request), key), error.CollapseKeyLosesUrl);
-        const anonymous = try origin_request.anonymize(scratch, request, site.key.selecting_names);
+        try check(mem.endsWith(u8, try request_rules.collapseKey(scratch, request), key), error.CollapseKeyLosesUrl);
+        const anonymous = try request_rules.anonymize(scratch, request, site.key.selecting_names);
         try check(!anonymous.message.isPersonal() and anonymous.unkeyed.len <= site.key.selecting_names.len, error.BackgroundRequestIsPersonal);
 
         const is_cached = !decision.bypasses_cache;
-        const target = try origin_request.target(scratch, site, decision, client.target, key, authority, is_cached);
+        const target = try request_rules.target(scratch, site, decision, client.target, key, authority, is_cached);
         for (target) |byte| try check(byte > ' ', error.TargetBreaksRequestLine);
-        const sent = try origin_request.headers(scratch, site, decision, request.message.headers, .{ .key = key, .client_address = client_address, .is_cached = is_cached, .is_behind_proxies = false });
+        const sent = try request_rules.headers(scratch, site, decision, request.message.headers, .{ .key = key, .client_address = client_address, .is_cached = is_cached, .is_behind_proxies = false });
         try checkHeaders(sent, &.{ "content-length", "x-secret", "x-neurocache-cookie-lang" });
         try check(sent.lines[0].is("host") and sent.single("host") != null, error.HostIsNotFirst);
         return .{ .scratch = scratch, .site = site, .decision = decision, .request = request, .path = mem.sliceTo(client.target, '?') };
@@ -136,18 +136,18 @@ const Miss = struct {
 
     /// Return the input of the caching rules and whether the origin has marked it private, or null if
     /// the response is malformed.
-    fn receive(self: Miss, input: []const u8, stored: ?origin_response.Head) !?struct { types.Response, bool } {
+    fn receive(self: Miss, input: []const u8, stored: ?response_rules.Head) !?struct { types.Response, bool } {
         const scratch = self.scratch;
         var reader = ResponseReader{};
         defer reader.deinit();
         if (!read(&reader, input, input.len + 1) or reader.state == .head) return null;
         const head = reader.head;
-        var lines: std.ArrayList(http.Header) = .empty;
+        var lines: std.ArrayList(http_headers.Header) = .empty;
         var parsed = Lines{ .rest = try scratch.concat(&.{head.lines}) };
         while (parsed.next()) |line| try scratch.append(&lines, .{ .name = line.name, .value = line.value });
         try check(parsed.rest.len == 0, error.HeaderLineIsLost);
 
-        const received = try origin_response.receive(scratch, self.site, self.decision, .{ .lines = lines.items }, .{
+        const received = try response_rules.receive(scratch, self.site, self.decision, .{ .lines = lines.items }, .{
             .cdn_id = "nc",
             .minor_version = head.minor_version,
             .origin_url = "http://origin:81",
@@ -156,7 +156,7 @@ const Miss = struct {
             .authority = "site.test",
             .now_s = now_s,
         });
-        const transformed = try origin_response.transform(scratch, self.site, self.decision, self.request, .{
+        const transformed = try response_rules.transform(scratch, self.site, self.decision, self.request, .{
             .method = self.request.method,
             .path = self.path,
             .status = head.status,
@@ -183,7 +183,7 @@ const Miss = struct {
 
 /// Check that the headers can be sent, and that none is internal, hop-by-hop or `forbidden`.
 fn checkHeaders(headers: Headers, comptime forbidden: []const []const u8) !void {
-    for (headers.lines) |line| try check(scan.isToken(line.name) and mem.indexOfAny(u8, line.value, "\r\n\x00") == null, error.MalformedHeader);
+    for (headers.lines) |line| try check(char_scan.isToken(line.name) and mem.indexOfAny(u8, line.value, "\r\n\x00") == null, error.MalformedHeader);
     const never = [_][]const u8{ cache_control.rule_header, cache_control.grace_header, "connection", "transfer-encoding" };
-    try check(!headers.hasAny(http.staticNames(never ++ forbidden)), error.HeaderIsNotRemoved);
+    try check(!headers.hasAny(http_headers.staticNames(never ++ forbidden)), error.HeaderIsNotRemoved);
 }

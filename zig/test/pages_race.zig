@@ -5,7 +5,7 @@
 const std = @import("std");
 const slab = @import("neurocache").slab;
 const Atomic = std.atomic.Value;
-const Pages = slab.pages.Pages;
+const Pages = slab.slot_allocator.Pages;
 const size_class = slab.size_class;
 const testing = std.testing;
 
@@ -93,7 +93,7 @@ fn drain(shared: *Shared) void {
 }
 
 test "slots have one owner and no page is lost while pages change their class" {
-    var failpoint: slab.memory.Failpoint = .{};
+    var failpoint: slab.anonymous_mappings.Failpoint = .{};
     var errno: i32 = 0;
     const shared = try testing.allocator.create(Shared);
     defer testing.allocator.destroy(shared);

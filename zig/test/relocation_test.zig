@@ -4,9 +4,9 @@
 const std = @import("std");
 const slab_api = @import("neurocache").slab;
 const Slab = slab_api.Slab;
-const Object = slab_api.object.Object;
+const Object = slab_api.object_layout.Object;
 const fill = slab_api.fill;
-const catalog = slab_api.catalog;
+const object_registration = slab_api.object_registration;
 const relocation = slab_api.relocation;
 const testing = std.testing;
 
@@ -32,7 +32,7 @@ fn lengthOf(number: u32) u64 {
 
 /// Give every other object `flag_any_cookie`, which is stored apart from the other flags.
 fn flagsOf(number: u32) u16 {
-    return if (number % 2 == 0) 0 else slab_api.object.flag_any_cookie;
+    return if (number % 2 == 0) 0 else slab_api.object_layout.flag_any_cookie;
 }
 
 fn byteAt(number: u32, version: u8, offset: u64) u8 {
@@ -84,7 +84,7 @@ fn moveAll(slab: *Slab) void {
         if (slab.pages.table.items[index].class.load(.monotonic) != slab_api.size_class.none) {
             _ = relocation.begin(slab, @intCast(index));
         }
-        for (0..8) |_| _ = slab_api.space.reclaim(slab, 64);
+        for (0..8) |_| _ = slab_api.reclaim.reclaim(slab, 64);
         if (slab.mover.isActive()) relocation.abandon(slab);
         slab.unlock();
     }
@@ -135,7 +135,7 @@ fn checkImage(at: u32) !void {
     try testing.expectEqual(0, counted(slab).objects_torn);
     // Only one copy may own the slots, so everything can be moved again and deleted.
     moveAll(slab);
-    for (0..key_count) |number| catalog.delete(slab, &Key.of(@intCast(number)).text) catch {};
+    for (0..key_count) |number| object_registration.delete(slab, &Key.of(@intCast(number)).text) catch {};
     try slab.close();
 }
 
@@ -146,7 +146,7 @@ test "a crash during a copy leaves one valid object and resurrects none" {
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
     // Replace and delete some objects, so that the journal has records for them.
     for (0..key_count / 5) |number| try store(slab, @intCast(5 * number), 2);
-    for (0..key_count / 7) |number| catalog.delete(slab, &Key.of(@intCast(7 * number)).text) catch {};
+    for (0..key_count / 7) |number| object_registration.delete(slab, &Key.of(@intCast(7 * number)).text) catch {};
     slab.mover.watch = Images.take;
     moveAll(slab);
     try testing.expectEqual(images_max, Images.count);
@@ -212,7 +212,7 @@ test "a pinned object keeps its page, and one pinned during the switch keeps its
         for (0..2000) |at| try store(slab, @intCast(key_count + at), 3);
         try testing.expect(isIntact(slab, found, number));
         if (copy != null and copy != found and copy == peek(slab, number)) {
-            catalog.refresh(slab, found, 1, 7777, 0, 0);
+            object_registration.refresh(slab, found, 1, 7777, 0, 0);
             try testing.expectEqual(7777, copy.?.expires());
         }
         slab.unpin(found);

@@ -3,9 +3,8 @@
 const std = @import("std");
 const dot_segments = @import("../src/http/dot_segments.zig");
 const request_parser = @import("../src/http/request_parser.zig");
-const request_of = @import("../src/http/request_semantics.zig");
+const request_semantics = @import("../src/http/request_semantics.zig");
 const origin_fuzz = @import("origin_fuzz.zig");
-const path_of = @import("../src/rules/path.zig");
 const rate_limit = @import("../src/rules/rate_limit.zig");
 const response_headers = @import("../src/rules/response_headers.zig");
 const rule_table = @import("../src/rules/rule_table.zig");
@@ -173,13 +172,13 @@ const exchanges = [_][]const u8{
 };
 
 /// Parse the request at the start of `input`, and evaluate its rules. Returns null if it is rejected.
-fn evaluate(table: *const Table, input: []const u8, request: *request_of.Request) ?rule_table.Decision {
+fn evaluate(table: *const Table, input: []const u8, request: *request_semantics.Request) ?rule_table.Decision {
     const storage = struct {
-        var headers: [2][128]request_of.Header = undefined;
-        var derived: request_of.Request = undefined;
+        var headers: [2][128]request_semantics.Header = undefined;
+        var derived: request_semantics.Request = undefined;
     };
     if (request_parser.parse(input, .{}, &storage.headers[0], &request.head) != .complete) return null;
-    if (request_of.interpret(request) != 0) return null;
+    if (request_semantics.interpret(request) != 0) return null;
     request.target = dot_segments.remove(request.target, &buffers[0]) orelse return null;
     const site = table.find(request.authority.slice());
     request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
@@ -202,7 +201,7 @@ fn checkLines(lines: []const u8) !void {
 
 /// The input is a request head, followed by the status and the header lines of a response.
 fn handleRequest(input: []const u8) !void {
-    var request = request_of.Request{};
+    var request = request_semantics.Request{};
     const decision = evaluate(site_table, input, &request) orelse return;
     try checkLines(decision.response_lines);
     for (decision.rewritten) |byte| try check(byte > ' ', error.RewriteBreaksRequestLine);
@@ -226,7 +225,7 @@ fn handleRequest(input: []const u8) !void {
 
 /// The input is a request head, followed by the responses of an origin.
 fn handleMiss(input: []const u8) !void {
-    var request = request_of.Request{};
+    var request = request_semantics.Request{};
     const decision = evaluate(site_table, input, &request) orelse return;
     if (decision.rules.len == 0 or decision.response != null) return;
     try origin_fuzz.handleMiss(site_table.find(request.authority.slice()), &decision, &request, input[request.head.bytes.len..]);
@@ -237,7 +236,7 @@ fn decodeTable(input: []const u8) !void {
     const table = Table.create(input) catch return;
     defer table.destroy();
     for (exchanges) |exchange| {
-        var request = request_of.Request{};
+        var request = request_semantics.Request{};
         const decision = evaluate(table, exchange, &request) orelse continue;
         const head = "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nVary: Accept\r\n";
         @memcpy(buffers[2][0..head.len], head);

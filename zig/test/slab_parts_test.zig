@@ -46,7 +46,7 @@ test "an active reader or guest lets the epoch advance only once" {
 }
 
 fn collect(index: *slab.index.Index, stored: []?u64, random: std.Random) !usize {
-    var failpoint: slab.memory.Failpoint = .{};
+    var failpoint: slab.anonymous_mappings.Failpoint = .{};
     var given_up: usize = 0;
     for (1..stored.len) |ref| {
         const hash = random.int(u64);
@@ -80,7 +80,7 @@ fn emptyOut(index: *slab.index.Index, stored: []const ?u64) !void {
 }
 
 test "an overfilled index loses only the entries that it evicts" {
-    var failpoint: slab.memory.Failpoint = .{};
+    var failpoint: slab.anonymous_mappings.Failpoint = .{};
     var index = try slab.index.Index.init(&failpoint, 64 * 1024);
     defer index.deinit();
     var seed = std.Random.DefaultPrng.init(1);
@@ -91,7 +91,7 @@ test "an overfilled index loses only the entries that it evicts" {
 }
 
 test "the index grows without evicting entries" {
-    var failpoint: slab.memory.Failpoint = .{};
+    var failpoint: slab.anonymous_mappings.Failpoint = .{};
     var index = try slab.index.Index.init(&failpoint, 64 << 20);
     defer index.deinit();
     var seed = std.Random.DefaultPrng.init(2);
@@ -107,7 +107,7 @@ test "the index grows without evicting entries" {
 }
 
 test "an index that cannot grow evicts entries" {
-    var failpoint: slab.memory.Failpoint = .{};
+    var failpoint: slab.anonymous_mappings.Failpoint = .{};
     var index = try slab.index.Index.init(&failpoint, 64 << 20);
     defer index.deinit();
     failpoint = .{ .fail_at = 1 };

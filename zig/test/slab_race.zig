@@ -5,7 +5,7 @@
 const std = @import("std");
 const slab_api = @import("neurocache").slab;
 const Slab = slab_api.Slab;
-const Object = slab_api.object.Object;
+const Object = slab_api.object_layout.Object;
 const Atomic = std.atomic.Value;
 const testing = std.testing;
 
@@ -147,7 +147,7 @@ fn fillOne(shared: *Shared, index: usize, random: std.Random) void {
     const object = fill.begin(shared.slab, &.{
         .key = key.bytes(),
         .meta = &meta,
-        .body_length = if (is_known) length else slab_api.object.length_unknown,
+        .body_length = if (is_known) length else slab_api.object_layout.length_unknown,
     }, .waits) catch {
         _ = shared.rejections.fetchAdd(1, .monotonic);
         return;
@@ -189,11 +189,11 @@ fn work(shared: *Shared, index: usize) void {
             191...245 => fillOne(shared, index, random),
             246...252 => {
                 const key = Key.of(random.uintLessThan(u64, key_count));
-                slab_api.catalog.delete(shared.slab, key.bytes()) catch {};
+                slab_api.object_registration.delete(shared.slab, key.bytes()) catch {};
             },
             else => {
                 var cursor: u64 = random.int(u32) % (arena_bytes / 64);
-                if (slab_api.catalog.scan(shared.slab, &cursor)) |object| {
+                if (slab_api.object_registration.scan(shared.slab, &cursor)) |object| {
                     checkRange(shared, object, 0, object.filled());
                     shared.slab.unpin(object);
                 }

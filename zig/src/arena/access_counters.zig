@@ -6,7 +6,7 @@
 const std = @import("std");
 const c = @import("c");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const unit_bytes = @import("object_layout.zig").unit_bytes;
 
@@ -49,17 +49,17 @@ pub const Pins = extern struct {
 };
 
 pub const AccessCounters = struct {
-    pins: memory.Table(Pins),
-    hits: memory.Table(Atomic(u8)),
+    pins: anonymous_mappings.Table(Pins),
+    hits: anonymous_mappings.Table(Atomic(u8)),
     /// Uses memory only once the node has had to force revalidation, so `bytes_per_page` omits it.
-    revalidated: memory.Table(Atomic(u32)),
+    revalidated: anonymous_mappings.Table(Atomic(u32)),
 
     pub const bytes_per_page = entries_per_page * (@sizeOf(Pins) + 1);
 
-    pub fn init(failpoint: *memory.Failpoint, page_count: usize) memory.Error!AccessCounters {
-        var pins = try memory.Table(Pins).initSparse(failpoint, page_count * entries_per_page);
+    pub fn init(failpoint: *anonymous_mappings.Failpoint, page_count: usize) anonymous_mappings.Error!AccessCounters {
+        var pins = try anonymous_mappings.Table(Pins).initSparse(failpoint, page_count * entries_per_page);
         errdefer pins.deinit();
-        var hits = try memory.Table(Atomic(u8)).initSparse(failpoint, page_count * entries_per_page);
+        var hits = try anonymous_mappings.Table(Atomic(u8)).initSparse(failpoint, page_count * entries_per_page);
         errdefer hits.deinit();
         return .{ .pins = pins, .hits = hits, .revalidated = try .initSparse(failpoint, page_count * entries_per_page) };
     }

@@ -6,9 +6,9 @@
 
 const std = @import("std");
 const c = @import("c");
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
-const journal = @import("removal_journal.zig");
+const removal_journal = @import("removal_journal.zig");
 const superblock = @import("superblock.zig");
 const Span = @import("../disk/residency_bitmap.zig").Span;
 const Residency = @import("../disk/residency.zig").Residency;
@@ -22,7 +22,7 @@ const class_map_offset = superblock.area_bytes;
 const journal_offset = class_map_offset + bytes_max / page_bytes;
 
 pub const Arena = struct {
-    bytes: memory.Region,
+    bytes: anonymous_mappings.Region,
     file: std.c.fd_t,
     block: superblock.Superblock,
     /// State in which the file was found when it was opened.
@@ -33,13 +33,13 @@ pub const Arena = struct {
     /// Must be checked before each write to the mapping.
     probe: WriteProbe = .{},
 
-    pub const OpenError = memory.Error || error{System};
+    pub const OpenError = anonymous_mappings.Error || error{System};
 
     /// Map the file at `path`, or anonymous memory if it is null. On error.System, `errno` receives
     /// the cause, which is EWOULDBLOCK if another process has locked the file. On a read-only
     /// file system, the file is not used, and the arena is empty and accepts no fills.
     pub fn open(
-        failpoint: *memory.Failpoint,
+        failpoint: *anonymous_mappings.Failpoint,
         path: ?[*:0]const u8,
         length: u64,
         hash_key: [2]u64,
@@ -52,14 +52,14 @@ pub const Arena = struct {
             .previous = .none,
         };
         const name = path orelse {
-            self.bytes = try memory.map(failpoint, length);
+            self.bytes = try anonymous_mappings.map(failpoint, length);
             return self;
         };
         if (!failpoint.passes()) return error.NoMemory;
         const flags: std.c.O = .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true };
         self.file = std.c.open(name, flags, @as(std.c.mode_t, 0o600));
         if (std.c.errno(self.file) == .ROFS) {
-            self.bytes = try memory.mapSparse(failpoint, length);
+            self.bytes = try anonymous_mappings.mapSparse(failpoint, length);
             self.probe.result = .init(.read_only);
             return self;
         }
@@ -69,7 +69,7 @@ pub const Arena = struct {
         self.classify(length);
         if (!self.previous.isReusable() and std.c.ftruncate(self.file, 0) != 0) return fail(errno);
         try self.mapFile(length, errno);
-        errdefer memory.unmap(self.bytes);
+        errdefer anonymous_mappings.unmap(self.bytes);
         const is_current = self.previous == .clean or self.previous == .killed;
         self.checksums = .open(name, length, if (is_current) self.block.stamp() else null);
         errdefer self.checksums.close();
@@ -114,7 +114,7 @@ pub const Arena = struct {
         const protection: std.c.PROT = .{ .READ = true, .WRITE = true };
         const address = std.c.mmap(null, length, protection, .{ .TYPE = .SHARED }, self.file, 0);
         if (address == std.c.MAP_FAILED) return fail(errno);
-        self.bytes = @as([*]align(memory.os_page_bytes) u8, @ptrCast(@alignCast(address)))[0..length];
+        self.bytes = @as([*]align(anonymous_mappings.os_page_bytes) u8, @ptrCast(@alignCast(address)))[0..length];
     }
 
     fn fail(errno: *i32) error{System} {
@@ -124,7 +124,7 @@ pub const Arena = struct {
 
     /// Start residency tracking and the threads of a file-backed arena, which must not move
     /// afterward. `memory_bytes` limits how much of the file is in memory; 0 means no limit.
-    pub fn manageMemory(self: *Arena, failpoint: *memory.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
+    pub fn manageMemory(self: *Arena, failpoint: *anonymous_mappings.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
         const descriptor = std.c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
         if (descriptor < 0) return fail(errno);
         try self.residency.init(failpoint, path, .{ .descriptor = descriptor, .bytes = self.bytes }, &self.checksums, memory_bytes);
@@ -137,13 +137,13 @@ pub const Arena = struct {
         self.probe.stop();
         self.residency.deinit();
         self.checksums.close();
-        memory.unmap(self.bytes);
+        anonymous_mappings.unmap(self.bytes);
         if (self.file >= 0) _ = std.c.close(self.file);
     }
 
     /// Move `region`, which has the arena's length, to the arena's address, and close and unlock
     /// the file. The I/O threads must have stopped.
-    pub fn replaceMapping(self: *Arena, region: memory.Region) memory.Error!void {
+    pub fn replaceMapping(self: *Arena, region: anonymous_mappings.Region) anonymous_mappings.Error!void {
         if (std.c.mremap(region.ptr, region.len, region.len, .{ .MAYMOVE = true, .FIXED = true }, self.bytes.ptr) == std.c.MAP_FAILED) return error.NoMemory;
         self.residency.detach();
         self.probe.stop();
@@ -175,8 +175,8 @@ pub const Arena = struct {
         try self.checksums.sync();
     }
 
-    pub fn journalArea(self: *Arena) []align(memory.os_page_bytes) u8 {
-        return @alignCast(self.bytes[journal_offset..][0..journal.area_bytes]);
+    pub fn journalArea(self: *Arena) []align(anonymous_mappings.os_page_bytes) u8 {
+        return @alignCast(self.bytes[journal_offset..][0..removal_journal.area_bytes]);
     }
 
     pub fn pageCount(self: *const Arena) u32 {
@@ -214,8 +214,8 @@ pub const Arena = struct {
     }
 
     comptime {
-        std.debug.assert(journal_offset % memory.os_page_bytes == 0);
-        std.debug.assert(journal_offset + journal.area_bytes <= page_bytes);
+        std.debug.assert(journal_offset % anonymous_mappings.os_page_bytes == 0);
+        std.debug.assert(journal_offset + removal_journal.area_bytes <= page_bytes);
     }
 };
 
@@ -223,10 +223,10 @@ pub const Arena = struct {
 /// The contents do not change, so concurrent writers are safe.
 pub fn markDirty(bytes: []u8) void {
     var at: usize = 0;
-    while (at < bytes.len) : (at += memory.os_page_bytes) _ = @atomicRmw(u8, &bytes[at], .Or, 0, .monotonic);
+    while (at < bytes.len) : (at += anonymous_mappings.os_page_bytes) _ = @atomicRmw(u8, &bytes[at], .Or, 0, .monotonic);
 }
 
 /// Sync part of the mapping to disk. `part` must start at an OS page boundary.
-pub fn syncPart(part: []align(memory.os_page_bytes) u8) error{System}!void {
+pub fn syncPart(part: []align(anonymous_mappings.os_page_bytes) u8) error{System}!void {
     if (std.c.msync(part.ptr, part.len, std.c.MSF.SYNC) != 0) return error.System;
 }

@@ -13,7 +13,7 @@
 //! superblock.zig).
 
 const std = @import("std");
-const monotonic_clock = @import("../wall_clock_offset.zig");
+const wall_clock_offset = @import("../wall_clock_offset.zig");
 const Atomic = std.atomic.Value;
 const Node = @import("../eviction/list.zig").Node;
 
@@ -199,16 +199,16 @@ pub const Object = extern struct {
     // object look staler or older than the newest revalidation allows, never fresher. The accessors
     // convert to and from current wall-clock time (wall_clock_offset.zig).
     pub fn born(self: *const Object) u32 {
-        return monotonic_clock.toWall(self.born_word.load(.monotonic));
+        return wall_clock_offset.toWall(self.born_word.load(.monotonic));
     }
     pub fn expires(self: *const Object) u32 {
-        return monotonic_clock.toWall(self.expires_word.load(.monotonic));
+        return wall_clock_offset.toWall(self.expires_word.load(.monotonic));
     }
     pub fn setBorn(self: *Object, time_s: u32) void {
-        self.born_word.store(monotonic_clock.fromWall(time_s), .monotonic);
+        self.born_word.store(wall_clock_offset.fromWall(time_s), .monotonic);
     }
     pub fn setExpires(self: *Object, time_s: u32) void {
-        self.expires_word.store(monotonic_clock.fromWall(time_s), .release);
+        self.expires_word.store(wall_clock_offset.fromWall(time_s), .release);
     }
     /// Whether the object never expires. Markers and slices have no freshness of their own; the
     /// response that they belong to expires instead (slab/slice_layout.zig).

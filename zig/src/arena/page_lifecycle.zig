@@ -4,13 +4,13 @@
 //! lock-free through slot_allocator.zig.
 
 const size_class = @import("../size_class.zig");
-const pages_module = @import("slot_allocator.zig");
-const Pages = pages_module.Pages;
-const Placement = pages_module.Placement;
-const geometry = pages_module.geometry;
-const fullWord = pages_module.fullWord;
-const refOf = pages_module.refOf;
-const none = pages_module.none;
+const slot_allocator = @import("slot_allocator.zig");
+const Pages = slot_allocator.Pages;
+const Placement = slot_allocator.Placement;
+const geometry = slot_allocator.geometry;
+const fullWord = slot_allocator.fullWord;
+const refOf = slot_allocator.refOf;
+const none = slot_allocator.none;
 
 /// Allocate a slot from a page of the class, or else from a new pool page, which must be resident
 /// for a head class. Returns null if neither is available.
@@ -22,7 +22,7 @@ pub fn allocate(self: *Pages, class: u8) ?u32 {
         return null;
     }
     assign(self, index, class);
-    const bin = &self.bins[pages_module.threadNumber() & self.shard_mask][class];
+    const bin = &self.bins[slot_allocator.threadNumber() & self.shard_mask][class];
     const previous = bin.current.swap(index, .seq_cst);
     if (previous != none) self.unplace(previous, class);
     return refOf(index, class, 0);

@@ -4,8 +4,8 @@
 //! slots.
 
 const size_class = @import("../size_class.zig");
-const pages_module = @import("slot_allocator.zig");
-const Pages = pages_module.Pages;
+const slot_allocator = @import("slot_allocator.zig");
+const Pages = slot_allocator.Pages;
 
 /// Rebuild the pool from unassigned pages, before any other use. Extent pages get their class
 /// immediately but no free slots. Head pages wait for `adopt`.
@@ -33,7 +33,7 @@ pub fn adopt(pages: *Pages, index: u32, class: u8, taken: []const u64) void {
     page.class.store(class, .release);
     _ = pages.page_counts[class].fetchAdd(1, .monotonic);
     for (0..(size_class.slotCount(class) + 63) / 64) |at| {
-        pages.wordOf(index, at).store(pages_module.fullWord(class, at) & ~taken[at], .seq_cst);
+        pages.wordOf(index, at).store(slot_allocator.fullWord(class, at) & ~taken[at], .seq_cst);
     }
     if (pages.hasFree(index, class)) pages.offer(index, class, page.placed());
 }
@@ -49,7 +49,7 @@ pub fn adoptEmpty(pages: *Pages, index: u32) void {
 pub fn offerUnclaimed(pages: *Pages, index: u32, class: u8, claimed: u64) void {
     if (class == size_class.none or size_class.isHead(class)) return;
     const page = &pages.table.items[index];
-    const unclaimed = pages_module.fullWord(class, 0) & ~claimed;
+    const unclaimed = slot_allocator.fullWord(class, 0) & ~claimed;
     if (unclaimed == 0 or page.class.load(.monotonic) != class) return;
     const seen = page.placed();
     _ = pages.wordOf(index, 0).fetchOr(unclaimed, .seq_cst);

@@ -20,7 +20,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const crc32c = @import("../crc32c.zig");
 const arena = @import("arena.zig");
 
@@ -133,9 +133,9 @@ pub const RemovedFilter = struct {
 pub const Journal = struct {
     removed: RemovedFilter = .{},
     /// Empty for an anonymous arena, which needs no journal.
-    area: []align(memory.os_page_bytes) u8 = &.{},
+    area: []align(anonymous_mappings.os_page_bytes) u8 = &.{},
     /// Linear-probing table from hash to the number of its newest record, plus 1.
-    table: memory.Table(u32) = .{},
+    table: anonymous_mappings.Table(u32) = .{},
     epoch: u64 = 0,
     /// Number of records in the current half.
     count: u32 = 0,
@@ -154,9 +154,9 @@ pub const Journal = struct {
     sync_word: std.c.pthread_mutex_t = .{},
 
     /// Load the journal from `area`. An all-zero area is an empty journal.
-    pub fn open(failpoint: *memory.Failpoint, area: []align(memory.os_page_bytes) u8) memory.Error!Journal {
+    pub fn open(failpoint: *anonymous_mappings.Failpoint, area: []align(anonymous_mappings.os_page_bytes) u8) anonymous_mappings.Error!Journal {
         var self: Journal = .{ .area = area };
-        self.table = try memory.Table(u32).init(failpoint, table_slots);
+        self.table = try anonymous_mappings.Table(u32).init(failpoint, table_slots);
         var epochs: [2]u64 = undefined;
         for (0..2) |half| {
             const head = self.headOf(half);

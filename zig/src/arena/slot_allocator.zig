@@ -12,16 +12,16 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
-const stack_module = @import("page_stack.zig");
-const magazine_module = @import("magazine.zig");
-const lifecycle = @import("page_lifecycle.zig");
+const page_stack = @import("page_stack.zig");
+const arena_magazine = @import("magazine.zig");
+const page_lifecycle = @import("page_lifecycle.zig");
 const AccessCounters = @import("access_counters.zig").AccessCounters;
 const Arena = @import("arena.zig").Arena;
 const Object = @import("object_layout.zig").Object;
-const Stack = stack_module.Stack;
-const Magazine = magazine_module.Magazine;
+const Stack = page_stack.Stack;
+const Magazine = arena_magazine.Magazine;
 
 pub const none: u32 = std.math.maxInt(u32);
 const unit_bytes = @import("object_layout.zig").unit_bytes;
@@ -118,11 +118,11 @@ pub fn fullWord(class: u8, at: usize) u64 {
 
 pub const Pages = struct {
     arena: *Arena,
-    table: memory.Table(Page),
+    table: anonymous_mappings.Table(Page),
     counters: AccessCounters,
-    far: memory.Table([far_word_count]Atomic(u64)),
+    far: anonymous_mappings.Table([far_word_count]Atomic(u64)),
     /// Stack of free pages.
-    pool: memory.Table(u32),
+    pool: anonymous_mappings.Table(u32),
     pool_count: Atomic(u32) = .init(0),
     page_counts: [size_class.count]Atomic(u32) = @splat(.init(0)),
     bins: [shard_count_max][size_class.count]Bin = @splat(@splat(.{})),
@@ -137,22 +137,22 @@ pub const Pages = struct {
     /// Scratch copy of the bitmap of the page being retired.
     saved: [word_count_max]u64 = @splat(0),
 
-    pub fn init(arena: *Arena, failpoint: *memory.Failpoint) memory.Error!Pages {
+    pub fn init(arena: *Arena, failpoint: *anonymous_mappings.Failpoint) anonymous_mappings.Error!Pages {
         const count = arena.pageCount();
-        var table = try memory.Table(Page).init(failpoint, count);
+        var table = try anonymous_mappings.Table(Page).init(failpoint, count);
         errdefer table.deinit();
-        var far = try memory.Table([far_word_count]Atomic(u64)).initSparse(failpoint, count);
+        var far = try anonymous_mappings.Table([far_word_count]Atomic(u64)).initSparse(failpoint, count);
         errdefer far.deinit();
         var counters = try AccessCounters.init(failpoint, count);
         errdefer counters.deinit();
-        var pool = try memory.Table(u32).init(failpoint, count);
+        var pool = try anonymous_mappings.Table(u32).init(failpoint, count);
         for (table.items) |*page| page.class = .init(size_class.none);
         // Page 0 holds the superblock. Low pages are allocated first.
         for (1..count) |index| pool.items[count - 1 - index] = @intCast(index);
         var capacity: [size_class.count]u32 = undefined;
         for (&capacity, 0..) |*refs, class| {
             const share = arena.bytes.len / magazine_share / size_class.slotBytes(@intCast(class));
-            refs.* = @intCast(@min(share, magazine_module.refs_max));
+            refs.* = @intCast(@min(share, arena_magazine.refs_max));
         }
         const shards = std.math.clamp(count / pages_per_shard, 1, shard_count_max);
         return .{
@@ -334,16 +334,16 @@ pub const Pages = struct {
     }
 
     // These require the slab lock; see page_lifecycle.zig.
-    pub const allocate = lifecycle.allocate;
-    pub const takeFromPool = lifecycle.takeFromPool;
-    pub const returnToPool = lifecycle.returnToPool;
-    pub const isAtBound = lifecycle.isAtBound;
-    pub const headPageCount = lifecycle.headPageCount;
-    pub const beginDrain = lifecycle.beginDrain;
-    pub const cancelDrain = lifecycle.cancelDrain;
-    pub const retireIdle = lifecycle.retireIdle;
-    pub const reclaim = lifecycle.reclaim;
-    pub const hasRetired = lifecycle.hasRetired;
+    pub const allocate = page_lifecycle.allocate;
+    pub const takeFromPool = page_lifecycle.takeFromPool;
+    pub const returnToPool = page_lifecycle.returnToPool;
+    pub const isAtBound = page_lifecycle.isAtBound;
+    pub const headPageCount = page_lifecycle.headPageCount;
+    pub const beginDrain = page_lifecycle.beginDrain;
+    pub const cancelDrain = page_lifecycle.cancelDrain;
+    pub const retireIdle = page_lifecycle.retireIdle;
+    pub const reclaim = page_lifecycle.reclaim;
+    pub const hasRetired = page_lifecycle.hasRetired;
 
     /// Whether the bitmap shows the slot as allocated.
     pub fn isTaken(self: *Pages, index: u32, slot: u32) bool {

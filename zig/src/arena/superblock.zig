@@ -8,7 +8,7 @@ const c = @import("c");
 const crc32c = @import("../crc32c.zig");
 const size_class = @import("../size_class.zig");
 const Object = @import("object_layout.zig").Object;
-const monotonic_clock = @import("../wall_clock_offset.zig");
+const wall_clock_offset = @import("../wall_clock_offset.zig");
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
 const schema: u32 = 5;
@@ -96,7 +96,7 @@ pub const Superblock = extern struct {
         self.crc32c = self.checksum();
         const offset: usize = if (self.sequence % 2 == 0) 0 else spacing;
         @memcpy(area[offset..][0..@sizeOf(Superblock)], std.mem.asBytes(self));
-        const shift = Shift.init(monotonic_clock.current());
+        const shift = Shift.init(wall_clock_offset.current());
         @memcpy(area[offset + @sizeOf(Superblock) ..][0..@sizeOf(Shift)], std.mem.asBytes(&shift));
     }
 
@@ -119,7 +119,7 @@ pub const Superblock = extern struct {
         if (self.schema != schema) return .other_schema;
         if (self.layout != layoutChecksum()) return .other_layout;
         if (self.arena_bytes != arena_bytes) return .other_size;
-        if (self.written_s > wallSeconds() + clock_tolerance_s or !monotonic_clock.adopt(shift.read())) return .clock_back;
+        if (self.written_s > wallSeconds() + clock_tolerance_s or !wall_clock_offset.adopt(shift.read())) return .clock_back;
         if (self.attempts >= attempts_max) return .gave_up;
         if (self.is_suspect != 0) return .crashed;
         const boot_id = bootId();

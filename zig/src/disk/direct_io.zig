@@ -7,8 +7,8 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const linux = std.os.linux;
-const memory = @import("../anonymous_mappings.zig");
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const anonymous_mappings = @import("../anonymous_mappings.zig");
+const Mutex = @import("../threads.zig").Mutex;
 
 pub const buffer_bytes = 1 << 20;
 /// The buffers use at most 1/memory_share of the memory budget, and number at most count_max.
@@ -39,12 +39,12 @@ pub const DirectBuffer = struct {
 pub const DirectBufferPool = struct {
     /// The cache file, opened with O_DIRECT.
     descriptor: std.c.fd_t = -1,
-    all: memory.Table(DirectBuffer) = .{},
-    buffers: memory.Table([buffer_bytes]u8) = .{},
+    all: anonymous_mappings.Table(DirectBuffer) = .{},
+    buffers: anonymous_mappings.Table([buffer_bytes]u8) = .{},
     mutex: Mutex = .{},
     free: ?*DirectBuffer = null,
 
-    pub fn init(self: *DirectBufferPool, failpoint: *memory.Failpoint, path: [*:0]const u8, memory_bytes: u64) memory.Error!void {
+    pub fn init(self: *DirectBufferPool, failpoint: *anonymous_mappings.Failpoint, path: [*:0]const u8, memory_bytes: u64) anonymous_mappings.Error!void {
         self.descriptor = std.c.open(path, .{ .ACCMODE = .RDONLY, .CLOEXEC = true, .DIRECT = true });
         if (self.descriptor < 0) return;
         const count = @min(memory_bytes / memory_share / buffer_bytes, count_max);

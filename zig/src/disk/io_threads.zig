@@ -3,9 +3,9 @@
 //! A job is a slab page with requested granules, or a direct I/O buffer. Requests pin no object,
 //! because loading a granule that has since been reused is harmless.
 const std = @import("std");
-const granules = @import("residency_bitmap.zig");
+const residency_bitmap = @import("residency_bitmap.zig");
 const direct_io = @import("direct_io.zig");
-const threads = @import("../thread_spawn_and_mutex.zig");
+const threads = @import("../threads.zig");
 const Residency = @import("residency.zig").Residency;
 
 /// Maximum concurrent reads, which is enough to saturate an SSD or a few disks.
@@ -20,7 +20,7 @@ pub const Listener = struct { notify: *const fn (*Listener, job: u32) void, next
 pub const IoThreads = struct {
     mutex: threads.Mutex = .{},
     has_work: std.c.pthread_cond_t = .{},
-    queue: granules.Queue = .{},
+    queue: residency_bitmap.Queue = .{},
     is_stopping: bool = false,
     running: [count_max]?std.Thread = @splat(null),
     listeners_mutex: threads.Mutex = .{},
@@ -53,7 +53,7 @@ pub const IoThreads = struct {
 
     /// Request a load of `span`. Thread-safe. A page is queued or being loaded exactly while its
     /// `wanted` mask is nonzero.
-    pub fn request(self: *IoThreads, pages: []granules.Page, span: granules.Span) void {
+    pub fn request(self: *IoThreads, pages: []residency_bitmap.Page, span: residency_bitmap.Span) void {
         if (pages[span.page].wanted.fetchOr(span.mask, .seq_cst) == 0) self.push(span.page);
     }
 

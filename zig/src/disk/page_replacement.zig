@@ -8,21 +8,21 @@
 //!
 //! Source: S3-FIFO (Yang et al., SOSP 2023), with CLOCK as the main queue and the access bit as the
 //! ghost queue.
-const granules = @import("residency_bitmap.zig");
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
-const Page = granules.Page;
-const Span = granules.Span;
+const residency_bitmap = @import("residency_bitmap.zig");
+const Mutex = @import("../threads.zig").Mutex;
+const Page = residency_bitmap.Page;
+const Span = residency_bitmap.Span;
 
 const young_share = 4;
 /// Young granules kept even if heads use all the memory, so that loaded data lasts until it is
 /// sent.
-const young_count_min = (2 << 20) / granules.bytes;
+const young_count_min = (2 << 20) / residency_bitmap.bytes;
 
 pub const Victim = struct { span: Span, is_young: bool };
 
 pub const Replacement = struct {
     mutex: Mutex = .{},
-    queue: granules.Queue = .{},
+    queue: residency_bitmap.Queue = .{},
     young_count: u64 = 0,
     hand: u32 = 0,
 

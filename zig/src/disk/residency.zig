@@ -15,18 +15,18 @@
 //! system call, except those that queue a read.
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const sys = @import("../sys.zig");
-const threads = @import("../thread_spawn_and_mutex.zig");
+const threads = @import("../threads.zig");
 const size_class = @import("../size_class.zig");
-const granules = @import("residency_bitmap.zig");
+const residency_bitmap = @import("residency_bitmap.zig");
 const direct_io = @import("direct_io.zig");
 const File = @import("mapped_file.zig").File;
 const GranuleChecksums = @import("granule_checksums.zig").GranuleChecksums;
 const IoThreads = @import("io_threads.zig").IoThreads;
 const Replacement = @import("page_replacement.zig").Replacement;
 const DirectBuffer = direct_io.DirectBuffer;
-const Span = granules.Span;
+const Span = residency_bitmap.Span;
 
 /// Number of striped page locks, which keep a drop from undoing a concurrent load.
 const lock_count = 1024;
@@ -51,7 +51,7 @@ pub const Counters = struct {
 
 pub const Residency = struct {
     /// Empty for an anonymous arena.
-    pages: memory.Table(granules.Page) = .{},
+    pages: anonymous_mappings.Table(residency_bitmap.Page) = .{},
     file: File = .{},
     checksums: *const GranuleChecksums = &.{},
     /// Whether the file is larger than its memory budget.
@@ -74,14 +74,14 @@ pub const Residency = struct {
 
     /// Take ownership of the file's descriptor, even on failure. A `memory_bytes` of 0 means no
     /// limit.
-    pub fn init(self: *Residency, failpoint: *memory.Failpoint, path: [*:0]const u8, file: File, checksums: *const GranuleChecksums, memory_bytes: u64) memory.Error!void {
+    pub fn init(self: *Residency, failpoint: *anonymous_mappings.Failpoint, path: [*:0]const u8, file: File, checksums: *const GranuleChecksums, memory_bytes: u64) anonymous_mappings.Error!void {
         const is_memory_limited = memory_bytes != 0 and memory_bytes < file.bytes.len;
         self.* = .{ .file = file, .checksums = checksums, .is_memory_limited = is_memory_limited };
         errdefer self.deinit();
         self.bytes_max = if (is_memory_limited) memory_bytes else file.bytes.len;
         if (is_memory_limited) try self.direct_buffers.init(failpoint, path, memory_bytes);
         const buffer_count = self.direct_buffers.all.items.len;
-        self.count_max = (self.bytes_max - buffer_count * direct_io.buffer_bytes) / granules.bytes;
+        self.count_max = (self.bytes_max - buffer_count * direct_io.buffer_bytes) / residency_bitmap.bytes;
         const page_count = file.bytes.len / size_class.page_bytes;
         self.pages = try .init(failpoint, page_count);
         self.replacement.queue.ring = try .init(failpoint, page_count);
@@ -146,7 +146,7 @@ pub const Residency = struct {
         if (!self.hasFile()) return bytes.len;
         const absent = self.unready(self.spanOf(bytes)).mask;
         if (absent == 0) return bytes.len;
-        return @as(usize, @ctz(absent)) * granules.bytes -| self.offsetOf(bytes) % size_class.page_bytes;
+        return @as(usize, @ctz(absent)) * residency_bitmap.bytes -| self.offsetOf(bytes) % size_class.page_bytes;
     }
 
     /// Record an access. Set `is_loading` if the caller requested loads, so that young granules,
@@ -172,7 +172,7 @@ pub const Residency = struct {
     /// Return the granules that start within `bytes`.
     fn startingIn(self: *const Residency, bytes: []const u8) Span {
         const span = self.spanOf(bytes);
-        return if (self.offsetOf(bytes) % granules.bytes == 0) span else span.only(span.mask -% 1);
+        return if (self.offsetOf(bytes) % residency_bitmap.bytes == 0) span else span.only(span.mask -% 1);
     }
 
     /// Queue a read of the part of `bytes` that is not ready. Listeners are notified when it ends.
@@ -329,7 +329,7 @@ pub const Residency = struct {
         if (self.unready(span).mask == 0) return true;
         const absent = self.missing(span);
         const began_us = sys.monotonicMicroseconds();
-        defer if (absent.mask != 0) self.countRead(@as(u64, @popCount(absent.mask)) * granules.bytes, began_us);
+        defer if (absent.mask != 0) self.countRead(@as(u64, @popCount(absent.mask)) * residency_bitmap.bytes, began_us);
         return self.enter(span, 0);
     }
 
@@ -405,7 +405,7 @@ pub const Residency = struct {
 
     /// Wait for write-back and return whether it succeeded. Serialized, because the error that one
     /// thread receives may concern another thread's data.
-    fn isOnDisk(self: *Residency, run: granules.Run) bool {
+    fn isOnDisk(self: *Residency, run: residency_bitmap.Run) bool {
         self.sync_mutex.lock();
         defer self.sync_mutex.unlock();
         if (self.file.waitForDisk(run.offset, run.length)) return !self.has_failed.load(.acquire);
@@ -460,7 +460,7 @@ pub const Residency = struct {
         if (gone.mask == 0) return false;
         _ = self.pages.items[page].verified.fetchAnd(~gone.mask, .seq_cst);
         self.replacement.remove(self.pages.items, gone, true);
-        add(&self.counters.reclaimed_bytes, @as(u64, @popCount(gone.mask)) * granules.bytes);
+        add(&self.counters.reclaimed_bytes, @as(u64, @popCount(gone.mask)) * residency_bitmap.bytes);
         return true;
     }
 

@@ -3,7 +3,7 @@
 //! A slab page has 64 granules, so each per-page set is one word.
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 
 pub const bytes = size_class.granule_bytes;
@@ -60,7 +60,7 @@ pub const Run = struct { offset: u64, length: u64, mask: u64 };
 
 /// FIFO of page or job numbers. The caller provides locking and prevents duplicates.
 pub const Queue = struct {
-    ring: memory.Table(u32) = .{},
+    ring: anonymous_mappings.Table(u32) = .{},
     first: usize = 0,
     count: usize = 0,
 

@@ -11,7 +11,7 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
-const threads = @import("../thread_spawn_and_mutex.zig");
+const threads = @import("../threads.zig");
 
 const lease_us = 2000;
 /// A probe that has been running for this long is blocked. Callers wait for it until then, so that

@@ -4,7 +4,7 @@
 //! through one untrusted proxy, that proxy only competes with itself. Trusted proxies are exempt.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const RecordPool = @import("struct_pool.zig").RecordPool;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 
@@ -39,7 +39,7 @@ pub fn Fairness(comptime Record: type) type {
                 self.cursor = (self.cursor + 1) % table.used;
                 const record = table.at(self.cursor);
                 if (clientOf(loop, record) != self.client) continue;
-                types.bump(&loop.stats.shed, 1);
+                abi_types.bump(&loop.stats.shed, 1);
                 most.* -|= 1;
                 own.* += 1;
                 return record;

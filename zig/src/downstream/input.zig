@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const channel_of = @import("../tls/server_connection.zig");
+const server_connection = @import("../tls/server_connection.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
 const output = @import("output.zig");
@@ -91,7 +91,7 @@ inline fn reserveInput(worker: *Worker, socket: *Socket) ?[]u8 {
 /// records, so it needs that much space.
 fn reserveTlsInput(worker: *Worker, in: *Input) []u8 {
     const held = in.length();
-    if (held + channel_of.receive_bytes > worker.inbox.len) return in.buffer[0..0];
+    if (held + server_connection.receive_bytes > worker.inbox.len) return in.buffer[0..0];
     @memcpy(worker.inbox[0..held], in.slice());
     worker.buffers.give(in.buffer);
     in.* = .{ .buffer = worker.inbox, .end = @intCast(held) };

@@ -3,7 +3,7 @@
 //! A client must transfer enough bytes in each time window; engine/timeout_scan.zig scans for expired
 //! windows. Only acknowledged bytes count as progress, not those in the kernel's send queue.
 
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
@@ -54,7 +54,7 @@ pub fn renewWindow(worker: *Worker, link: *Link) bool {
 
 /// Drop a client that reads too slowly. A socket is reset, which also frees its kernel buffers.
 pub fn dropClient(worker: *Worker, link: *Link) void {
-    types.bump(&worker.loop.stats.timeouts_send, 1);
+    abi_types.bump(&worker.loop.stats.timeouts_send, 1);
     if (Socket.of(link)) |socket| return teardown.resetSocket(worker, socket);
     teardown.close(worker, link);
 }

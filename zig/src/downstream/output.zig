@@ -5,9 +5,8 @@
 //! buffer, which saves the system call that would return EAGAIN.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
-const accounting = @import("../proxy/request_logging.zig");
-const events = @import("../proxy/request_events.zig");
+const request_logging = @import("../proxy/request_logging.zig");
+const request_events = @import("../proxy/request_events.zig");
 const body_source = @import("../proxy/body_source.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
@@ -115,7 +114,7 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
     worker.followers.remove(exchange);
     while (true) {
         const progress = flush(worker, socket);
-        accounting.recordBatch(&worker.loop);
+        request_logging.recordBatch(&worker.loop);
         switch (progress) {
             .dead => {
                 worker.loop.out_length = 0;
@@ -125,12 +124,12 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
                 const is_untimed = worker.options.client_bytes_per_s_min == 0;
                 min_data_rate.block(worker, link, is_untimed and socket.sent_in_iteration > 0);
                 if (link.awaited == .body) link.awaited = .nothing;
-                if (!events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
+                if (!request_events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
                 break;
             },
             .starved => {
                 link.is_blocked = false;
-                if (!events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
+                if (!request_events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
                 if (exchange.source.isAwaitingData() and !worker.followers.park(worker.loop.slab, exchange)) continue;
                 break;
             },
@@ -157,8 +156,8 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
 fn endResponse(worker: *Worker, socket: *Socket, exchange: *Exchange) void {
     const body_bytes = exchange.source.sent;
     exchange.source.release(worker.loop.slab);
-    accounting.recordEnd(&worker.loop, exchange, body_bytes);
-    events.endRequest(&worker.loop, exchange, 0);
+    request_logging.recordEnd(&worker.loop, exchange, body_bytes);
+    request_events.endRequest(&worker.loop, exchange, 0);
     // Otherwise the rest of the body would be parsed as the next request.
     if (!exchange.decoder.isDone() and !request_body.drop(exchange)) exchange.closeAfter();
     exchange.move(.response_end);

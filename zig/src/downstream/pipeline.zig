@@ -3,7 +3,7 @@
 //! This module finds request boundaries and limits the batch size. It does no I/O.
 
 const request_parser = @import("../http/request_parser.zig");
-const request_of = @import("../http/request_semantics.zig");
+const request_semantics = @import("../http/request_semantics.zig");
 const phases = @import("../proxy/phases.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const request_body = @import("request_body.zig");
@@ -30,7 +30,7 @@ pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
             .complete => |length| {
                 socket.parsed_length = 0;
                 link.awaited = .nothing;
-                const status = request_of.interpret(request);
+                const status = request_semantics.interpret(request);
                 link.input.skip(length);
                 if (status != 0) synthetic.reject(loop, exchange, status) else phases.handleRequest(loop, exchange, request);
                 // Short bodies are read eagerly and usually arrive together with the headers.

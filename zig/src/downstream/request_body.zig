@@ -6,9 +6,9 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/request_events.zig");
-const exchange_of = @import("../proxy/exchange.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_events = @import("../proxy/request_events.zig");
+const proxy_exchange = @import("../proxy/exchange.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const stream_output = @import("stream_output.zig");
 const teardown = @import("teardown.zig");
@@ -33,13 +33,13 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
     while (exchange.request != 0 and exchange.upload != .delivered) {
         // Always deliver a bare end of body, because nothing would trigger a retry.
         const is_over = exchange.decoder.isDone();
-        if (!is_over and exchange.seen.bodies_out.load(.seq_cst) >= exchange_of.bodies_out_max) return;
+        if (!is_over and exchange.seen.bodies_out.load(.seq_cst) >= proxy_exchange.bodies_out_max) return;
         const capacity: usize = @intCast(@min(
             exchange.credit,
             exchange.link.input.length(),
-            types.body_chunk_bytes_max,
+            abi_types.body_chunk_bytes_max,
         ));
-        var builder = events.BodyBuilder.begin(exchange, capacity) orelse return teardown.close(worker, exchange.link);
+        var builder = request_events.BodyBuilder.begin(exchange, capacity) orelse return teardown.close(worker, exchange.link);
         while (exchange.link.input.length() > 0) {
             const space = capacity - builder.length;
             const step = exchange.decoder.next(exchange.link.input.slice(), space) catch {
@@ -73,7 +73,7 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
 fn reject(worker: *Worker, exchange: *Exchange, cause: enum { malformed, too_large }) void {
     if (exchange.isResponding()) return teardown.close(worker, exchange.link);
     if (cause == .malformed) {
-        events.endRequest(&worker.loop, exchange, -1);
+        request_events.endRequest(&worker.loop, exchange, -1);
         synthetic.reject(&worker.loop, exchange, 400);
     } else synthetic.rejectBody(&worker.loop, exchange);
     if (Stream.of(exchange.link)) |stream| stream_output.proceed(worker, stream);

@@ -1,11 +1,11 @@
 //! Executes response commands from Python and from misses on the thread that owns the exchange.
 //!
 //! This module adds the framing headers (Content-Length, Transfer-Encoding, Connection). The half
-//! that runs on Python's thread is engine/lifecycle_and_commands.zig. A command for a finished request is dropped,
+//! that runs on Python's thread is engine/engine.zig. A command for a finished request is dropped,
 //! and its object is unpinned.
 
-const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/request_events.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_events = @import("../proxy/request_events.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
@@ -26,7 +26,7 @@ const head_overhead_bytes_max = 512;
 /// them.
 pub fn execute(worker: *Worker, command: *Command) void {
     if (command.kind == .wake) return command.destroy();
-    const exchange = worker.exchanges.find(events.indexOf(command.request)) orelse return discard(worker, command);
+    const exchange = worker.exchanges.find(request_events.indexOf(command.request)) orelse return discard(worker, command);
     if (!exchange.isOpen()) return discard(worker, command);
     if (command.kind == .resume_body) {
         // Match on the exchange only, because the freed event may belong to an earlier request.
@@ -74,7 +74,7 @@ fn inform(worker: *Worker, exchange: *Exchange, command: *Command) void {
     writer.text(headers);
     writer.text("\r\n");
     worker.loop.commit(writer.length);
-    types.bump(&worker.loop.stats.status_class[1], 1);
+    abi_types.bump(&worker.loop.stats.status_class[1], 1);
     if (command.status == 100) _ = endExpecting(exchange);
     proceed(worker, exchange);
 }
@@ -92,7 +92,7 @@ fn grant(worker: *Worker, exchange: *Exchange, count: u64) void {
     // A client that is already sending needs no 100 Continue (RFC 9110 section 10.1.1).
     if (endExpecting(exchange) and exchange.link.input.length() == 0) {
         worker.loop.emit(exchange.link, "HTTP/1.1 100 Continue\r\n\r\n");
-        types.bump(&worker.loop.stats.status_class[1], 1);
+        abi_types.bump(&worker.loop.stats.status_class[1], 1);
     }
     request_body.deliver(worker, exchange);
     if (exchange.isOpen()) proceed(worker, exchange);
@@ -110,9 +110,9 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     access.status = response.status;
     access.outcome = response.outcome;
     access.object = response.object;
-    if (response.status == 206) access.flags |= types.AccessFlag.partial;
-    if (response.status == 304) access.flags |= types.AccessFlag.not_modified;
-    if (response.flags & types.ResponseFlag.close != 0 or worker.loop.is_draining) exchange.closeAfter();
+    if (response.status == 206) access.flags |= abi_types.AccessFlag.partial;
+    if (response.status == 304) access.flags |= abi_types.AccessFlag.not_modified;
+    if (response.flags & abi_types.ResponseFlag.close != 0 or worker.loop.is_draining) exchange.closeAfter();
     // A client waiting for 100 Continue gets the final response instead and sends no body.
     _ = endExpecting(exchange);
     // More of the body may be in flight. Closing on it would reset the connection and discard the
@@ -120,7 +120,7 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     if (!request_body.hasArrived(exchange)) exchange.disposition = .linger;
     const length = bodyLengthOf(command);
     const is_bodiless = exchange.is_head_method or response.status == 204 or response.status == 304;
-    const is_delimited = length != types.length_unknown;
+    const is_delimited = length != abi_types.length_unknown;
     const is_chunked = !is_delimited and !is_bodiless and exchange.usesChunkedEncoding();
     if (!is_delimited and !is_bodiless and !is_chunked) exchange.closeAfter();
     writeHead(worker, exchange, command, length, is_chunked);
@@ -138,11 +138,11 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
             .handle = response.object,
             .position = response.offset,
             .run_end = response.offset,
-            .end = if (is_delimited) response.offset + length else types.length_unknown,
+            .end = if (is_delimited) response.offset + length else abi_types.length_unknown,
         };
     } else {
         exchange.source = .{ .kind = .stream, .is_chunked = is_chunked, .declared_length = length };
-        if (response.flags & types.ResponseFlag.more != 0) return worker.loop.spill(exchange.link);
+        if (response.flags & abi_types.ResponseFlag.more != 0) return worker.loop.spill(exchange.link);
     }
     proceed(worker, exchange);
 }
@@ -157,10 +157,10 @@ pub fn beginTunnel(worker: *Worker, exchange: *Exchange, upgrade: tunnel.Upgrade
 /// Return the response body length from the command or its cached object, or `length_unknown`.
 fn bodyLengthOf(command: *const Command) u64 {
     const response = &command.response;
-    if (response.length != types.length_unknown) return response.length;
-    const object = command.object orelse return types.length_unknown;
+    if (response.length != abi_types.length_unknown) return response.length;
+    const object = command.object orelse return abi_types.length_unknown;
     const length = object.bodyLength();
-    if (length == types.length_unknown) return types.length_unknown;
+    if (length == abi_types.length_unknown) return abi_types.length_unknown;
     return length -| response.offset;
 }
 
@@ -179,7 +179,7 @@ fn writeHead(
     };
     writer.statusLine(status);
     // RFC 9110 section 8.6: 204 has no Content-Length; 304 and HEAD carry that of a 200 to GET.
-    if (length != types.length_unknown and status != 204 and !(status == 304 and length == 0)) {
+    if (length != abi_types.length_unknown and status != 204 and !(status == 304 and length == 0)) {
         writer.contentLength(length);
     }
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");

@@ -3,7 +3,7 @@
 //! Request state lives in the socket's exchange or, for HTTP/2, in the exchanges of its streams.
 
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const Channel = @import("../tls/server_connection.zig").Channel;
 const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -85,14 +85,14 @@ pub const Socket = struct {
 
     /// Read at most `wanted` bytes. TLS ignores that limit and returns as many whole records as
     /// fit.
-    pub inline fn receive(self: *Socket, buffer: []u8, wanted: usize, stats: *types.Stats) sys.Received {
+    pub inline fn receive(self: *Socket, buffer: []u8, wanted: usize, stats: *abi_types.Stats) sys.Received {
         if (self.tls) |channel| return channel.receive(buffer);
         return self.descriptor.take(buffer[0..wanted], &stats.bytes_received);
     }
 
     /// Send `vectors`, and return the number of bytes accepted, or null if the connection is
     /// broken.
-    pub inline fn send(self: *Socket, vectors: []const sys.Vector, stats: *types.Stats) ?usize {
+    pub inline fn send(self: *Socket, vectors: []const sys.Vector, stats: *abi_types.Stats) ?usize {
         if (self.tls) |channel| return channel.send(vectors);
         return self.descriptor.give(vectors, &stats.bytes_sent);
     }

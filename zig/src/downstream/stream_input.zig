@@ -6,12 +6,12 @@
 //! body, miss the cache and reach the origin chunked. So a GET or HEAD without Content-Length is
 //! held until its first body byte or the end of the stream.
 
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const phases = @import("../proxy/phases.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const request_parser = @import("../http/request_parser.zig");
-const request_of = @import("../http/request_semantics.zig");
-const session_of = @import("multiplexed_session.zig");
+const request_semantics = @import("../http/request_semantics.zig");
+const multiplexed_session = @import("multiplexed_session.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
 const stream_output = @import("stream_output.zig");
@@ -64,7 +64,7 @@ fn reject(worker: *Worker, stream: *Stream, status: u16) void {
 fn dispatch(worker: *Worker, stream: *Stream, is_ended: bool) void {
     phases.handleRequest(&worker.loop, stream.exchange, &worker.request);
     // The end of the stream delimits this body, not a header.
-    if (stream.exchange.state == .dispatched and !is_ended) stream.exchange.decoder = .initLength(types.length_unknown);
+    if (stream.exchange.state == .dispatched and !is_ended) stream.exchange.decoder = .initLength(abi_types.length_unknown);
     stream_output.proceed(worker, stream);
 }
 
@@ -76,14 +76,14 @@ fn read(worker: *Worker, text: []const u8, is_ended: bool) u16 {
         .rejected => |status| return status,
         .complete => |length| if (length != text.len) return 400,
     }
-    const status = request_of.interpret(request);
+    const status = request_semantics.interpret(request);
     if (status != 0) return status;
     // An upgrade request is followed by bytes of another protocol, not by a body.
     if (request.is_upgrade) return 0;
     if (is_ended) return if (request.content_length != 0) 400 else 0;
     if (!request.has(.content_length)) {
         request.is_chunked = true;
-        request.content_length = request_of.length_unknown;
+        request.content_length = request_semantics.length_unknown;
         request.expects_continue = request.has(.expect);
     }
     return 0;
@@ -91,7 +91,7 @@ fn read(worker: *Worker, text: []const u8, is_ended: bool) u16 {
 
 // ---------------------------------------------------------------- held requests
 
-fn mayHaveNoBody(request: *const request_of.Request) bool {
+fn mayHaveNoBody(request: *const request_semantics.Request) bool {
     const is_reading = request.method == .get or request.method == .head;
     // A client that expects 100 Continue sends nothing until it gets one.
     return is_reading and request.is_chunked and !request.expects_continue;
@@ -152,7 +152,7 @@ pub fn takeBody(stream: *Stream, bytes: []const u8) void {
 fn appendInput(worker: *Worker, in: *Input, bytes: []const u8) bool {
     const held = in.length();
     if (in.buffer.len - in.end < bytes.len) {
-        const least: usize = if (held + bytes.len <= worker.buffers.large_bytes) 0 else session_of.reading_window_bytes;
+        const least: usize = if (held + bytes.len <= worker.buffers.large_bytes) 0 else multiplexed_session.reading_window_bytes;
         const larger = worker.buffers.take(@max(held + bytes.len, least)) orelse return false;
         @memcpy(larger[0..held], in.slice());
         worker.buffers.give(in.buffer);

@@ -3,11 +3,11 @@
 //! It converts response heads to header lists and supplies body bytes on demand. The session does
 //! the framing, flow control and sending.
 
-const accounting = @import("../proxy/request_logging.zig");
-const events = @import("../proxy/request_events.zig");
+const request_logging = @import("../proxy/request_logging.zig");
+const request_events = @import("../proxy/request_events.zig");
 const body_source = @import("../proxy/body_source.zig");
-const header_list = @import("../http/header_list_conversion.zig");
-const session_of = @import("multiplexed_session.zig");
+const header_list_conversion = @import("../http/header_list_conversion.zig");
+const multiplexed_session = @import("multiplexed_session.zig");
 const teardown = @import("teardown.zig");
 const min_data_rate = @import("min_data_rate.zig");
 const tunnel = @import("tunnel.zig");
@@ -19,7 +19,7 @@ const Worker = @import("thread_state.zig").Worker;
 pub fn proceed(worker: *Worker, stream: *Stream) void {
     worker.followers.remove(stream.exchange);
     const parent = stream.parent.?;
-    accounting.recordBatch(&worker.loop);
+    request_logging.recordBatch(&worker.loop);
     if (!stream.has_head) {
         if (stream.link.is_broken or !sendHeads(worker, stream)) {
             // A partial response head must not leak to the next client.
@@ -47,7 +47,7 @@ fn sendHeads(worker: *Worker, stream: *Stream) bool {
     worker.loop.out_length = 0;
     var at: usize = 0;
     while (at < text.len and !stream.has_head) {
-        const head = header_list.readResponse(text[at..], &worker.pairs) orelse return false;
+        const head = header_list_conversion.readResponse(text[at..], &worker.pairs) orelse return false;
         at += head.length;
         stream.has_head = head.status >= 200;
         const is_end = stream.has_head and stream.exchange.source.kind == .none and stream.exchange.tunnel == null and at == text.len;
@@ -63,7 +63,7 @@ fn sendHeads(worker: *Worker, stream: *Stream) bool {
 }
 
 /// Copy the next bytes of the response body into `out`.
-pub fn pull(stream: *Stream, out: []u8) session_of.PullResult {
+pub fn pull(stream: *Stream, out: []u8) multiplexed_session.PullResult {
     const worker = stream.parent.?.worker;
     const exchange = stream.exchange;
     if (exchange.tunnel != null) return tunnel.pull(worker, stream, out);
@@ -81,7 +81,7 @@ pub fn pull(stream: *Stream, out: []u8) session_of.PullResult {
         count += take(worker, stream, &vectors, out[count..]);
     } else if (isOver(stream)) .finished else .more;
     stream.parent.?.moved += count;
-    if (!events.requestBodyBytes(&worker.loop, exchange)) return fail(stream);
+    if (!request_events.requestBodyBytes(&worker.loop, exchange)) return fail(stream);
     switch (state) {
         // Send the bytes copied so far before failing.
         .failed => if (count == 0) return fail(stream),
@@ -126,7 +126,7 @@ fn isOver(stream: *const Stream) bool {
     };
 }
 
-fn fail(stream: *Stream) session_of.PullResult {
+fn fail(stream: *Stream) multiplexed_session.PullResult {
     teardown.cancelStream(stream);
     return .failed;
 }

@@ -4,7 +4,6 @@
 //! late epoll event can safely refer to a socket.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 
 const Atomic = std.atomic.Value;
 

@@ -6,9 +6,9 @@
 const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const accounting = @import("../proxy/request_logging.zig");
-const events = @import("../proxy/request_events.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_logging = @import("../proxy/request_logging.zig");
+const request_events = @import("../proxy/request_events.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
 const Socket = @import("socket.zig").Socket;
@@ -33,9 +33,9 @@ pub fn close(worker: *Worker, link: *Link) void {
 /// complete and has been logged, or else -1.
 fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
     worker.followers.remove(exchange);
-    if (status != 0 and exchange.tunnel == null) accounting.recordAbort(&worker.loop, exchange);
+    if (status != 0 and exchange.tunnel == null) request_logging.recordAbort(&worker.loop, exchange);
     releaseTunnel(worker, exchange);
-    events.endRequest(&worker.loop, exchange, status);
+    request_events.endRequest(&worker.loop, exchange, status);
     exchange.source.release(worker.loop.slab);
     worker.exchanges.give(exchange);
 }
@@ -46,9 +46,9 @@ fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     for (&pipe.flows) |*flow| flow.pending.deinit();
     sys.unwatch(worker.epoll, pipe.origin_fd); // See `releaseSocket`.
     UpgradedSocket.of(pipe).close();
-    accounting.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
+    request_logging.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
     std.c.free(pipe);
-    events.endRequest(&worker.loop, exchange, 0);
+    request_events.endRequest(&worker.loop, exchange, 0);
 }
 
 // ---------------------------------------------------------------- sockets
@@ -122,7 +122,7 @@ pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
     _ = std.c.close(socket.descriptor.fd);
     _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
     if (socket.peer.is_node) worker.loop.shared.cluster.count(.connections_closed, 1);
-    types.bump(&worker.loop.stats.connections_open, @as(u64, 0) -% 1);
+    abi_types.bump(&worker.loop.stats.connections_open, @as(u64, 0) -% 1);
     worker.sockets.give(socket);
 }
 
@@ -154,7 +154,7 @@ pub fn discard(worker: *Worker, socket: *Socket) void {
 /// Log and free a stream whose last response byte has been passed to the session.
 pub fn finishStream(worker: *Worker, stream: *Stream) void {
     const exchange = stream.exchange;
-    if (exchange.isResponding() and exchange.tunnel == null) accounting.recordEnd(&worker.loop, exchange, exchange.source.sent);
+    if (exchange.isResponding() and exchange.tunnel == null) request_logging.recordEnd(&worker.loop, exchange, exchange.source.sent);
     releaseStream(worker, stream, 0);
 }
 

@@ -5,9 +5,9 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const request_parser = @import("../http/request_parser.zig");
-const channel_of = @import("../tls/server_connection.zig");
+const server_connection = @import("../tls/server_connection.zig");
 const Blocks = @import("../net/small_block_allocator.zig").Blocks;
 const Buffers = @import("../net/buffers.zig").Buffers;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -30,7 +30,7 @@ const streams_min = 4096;
 pub const Worker = struct {
     /// The part of the worker that the proxy layer uses.
     loop: LoopContext,
-    options: types.Options,
+    options: abi_types.Options,
     limits: request_parser.Limits,
     epoll: i32 = -1,
 
@@ -54,7 +54,7 @@ pub const Worker = struct {
     request: Request = .{},
     headers: [request_parser.header_count_ceiling]request_parser.Header = undefined,
     pairs: [request_parser.header_count_ceiling]Pair = undefined,
-    tls: channel_of.ThreadState,
+    tls: server_connection.ThreadState,
 
     /// Initialize the worker in place. It must not be moved afterward.
     pub fn init(self: *Worker, slab: *Slab, shared: *Shared, number: u32) error{ System, NoMemory }!void {
@@ -72,11 +72,11 @@ pub const Worker = struct {
         self.epoll = sys.createEpoll();
         if (self.epoll < 0) return error.System;
         errdefer self.deinit();
-        const streams_max = @min(@max(options.connections_max, streams_min), types.connections_limit - options.connections_max);
+        const streams_max = @min(@max(options.connections_max, streams_min), abi_types.connections_limit - options.connections_max);
         try self.sockets.init(options.connections_max);
         try self.streams.init(streams_max);
         try self.exchanges.init(options.connections_max + streams_max);
-        self.buffers.large_bytes = @max(inbox_bytes, self.limits.headBytesMax() + channel_of.receive_bytes);
+        self.buffers.large_bytes = @max(inbox_bytes, self.limits.headBytesMax() + server_connection.receive_bytes);
         const raw = std.c.malloc(self.buffers.large_bytes) orelse return error.NoMemory;
         self.inbox = @as([*]u8, @ptrCast(raw))[0..self.buffers.large_bytes];
         try self.loop.makeRings();

@@ -8,9 +8,9 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const head_writer = @import("../proxy/head_writer.zig");
-const session_of = @import("multiplexed_session.zig");
+const multiplexed_session = @import("multiplexed_session.zig");
 const teardown = @import("teardown.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Pending = @import("../net/buffers.zig").Pending;
@@ -63,8 +63,8 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
     exchange.account.timed_as = .nothing;
     const access = &exchange.account.access;
     access.status = if (is_stream) 200 else 101;
-    access.outcome = types.Outcome.bypass;
-    access.flags &= ~types.AccessFlag.open;
+    access.outcome = abi_types.Outcome.bypass;
+    access.flags &= ~abi_types.AccessFlag.open;
     var line: [status_line_bytes_max]u8 = undefined;
     var writer = head_writer.Writer{ .buffer = &line };
     writer.statusLine(access.status);
@@ -130,7 +130,7 @@ pub fn endInput(worker: *Worker, stream: *Stream) void {
 }
 
 /// Copy buffered origin bytes into `out` for the stream's session.
-pub fn pull(worker: *Worker, stream: *Stream, out: []u8) session_of.PullResult {
+pub fn pull(worker: *Worker, stream: *Stream, out: []u8) multiplexed_session.PullResult {
     const exchange = stream.exchange;
     const tunnel = exchange.tunnel.?;
     const flow = tunnel.from(.origin);

@@ -4,14 +4,14 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const site_counts = @import("../shared/site_response_counters.zig");
-const types = @import("../shared/abi_types.zig");
+const site_response_counters = @import("../shared/site_response_counters.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const Slab = @import("../slab/slab.zig").Slab;
-const Engine = @import("lifecycle_and_commands.zig").Engine;
+const Engine = @import("engine.zig").Engine;
 const origins_abi = @import("origins_abi.zig");
 const config_publish = @import("config_publish.zig");
 
-const Status = types.Status;
+const Status = abi_types.Status;
 
 fn bytesOf(pointer: ?[*]const u8, length: u64) []const u8 {
     return if (pointer) |start| start[0..@intCast(length)] else "";
@@ -19,7 +19,7 @@ fn bytesOf(pointer: ?[*]const u8, length: u64) []const u8 {
 
 export fn nc_engine_create(
     slab: *Slab,
-    options: *const types.Options,
+    options: *const abi_types.Options,
     out: *?*Engine,
     out_errno: ?*i32,
 ) Status {
@@ -29,21 +29,21 @@ export fn nc_engine_create(
         target.* = code;
     };
     out.* = Engine.create(slab, options, &code) catch |err| return switch (err) {
-        error.Invalid => types.invalid,
-        error.System => types.system,
-        error.NoMemory => types.no_memory,
-        error.TooManyReaders => types.full,
+        error.Invalid => abi_types.invalid,
+        error.System => abi_types.system,
+        error.NoMemory => abi_types.no_memory,
+        error.TooManyReaders => abi_types.full,
     };
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_start(engine: *Engine, out_errno: ?*i32) Status {
     if (out_errno) |target| target.* = 0;
     engine.start() catch |err| return switch (err) {
-        error.WrongState => types.wrong_state,
-        error.System => types.system,
+        error.WrongState => abi_types.wrong_state,
+        error.System => abi_types.system,
     };
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_port(engine: *const Engine) u32 {
@@ -53,15 +53,15 @@ export fn nc_engine_port(engine: *const Engine) u32 {
 export fn nc_engine_listen(engine: *Engine, host: [*:0]const u8, port: u32, inherited: ?[*]const i32, count: u32, out_errno: ?*i32) Status {
     if (out_errno) |target| target.* = 0;
     const sockets: []const i32 = if (inherited) |first| first[0..count] else &.{};
-    engine.listen(host, std.math.cast(u16, port) orelse return types.invalid, sockets) catch |err| switch (err) {
-        error.Invalid => return types.invalid,
-        error.WrongState => return types.wrong_state,
+    engine.listen(host, std.math.cast(u16, port) orelse return abi_types.invalid, sockets) catch |err| switch (err) {
+        error.Invalid => return abi_types.invalid,
+        error.WrongState => return abi_types.wrong_state,
         error.System => {
             if (out_errno) |target| target.* = sys.errno();
-            return types.system;
+            return abi_types.system;
         },
     };
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_event_fd(engine: *const Engine) i32 {
@@ -70,7 +70,7 @@ export fn nc_engine_event_fd(engine: *const Engine) i32 {
 
 export fn nc_engine_drain(engine: *Engine) Status {
     engine.drain();
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_list_listeners(engine: *const Engine, out: [*]i32, count: u32) u32 {
@@ -78,16 +78,16 @@ export fn nc_engine_list_listeners(engine: *const Engine, out: [*]i32, count: u3
 }
 
 export fn nc_engine_pause(engine: *Engine) Status {
-    engine.pause() catch return types.wrong_state;
-    return types.ok;
+    engine.pause() catch return abi_types.wrong_state;
+    return abi_types.ok;
 }
 
 export fn nc_engine_resume(engine: *Engine) Status {
     engine.unpause() catch |err| return switch (err) {
-        error.WrongState => types.wrong_state,
-        error.System => types.system,
+        error.WrongState => abi_types.wrong_state,
+        error.System => abi_types.system,
     };
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_open_http3(engine: *Engine) i32 {
@@ -95,24 +95,24 @@ export fn nc_engine_open_http3(engine: *Engine) i32 {
 }
 
 export fn nc_engine_close_http3(engine: *Engine) Status {
-    engine.closeHttp3() catch return types.wrong_state;
-    return types.ok;
+    engine.closeHttp3() catch return abi_types.wrong_state;
+    return abi_types.ok;
 }
 
 export fn nc_engine_stop(engine: *Engine) Status {
     engine.stop();
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_destroy(engine: ?*Engine) void {
     if (engine) |self| self.destroy();
 }
 
-export fn nc_engine_poll(engine: *Engine, out: [*]*types.Event, count: u32) u32 {
+export fn nc_engine_poll(engine: *Engine, out: [*]*abi_types.Event, count: u32) u32 {
     return @intCast(engine.poll(out[0..count]));
 }
 
-export fn nc_event_free(engine: *Engine, event: ?*types.Event) void {
+export fn nc_event_free(engine: *Engine, event: ?*abi_types.Event) void {
     if (event) |one| engine.freeEvent(one);
 }
 
@@ -120,7 +120,7 @@ export fn nc_request_read(engine: *Engine, request: u64, count: u64) Status {
     return engine.read(request, count);
 }
 
-export fn nc_request_respond(engine: *Engine, request: u64, spec: *const types.Response) Status {
+export fn nc_request_respond(engine: *Engine, request: u64, spec: *const abi_types.Response) Status {
     return engine.respond(request, spec);
 }
 
@@ -149,17 +149,17 @@ export fn nc_engine_wake(engine: *Engine) void {
     engine.wake();
 }
 
-export fn nc_engine_poll_access(engine: *Engine, out: [*]types.Access, count: u32) u32 {
+export fn nc_engine_poll_access(engine: *Engine, out: [*]abi_types.Access, count: u32) u32 {
     return @intCast(engine.pollAccess(out[0..count]));
 }
 
-export fn nc_engine_read_stats(engine: *Engine, out: *types.Stats) void {
+export fn nc_engine_read_stats(engine: *Engine, out: *abi_types.Stats) void {
     engine.readStats(out);
 }
 
-export fn nc_engine_read_site_counts(engine: *Engine, out: [*]site_counts.Row, count: u32) void {
-    @memset(out[0..count], std.mem.zeroes(site_counts.Row));
-    const known = @min(count, site_counts.row_count);
+export fn nc_engine_read_site_counts(engine: *Engine, out: [*]site_response_counters.Row, count: u32) void {
+    @memset(out[0..count], std.mem.zeroes(site_response_counters.Row));
+    const known = @min(count, site_response_counters.row_count);
     for (engine.threads) |thread| {
         for (out[0..known], thread.worker.loop.site_rows[0..known]) |*sum, *row| sum.add(row);
     }
@@ -171,22 +171,22 @@ export fn nc_engine_poll_access_text(engine: *Engine, out: [*]u8, capacity: u64)
 
 export fn nc_engine_set_sites(engine: *Engine, table: ?[*]const u8, length: u64) Status {
     config_publish.setSites(engine, bytesOf(table, length)) catch |err| return switch (err) {
-        error.Invalid => types.invalid,
-        error.OutOfMemory => types.no_memory,
+        error.Invalid => abi_types.invalid,
+        error.OutOfMemory => abi_types.no_memory,
     };
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_set_credentials(engine: *Engine, table: ?[*]const u8, length: u64) Status {
     config_publish.setCredentials(engine, bytesOf(table, length)) catch |err| return switch (err) {
-        error.Invalid => types.invalid,
-        error.OutOfMemory => types.no_memory,
+        error.Invalid => abi_types.invalid,
+        error.OutOfMemory => abi_types.no_memory,
     };
-    return types.ok;
+    return abi_types.ok;
 }
 
 export fn nc_engine_sites_settled(engine: *Engine) Status {
-    return if (config_publish.areSitesSettled(engine)) types.ok else types.wrong_state;
+    return if (config_publish.areSitesSettled(engine)) abi_types.ok else abi_types.wrong_state;
 }
 
 const Api = extern struct {

@@ -6,7 +6,7 @@
 const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const remote_address = @import("../net/remote_address.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -41,7 +41,7 @@ const IdleCandidates = struct {
                 // It may have sent a request since the scan, or have one waiting to be read.
                 const is_same = isIdle(item.socket) and item.socket.link.deadline_ms == item.deadline_ms;
                 if (!is_same or sys.hasBytes(item.socket.descriptor.fd)) continue;
-                types.bump(&worker.loop.stats.timeouts_idle, 1);
+                abi_types.bump(&worker.loop.stats.timeouts_idle, 1);
                 teardown.closeSocket(worker, item.socket);
                 // Its client is still reading the last response, so its slot is not free yet.
                 if (item.socket.phase == .closing) continue;
@@ -130,7 +130,7 @@ pub const Acceptor = struct {
             self.resumes_ms = worker.loop.now_ms + accept_pause_ms;
             return false;
         }
-        types.bump(&worker.loop.stats.connections_accepted, 1);
+        abi_types.bump(&worker.loop.stats.connections_accepted, 1);
         const peer = remote_address.Peer{
             .client = .at(.from(&address), worker.loop.slab),
             .port = address.port(),
@@ -176,14 +176,14 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     socket.descriptor.limitSendQueue(worker.loop.shared.buffer_budget.isUnderPressure());
     exchange.?.open(&socket.link, &socket.peer);
     socket.link.deadline_ms = worker.loop.now_ms + worker.options.idle_timeout_ms;
-    types.bump(&worker.loop.stats.connections_open, 1);
+    abi_types.bump(&worker.loop.stats.connections_open, 1);
     if (peer.is_node) worker.loop.shared.cluster.count(.connections_opened, 1);
     return true;
 }
 
 fn shed(worker: *Worker, fd: i32) void {
-    types.bump(&worker.loop.stats.connections_refused, 1);
-    types.bump(&worker.loop.stats.shed, 1);
+    abi_types.bump(&worker.loop.stats.connections_refused, 1);
+    abi_types.bump(&worker.loop.stats.shed, 1);
     const text = synthetic.formatRejection(&worker.loop, 503, &worker.loop.out);
     _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .len = text.len }});
     _ = std.c.shutdown(fd, linux.SHUT.WR);

@@ -10,7 +10,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const teardown = @import("../downstream/teardown.zig");
 const Atomic = std.atomic.Value;
 const BufferBudget = @import("../shared/limits/buffer_budget.zig").BufferBudget;
@@ -203,7 +203,7 @@ pub const BufferCensus = struct {
             if (excess == 0) break;
             excess -|= candidate.bytes;
             self.releasing_bytes += candidate.bytes - candidate.connection.usage().sample.bytes();
-            types.bump(&thread.worker.loop.stats.buffer_drops, 1);
+            abi_types.bump(&thread.worker.loop.stats.buffer_drops, 1);
             switch (candidate.connection) {
                 .tcp => |socket| teardown.resetSocket(&thread.worker, socket),
                 .quic => |session| session.close(h3_excessive_load),

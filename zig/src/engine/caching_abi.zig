@@ -14,20 +14,20 @@ const evaluation = @import("../http/caching/evaluation.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const header_classes = @import("../http/proxying/header_classes.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
-const semantics = @import("../http/request_semantics.zig");
+const request_semantics = @import("../http/request_semantics.zig");
 const freshness = @import("../http/caching/freshness.zig");
-const http = @import("../http/headers.zig");
+const http_headers = @import("../http/headers.zig");
 const invalidation = @import("../http/caching/invalidation.zig");
 const location_rewrite = @import("../http/proxying/location_rewrite.zig");
 const metadata = @import("../http/caching/metadata.zig");
-const peer_sources = @import("../fetch/peers/sources.zig");
+const peers_sources = @import("../fetch/peers/sources.zig");
 const range = @import("../http/caching/range.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const s3 = @import("../upstream/s3.zig");
 const sensitive_urls = @import("../rules/sensitive_urls.zig");
 const staleness_budget = @import("../fetch/learning/staleness_budget.zig");
-const statuses = @import("../http/methods_and_statuses.zig");
+const classification = @import("../http/classification.zig");
 const storability = @import("../http/caching/storability.zig");
 const structured_fields = @import("../http/structured_fields.zig");
 const tags = @import("../http/caching/tags.zig");
@@ -36,7 +36,7 @@ const validation = @import("../http/caching/validation.zig");
 const variant_placement = @import("../http/caching/variant_placement.zig");
 const vary = @import("../http/caching/vary.zig");
 const trace_context = @import("../http/trace_context.zig");
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Status = @import("../slab/slab_abi.zig").Status;
 const Value = abi_values.Value;
@@ -48,7 +48,7 @@ const rules = struct {
     pub const evaluate = evaluation.evaluate;
     pub const evaluate_update = evaluation.evaluateUpdate;
     pub const find_bypass_reason = reuse.findBypassReason;
-    pub const rendezvous_score = peer_sources.scoreOf;
+    pub const rendezvous_score = peers_sources.scoreOf;
     pub const plan_request = request_plan.decide;
     pub const may_send_validators = request_plan.maySendValidators;
     pub const build_reply = @import("../http/caching/reply.zig").build;
@@ -177,9 +177,9 @@ const rules = struct {
     // -- Constants.
     pub fn classify_status(status: u16) struct { is_heuristic: bool, is_server_failure: bool, is_gateway_failure: bool } {
         return .{
-            .is_heuristic = statuses.isHeuristicallyCacheable(status),
-            .is_server_failure = statuses.isServerFailure(status),
-            .is_gateway_failure = statuses.isGatewayFailure(status),
+            .is_heuristic = classification.isHeuristicallyCacheable(status),
+            .is_server_failure = classification.isServerFailure(status),
+            .is_gateway_failure = classification.isGatewayFailure(status),
         };
     }
 
@@ -215,10 +215,10 @@ const Exemptions = struct {
 };
 
 /// Return a request that has only these headers, indexed as by the request parser.
-fn toRequest(scratch: *Scratch, headers: Headers) !semantics.Request {
-    var request = semantics.Request{};
+fn toRequest(scratch: *Scratch, headers: Headers) !request_semantics.Request {
+    var request = request_semantics.Request{};
     // The index has 16 bits per position.
-    const table = try scratch.alloc(semantics.Header, @min(headers.lines.len, std.math.maxInt(u16)));
+    const table = try scratch.alloc(request_semantics.Header, @min(headers.lines.len, std.math.maxInt(u16)));
     const parts = try scratch.alloc([]const u8, 2 * table.len);
     var offset: u32 = 0;
     for (headers.lines[0..table.len], table, 0..) |line, *header, index| {
@@ -226,7 +226,7 @@ fn toRequest(scratch: *Scratch, headers: Headers) !semantics.Request {
         header.* = .{ .name_offset = offset, .name_length = name_length, .value_offset = offset + name_length, .value_length = @intCast(line.value.len) };
         offset = header.value_offset + header.value_length;
         parts[2 * index ..][0..2].* = .{ line.name, line.value };
-        const slot = @backingInt(semantics.classify(line.name) orelse continue);
+        const slot = @backingInt(request_semantics.classify(line.name) orelse continue);
         if (request.occurrences[slot] == 0) request.first[slot] = @intCast(index);
         request.occurrences[slot] += 1;
     }

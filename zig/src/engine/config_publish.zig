@@ -5,17 +5,17 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const datagrams = @import("../http3/datagrams.zig");
-const sites_of = @import("../rules/site_table.zig");
-const credentials_of = @import("../tls/certificate_table.zig");
+const site_table = @import("../rules/site_table.zig");
+const certificate_table = @import("../tls/certificate_table.zig");
 const cluster = @import("../shared/cluster.zig");
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const Thread = @import("event_loop.zig").Thread;
-const Engine = @import("lifecycle_and_commands.zig").Engine;
+const Engine = @import("engine.zig").Engine;
 
 pub fn setSites(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
-    engine.sites.publish(try sites_of.Table.create(bytes));
+    engine.sites.publish(try site_table.Table.create(bytes));
     wakeAll(engine);
     _ = areSitesSettled(engine);
 }
@@ -36,7 +36,7 @@ pub fn setCluster(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemor
 /// HTTP/3.
 pub fn setCredentials(engine: *Engine, bytes: []const u8) error{ Invalid, OutOfMemory }!void {
     const former = engine.credentials.current.load(.monotonic);
-    engine.credentials.publish(try credentials_of.Table.create(bytes, former));
+    engine.credentials.publish(try certificate_table.Table.create(bytes, former));
     if (bytes.len > 0) _ = openHttp3(engine);
     wakeAll(engine);
     _ = release(engine, &engine.credentials, credentialsSeenBy);
@@ -55,7 +55,7 @@ pub fn openHttp3(engine: *Engine) c_int {
     const address = datagrams.addressOf(threads[0].acceptor.listeners.first) orelse return sys.errno();
     const errno = datagrams.probeAddress(&address);
     if (errno != 0) return errno;
-    var buffer: [types.thread_count_max]*Endpoint = undefined;
+    var buffer: [abi_types.thread_count_max]*Endpoint = undefined;
     var unpublished: std.ArrayList(*Endpoint) = .initBuffer(&buffer);
     defer for (unpublished.items) |endpoint| endpoint.destroy();
     for (threads) |thread| {

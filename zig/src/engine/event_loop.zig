@@ -9,30 +9,30 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const threads = @import("../thread_spawn_and_mutex.zig");
-const queue_of = @import("../shared/queue.zig");
-const commands = @import("../downstream/response_commands.zig");
+const threads = @import("../threads.zig");
+const queue = @import("../shared/queue.zig");
+const response_commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");
 const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
-const session_of = @import("../downstream/multiplexed_session.zig");
+const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const tunnel = @import("../downstream/tunnel.zig");
 const background = @import("../fetch/background.zig");
 const fetch_phases = @import("../fetch/phases.zig");
-const connection_of = @import("../upstream/connection.zig");
+const connection = @import("../upstream/connection.zig");
 const python_fetch = @import("../upstream/python_fetch.zig");
-const deadlines = @import("timeout_scan.zig");
+const timeout_scan = @import("timeout_scan.zig");
 const listeners = @import("listeners.zig");
 const protocol_detect = @import("protocol_detect.zig");
 const Acceptor = @import("accept.zig").Acceptor;
 const BufferCensus = @import("buffer_budget_enforcement.zig").BufferCensus;
 const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
-const mappings = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const peer_connections = @import("peer_connections.zig");
-const peer_serving = @import("../fetch/peers/serving.zig");
+const peers_serving = @import("../fetch/peers/serving.zig");
 const miss_scratch_bytes = @import("../fetch/miss.zig").scratch_bytes;
-const Engine = @import("lifecycle_and_commands.zig").Engine;
+const Engine = @import("engine.zig").Engine;
 const MissContext = @import("../fetch/miss.zig").Context;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
@@ -65,7 +65,7 @@ pub const Thread = struct {
     /// This thread's reader ID in the slab's epoch scheme.
     reader: u32,
     handle: ?std.Thread = null,
-    commands: queue_of.Queue,
+    commands: queue.Queue,
     /// Whether commands were queued without a wake-up. Only the queuing thread uses this.
     owes_wake: bool = false,
     /// The HTTP/3 endpoint, which Python's thread sets when the first certificate is loaded.
@@ -108,12 +108,12 @@ pub const Thread = struct {
             // Accept last. An event of this iteration may still refer to a socket closed above, and
             // must not reach a new client that reuses the record.
             if (self.acceptor.is_due) self.acceptor.acceptClients(worker);
-            worker.followers.wake(worker, commands.proceed);
+            worker.followers.wake(worker, response_commands.proceed);
             self.acceptor.resumeIfDue(worker);
             if (loop.now_ms >= self.next_scan_ms) {
                 self.next_scan_ms = loop.now_ms + self.scan_interval_ms;
-                deadlines.scan(worker);
-                peer_serving.checkWaiting(&self.misses);
+                timeout_scan.scan(worker);
+                peers_serving.checkWaiting(&self.misses);
                 if (loop.is_draining) drainSockets(worker);
             }
             self.pin_limit.enforce(worker, self.engine.threads);
@@ -133,7 +133,7 @@ pub const Thread = struct {
     /// Flush all scheduled sessions. A flush may end a fill that other sessions read, which
     /// schedules them too.
     fn flushSessions(self: *Thread) void {
-        while (session_of.flushNext(&self.worker)) self.census.runIfDue(self);
+        while (multiplexed_session.flushNext(&self.worker)) self.census.runIfDue(self);
     }
 
     fn loadTables(self: *Thread) void {
@@ -168,7 +168,7 @@ pub const Thread = struct {
             tag_alarm => self.quic.raw.?.expire(),
             else => if (tag & tunnel.origin_mark != 0) {
                 tunnel.serve(&self.worker, @ptrFromInt(tag & ~tunnel.origin_mark), ready, .origin);
-            } else if (tag & connection_of.mark != 0) {
+            } else if (tag & connection.mark != 0) {
                 self.fetches.recordEvent(tag, ready);
             } else serveSocket(&self.worker, @ptrFromInt(tag), ready),
         }
@@ -187,7 +187,7 @@ pub const Thread = struct {
                 .listen_for_peers => self.acceptor.listeners.addPeerPort(self.worker.epoll, @intCast(command.count)),
                 .reply => fetch_phases.onReply(&self.misses, command.request, command.data()),
                 else => {
-                    commands.execute(&self.worker, command);
+                    response_commands.execute(&self.worker, command);
                     continue;
                 },
             }
@@ -259,7 +259,7 @@ pub const Thread = struct {
         self.finishJobs();
         while (self.commands.pop()) |node| {
             const command: *Command = @fieldParentPtr("node", node);
-            commands.discard(worker, command);
+            response_commands.discard(worker, command);
         }
         self.acceptor.listeners.close(worker.epoll);
     }
@@ -291,9 +291,9 @@ pub const Thread = struct {
         engine.pools.each[number] = &self.fetches.pool;
         var random: u64 = undefined;
         if (!sys.fillRandom(std.mem.asBytes(&random))) return error.System;
-        var failpoint = mappings.Failpoint{};
-        const scratch = try mappings.mapSparse(&failpoint, miss_scratch_bytes);
-        errdefer mappings.unmap(scratch);
+        var failpoint = anonymous_mappings.Failpoint{};
+        const scratch = try anonymous_mappings.mapSparse(&failpoint, miss_scratch_bytes);
+        errdefer anonymous_mappings.unmap(scratch);
         // A random start keeps the nonces of different threads and process runs far apart.
         self.misses = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random >> 2, .scratch_buffer = scratch };
         if (!sys.watch(self.worker.epoll, self.commands.event_fd, linux.EPOLL.IN, tag_commands)) return error.System;
@@ -302,7 +302,7 @@ pub const Thread = struct {
     /// Free the thread's resources. It must have exited or never started.
     pub fn deinit(self: *Thread) void {
         self.closeAll();
-        mappings.unmap(self.misses.scratch_buffer);
+        anonymous_mappings.unmap(self.misses.scratch_buffer);
         self.worker.loop.completions.queue.deinit();
         self.worker.deinit();
         self.commands.deinit();

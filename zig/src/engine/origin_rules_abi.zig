@@ -3,12 +3,12 @@
 //! They only adapt arguments and results. `Decision.call` in neuro/rules/rule_table.py passes `Evaluated`.
 
 const forwarding = @import("../http/proxying/forwarding.zig");
-const origin_request = @import("../rules/origin/request.zig");
+const request_rules = @import("../rules/origin/request_rules.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const ttl = @import("../rules/origin/ttl.zig");
 const vary = @import("../http/caching/vary.zig");
 const wildcard = @import("../rules/wildcard.zig");
-const CacheRequest = origin_request.CacheRequest;
+const CacheRequest = request_rules.CacheRequest;
 const Handle = @import("rules_abi.zig").Handle;
 const Headers = @import("../http/headers.zig").Headers;
 const IgnoredCookies = @import("../rules/ignored_cookies.zig").IgnoredCookies;
@@ -42,34 +42,34 @@ pub fn matches_wildcard(scratch: *Scratch, text: []const u8, patterns: []const [
 
 // -- Requests.
 
-pub const collapse_key = origin_request.collapseKey;
+pub const collapse_key = request_rules.collapseKey;
 
 pub fn are_cookies_ignored(scratch: *Scratch, patterns: []const []const u8, request: Headers) !bool {
     return (try IgnoredCookies.init(scratch.fixed.allocator(), patterns)).areAllAmong(request);
 }
 
 pub fn unkeyed_names(scratch: *Scratch, site: usize, request: Headers) !vary.Names {
-    return origin_request.findUnkeyed(scratch, siteAt(site), &.{}, "", request);
+    return request_rules.findUnkeyed(scratch, siteAt(site), &.{}, "", request);
 }
 
 pub fn select_headers(scratch: *Scratch, site: usize, request: Headers) !Headers {
-    return origin_request.select(scratch, siteAt(site), request);
+    return request_rules.select(scratch, siteAt(site), request);
 }
 
 pub fn prepare_request(scratch: *Scratch, rules: Evaluated, method: []const u8, key: []const u8, headers: Headers, hop: forwarding.Hop) !CacheRequest {
-    return origin_request.prepare(scratch, siteAt(rules.site), &try rules.decision(), method, key, headers, hop);
+    return request_rules.prepare(scratch, siteAt(rules.site), &try rules.decision(), method, key, headers, hop);
 }
 
 pub fn route_index(rules: Evaluated) !usize {
-    return origin_request.routeIndex(&try rules.decision());
+    return request_rules.routeIndex(&try rules.decision());
 }
 
 pub fn origin_target(scratch: *Scratch, rules: Evaluated, target: []const u8, key: []const u8, authority: []const u8, is_cached: bool) ![]const u8 {
-    return origin_request.target(scratch, siteAt(rules.site), &try rules.decision(), target, key, authority, is_cached);
+    return request_rules.target(scratch, siteAt(rules.site), &try rules.decision(), target, key, authority, is_cached);
 }
 
-pub fn origin_headers(scratch: *Scratch, rules: Evaluated, planned: Headers, options: origin_request.HeaderOptions) !Headers {
-    return origin_request.headers(scratch, siteAt(rules.site), &try rules.decision(), planned, options);
+pub fn origin_headers(scratch: *Scratch, rules: Evaluated, planned: Headers, options: request_rules.HeaderOptions) !Headers {
+    return request_rules.headers(scratch, siteAt(rules.site), &try rules.decision(), planned, options);
 }
 
 // -- Responses.

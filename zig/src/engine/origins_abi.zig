@@ -4,26 +4,26 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const purge = @import("../slab/purge.zig");
-const origin_of = @import("../upstream/origin_limits_and_counters.zig");
+const origin_state = @import("../upstream/origin_state.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const config_publish = @import("config_publish.zig");
 const peer_connections = @import("peer_connections.zig");
 const Address = @import("../upstream/dial.zig").Address;
 const Command = @import("../shared/python_command.zig").Command;
-const Engine = @import("lifecycle_and_commands.zig").Engine;
+const Engine = @import("engine.zig").Engine;
 const PurgeSelectors = @import("../slab/purge_history.zig").Selectors;
 const Reader = @import("../shared/binary_reader.zig").Reader;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const Load = @import("../upstream/connection_slots.zig").Load;
-const Origin = origin_of.Origin;
+const Origin = origin_state.Origin;
 const OriginSet = origin_set.OriginSet;
-const Status = types.Status;
+const Status = abi_types.Status;
 
 const Text = ?[*:0]const u8;
 
-pub export fn nc_origin_create(engine: *Engine, options: *const origin_of.Options) ?*Origin {
+pub export fn nc_origin_create(engine: *Engine, options: *const origin_state.Options) ?*Origin {
     const origin = Origin.create(options, engine.threads.len) catch return null;
     origin.next = engine.pools.origins;
     engine.pools.origins = origin;
@@ -31,8 +31,8 @@ pub export fn nc_origin_create(engine: *Engine, options: *const origin_of.Option
 }
 
 pub export fn nc_origin_secure(origin: *Origin, authorities: Text, certificate: Text, key: Text, name: Text) Status {
-    origin.tls.load(.{ .authorities = authorities, .certificate = certificate, .key = key }, std.mem.span(name)) catch return types.invalid;
-    return types.ok;
+    origin.tls.load(.{ .authorities = authorities, .certificate = certificate, .key = key }, std.mem.span(name)) catch return abi_types.invalid;
+    return abi_types.ok;
 }
 
 pub export fn nc_origin_publish(origin: *Origin, addresses: [*]const Address, length: u64, ttl_ms: u64) void {
@@ -52,11 +52,11 @@ pub export fn nc_origin_close(engine: *Engine, origin: *Origin) void {
 }
 
 pub export fn nc_origin_use_bucket(origin: *Origin, lines: [*:0]const u8) Status {
-    origin.bucket.replace(std.mem.span(lines)) catch return types.no_memory;
-    return types.ok;
+    origin.bucket.replace(std.mem.span(lines)) catch return abi_types.no_memory;
+    return abi_types.ok;
 }
 
-pub export fn nc_origin_read_stats(origin: *const Origin, out: *origin_of.Stats) void {
+pub export fn nc_origin_read_stats(origin: *const Origin, out: *origin_state.Stats) void {
     origin.readStats(out);
 }
 
@@ -80,16 +80,16 @@ pub export fn nc_member_take_unreported(set: *OriginSet, index: u32, outcome: or
 }
 
 pub export fn nc_fetch_command(engine: *Engine, fetch: u64, fetch_command: u32, number: u64, pointer: ?*anyopaque, data: ?[*]const u8, length: u64) Status {
-    const known = std.enums.fromInt(types.FetchCommand, fetch_command) orelse return types.invalid;
-    if (pointer == null and known == .begin) return types.invalid;
-    const thread = engine.threadOf(fetch) orelse return types.invalid;
-    if (engine.state == .stopped) return types.not_found;
-    const command = Command.create(.fetch, fetch, if (data) |start| start[0..@intCast(length)] else "") orelse return types.no_memory;
+    const known = std.enums.fromInt(abi_types.FetchCommand, fetch_command) orelse return abi_types.invalid;
+    if (pointer == null and known == .begin) return abi_types.invalid;
+    const thread = engine.threadOf(fetch) orelse return abi_types.invalid;
+    if (engine.state == .stopped) return abi_types.not_found;
+    const command = Command.create(.fetch, fetch, if (data) |start| start[0..@intCast(length)] else "") orelse return abi_types.no_memory;
     command.fetch_command = known;
     command.count = number;
     command.handle = @intFromPtr(pointer);
     engine.post(thread, &command.node);
-    return types.ok;
+    return abi_types.ok;
 }
 
 /// Record a purge that the slab does not enforce yet. Returns the sequence number before it.
@@ -113,7 +113,7 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
     const text = key_start[0..@intCast(length)];
     const key = LockKey{ .collapse = engine.slab.hashKey(text).lo, .url = engine.slab.hashKey(purge.primaryOf(text)).lo };
     const now_ms = sys.monotonicMicroseconds() / 1000;
-    switch (std.enums.fromInt(types.ControlOperation, operation) orelse return -1) {
+    switch (std.enums.fromInt(abi_types.ControlOperation, operation) orelse return -1) {
         .reply => (engine.threadOf(number) orelse return -1).commands.push(&(Command.create(.reply, number, text) orelse return -1).node),
         .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch return -1,
         .set_cluster => config_publish.setCluster(engine, text) catch return -1,

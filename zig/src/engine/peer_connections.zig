@@ -6,13 +6,13 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const events = @import("../proxy/request_events.zig");
+const request_events = @import("../proxy/request_events.zig");
 const origin_tls = @import("../tls/origin_tls.zig");
 const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
 const teardown = @import("../downstream/teardown.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Engine = @import("lifecycle_and_commands.zig").Engine;
+const Engine = @import("engine.zig").Engine;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
 const Socket = @import("../downstream/socket.zig").Socket;
@@ -50,7 +50,7 @@ pub fn authenticate(worker: *Worker, socket: *Socket) bool {
     if (socket.peer.awaits_verification) return false;
     socket.peer.awaits_verification = true;
     var buffer: [origin_tls.certificate_bytes_max]u8 = undefined;
-    events.pushFetchEvent(&worker.loop, .{ .fetch_event = .verify, .payload = origin_tls.copyCertificate(ssl, &buffer) }) catch teardown.closeSocket(worker, socket);
+    request_events.pushFetchEvent(&worker.loop, .{ .fetch_event = .verify, .payload = origin_tls.copyCertificate(ssl, &buffer) }) catch teardown.closeSocket(worker, socket);
     return false;
 }
 

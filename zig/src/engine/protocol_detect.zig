@@ -10,7 +10,7 @@ const teardown = @import("../downstream/teardown.zig");
 const input = @import("../downstream/input.zig");
 const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
-const http2 = @import("../http2/session.zig");
+const http2_session = @import("../http2/session.zig");
 const peer_connections = @import("peer_connections.zig");
 const Channel = @import("../tls/server_connection.zig").Channel;
 const Socket = @import("../downstream/socket.zig").Socket;
@@ -71,8 +71,8 @@ fn parseProxyHeader(worker: *Worker, socket: *Socket) void {
 fn detect(worker: *const Worker, socket: *const Socket) enum { undecided, http1, http2, tls } {
     if (socket.peer.is_node) return if (worker.loop.cluster.uses_tls) .tls else .http1;
     const bytes = socket.link.input.slice();
-    if (std.mem.startsWith(u8, bytes, http2.preface)) return .http2;
-    if (std.mem.startsWith(u8, http2.preface, bytes)) return .undecided;
+    if (std.mem.startsWith(u8, bytes, http2_session.preface)) return .http2;
+    if (std.mem.startsWith(u8, http2_session.preface, bytes)) return .undecided;
     return if (bytes[0] == 22 and worker.tls.credentials.findFirstContext() != null) .tls else .http1;
 }
 
@@ -92,8 +92,8 @@ fn beginTls(worker: *Worker, socket: *Socket) bool {
 }
 
 fn beginHttp2(worker: *Worker, socket: *Socket) void {
-    if (!http2.Session.begin(worker, socket)) return teardown.closeSocket(worker, socket);
+    if (!http2_session.Session.begin(worker, socket)) return teardown.closeSocket(worker, socket);
     const in = &socket.link.input;
-    if (in.length() > 0) http2.Session.of(socket).take(in.slice());
+    if (in.length() > 0) http2_session.Session.of(socket).take(in.slice());
     worker.buffers.clear(in);
 }

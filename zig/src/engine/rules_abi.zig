@@ -3,19 +3,18 @@
 //! Python evaluates rules with the same functions as the engine's threads, but counts nothing.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
-const binary = @import("../shared/binary_reader.zig");
-const types = @import("../shared/abi_types.zig");
-const scan = @import("../http/char_scan.zig");
+const binary_reader = @import("../shared/binary_reader.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const char_scan = @import("../http/char_scan.zig");
 const dot_segments = @import("../http/dot_segments.zig");
 const image_variant = @import("../rules/image_variant.zig");
-const request_of = @import("../http/request_semantics.zig");
+const request_semantics = @import("../http/request_semantics.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Allocator = std.mem.Allocator;
 const IgnoredCookies = @import("../rules/ignored_cookies.zig").IgnoredCookies;
-const Request = request_of.Request;
+const Request = request_semantics.Request;
 const Site = @import("../rules/site_table.zig").Site;
 const Writer = std.Io.Writer;
 
@@ -23,12 +22,12 @@ const header_count_max = 4096;
 
 pub const Handle = struct { arena: std.heap.ArenaAllocator, site: Site };
 const Bytes = extern struct { data: [*]u8, length: u64 };
-const Error = binary.Error || rule_table.Error || Writer.Error;
+const Error = binary_reader.Error || rule_table.Error || Writer.Error;
 
 /// A request as neuro/rules/rule_table.py encodes it.
 const EncodedRequest = struct {
     method: []const u8,
-    scheme: request_of.Scheme,
+    scheme: request_semantics.Scheme,
     authority: []const u8,
     target: []const u8,
     headers: []const struct { name: []const u8, value: []const u8 },
@@ -40,13 +39,13 @@ const Query = union(enum) {
     decision: struct { address: []const u8, skipped_tags: u8, now_s: u64, is_miss: bool },
 };
 
-fn statusOf(err: Error) types.Status {
-    return if (err == error.OutOfMemory) types.no_memory else types.invalid;
+fn statusOf(err: Error) abi_types.Status {
+    return if (err == error.OutOfMemory) abi_types.no_memory else abi_types.invalid;
 }
 
-export fn nc_site_create(bytes: [*]const u8, length: u64, out: *?*Handle) types.Status {
+export fn nc_site_create(bytes: [*]const u8, length: u64, out: *?*Handle) abi_types.Status {
     out.* = create(bytes[0..@intCast(length)]) catch |err| return statusOf(err);
-    return types.ok;
+    return abi_types.ok;
 }
 
 fn create(bytes: []const u8) Error!*Handle {
@@ -54,7 +53,7 @@ fn create(bytes: []const u8) Error!*Handle {
     handle.arena = .init(std.heap.c_allocator);
     errdefer nc_site_destroy(handle);
     const memory = handle.arena.allocator();
-    var reader = binary.Reader{ .bytes = try memory.dupe(u8, bytes) };
+    var reader = binary_reader.Reader{ .bytes = try memory.dupe(u8, bytes) };
     handle.site = try reader.value(Site, memory);
     handle.site.cookies = try reader.value(IgnoredCookies, memory);
     return if (reader.isAtEnd()) handle else error.Invalid;
@@ -65,16 +64,16 @@ export fn nc_site_destroy(handle: *Handle) void {
     std.heap.c_allocator.destroy(handle);
 }
 
-export fn nc_site_query(handle: *const Handle, bytes: [*]const u8, length: u64, out: *Bytes) types.Status {
+export fn nc_site_query(handle: *const Handle, bytes: [*]const u8, length: u64, out: *Bytes) abi_types.Status {
     var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
     defer arena.deinit();
     const result = answer(&handle.site, bytes[0..@intCast(length)], arena.allocator()) catch |err| return statusOf(err);
     out.* = .{ .data = result.ptr, .length = result.len };
-    return types.ok;
+    return abi_types.ok;
 }
 
 fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
-    var reader = binary.Reader{ .bytes = bytes };
+    var reader = binary_reader.Reader{ .bytes = bytes };
     var request = try readRequest(site, &reader, memory);
     const key = site.writeKey(&request, try memory.alloc(u8, bytes.len + 16)) orelse return error.Invalid;
     const options = switch (try reader.value(Query, memory)) {
@@ -109,14 +108,14 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     });
 }
 
-fn readRequest(site: *const Site, reader: *binary.Reader, memory: Allocator) Error!Request {
+fn readRequest(site: *const Site, reader: *binary_reader.Reader, memory: Allocator) Error!Request {
     const encoded = try reader.value(EncodedRequest, memory);
-    var request = Request{ .scheme = encoded.scheme, .method = request_of.methodOf(encoded.method) };
+    var request = Request{ .scheme = encoded.scheme, .method = request_semantics.methodOf(encoded.method) };
     if (encoded.headers.len > header_count_max or encoded.authority.len > request.authority.bytes.len) return error.Invalid;
     @memcpy(request.authority.bytes[0..encoded.authority.len], encoded.authority);
     request.authority.length = @intCast(encoded.authority.len);
     request.target = dot_segments.remove(encoded.target, try memory.alloc(u8, encoded.target.len)) orelse return error.Invalid;
-    const table = try memory.alloc(request_of.Header, encoded.headers.len);
+    const table = try memory.alloc(request_semantics.Header, encoded.headers.len);
     for (encoded.headers, table) |header, *entry| entry.* = .{
         .name_offset = @intCast(header.name.ptr - reader.bytes.ptr),
         .name_length = @intCast(header.name.len),
@@ -125,7 +124,7 @@ fn readRequest(site: *const Site, reader: *binary.Reader, memory: Allocator) Err
     };
     request.head = .{ .bytes = reader.bytes, .method = encoded.method, .target = encoded.target, .is_encoded = true, .minor_version = 1, .headers = table };
     request.indexHeaders();
-    if (request.has(.content_length)) request.content_length = scan.parseDecimal(request.value(.content_length)) orelse 0;
+    if (request.has(.content_length)) request.content_length = char_scan.parseDecimal(request.value(.content_length)) orelse 0;
     request.has_session_cookie = !site.cookies.areAllOf(&request);
     return request;
 }

@@ -2,10 +2,10 @@
 //!
 //! A scan is used because keeping a timer structure ordered would add writes to every cache hit.
 
-const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/request_events.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_events = @import("../proxy/request_events.zig");
 const synthetic = @import("../proxy/synthetic.zig");
-const commands = @import("../downstream/response_commands.zig");
+const response_commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -41,18 +41,18 @@ fn expire(worker: *Worker, exchange: *Exchange) void {
         .free => unreachable,
         .head => if (link.awaited != .head) return timeOut(worker, exchange, &stats.timeouts_idle),
         .dispatched => {
-            types.bump(&stats.timeouts_body, 1);
-            events.endRequest(&worker.loop, exchange, -1);
+            abi_types.bump(&stats.timeouts_body, 1);
+            request_events.endRequest(&worker.loop, exchange, -1);
         },
         .responding, .responding_early => {
             return timeOut(worker, exchange, if (exchange.isBodyOpen()) &stats.timeouts_body else &stats.timeouts_send);
         },
     }
     synthetic.reject(&worker.loop, exchange, 408);
-    commands.proceed(worker, exchange);
+    response_commands.proceed(worker, exchange);
 }
 
 fn timeOut(worker: *Worker, exchange: *Exchange, counter: *u64) void {
-    types.bump(counter, 1);
+    abi_types.bump(counter, 1);
     teardown.close(worker, exchange.link);
 }

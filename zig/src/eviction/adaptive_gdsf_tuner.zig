@@ -16,8 +16,8 @@
 //! 2017.
 
 const std = @import("std");
-const memory = @import("../anonymous_mappings.zig");
-const eviction = @import("settings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
+const eviction_settings = @import("settings.zig");
 const Knobs = @import("gdsf.zig").Knobs;
 const Simulator = @import("simulator.zig").Simulator;
 
@@ -66,11 +66,11 @@ pub const Tuner = struct {
     accesses: u64,
     active_expert: u32,
     history: u32,
-    region: memory.Region,
+    region: anonymous_mappings.Region,
 
-    pub fn create(failpoint: *memory.Failpoint, settings: eviction.Settings, capacity_bytes: u64, object_count: u64) memory.Error!*Tuner {
-        const region = try memory.map(failpoint, @sizeOf(Tuner));
-        errdefer memory.unmap(region);
+    pub fn create(failpoint: *anonymous_mappings.Failpoint, settings: eviction_settings.Settings, capacity_bytes: u64, object_count: u64) anonymous_mappings.Error!*Tuner {
+        const region = try anonymous_mappings.map(failpoint, @sizeOf(Tuner));
+        errdefer anonymous_mappings.unmap(region);
         var shift: u6 = 0;
         while (object_count >> shift > objects_max) shift += 1;
         const held = @max(64, object_count >> shift);
@@ -78,13 +78,13 @@ pub const Tuner = struct {
         errdefer simulator.destroy();
         for (experts) |one| {
             var expert = settings;
-            expert.kind = @backingInt(eviction.Kind.gdsf);
+            expert.kind = @backingInt(eviction_settings.Kind.gdsf);
             expert.object_weight_permille = one.object_weight;
             try simulator.addCache(failpoint, expert, capacity_bytes >> shift, 2 * held);
             simulator.caches[simulator.cache_count - 1].policy.follow(knobsOf(one, settings.history_permille));
         }
         // S3-FIFO is never followed. It is the baseline for the byte hit ratio.
-        try simulator.addCache(failpoint, eviction.Settings.of(.s3_fifo), capacity_bytes >> shift, held);
+        try simulator.addCache(failpoint, eviction_settings.Settings.of(.s3_fifo), capacity_bytes >> shift, held);
         const self: *Tuner = @ptrCast(@alignCast(region.ptr));
         self.* = .{
             .simulator = simulator,
@@ -100,7 +100,7 @@ pub const Tuner = struct {
 
     pub fn destroy(self: *Tuner) void {
         self.simulator.destroy();
-        memory.unmap(self.region);
+        anonymous_mappings.unmap(self.region);
     }
 
     pub const mix = mixed;

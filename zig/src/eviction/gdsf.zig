@@ -18,8 +18,8 @@
 //! 1998.
 
 const std = @import("std");
-const lists = @import("list.zig");
-const rank = @import("priority_queues.zig");
+const eviction_list = @import("list.zig");
+const priority_queues = @import("priority_queues.zig");
 const Ghost = @import("ghost.zig").Ghost;
 const steps_max = @import("s3_fifo.zig").steps_max;
 
@@ -33,7 +33,7 @@ const remembered_min = 64;
 pub const Knobs = struct { object_weight: u32 = 1000, history: u32 = 0, is_steep: bool = false };
 
 pub const Gdsf = struct {
-    ranks: rank.Ranks = .{},
+    ranks: priority_queues.Ranks = .{},
     knobs: Knobs = .{},
     newcomer: u32 = 1000,
 
@@ -43,9 +43,9 @@ pub const Gdsf = struct {
 
     fn valueOf(self: *const Gdsf, bytes: u64, accesses: u64) u64 {
         if (self.knobs.is_steep) return self.steepValueOf(bytes, accesses);
-        var density = rank.value_unit / @max(bytes, 1);
+        var density = priority_queues.value_unit / @max(bytes, 1);
         if (self.knobs.object_weight < 1000) {
-            const by_bytes = rank.value_unit / self.meanBytes();
+            const by_bytes = priority_queues.value_unit / self.meanBytes();
             density = density / 1000 * self.knobs.object_weight + by_bytes / 1000 * (1000 - self.knobs.object_weight);
         }
         const value = std.math.mulWide(u64, @max(density, 1), accesses) >> fraction_bits;
@@ -59,7 +59,7 @@ pub const Gdsf = struct {
         const weight = @as(f64, @floatFromInt(self.knobs.object_weight)) / 1000;
         const frequency = @as(f64, @floatFromInt(accesses)) / (1 << fraction_bits);
         const relative = frequency * (weight * mean / @as(f64, @floatFromInt(@max(bytes, 1))) + 1 - weight);
-        const value = relative * @sqrt(relative) * @as(f64, @floatFromInt(rank.value_unit)) / mean;
+        const value = relative * @sqrt(relative) * @as(f64, @floatFromInt(priority_queues.value_unit)) / mean;
         return @intFromFloat(std.math.clamp(value, 1, 1 << 60));
     }
 
@@ -101,7 +101,7 @@ pub const Gdsf = struct {
             ref = self.ranks.lowest();
             if (ref == 0) return 0;
             self.ranks.lift();
-            const hits = lists.takeHits(store, ref);
+            const hits = eviction_list.takeHits(store, ref);
             const is_pinned = store.isPinned(ref);
             if (hits == 0 and !is_pinned) return ref;
             self.hit(store, ref, hits);

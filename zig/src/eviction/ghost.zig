@@ -7,7 +7,7 @@
 //! Source: Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023, section 4.
 
 const std = @import("std");
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 
 const Entry = extern struct { hash: u64, bytes: u64 };
 
@@ -15,19 +15,19 @@ const Entry = extern struct { hash: u64, bytes: u64 };
 const bytes_mask: u64 = (1 << 48) - 1;
 
 pub const Ghost = struct {
-    ring: memory.Table(Entry) = .{},
-    table: memory.Table(u32) = .{},
+    ring: anonymous_mappings.Table(Entry) = .{},
+    table: anonymous_mappings.Table(u32) = .{},
     first: u64 = 0,
     end: u64 = 0,
     bytes: u64 = 0,
     count: u64 = 0,
     bytes_max: u64 = 0,
 
-    pub fn init(failpoint: *memory.Failpoint, count_max: u64) memory.Error!Ghost {
+    pub fn init(failpoint: *anonymous_mappings.Failpoint, count_max: u64) anonymous_mappings.Error!Ghost {
         const count = std.math.ceilPowerOfTwoAssert(u64, @max(count_max, 16));
-        var ring = try memory.Table(Entry).init(failpoint, count);
+        var ring = try anonymous_mappings.Table(Entry).init(failpoint, count);
         errdefer ring.deinit();
-        return .{ .ring = ring, .table = try memory.Table(u32).init(failpoint, 2 * count) };
+        return .{ .ring = ring, .table = try anonymous_mappings.Table(u32).init(failpoint, 2 * count) };
     }
 
     pub fn deinit(self: *Ghost) void {

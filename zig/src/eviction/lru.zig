@@ -3,8 +3,8 @@
 //! In the slab this is second chance (CLOCK): a hit only marks the object, which moves to the front
 //! when it comes up for eviction. `hit` implements textbook LRU for the simulator's eager mode.
 
-const lists = @import("list.zig");
-const List = lists.List;
+const eviction_list = @import("list.zig");
+const List = eviction_list.List;
 const steps_max = @import("s3_fifo.zig").steps_max;
 
 pub const Lru = struct {
@@ -25,9 +25,9 @@ pub const Lru = struct {
     pub fn victim(self: *Lru, store: anytype) u32 {
         for (0..@min(steps_max, 2 * @as(u64, self.queue.count))) |_| {
             const ref = self.queue.oldest;
-            if (!store.isPinned(ref) and lists.takeHits(store, ref) == 0) return ref;
+            if (!store.isPinned(ref) and eviction_list.takeHits(store, ref) == 0) return ref;
             self.queue.moveToNewest(store, ref);
         }
-        return lists.firstFree(store, self.queue.oldest);
+        return eviction_list.firstFree(store, self.queue.oldest);
     }
 };

@@ -8,9 +8,9 @@
 //! new ones, in the old eviction order and with their frequencies.
 
 const std = @import("std");
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const eviction_settings = @import("settings.zig");
-const fifo = @import("s3_fifo.zig");
+const s3_fifo = @import("s3_fifo.zig");
 const lru = @import("lru.zig");
 const Gdsf = @import("gdsf.zig").Gdsf;
 const Knobs = @import("gdsf.zig").Knobs;
@@ -24,7 +24,7 @@ const flag_rigid = eviction_settings.flag_rigid;
 /// The queues of one policy. Two sets are in use during a switch.
 const State = struct {
     kind: Kind = .lru,
-    s3: fifo.S3Fifo = .{},
+    s3: s3_fifo.S3Fifo = .{},
     gdsf: Gdsf = .{},
     lru: lru.Lru = .{},
 };
@@ -49,11 +49,11 @@ pub const Policy = struct {
 
     /// Create a policy. `object_count` estimates how many objects fit, and sizes the ghost queue.
     pub fn init(
-        failpoint: *memory.Failpoint,
+        failpoint: *anonymous_mappings.Failpoint,
         settings: Settings,
         capacity_bytes: u64,
         object_count: u64,
-    ) memory.Error!Policy {
+    ) anonymous_mappings.Error!Policy {
         var self: Policy = .{
             .settings = settings,
             .capacity_bytes = capacity_bytes,
@@ -241,7 +241,7 @@ pub const Policy = struct {
     pub fn evict(self: *Policy, store: anytype, ref: u32) void {
         const state = &self.states[store.node(ref).side()];
         if (state == self.current()) switch (state.kind) {
-            .s3_fifo => fifo.S3Fifo.remember(store, &self.ghost, ref),
+            .s3_fifo => s3_fifo.S3Fifo.remember(store, &self.ghost, ref),
             .gdsf, .adaptive => state.gdsf.remember(store, &self.ghost, ref),
             else => {},
         };
@@ -283,7 +283,7 @@ pub const Policy = struct {
         const state = &self.states[store.node(ref).side()];
         return switch (state.kind) {
             .lru => false,
-            .s3_fifo => fifo.S3Fifo.isInMain(store, ref),
+            .s3_fifo => s3_fifo.S3Fifo.isInMain(store, ref),
             .gdsf, .adaptive => state.gdsf.ranks.isFresh(store, ref),
         };
     }

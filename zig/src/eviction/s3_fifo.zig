@@ -6,9 +6,9 @@
 //!
 //! Source: Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023, algorithm 1.
 
-const lists = @import("list.zig");
+const eviction_list = @import("list.zig");
 const Ghost = @import("ghost.zig").Ghost;
-const List = lists.List;
+const List = eviction_list.List;
 
 /// Maximum number of objects examined to find one victim. Beyond it, an object is evicted even if
 /// it was hit, so that a queue of hot objects cannot hold the lock for a full pass.
@@ -70,8 +70,8 @@ pub const S3Fifo = struct {
                 self.main.pushNewest(store, ref);
             } else return ref;
         }
-        const ref = lists.firstFree(store, self.small.oldest);
-        return if (ref != 0) ref else lists.firstFree(store, self.main.oldest);
+        const ref = eviction_list.firstFree(store, self.small.oldest);
+        return if (ref != 0) ref else eviction_list.firstFree(store, self.main.oldest);
     }
 
     /// Add an object to the ghost queue if it is being evicted from the small queue.

@@ -6,27 +6,27 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
-const lists = @import("list.zig");
-const eviction = @import("settings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
+const eviction_list = @import("list.zig");
+const eviction_settings = @import("settings.zig");
 const Policy = @import("policy.zig").Policy;
 
 pub const cache_count_max = 64;
 
 /// Maps hashes to ids, starting at 1. An id is freed when no cache holds the object.
 pub const Directory = struct {
-    table: memory.Table(u32),
-    entries: memory.Table(Entry),
+    table: anonymous_mappings.Table(u32),
+    entries: anonymous_mappings.Table(Entry),
     free: u32 = 0,
     used: u32 = 0,
 
     const Entry = extern struct { hash: u64, holders: u32, next_free: u32 };
 
-    pub fn init(failpoint: *memory.Failpoint, count_max: u64) memory.Error!Directory {
+    pub fn init(failpoint: *anonymous_mappings.Failpoint, count_max: u64) anonymous_mappings.Error!Directory {
         const count = @max(count_max, 16);
-        var table = try memory.Table(u32).init(failpoint, std.math.ceilPowerOfTwoAssert(u64, 2 * count));
+        var table = try anonymous_mappings.Table(u32).init(failpoint, std.math.ceilPowerOfTwoAssert(u64, 2 * count));
         errdefer table.deinit();
-        return .{ .table = table, .entries = try memory.Table(Entry).init(failpoint, count + 1) };
+        return .{ .table = table, .entries = try anonymous_mappings.Table(Entry).init(failpoint, count + 1) };
     }
 
     pub fn deinit(self: *Directory) void {
@@ -89,7 +89,7 @@ pub const Directory = struct {
 
 /// State of one object in one simulated cache.
 const ObjectState = extern struct {
-    node: lists.Node,
+    node: eviction_list.Node,
     bytes: u64,
     /// Time in seconds at which the object expires, or 0 for never.
     expires: u32,
@@ -101,7 +101,7 @@ const Store = struct {
     own: []ObjectState,
     directory: *const Directory,
 
-    pub inline fn node(self: Store, ref: u32) *lists.Node {
+    pub inline fn node(self: Store, ref: u32) *eviction_list.Node {
         return &self.own[ref].node;
     }
     pub inline fn hits(self: Store, ref: u32) *Atomic(u8) {
@@ -138,26 +138,26 @@ pub const Access = struct { hash: u64, bytes: u64, now: u32 = 0, ttl: u32 = 0 };
 
 pub const SimulatedCache = struct {
     policy: Policy,
-    own: memory.Table(ObjectState),
+    own: anonymous_mappings.Table(ObjectState),
     hits_max: u8,
     is_eager: bool,
     stats: Stats = .{},
 
     pub fn init(
-        failpoint: *memory.Failpoint,
-        settings: eviction.Settings,
+        failpoint: *anonymous_mappings.Failpoint,
+        settings: eviction_settings.Settings,
         capacity_bytes: u64,
         object_count: u64,
         remembered_count: u64,
-    ) memory.Error!SimulatedCache {
+    ) anonymous_mappings.Error!SimulatedCache {
         var policy = try Policy.init(failpoint, settings, capacity_bytes, remembered_count);
         errdefer policy.deinit();
-        const own = try memory.Table(ObjectState).init(failpoint, object_count + 1);
+        const own = try anonymous_mappings.Table(ObjectState).init(failpoint, object_count + 1);
         return .{
             .policy = policy,
             .own = own,
             .hits_max = policy.hitsMax(),
-            .is_eager = settings.flags & eviction.flag_eager != 0,
+            .is_eager = settings.flags & eviction_settings.flag_eager != 0,
         };
     }
 
@@ -166,7 +166,7 @@ pub const SimulatedCache = struct {
         self.own.deinit();
     }
 
-    pub fn change(self: *SimulatedCache, directory: *const Directory, settings: eviction.Settings) void {
+    pub fn change(self: *SimulatedCache, directory: *const Directory, settings: eviction_settings.Settings) void {
         self.policy.change(Store{ .own = self.own.items, .directory = directory }, settings);
         self.hits_max = self.policy.hitsMax();
     }
@@ -246,11 +246,11 @@ pub const Simulator = struct {
     cache_count: u32 = 0,
     /// Requests skipped because the directory was full.
     overflowed: u64 = 0,
-    region: memory.Region,
+    region: anonymous_mappings.Region,
 
-    pub fn create(failpoint: *memory.Failpoint, object_count: u64) memory.Error!*Simulator {
-        const region = try memory.map(failpoint, @sizeOf(Simulator));
-        errdefer memory.unmap(region);
+    pub fn create(failpoint: *anonymous_mappings.Failpoint, object_count: u64) anonymous_mappings.Error!*Simulator {
+        const region = try anonymous_mappings.map(failpoint, @sizeOf(Simulator));
+        errdefer anonymous_mappings.unmap(region);
         const self: *Simulator = @ptrCast(@alignCast(region.ptr));
         self.cache_count = 0;
         self.overflowed = 0;
@@ -262,16 +262,16 @@ pub const Simulator = struct {
     pub fn destroy(self: *Simulator) void {
         for (self.caches[0..self.cache_count]) |*cache| cache.deinit();
         self.directory.deinit();
-        memory.unmap(self.region);
+        anonymous_mappings.unmap(self.region);
     }
 
     pub fn addCache(
         self: *Simulator,
-        failpoint: *memory.Failpoint,
-        settings: eviction.Settings,
+        failpoint: *anonymous_mappings.Failpoint,
+        settings: eviction_settings.Settings,
         capacity_bytes: u64,
         remembered_count: u64,
-    ) memory.Error!void {
+    ) anonymous_mappings.Error!void {
         const objects = self.directory.entries.items.len - 1;
         self.caches[self.cache_count] = try SimulatedCache.init(failpoint, settings, capacity_bytes, objects, remembered_count);
         self.cache_count += 1;

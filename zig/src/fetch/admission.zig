@@ -7,18 +7,18 @@
 //! Every request that Python receives is followed by exactly one release message, so no slot can leak.
 
 const std = @import("std");
-const http = @import("../http/headers.zig");
-const binary = @import("../shared/binary_reader.zig");
+const http_headers = @import("../http/headers.zig");
+const binary_reader = @import("../shared/binary_reader.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const collapsing = @import("collapsing.zig");
 const control_plane = @import("control_plane.zig");
 const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
-const peer_serving = @import("peers/serving.zig");
+const peers_serving = @import("peers/serving.zig");
 const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
-const Origin = @import("../upstream/origin_limits_and_counters.zig").Origin;
+const Origin = @import("../upstream/origin_state.zig").Origin;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SlotKind = @import("../upstream/connection_slots.zig").Kind;
 
@@ -53,7 +53,7 @@ pub const Admission = struct {
 };
 
 /// Mirrors `ShedResponse` in neuro/overload/waiting_page.py.
-const ShedResponse = struct { reason: []const u8, headers: []const http.Header, page: []const u8, page_policy: []const u8 };
+const ShedResponse = struct { reason: []const u8, headers: []const http_headers.Header, page: []const u8, page_policy: []const u8 };
 const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse, busy };
 
 /// Call `start` with a slot at the origin, now or in a later step. Without one, respond and finish.
@@ -152,7 +152,7 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     const self = &miss.admission;
     if (collapsing.isAbandoned(miss)) return miss.finish();
     if (reply) |bytes| {
-        var reader = binary.Reader{ .bytes = bytes };
+        var reader = binary_reader.Reader{ .bytes = bytes };
         switch (reader.value(Reply, scratch.fixed.allocator()) catch .busy) {
             .go => |grant| {
                 self.is_granted = true;
@@ -176,7 +176,7 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
     report.recordFailure(miss, response.reason, 0);
     // A peer has a queue of its own, in which its client may rank higher.
     if (!miss.admission.is_from_peer and try failure.tryServeStale(miss, scratch)) return;
-    var headers = http.Headers{ .lines = response.headers };
+    var headers = http_headers.Headers{ .lines = response.headers };
     var synthetic = failure.Synthetic{ .status = 503, .reason = response.reason, .text = shed_text, .proxy_error = failure.Cause.busy.proxy_error };
     var custom_pages = miss.snapshot.decision.actions(.error_page, .{ .status = synthetic.status, .content_type = "text/plain" });
     if (response.page.len > 0 and custom_pages.next() == null) {
@@ -185,7 +185,7 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
         headers = try headers.extend(scratch, &.{.{ .name = "Content-Security-Policy", .value = response.page_policy }});
     }
     synthetic.lines = try headers.serialize(scratch);
-    if (!miss.admission.is_from_peer) peer_serving.setResult(miss, .plain);
+    if (!miss.admission.is_from_peer) peers_serving.setResult(miss, .plain);
     try failure.send(miss, scratch, synthetic);
 }
 

@@ -7,16 +7,16 @@
 //! firewall may reject just the background request; the next client request shows whether the error is real.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const binary = @import("../shared/binary_reader.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const binary_reader = @import("../shared/binary_reader.zig");
 const cache_control = @import("../http/caching/cache_control.zig");
-const request_of = @import("../http/request_semantics.zig");
+const request_semantics = @import("../http/request_semantics.zig");
 const request_parser = @import("../http/request_parser.zig");
 const response_parser = @import("../http/response_parser.zig");
-const catalog = @import("../slab/object_registration.zig");
+const object_registration = @import("../slab/object_registration.zig");
 const purge = @import("../slab/purge.zig");
-const request_rules = @import("../rules/origin/request.zig");
-const events = @import("../proxy/request_events.zig");
+const request_rules = @import("../rules/origin/request_rules.zig");
+const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
 const report = @import("report.zig");
 const collapsing = @import("collapsing.zig");
@@ -79,7 +79,7 @@ pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
     return create(parent.context, parent.event.copyWithSnapshot() orelse return null, kind);
 }
 
-fn create(context: *Context, event: *events.Blob, kind: Kind) ?*Miss {
+fn create(context: *Context, event: *request_events.Blob, kind: Kind) ?*Miss {
     event.detach();
     const miss = Miss.create(context, event) orelse {
         event.destroy();
@@ -98,7 +98,7 @@ pub fn execute(context: *Context, id: u64, encoded: []const u8) void {
 
 const Command = struct {
     kind: Kind,
-    scheme: request_of.Scheme,
+    scheme: request_semantics.Scheme,
     /// A primary key, or the key of the variant to refresh.
     key: []const u8,
     /// The request in HTTP/1.1 syntax.
@@ -110,14 +110,14 @@ const Command = struct {
 fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
     const loop = &context.worker.loop;
     var scratch = context.scratch();
-    var reader = binary.Reader{ .bytes = encoded };
+    var reader = binary_reader.Reader{ .bytes = encoded };
     const command = try reader.value(Command, scratch.fixed.allocator());
-    var request = request_of.Request{ .scheme = command.scheme };
-    const table = try scratch.alloc(request_of.Header, request_parser.header_count_ceiling);
+    var request = request_semantics.Request{ .scheme = command.scheme };
+    const table = try scratch.alloc(request_semantics.Header, request_parser.header_count_ceiling);
     const parsed = request_parser.parse(command.head, .{}, table, &request.head);
     if (parsed != .complete or parsed.complete != command.head.len) return error.Invalid;
-    if (request_of.interpret(&request) != 0 or request.hasBody() or request.is_upgrade or !request.head.is_encoded) return error.Invalid;
-    if (command.key.len > types.key_bytes_max) return error.Invalid;
+    if (request_semantics.interpret(&request) != 0 or request.hasBody() or request.is_upgrade or !request.head.is_encoded) return error.Invalid;
+    if (command.key.len > abi_types.key_bytes_max) return error.Invalid;
 
     const key = purge.primaryOf(command.key);
     // A URL from a page or a peer must not inject header lines.
@@ -132,7 +132,7 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
     );
     if (loop.evaluation.decision.response != null or loop.evaluation.decision.bypasses_cache) return error.Invalid;
 
-    const event = events.createWithoutClient(&request, key, loop.slab.hashKey(key)) orelse return error.OutOfMemory;
+    const event = request_events.createWithoutClient(&request, key, loop.slab.hashKey(key)) orelse return error.OutOfMemory;
     event.event.client_family, event.event.client_address = .{ address.family, address.bytes };
     event.event.peer_family, event.event.peer_address = .{ address.family, address.bytes };
     event.attachSnapshot(loop, &request, host.site, settings) catch |err| {
@@ -210,7 +210,7 @@ pub fn reject(miss: *Miss) void {
     // The page may be gone or private now, so the next client must wait for the origin.
     const ends_stale_window = miss.background.kind == .revalidation and isSpecificToUrl(status) and miss.store_refusal == null;
     if (ends_stale_window) if (miss.stale) |stale| if (stale.expires() <= miss.loop().wall_s) {
-        _ = catalog.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeOfStale(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
+        _ = object_registration.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeOfStale(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
     };
     miss.finish();
 }
@@ -259,6 +259,6 @@ fn completeResult(miss: *const Miss) Result {
 
 fn sendResult(loop: *LoopContext, id: u64, result: Result) void {
     const numbers = [_]u64{ @backingInt(result.outcome), result.status, result.retry_after_s, result.first_byte_us, @intFromBool(result.was_awaited), result.body_bytes, result.handle };
-    events.pushFetchEvent(loop, .{ .fetch_event = .background_ended, .number = id, .payload = std.mem.asBytes(&numbers) }) catch
+    request_events.pushFetchEvent(loop, .{ .fetch_event = .background_ended, .number = id, .payload = std.mem.asBytes(&numbers) }) catch
         @panic("out of memory queuing an event for Python");
 }

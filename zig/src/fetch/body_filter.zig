@@ -5,12 +5,12 @@
 //! delays cache hits for long.
 
 const std = @import("std");
-const digest_of = @import("../http/caching/digest.zig");
-const peer_response = @import("peers/response.zig");
+const caching_digest = @import("../http/caching/digest.zig");
+const peers_response = @import("peers/response.zig");
 const Encoder = @import("../compression/encoder.zig").Encoder;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
-const Transformed = @import("../rules/origin/response.zig").Transformed;
+const Transformed = @import("../rules/origin/response_rules.zig").Transformed;
 
 const allocator = std.heap.c_allocator;
 
@@ -35,7 +35,7 @@ pub const BodyFilter = struct {
     may_compress: bool = false,
     flush_at_ms: ?u64 = null,
     /// Checks the origin's bytes, before any compression.
-    verifier: ?*digest_of.Verifier = null,
+    verifier: ?*caching_digest.Verifier = null,
     state: State = .open,
 
     pub fn deinit(self: *BodyFilter) void {
@@ -70,9 +70,9 @@ pub const BodyFilter = struct {
     /// Set `verifier` if the origin states a digest. Call between `open` and `read`.
     pub fn verifyDigest(self: *BodyFilter, miss: *Miss, scratch: *Scratch) Scratch.Error!void {
         const reading = &miss.fetch.?.reading;
-        var digest = try digest_of.find(scratch, reading.head.status, try .parse(scratch, reading.head.lines)) orelse return;
+        var digest = try caching_digest.find(scratch, reading.head.status, try .parse(scratch, reading.head.lines)) orelse return;
         digest.value = try miss.keep(digest.value);
-        self.verifier = try miss.arena.allocator().create(digest_of.Verifier);
+        self.verifier = try miss.arena.allocator().create(caching_digest.Verifier);
         self.verifier.?.* = .init(digest);
         if (self.complete != null) self.verifier.?.update(reading.body.items);
     }
@@ -82,7 +82,7 @@ pub const BodyFilter = struct {
         if (self.state != .open) return;
         const fetch = miss.fetch.?;
         const input = &fetch.reading.body;
-        if (!peer_response.verify(miss)) {
+        if (!peers_response.verify(miss)) {
             self.state = .failed;
             return;
         }

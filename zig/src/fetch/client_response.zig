@@ -4,11 +4,11 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const http = @import("../http/headers.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const http_headers = @import("../http/headers.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
-const reply_of = @import("../http/caching/reply.zig");
-const object_of = @import("../arena/object_layout.zig");
+const caching_reply = @import("../http/caching/reply.zig");
+const object_layout = @import("../arena/object_layout.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const admission = @import("admission.zig");
 const background = @import("background.zig");
@@ -16,32 +16,32 @@ const cache_entry = @import("storing/cache_entry.zig");
 const report = @import("report.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const slices = @import("slices/slices.zig");
-const peer_serving = @import("peers/serving.zig");
+const peers_serving = @import("peers/serving.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("miss.zig").Error;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Miss = @import("miss.zig").Miss;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const Spec = @import("../slab/fill.zig").Spec;
 
 /// Half the size of a thread's output buffer.
-const head_bytes_max = types.response_headers_bytes_max;
+const head_bytes_max = abi_types.response_headers_bytes_max;
 /// A multipart boundary is random, so that content cannot be crafted to contain it.
 const boundary_bytes = 16;
-const content_length = http.staticNames(&.{"content-length"});
+const content_length = http_headers.staticNames(&.{"content-length"});
 
 /// The cache status, named as in X-Cache.
 pub const Outcome = enum(u8) {
-    HIT = types.Outcome.hit,
-    PREFETCHED = types.Outcome.prefetched,
-    STALE = types.Outcome.stale,
-    MISS = types.Outcome.miss,
-    REVALIDATED = types.Outcome.revalidated,
-    COLLAPSED = types.Outcome.collapsed,
-    BYPASS = types.Outcome.bypass,
+    HIT = abi_types.Outcome.hit,
+    PREFETCHED = abi_types.Outcome.prefetched,
+    STALE = abi_types.Outcome.stale,
+    MISS = abi_types.Outcome.miss,
+    REVALIDATED = abi_types.Outcome.revalidated,
+    COLLAPSED = abi_types.Outcome.collapsed,
+    BYPASS = abi_types.Outcome.bypass,
 };
 
 /// Create the command that starts a response. `parameter` ends its Cache-Status.
@@ -52,8 +52,8 @@ pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16,
     const lines = try all.serialize(scratch);
     if (lines.len > head_bytes_max) return error.OutOfMemory;
     const command = try miss.command(.respond, lines);
-    peer_serving.recordResponse(miss);
-    command.response = std.mem.zeroInit(types.Response, .{ .length = types.length_unknown, .status = status, .outcome = @backingInt(outcome) });
+    peers_serving.recordResponse(miss);
+    command.response = std.mem.zeroInit(abi_types.Response, .{ .length = abi_types.length_unknown, .status = status, .outcome = @backingInt(outcome) });
     return command;
 }
 
@@ -72,24 +72,24 @@ pub fn headOfStored(miss: *Miss, scratch: *Scratch, outcome: Outcome, headers: H
 
 /// Like `head`, with Age, and after applying the client's preconditions and ranges. The command's offset
 /// and length select the body, unless this sets `miss.multipart`.
-pub fn conditionalHead(miss: *Miss, scratch: *Scratch, outcome: Outcome, stored: reply_of.Stored, parameter: []const u8) Error!*Command {
+pub fn conditionalHead(miss: *Miss, scratch: *Scratch, outcome: Outcome, stored: caching_reply.Stored, parameter: []const u8) Error!*Command {
     const request = &miss.request;
     var random: [boundary_bytes]u8 = @splat(0);
     const has_ranges = std.mem.indexOfScalar(u8, request.message.headers.first("range") orelse "", ',') != null;
     if (has_ranges and !sys.fillRandom(&random)) return error.OutOfMemory;
-    const reply = try reply_of.build(scratch, request.method, request.message.headers, stored, miss.loop().wall_s, &std.fmt.bytesToHex(random, .lower));
-    const parts = try miss.arena.allocator().dupe(reply_of.Part, reply.parts);
+    const reply = try caching_reply.build(scratch, request.method, request.message.headers, stored, miss.loop().wall_s, &std.fmt.bytesToHex(random, .lower));
+    const parts = try miss.arena.allocator().dupe(caching_reply.Part, reply.parts);
     for (parts) |*part| part.framing = try miss.keep(part.framing);
     miss.multipart = parts;
-    if (outcome == .MISS or outcome == .REVALIDATED) try peer_serving.keepPrivateHeaders(miss, scratch, stored.headers);
+    if (outcome == .MISS or outcome == .REVALIDATED) try peers_serving.keepPrivateHeaders(miss, scratch, stored.headers);
     const command = try head(miss, scratch, outcome, reply.status, reply.headers, parameter);
     command.response.offset = reply.offset;
-    command.response.length = reply.length orelse types.length_unknown;
+    command.response.length = reply.length orelse abi_types.length_unknown;
     return command;
 }
 
 fn knownLength(length: u64) ?u64 {
-    return if (length == types.length_unknown) null else length;
+    return if (length == abi_types.length_unknown) null else length;
 }
 
 /// Send the response from the object that this miss has stored or is filling, and wake the waiters.
@@ -121,7 +121,7 @@ pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: Cach
         command.destroy();
         miss.forward = .partial;
         command = try headOfCached(miss, scratch, object, length, .{ .outcome = .MISS });
-    } else types.bump(&loop.stats.hits_native, @intFromBool(!miss.isForPeer()));
+    } else abi_types.bump(&loop.stats.hits_native, @intFromBool(!miss.isForPeer()));
     attachBody(miss, command, object);
     if (object.state() == .live) loop.slab.touch(object);
     report.recordLocalResponse(miss, command, options.reason);
@@ -132,7 +132,7 @@ pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: Cach
 /// Create the command that serves a stored object. `length` is that of the complete representation.
 pub fn headOfCached(miss: *Miss, scratch: *Scratch, object: *Object, length: ?u64, options: CachedOptions) Error!*Command {
     const is_prefetched = options.outcome == .HIT and object.state() == .live and miss.loop().slab.takePrefetched(object);
-    const is_purged = options.outcome == .STALE and object.flags() & object_of.flag_soft_purged != 0;
+    const is_purged = options.outcome == .STALE and object.flags() & object_layout.flag_soft_purged != 0;
     const detail = if (is_prefetched) "prefetched" else if (is_purged) "soft-purged" else options.reason;
     const parameter = switch (options.outcome) {
         .HIT, .PREFETCHED, .STALE => try scratch.print("; ttl={d}{s}", .{
@@ -142,7 +142,7 @@ pub fn headOfCached(miss: *Miss, scratch: *Scratch, object: *Object, length: ?u6
         .COLLAPSED => "; collapsed",
         else => if (miss.forward == .partial) "; stored; detail=slice" else "; stored",
     };
-    const stored = reply_of.Stored{ .status = object.status(), .headers = try cache_entry.readHeaders(scratch, object), .born_s = object.born(), .length = length };
+    const stored = caching_reply.Stored{ .status = object.status(), .headers = try cache_entry.readHeaders(scratch, object), .born_s = object.born(), .length = length };
     return conditionalHead(miss, scratch, if (is_prefetched) .PREFETCHED else options.outcome, stored, parameter);
 }
 
@@ -160,7 +160,7 @@ fn sendWithBody(miss: *Miss, command: *Command) void {
     const object = command.object.?;
     defer miss.loop().slab.unpin(object);
     command.object = null;
-    command.response.flags |= types.ResponseFlag.more;
+    command.response.flags |= abi_types.ResponseFlag.more;
     miss.execute(command);
     sendParts(miss, object) catch miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
 }

@@ -4,9 +4,9 @@
 //! leaves. The others wait until the response is stored or its fill can be read, and then look up the
 //! cache again. They never get a response in any other way, so the lookup's checks always apply.
 
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
-const request_rules = @import("../rules/origin/request.zig");
+const request_rules = @import("../rules/origin/request_rules.zig");
 const admission = @import("admission.zig");
 const Context = @import("miss.zig").Context;
 const Miss = @import("miss.zig").Miss;
@@ -153,6 +153,6 @@ pub fn checkOrphan(miss: *Miss) void {
     const fetch = miss.fetch orelse return;
     if (miss.stage != .fetching or fetch.hasHead()) return;
     if (hasWaiters(miss) or !fetch.origin.isScarce()) return miss.setTimer(poll_interval_ms);
-    types.bump(&fetch.stats().connections_preempted, 1);
+    abi_types.bump(&fetch.stats().connections_preempted, 1);
     miss.finish();
 }

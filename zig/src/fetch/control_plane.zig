@@ -5,8 +5,8 @@
 //! request but never block it.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/request_events.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_events = @import("../proxy/request_events.zig");
 const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -39,7 +39,7 @@ pub fn query(miss: *Miss, topic: []const u8, payload: []const u8, timeout_ms: u6
 /// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call this again.
 pub fn awaitReply(miss: *Miss, query_id: u64, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
     try miss.context.queries.put(allocator, query_id, miss);
-    if (!miss.is_background and !miss.counted.query) types.bump(&miss.loop().stats.slow_path, 1);
+    if (!miss.is_background and !miss.counted.query) abi_types.bump(&miss.loop().stats.slow_path, 1);
     miss.counted.query = true;
     miss.query = .{ .id = query_id, .on_reply = on_reply };
     miss.setTimer(timeout_ms);
@@ -74,12 +74,12 @@ pub fn takeQuery(miss: *Miss) ?Query {
 pub fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const []const u8) bool {
     var length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len;
     for (payload) |part| length += part.len;
-    const message, const buffer = miss.event.copyRequest(types.EventKind.report, length) orelse return false;
+    const message, const buffer = miss.event.copyRequest(abi_types.EventKind.report, length) orelse return false;
     var text = Text{ .out = buffer };
     for ([_]u64{ miss.id, query_id }) |id| text.putWide(id) catch unreachable;
     text.putText(topic) catch unreachable;
     for (payload) |part| text.put(part) catch unreachable;
     _ = miss.loop().shared.unread_events.fetchAdd(1, .monotonic);
-    events.sendToPython(miss.loop(), message);
+    request_events.sendToPython(miss.loop(), message);
     return true;
 }

@@ -2,8 +2,8 @@
 //! (RFC 5861 section 4), or else with an error. Errors never reveal the origin's address.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const statuses = @import("../http/methods_and_statuses.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const classification = @import("../http/classification.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const revalidation_rounds = @import("../slab/revalidation_rounds.zig");
 const head_writer = @import("../proxy/head_writer.zig");
@@ -14,7 +14,7 @@ const lookup = @import("lookup.zig");
 const passthrough = @import("passthrough.zig");
 const report = @import("report.zig");
 const origin_request = @import("origin_request.zig");
-const peer_serving = @import("peers/serving.zig");
+const peers_serving = @import("peers/serving.zig");
 const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
@@ -31,7 +31,7 @@ pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     const fallback = try findFallback(miss, scratch, miss.stale, null);
     share(miss, cause);
     if (fallback == .serve) return serve(miss, scratch, fallback.serve);
-    if (!cause.isUnreachable() and cause.status != 503) peer_serving.setResult(miss, .failed);
+    if (!cause.isUnreachable() and cause.status != 503) peers_serving.setResult(miss, .failed);
     const reason = if (cause.status == 504) "origin-timeout" else "origin-failed";
     try send(miss, scratch, .{
         .status = if (fallback == .must_revalidate and cause.status != 503) 504 else cause.status,
@@ -99,7 +99,7 @@ pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!
 /// Serve a stale response in place of the origin's server error. Returns false if that is not allowed.
 pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
     const status = miss.fetch.?.reading.head.status;
-    if (!statuses.isServerFailure(status) or background.isAnonymous(miss)) return false;
+    if (!classification.isServerFailure(status) or background.isAnonymous(miss)) return false;
     const fallback = try findFallback(miss, scratch, miss.stale, status);
     if (fallback != .serve) return false;
     report.recordFailure(miss, fallback.serve.reason, status);
@@ -143,7 +143,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     if (miss.slices.transfer) |transfer| if (transfer.onFailure(response.reason)) return;
     if (!miss.hasClient()) return miss.finish();
     if (miss.exchange.?.state != .dispatched) return passthrough.abort(miss);
-    if (miss.fetch) |fetch| if (fetch.sent > 0 and !fetch.flags.is_repeatable) peer_serving.setResult(miss, .failed);
+    if (miss.fetch) |fetch| if (fetch.sent > 0 and !fetch.flags.is_repeatable) peers_serving.setResult(miss, .failed);
     var pages = miss.snapshot.decision.actions(.error_page, .{ .status = response.status, .content_type = "text/plain" });
     const page = pages.next();
     const body = if (page) |found| found.content.body else try scratch.concat(&.{ response.text, "\n" });
@@ -162,10 +162,10 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     const head = try miss.command(.respond, lines);
     errdefer head.destroy();
     const rest = if (has_content and body.len > 0 and !miss.exchange.?.is_head_method) try miss.command(.write, body) else null;
-    head.response = std.mem.zeroInit(types.Response, .{ .status = response.status });
-    head.response.length = if (has_content) body.len else types.length_unknown;
-    head.response.outcome = if (is_error) types.Outcome.err else types.Outcome.bypass;
-    if (rest != null) head.response.flags = types.ResponseFlag.more;
+    head.response = std.mem.zeroInit(abi_types.Response, .{ .status = response.status });
+    head.response.length = if (has_content) body.len else abi_types.length_unknown;
+    head.response.outcome = if (is_error) abi_types.Outcome.err else abi_types.Outcome.bypass;
+    if (rest != null) head.response.flags = abi_types.ResponseFlag.more;
     report.recordLocalResponse(miss, head, response.reason);
     miss.finish();
     miss.execute(head);

@@ -4,10 +4,10 @@
 //! toward a limit of their own (shared/limits/fair_slots.zig). downstream/tunnel.zig relays WebSocket traffic.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const http = @import("../http/headers.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const http_headers = @import("../http/headers.zig");
 const fair_slots = @import("../shared/limits/fair_slots.zig");
-const commands = @import("../downstream/response_commands.zig");
+const response_commands = @import("../downstream/response_commands.zig");
 const failure = @import("failure.zig");
 const report = @import("report.zig");
 const Error = @import("miss.zig").Error;
@@ -17,7 +17,7 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 /// The least time that a live stream may be silent. It equals the default for WebSocket connections.
 const stream_silence_ms = 600_000;
 
-pub const upgrade_headers = [_]http.Header{ .{ .name = "Connection", .value = "Upgrade" }, .{ .name = "Upgrade", .value = "websocket" } };
+pub const upgrade_headers = [_]http_headers.Header{ .{ .name = "Connection", .value = "Upgrade" }, .{ .name = "Upgrade", .value = "websocket" } };
 
 /// A slot that a request holds until its client has gone.
 pub const Lease = struct {
@@ -41,7 +41,7 @@ pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Error!void {
 }
 
 /// Forward the origin's 101 response with these headers, and join the two connections.
-pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Error!void {
+pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers) Error!void {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
     // Forwarding an interim response may have closed the client.
@@ -50,11 +50,11 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Error!v
     const settings = miss.snapshot.settings;
     const lines = try (try headers.extend(scratch, &upgrade_headers)).serialize(scratch);
     const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch return rejectTunnel(miss, scratch);
-    types.bump(&loop.stats.tunnels_dropped, @intFromBool(has_revoked));
-    types.bump(&loop.stats.tunnels_joined, 1);
-    report.recordResponse(miss, &.{ .kind = .respond, .request = miss.request_id, .response = std.mem.zeroInit(types.Response, .{ .status = 101, .outcome = types.Outcome.bypass }) }, miss.reason);
+    abi_types.bump(&loop.stats.tunnels_dropped, @intFromBool(has_revoked));
+    abi_types.bump(&loop.stats.tunnels_joined, 1);
+    report.recordResponse(miss, &.{ .kind = .respond, .request = miss.request_id, .response = std.mem.zeroInit(abi_types.Response, .{ .status = 101, .outcome = abi_types.Outcome.bypass }) }, miss.reason);
     const origin = try connection.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
-    commands.beginTunnel(miss.context.worker, miss.exchange.?, .{ .origin = origin, .headers = lines, .early_bytes = fetch.reading.body.items, .idle_ms = settings.tunnel_idle_ms });
+    response_commands.beginTunnel(miss.context.worker, miss.exchange.?, .{ .origin = origin, .headers = lines, .early_bytes = fetch.reading.body.items, .idle_ms = settings.tunnel_idle_ms });
     miss.endFetch();
     miss.stage = .tunneling;
 }
@@ -63,7 +63,7 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http.Headers) Error!v
 pub fn admitStream(miss: *Miss) bool {
     const fetch = miss.fetch.?;
     const has_revoked = acquire(miss, &fetch.origin.streams, fetch.origin.streamsMax()) catch return false;
-    types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
+    abi_types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
     fetch.body_timeout_ms = stream_silence_ms;
     return true;
 }

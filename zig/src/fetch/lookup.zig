@@ -4,16 +4,16 @@
 //! released, which is when the response is stored or its fill can be read, and then look again.
 
 const std = @import("std");
-const http = @import("../http/headers.zig");
+const http_headers = @import("../http/headers.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const vary = @import("../http/caching/vary.zig");
-const object_of = @import("../arena/object_layout.zig");
-const catalog = @import("../slab/object_registration.zig");
-const quarantine = @import("../slab/maintenance/corruption_check.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const object_registration = @import("../slab/object_registration.zig");
+const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
-const shareability = @import("../proxy/credentialed_request_check.zig");
+const credentialed_request_check = @import("../proxy/credentialed_request_check.zig");
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
@@ -21,13 +21,13 @@ const verification = @import("storing/verification.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
-const peer_serving = @import("peers/serving.zig");
-const peer_writes = @import("peers/writes.zig");
+const peers_serving = @import("peers/serving.zig");
+const peers_writes = @import("peers/writes.zig");
 const Error = @import("miss.zig").Error;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
 const Miss = @import("miss.zig").Miss;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -47,7 +47,7 @@ pub const Plan = enum {
 /// Decide what to do with a request, and record in `miss` what a fetch needs.
 pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
     miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
-    if (bypassesCache(miss)) return if (try peer_serving.declineIfCacheOnly(miss)) .handled else .fetch;
+    if (bypassesCache(miss)) return if (try peers_serving.declineIfCacheOnly(miss)) .handled else .fetch;
     for (0..attempts_max) |_| {
         if (try tryPlan(miss, scratch)) |result| {
             if (result == .fetch) planHead(miss);
@@ -63,14 +63,14 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
 /// Returns null if the object has changed in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     const found, const decision = try findAndDecide(miss, scratch);
-    if (peer_writes.isOutdated(miss, &found)) {
-        if (try peer_serving.declineIfCacheOnly(miss)) return .handled;
-        peer_writes.adopt(miss);
+    if (peers_writes.isOutdated(miss, &found)) {
+        if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
+        peers_writes.adopt(miss);
         miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
         return null;
     }
     // Serving a sliced file may need the origin.
-    if (found.meta.slice_bytes > 0 and try peer_serving.declineIfCacheOnly(miss)) return .handled;
+    if (found.meta.slice_bytes > 0 and try peers_serving.declineIfCacheOnly(miss)) return .handled;
     const stale = if (decision.action == .fetch) null else found.object;
     if (stale) |object| {
         if (try verification.mustWait(miss, object)) return .handled;
@@ -87,7 +87,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     }
 
     if (stale != null and decision.forward == .stale and try serveByBudget(miss, scratch, &found)) return .handled;
-    if (try peer_serving.declineIfCacheOnly(miss)) return .handled;
+    if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
     miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
     miss.reason = decision.reason;
     miss.may_collapse = decision.may_collapse or miss.is_background;
@@ -192,7 +192,7 @@ fn decide(miss: *const Miss, scratch: *Scratch, request: Request, found: *const 
     const snapshot = miss.snapshot;
     var message = request;
     // The directives of the client that has caused a background request do not apply to it.
-    if (miss.is_background) message.headers = try message.headers.without(scratch, .{http.staticNames(&.{ "cache-control", "pragma" })});
+    if (miss.is_background) message.headers = try message.headers.without(scratch, .{http_headers.staticNames(&.{ "cache-control", "pragma" })});
     return request_plan.decide(scratch, &.{
         .request = message,
         .is_image = miss.image.is_requested,
@@ -200,7 +200,7 @@ fn decide(miss: *const Miss, scratch: *Scratch, request: Request, found: *const 
             .head = object.headers(),
             .meta = found.meta,
             .freshness = freshnessOf(object, &found.meta),
-            .audience = shareability.audienceOf(object),
+            .audience = credentialed_request_check.audienceOf(object),
             .needs_revalidation = !found.isFilling() and miss.loop().slab.needsRevalidation(object),
         } else null,
         .has_marker = found.marker != null,
@@ -274,7 +274,7 @@ fn findVariant(miss: *const Miss, scratch: *Scratch, request: Request, marker: M
 }
 
 fn isInLanguage(scratch: *Scratch, found: *const Found, matcher: vary.LanguageMatcher) Scratch.Error!bool {
-    const headers = try http.Headers.parse(scratch, (found.object orelse return false).headers());
+    const headers = try http_headers.Headers.parse(scratch, (found.object orelse return false).headers());
     return matcher.matches(found.meta.vary_values, headers.single("content-language") orelse return false);
 }
 
@@ -284,7 +284,7 @@ pub fn findKey(miss: *const Miss, scratch: *Scratch, key: []const u8, scope: Sco
     if (!slices.isUsable(miss, object)) return .{ .scope = scope };
     if (object.meta().len == 0) return .{ .scope = scope, .object = object };
     if (try metadata.decode(scratch, object.meta())) |meta| return .{ .scope = scope, .object = object, .meta = meta };
-    catalog.delete(miss.loop().slab, key) catch {};
+    object_registration.delete(miss.loop().slab, key) catch {};
     return .{ .scope = scope };
 }
 
@@ -295,10 +295,10 @@ pub fn findObject(miss: *const Miss, key: []const u8, scope: Scope) ?*Object {
     const fill = if (scope == .with_fills) loop.shared.active_fills.find(slab, &loop.shared.purge_history, hash, key) else null;
     if (fill == null) {
         const object = slab.pages.object((slab.findMatch(hash, key) orelse return null).ref);
-        if (slab.purge.match(object) == .none and quarantine.classify(slab, object, loop.stats.requests) != .rejected) return object;
+        if (slab.purge.match(object) == .none and corruption_check.classify(slab, object, loop.stats.requests) != .rejected) return object;
     }
     // `acquire` applies a soft purge, and removes a corrupt object.
-    const pinned = fill orelse catalog.acquire(slab, key, false) orelse return null;
+    const pinned = fill orelse object_registration.acquire(slab, key, false) orelse return null;
     slab.unpin(pinned);
     return pinned;
 }

@@ -7,27 +7,27 @@
 //! after its client has left.
 
 const std = @import("std");
-const memory = @import("../anonymous_mappings.zig");
-const events = @import("../proxy/request_events.zig");
-const commands = @import("../downstream/response_commands.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
+const request_events = @import("../proxy/request_events.zig");
+const response_commands = @import("../downstream/response_commands.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const background = @import("background.zig");
-const admission_of = @import("admission.zig");
+const fetch_admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
 const control_plane = @import("control_plane.zig");
 const report = @import("report.zig");
-const image_of = @import("storing/image.zig");
+const storing_image = @import("storing/image.zig");
 const collapsing = @import("collapsing.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
-const slices_of = @import("slices/slices.zig");
+const slices_module = @import("slices/slices.zig");
 const routing = @import("routing.zig");
 const tracing = @import("tracing.zig");
-const peer_request = @import("peers/request.zig");
-const peer_serving = @import("peers/serving.zig");
+const peers_request = @import("peers/request.zig");
+const peers_serving = @import("peers/serving.zig");
 const PeerState = @import("../proxy/peer_requests.zig").State;
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const CacheFill = @import("storing/cache_fill.zig").CacheFill;
-const CacheRequest = @import("../rules/origin/request.zig").CacheRequest;
+const CacheRequest = @import("../rules/origin/request_rules.zig").CacheRequest;
 const Command = @import("../shared/python_command.zig").Command;
 const CommandKind = @import("../shared/python_command.zig").Kind;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -81,7 +81,7 @@ pub const Context = struct {
     seen_slice_wake_count: u64 = 0,
     has_warned_of_proxy: bool = false,
     samplers: report.Samplers = .{},
-    scratch_buffer: memory.Region,
+    scratch_buffer: anonymous_mappings.Region,
 
     /// Return a new ID. As in a request ID, its top byte is the number of the thread.
     pub fn nextId(self: *Context) u64 {
@@ -140,9 +140,9 @@ pub const Miss = struct {
     request_id: u64,
     is_background: bool,
     /// The request event.
-    event: *events.Blob,
+    event: *request_events.Blob,
     /// Both point into `event`.
-    snapshot: *events.Snapshot,
+    snapshot: *request_events.Snapshot,
     request: CacheRequest = undefined,
     upload: Upload = .{},
     /// The slot of a WebSocket connection or a live stream.
@@ -182,22 +182,22 @@ pub const Miss = struct {
     origin_request: struct { method: []const u8, line: []const u8, headers: []const u8, authenticates_connection: bool = false } = undefined,
     attempts: ?origin_set.Attempts = null,
     member: *const origin_set.Member = undefined,
-    admission: admission_of.Admission = .{},
-    image: image_of.Image = .{},
+    admission: fetch_admission.Admission = .{},
+    image: storing_image.Image = .{},
     client_shares: client_limit.Shares = &.{},
     /// The requests that this miss sends to peers, and the request of a peer that it serves.
-    peer: peer_request.State = .{},
+    peer: peers_request.State = .{},
     from_peer: PeerState = .{},
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
     fill: ?*CacheFill = null,
-    slices: slices_of.State = .{},
+    slices: slices_module.State = .{},
     /// The reason code if a cacheable response could not be stored, and the number of failed attempts.
     store_refusal: ?[]const u8 = null,
     store_attempts: u8 = 0,
     invalidation: Invalidation = .{},
 
-    pub fn create(context: *Context, event: *events.Blob) ?*Miss {
+    pub fn create(context: *Context, event: *request_events.Blob) ?*Miss {
         const self = allocator.create(Miss) catch return null;
         self.* = .{
             .context = context,
@@ -209,7 +209,7 @@ pub const Miss = struct {
             .snapshot = event.snapshot.?,
         };
         if (event.exchange) |exchange| exchange.miss = self;
-        peer_serving.init(self);
+        peers_serving.init(self);
         context.all.append(&self.in_all);
         return self;
     }
@@ -242,7 +242,7 @@ pub const Miss = struct {
         collapsing.stopWaiting(self);
         self.endFetch();
         client_limit.leave(self);
-        image_of.release(self);
+        storing_image.release(self);
         self.body.deinit();
         self.upload.deinit();
         self.verification.cancel();
@@ -276,7 +276,7 @@ pub const Miss = struct {
 
     /// Destroy the fetch and release its slot at the origin.
     pub fn endFetch(self: *Miss) void {
-        peer_request.endFetch(self);
+        peers_request.endFetch(self);
         tracing.endAttempt(self);
         if (self.fetch) |fetch| fetch.destroy();
         self.fetch = null;
@@ -284,7 +284,7 @@ pub const Miss = struct {
     }
 
     pub fn releaseOriginSlot(self: *Miss) void {
-        admission_of.release(self);
+        fetch_admission.release(self);
     }
 
     pub const releaseLock = collapsing.release;
@@ -360,11 +360,11 @@ pub const Miss = struct {
     /// Execute a response command, or discard it if there is no client.
     pub fn execute(self: *Miss, made: *Command) void {
         client_limit.leaveIfFetched(self);
-        if (self.exchange == null) return commands.discard(self.context.worker, made);
-        commands.execute(self.context.worker, made);
+        if (self.exchange == null) return response_commands.discard(self.context.worker, made);
+        response_commands.execute(self.context.worker, made);
     }
 
-    pub fn notifyPython(self: *const Miss, fetch_event: events.FetchEvent) void {
-        events.pushFetchEvent(self.loop(), fetch_event) catch @panic("out of memory queuing an event for Python");
+    pub fn notifyPython(self: *const Miss, fetch_event: request_events.FetchEvent) void {
+        request_events.pushFetchEvent(self.loop(), fetch_event) catch @panic("out of memory queuing an event for Python");
     }
 };

@@ -2,12 +2,12 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const http = @import("../http/headers.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const http_headers = @import("../http/headers.zig");
 const request_plan = @import("../http/caching/request_plan.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
-const request_rules = @import("../rules/origin/request.zig");
+const request_rules = @import("../rules/origin/request_rules.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const admission = @import("admission.zig");
 const image = @import("storing/image.zig");
@@ -17,11 +17,11 @@ const upload = @import("upload.zig");
 const slices = @import("slices/slices.zig");
 const tracing = @import("tracing.zig");
 const failure = @import("failure.zig");
-const peer_request = @import("peers/request.zig");
+const peers_request = @import("peers/request.zig");
 const phases = @import("phases.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = @import("miss.zig").Error;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
 const Route = @import("../rules/fetch_settings.zig").Route;
@@ -29,7 +29,7 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// RFC 9110 section 9.2.2.
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
-pub const client_conditionals = http.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
+pub const client_conditionals = http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
 /// Set `miss.request` to the client's request as the cache and the origin see it.
 pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
@@ -37,7 +37,7 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
     const request = &snapshot.request;
     const head = &request.head;
     const headers = try clientHeaders(miss, scratch);
-    const is_relayed = miss.event.event.flags & types.EventFlag.relayed != 0;
+    const is_relayed = miss.event.event.flags & abi_types.EventFlag.relayed != 0;
     miss.request = try request_rules.prepare(scratch, snapshot.site, snapshot.decision, head.method, miss.primaryKey(), headers, .{
         .cdn_id = snapshot.settings.cdn_id,
         .client_address = try clientAddress(miss, scratch),
@@ -53,7 +53,7 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
 
 pub fn clientHeaders(miss: *const Miss, scratch: *Scratch) Scratch.Error!Headers {
     const head = &miss.snapshot.request.head;
-    const lines = try scratch.alloc(http.Header, head.headers.len);
+    const lines = try scratch.alloc(http_headers.Header, head.headers.len);
     for (head.headers, lines) |header, *line| line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
     return .{ .lines = lines };
 }
@@ -88,7 +88,7 @@ pub fn hasFailed(miss: *const Miss) bool {
 pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
-        return if (fetch.hasHead()) miss.setTimer(0) else peer_request.fallBack(miss, scratch, fetch.cause());
+        return if (fetch.hasHead()) miss.setTimer(0) else peers_request.fallBack(miss, scratch, fetch.cause());
     miss.endFetch();
     try sendTo(miss, scratch, member);
 }
@@ -115,7 +115,7 @@ fn startFetch(miss: *Miss) Error!void {
 }
 
 fn isRetryable(miss: *const Miss, method: []const u8) bool {
-    return !miss.snapshot.request.hasBody() and http.indexOf(&idempotent_methods, method) != null;
+    return !miss.snapshot.request.hasBody() and http_headers.indexOf(&idempotent_methods, method) != null;
 }
 
 /// Start a fetch that has its request, at an origin or a peer, and give it to the miss.
@@ -134,7 +134,7 @@ pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_conne
     });
     miss.fetch = fetch;
     miss.stage = .fetching;
-    types.bump(&fetch.stats().miss_requests, 1);
+    abi_types.bump(&fetch.stats().miss_requests, 1);
 }
 
 /// Return the request headers with the cache's preconditions in place of the client's, if the cache
@@ -154,7 +154,7 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
 
 /// Request the content coding of a stored response, or the origin would select another representation.
 pub fn withStoredCoding(scratch: *Scratch, headers: Headers, meta: *const Metadata) Scratch.Error!Headers {
-    const index = http.indexOf(meta.vary_names[0..meta.vary_values.len], vary.accept_encoding) orelse return headers;
+    const index = http_headers.indexOf(meta.vary_names[0..meta.vary_values.len], vary.accept_encoding) orelse return headers;
     // The request may outlive the stored object that `meta` points into.
     const value = try scratch.concat(&.{meta.vary_values[index] orelse return headers});
     return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value });
@@ -172,15 +172,15 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
         .is_cached = is_cached,
         .is_behind_proxies = snapshot.settings.is_behind_proxies,
     });
-    headers = try headers.without(scratch, .{http.staticNames(&.{"host"})});
+    headers = try headers.without(scratch, .{http_headers.staticNames(&.{"host"})});
     headers = try upload.addFraming(miss, scratch, method, headers);
     if (snapshot.request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
-    if (miss.trace != null) headers = try headers.without(scratch, .{http.staticNames(&.{"traceparent"})});
+    if (miss.trace != null) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     const target = try request_rules.target(scratch, snapshot.site, snapshot.decision, snapshot.request.target, miss.primaryKey(), snapshot.request.authority.slice(), is_cached);
     miss.origin_request = .{
         .method = method,
         // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
-        .authenticates_connection = http.startsWithAny(headers.first("authorization") orelse "", &.{ "ntlm", "negotiate" }),
+        .authenticates_connection = http_headers.startsWithAny(headers.first("authorization") orelse "", &.{ "ntlm", "negotiate" }),
         .line = try miss.keep(try scratch.concat(&.{ method, " ", target, " HTTP/1.1\r\n" })),
         .headers = try miss.keep(try headers.serialize(scratch)),
     };
@@ -189,7 +189,7 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
 /// Move `miss.request` out of the working memory, because the response is evaluated in a later step.
 pub fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
     const request = &miss.request;
-    const lines = try miss.arena.allocator().dupe(http.Header, request.message.headers.lines);
+    const lines = try miss.arena.allocator().dupe(http_headers.Header, request.message.headers.lines);
     for (lines) |*line| line.* = .{ .name = try miss.keep(line.name), .value = try miss.keep(line.value) };
     request.message.headers.lines = lines;
     request.unkeyed = try miss.keepAll(request.unkeyed);

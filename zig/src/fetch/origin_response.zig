@@ -2,18 +2,18 @@
 //! stored response from it, or passes it to the client.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const http = @import("../http/headers.zig");
-const caching = @import("../http/caching/types.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const http_headers = @import("../http/headers.zig");
+const caching_types = @import("../http/caching/types.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
-const invalidation_rules = @import("../http/caching/invalidation.zig");
+const caching_invalidation = @import("../http/caching/invalidation.zig");
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
 const header_classes = @import("../http/proxying/header_classes.zig");
-const catalog = @import("../slab/object_registration.zig");
+const object_registration = @import("../slab/object_registration.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
-const response_rules = @import("../rules/origin/response.zig");
-const fetch_of = @import("../upstream/fetch.zig");
+const response_rules = @import("../rules/origin/response_rules.zig");
+const upstream_fetch = @import("../upstream/fetch.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const cache_fill = @import("storing/cache_fill.zig");
@@ -28,7 +28,7 @@ const passthrough = @import("passthrough.zig");
 const slices = @import("slices/slices.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("miss.zig").Error;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Lines = @import("../http/response_parser.zig").Lines;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -37,9 +37,9 @@ const Transformed = response_rules.Transformed;
 /// A cacheable body that arrives within this time and size is stored in one step. That is cheaper than
 /// a streaming fill, and gives the first client a Content-Length.
 const buffer_timeout_ms = 20;
-const buffered_bytes_max = fetch_of.window_bytes;
-const content_headers = http.staticNames(&.{ "content-encoding", "content-language", "content-length", "content-type" });
-const set_cookie = http.staticNames(&.{"set-cookie"});
+const buffered_bytes_max = upstream_fetch.window_bytes;
+const content_headers = http_headers.staticNames(&.{ "content-encoding", "content-language", "content-length", "content-type" });
+const set_cookie = http_headers.staticNames(&.{"set-cookie"});
 
 /// Whether enough of the response has arrived for `storeOrPass`.
 pub fn isReady(miss: *const Miss) bool {
@@ -111,7 +111,7 @@ fn applySiteRules(miss: *Miss, scratch: *Scratch, received: Headers, stored: ?He
 }
 
 /// Return the response as the caching rules take it.
-fn describe(miss: *const Miss, response: *const Transformed) caching.Response {
+fn describe(miss: *const Miss, response: *const Transformed) caching_types.Response {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
     // Use whole elapsed seconds. Two readings of a seconds clock would add one across each tick.
@@ -136,7 +136,7 @@ fn isReusable(miss: *const Miss, entry: *const evaluation.Entry) bool {
 fn isForOneClient(miss: *const Miss, scratch: *Scratch, response: Headers, stored_names: vary.Names) Error!bool {
     if (miss.request.unkeyed.len == 0) return false;
     const names = try vary.selectingNames(scratch, response, miss.request.message.has_implicit_vary, &miss.snapshot.settings.policy);
-    return !http.containsAll((try http.NameSet.init(scratch, &.{ names, stored_names })).names, miss.request.unkeyed);
+    return !http_headers.containsAll((try http_headers.NameSet.init(scratch, &.{ names, stored_names })).names, miss.request.unkeyed);
 }
 
 /// Wait briefly for the rest of a small body. Returns false if there is no reason to.
@@ -163,7 +163,7 @@ fn pass(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []
 fn passUncacheable(miss: *Miss, scratch: *Scratch, response: *const Transformed, reason: []const u8) Error!void {
     const request = miss.request.message;
     const is_particular = background.isAnonymous(miss) or request.headers.has("authorization") or
-        Lines.find(miss.origin_request.headers, "range") != null or std.mem.eql(u8, reason, caching.Reason.request_no_store.code());
+        Lines.find(miss.origin_request.headers, "range") != null or std.mem.eql(u8, reason, caching_types.Reason.request_no_store.code());
     const is_definite = !is_particular and evaluation.describesResource(miss.fetch.?.reading.head.status, miss.forward == .request);
     miss.from_peer.is_uncacheable = background.isAnonymous(miss);
     if (is_definite and !request.isPersonal()) deleteStale(miss);
@@ -171,10 +171,10 @@ fn passUncacheable(miss: *Miss, scratch: *Scratch, response: *const Transformed,
 }
 
 fn deleteStale(miss: *const Miss) void {
-    if (miss.stale) |stale| catalog.delete(miss.loop().slab, stale.key()) catch {};
+    if (miss.stale) |stale| object_registration.delete(miss.loop().slab, stale.key()) catch {};
 }
 
-fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *const evaluation.Entry, reason: caching.Reason) Error!void {
+fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *const evaluation.Entry, reason: caching_types.Reason) Error!void {
     if (miss.store_refusal) |refusal| return pass(miss, scratch, response, refusal, std.mem.eql(u8, refusal, "too-large"));
     if (miss.fetch.?.phase == .failed) {
         // The response was cacheable, so the waiting requests collapse again.
@@ -188,7 +188,7 @@ fn store(miss: *Miss, scratch: *Scratch, response: *const Transformed, entry: *c
     if (objects.rejection) |rejection| return passUncacheable(miss, scratch, response, rejection);
     try miss.body.open(miss, if (miss.slices.layout != null) .{ .replaced = "" } else response.body);
     if (response.body != .replaced and miss.slices.layout == null) try miss.body.verifyDigest(miss, scratch);
-    objects.response.body_length = miss.body.length orelse types.length_unknown;
+    objects.response.body_length = miss.body.length orelse abi_types.length_unknown;
     if ((miss.body.length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) return passUncacheable(miss, scratch, response, "too-large");
     const head = try client_response.headOfStored(miss, scratch, .MISS, try slices.ofCompleteFile(miss, scratch, try (try response.forClient(scratch)).extend(scratch, hint_lines)), &objects.response);
     try cache_fill.begin(miss, &objects, null, head, reason.code());
@@ -239,7 +239,7 @@ fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: 
     // An update describes the stored response itself, whichever client it is sent to. With a new name in
     // Vary, the response moves to another key.
     const is_superseded = if (is_storable)
-        !http.containsAll(meta.vary_names, updated.entry.vary_names)
+        !http_headers.containsAll(meta.vary_names, updated.entry.vary_names)
     else switch (updated.storability.reason) {
         .request_no_store, .cookie_without_freshness => false,
         // Only if the origin has withdrawn its permission to share the response.
@@ -256,7 +256,7 @@ fn update(miss: *Miss, scratch: *Scratch, response: *const Transformed, stored: 
     if (!is_storable) return sendRevalidated(miss, head, updated.storability.reason.code());
     const condition = cache_fill.noPurgeOfStale(miss);
     if (!is_head_changed) {
-        _ = catalog.refreshUnless(slab, stale, condition, spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error);
+        _ = object_registration.refreshUnless(slab, stale, condition, spec.born, spec.expires, spec.stale_while_revalidate, spec.stale_if_error);
     } else if (miss.store_refusal == null and condition.holds(slab, stale)) return cache_fill.begin(miss, &objects, stale, head, reason);
     sendRevalidated(miss, head, miss.store_refusal orelse reason);
 }
@@ -312,7 +312,7 @@ fn invalidateAndPass(miss: *Miss, scratch: *Scratch, response: *const Transforme
 fn evaluatePost(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!evaluation.Outcome {
     const passed = evaluation.Outcome{ .pass = .method };
     const status = miss.fetch.?.reading.head.status;
-    if (miss.forward != .method or !try invalidation_rules.representsTarget(scratch, miss.request.method, miss.primaryKey(), status, response.evaluated)) return passed;
+    if (miss.forward != .method or !try caching_invalidation.representsTarget(scratch, miss.request.method, miss.primaryKey(), status, response.evaluated)) return passed;
     // A GET with these headers would have another key, or would not send them to the origin.
     const request = &miss.snapshot.request;
     if (request.hasNamed("x-requested-with") or implicit_vary.hasImplicitVary(request, implicit_vary.SiteFlag.any_type)) return passed;

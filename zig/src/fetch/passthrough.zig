@@ -1,9 +1,9 @@
 //! Streams a response that is not stored from the origin to one client.
 
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const content_type = @import("../http/caching/content_type.zig");
 const validation = @import("../http/caching/validation.zig");
-const fetch_of = @import("../upstream/fetch.zig");
+const upstream_fetch = @import("../upstream/fetch.zig");
 const client_response = @import("client_response.zig");
 const failure = @import("failure.zig");
 const long_lived = @import("long_lived.zig");
@@ -12,7 +12,7 @@ const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Socket = @import("../downstream/socket.zig").Socket;
-const Transformed = @import("../rules/origin/response.zig").Transformed;
+const Transformed = @import("../rules/origin/response_rules.zig").Transformed;
 
 /// A client that stalls the origin for longer loses its origin connection if another request needs
 /// one.
@@ -45,7 +45,7 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
         .replaced => |page| page.len,
         .encoded => miss.body.length,
     };
-    if (has_content) command.response.length = length orelse types.length_unknown;
+    if (has_content) command.response.length = length orelse abi_types.length_unknown;
     report.recordResponse(miss, command, reason);
     miss.releaseLock(.fetch_separately);
     miss.stopUsingCache();
@@ -54,15 +54,15 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
     if (complete) |body| {
         defer miss.finish();
         const is_inline = !has_body or (miss.hasClient() and length != null and body.len <= inline_bytes_max and Socket.of(miss.exchange.?.link) != null);
-        if (is_inline) command.inline_body = body else command.response.flags = types.ResponseFlag.more;
+        if (is_inline) command.inline_body = body else command.response.flags = abi_types.ResponseFlag.more;
         miss.execute(command);
         return if (!is_inline) write(miss, body, true);
     }
     miss.stage = .passing;
     if (is_live) miss.releaseOriginSlot();
     fetch.openWindow();
-    fetch.alarm_ms = fetch_of.never;
-    if (miss.body.encoder == null and fetch.reading.body.items.len > 0) command.response.flags = types.ResponseFlag.more;
+    fetch.alarm_ms = upstream_fetch.never;
+    if (miss.body.encoder == null and fetch.reading.body.items.len > 0) command.response.flags = abi_types.ResponseFlag.more;
     miss.execute(command);
     advance(miss);
 }
@@ -93,7 +93,7 @@ pub fn advance(miss: *Miss) void {
 pub fn tryPreempt(miss: *const Miss, stalled_ms: u64) bool {
     const fetch = miss.fetch.?;
     if (stalled_ms <= slow_client_ms or miss.lease != null or !fetch.origin.isScarce()) return false;
-    types.bump(&fetch.stats().connections_preempted, 1);
+    abi_types.bump(&fetch.stats().connections_preempted, 1);
     return true;
 }
 

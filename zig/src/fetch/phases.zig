@@ -4,8 +4,8 @@
 //! rules/origin.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/request_events.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_events = @import("../proxy/request_events.zig");
 const adaptive_ttl = @import("learning/adaptive_ttl.zig");
 const admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
@@ -14,7 +14,7 @@ const control_plane = @import("control_plane.zig");
 const hints = @import("learning/hints.zig");
 const long_lived = @import("long_lived.zig");
 const lookup = @import("lookup.zig");
-const miss_of = @import("miss.zig");
+const fetch_miss = @import("miss.zig");
 const origin_request = @import("origin_request.zig");
 const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
@@ -24,12 +24,12 @@ const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
 const routing = @import("routing.zig");
-const peer_request = @import("peers/request.zig");
-const peer_serving = @import("peers/serving.zig");
-const Context = miss_of.Context;
+const peers_request = @import("peers/request.zig");
+const peers_serving = @import("peers/serving.zig");
+const Context = fetch_miss.Context;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
-const Error = miss_of.Error;
-const Miss = miss_of.Miss;
+const Error = fetch_miss.Error;
+const Miss = fetch_miss.Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// Compression steps per event loop iteration, which bounds the delay to cache hits.
@@ -42,7 +42,7 @@ fn runPhase(miss: *Miss) Error!void {
     try upload.send(miss, &scratch);
     switch (miss.stage) {
         .preparing => try checkRequest(miss, &scratch),
-        .peering => try peer_request.advance(miss, &scratch),
+        .peering => try peers_request.advance(miss, &scratch),
         .fetching, .buffering => try receiveResponse(miss, &scratch),
         .filling => try miss.fill.?.advance(),
         .passing => passthrough.advance(miss),
@@ -54,7 +54,7 @@ fn runPhase(miss: *Miss) Error!void {
 /// Reject or suspend a request that cannot proceed, or else look it up. Runs again after each wait.
 fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
     if (!try routing.route(miss, scratch)) return;
-    if (peer_serving.disagrees(miss)) return peer_serving.decline(miss);
+    if (peers_serving.disagrees(miss)) return peers_serving.decline(miss);
     if (!try upload.buffer(miss)) return;
     if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, scratch);
     if (collapsing.keepsWaiting(miss)) return;
@@ -79,7 +79,7 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     miss.request.message.requests_per_s = try adaptive_ttl.findRequestRate(miss, scratch);
     try staleness_budget.beginFetch(miss, scratch);
     try hints.sendEarlyHints(miss, scratch);
-    try peer_request.begin(miss, scratch);
+    try peers_request.begin(miss, scratch);
 }
 
 /// Retry a failed attempt, or decide what to do with the origin's response once enough has arrived.
@@ -134,13 +134,13 @@ pub fn onFetchProgress(fetch: *Fetch) void {
 /// Process the thread's request events. Those that no miss consumes go to Python, in order.
 pub fn processEvents(context: *Context) void {
     const loop = &context.worker.loop;
-    while (events.popLocal(loop)) |blob| {
+    while (request_events.popLocal(loop)) |blob| {
         const exchange = blob.exchange orelse {
             advance(Miss.create(context, blob) orelse @panic("out of memory starting a revalidation"));
             continue;
         };
         const is_present = exchange.request == blob.event.request;
-        if (blob.event.kind == types.EventKind.request) {
+        if (blob.event.kind == abi_types.EventKind.request) {
             if (is_present) if (Miss.create(context, blob)) |miss| {
                 advance(miss);
                 continue;
@@ -149,15 +149,15 @@ pub fn processEvents(context: *Context) void {
             consume(@ptrCast(@alignCast(found)), blob);
             continue;
         }
-        events.sendToPython(loop, blob);
+        request_events.sendToPython(loop, blob);
     }
 }
 
 /// Handle an event for a miss.
-fn consume(miss: *Miss, blob: *events.Blob) void {
+fn consume(miss: *Miss, blob: *request_events.Blob) void {
     switch (blob.event.kind) {
-        types.EventKind.body => upload.receive(miss, blob),
-        types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss) else if (miss.slices.transfer) |transfer| transfer.onWritable(),
+        abi_types.EventKind.body => upload.receive(miss, blob),
+        abi_types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss) else if (miss.slices.transfer) |transfer| transfer.onWritable(),
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
             if (!miss.isStoring()) if (miss.has_lock) collapsing.orphan(miss) else miss.finish();

@@ -5,7 +5,7 @@
 //! of fetches that it represents.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const control_plane = @import("control_plane.zig");
 const tracing = @import("tracing.zig");
 const Command = @import("../shared/python_command.zig").Command;
@@ -82,12 +82,12 @@ pub fn endAttempt(miss: *Miss) void {
 pub fn countClientResponse(miss: *Miss) void {
     if (miss.is_background or miss.isForPeer() or miss.counted.response) return;
     miss.counted.response = true;
-    types.bump(&miss.fetch.?.stats().client_responses, 1);
+    abi_types.bump(&miss.fetch.?.stats().client_responses, 1);
 }
 
 /// Whether the access log needs the request's reason code.
 fn isLogged(miss: *const Miss) bool {
-    return miss.event.event.serial != types.serial_unlogged;
+    return miss.event.event.serial != abi_types.serial_unlogged;
 }
 
 /// Send a notification that Python reads with a `PackedReader`.

@@ -2,7 +2,7 @@
 //! reach an origin. neuro/proxy/router.py replies to the queries.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const control_plane = @import("control_plane.zig");
 const failure = @import("failure.zig");
@@ -50,8 +50,8 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
 fn warnOfUntrustedProxy(miss: *const Miss) void {
-    const flags = miss.event.event.flags & (types.EventFlag.peer_loopback | types.EventFlag.relayed);
-    if (flags != types.EventFlag.peer_loopback or miss.context.has_warned_of_proxy or !miss.snapshot.request.hasNamed("x-forwarded-proto")) return;
+    const flags = miss.event.event.flags & (abi_types.EventFlag.peer_loopback | abi_types.EventFlag.relayed);
+    if (flags != abi_types.EventFlag.peer_loopback or miss.context.has_warned_of_proxy or !miss.snapshot.request.hasNamed("x-forwarded-proto")) return;
     miss.context.has_warned_of_proxy = true;
     control_plane.notifyAlways(miss, "untrusted-proxy", "");
 }

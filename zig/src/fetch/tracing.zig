@@ -3,7 +3,7 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const trace_context = @import("../http/trace_context.zig");
 const report = @import("report.zig");
 const Headers = @import("../http/headers.zig").Headers;
@@ -23,7 +23,7 @@ pub const Trace = struct {
     attempt: ?Span = null,
     store: ?Span = null,
     status: u16 = client_closed_request,
-    outcome: u8 = types.Outcome.err,
+    outcome: u8 = abi_types.Outcome.err,
     reason: []const u8 = "",
 
     fn startSpan(self: *Trace, miss: *const Miss) Span {
@@ -66,7 +66,7 @@ pub fn endAttempt(miss: *const Miss) void {
     send(miss, "upstream", span, null, .{ origin, 0 }, if (fetch.phase == .failed) fetch.cause().code else "cancelled");
 }
 
-pub fn recordResponse(miss: *Miss, response: *const types.Response, reason: []const u8) void {
+pub fn recordResponse(miss: *Miss, response: *const abi_types.Response, reason: []const u8) void {
     const trace = miss.trace orelse return;
     trace.status, trace.outcome = .{ response.status, response.outcome };
     trace.reason = miss.arena.allocator().dupe(u8, reason) catch "";

@@ -9,9 +9,9 @@
 //! fail over. The upload continues during the response, because an origin may respond while it reads.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const http = @import("../http/headers.zig");
-const exchange_of = @import("../proxy/exchange.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const http_headers = @import("../http/headers.zig");
+const proxy_exchange = @import("../proxy/exchange.zig");
 const failure = @import("failure.zig");
 const passthrough = @import("passthrough.zig");
 const phases = @import("phases.zig");
@@ -24,7 +24,7 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 const Spill = @import("../upstream/spill.zig").Spill;
 
 const allocator = std.heap.c_allocator;
-const window_bytes = exchange_of.upload_window_bytes;
+const window_bytes = proxy_exchange.upload_window_bytes;
 
 /// Buffered bytes beyond these go to disk. Nearly every form and API call is smaller.
 const memory_bytes_max = 128 << 10;
@@ -83,11 +83,11 @@ pub const Upload = struct {
 
 /// Whether origins read the body of a request with this method.
 pub fn hasContent(method: []const u8) bool {
-    return http.indexOf(&.{ "POST", "PUT", "PATCH" }, method) != null;
+    return http_headers.indexOf(&.{ "POST", "PUT", "PATCH" }, method) != null;
 }
 
 /// Add the headers that frame the body of the origin request.
-pub fn addFraming(miss: *const Miss, scratch: *Scratch, method: []const u8, headers: http.Headers) Scratch.Error!http.Headers {
+pub fn addFraming(miss: *const Miss, scratch: *Scratch, method: []const u8, headers: http_headers.Headers) Scratch.Error!http_headers.Headers {
     const request = &miss.snapshot.request;
     if (!request.hasBody() and !hasContent(method)) return headers;
     var all = try headers.extend(scratch, &.{if (request.is_chunked)
@@ -109,10 +109,10 @@ fn forwardsExpect(miss: *const Miss) bool {
 /// Take the bytes of a BODY event. The miss may be freed.
 pub fn receive(miss: *Miss, blob: *const Blob) void {
     const self = &miss.upload;
-    const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == exchange_of.bodies_out_max;
+    const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max;
     if (was_full) miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
     if (self.state == .done or self.state == .broken) return;
-    append(miss, blob.event.data.?[0..blob.event.data_length], blob.event.flags & types.EventFlag.last != 0) catch {
+    append(miss, blob.event.data.?[0..blob.event.data_length], blob.event.flags & abi_types.EventFlag.last != 0) catch {
         self.state = .broken;
     };
     if (self.state != .connecting) phases.advance(miss);
@@ -178,7 +178,7 @@ fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
     if (self.spill) |spill| if (!spill.hasRoom()) {
         if (!spill.isChanging()) return false;
         if (waitUpTo(miss, write_ms_max)) return true;
-        types.bump(&miss.loop().stats.spill_errors, 1);
+        abi_types.bump(&miss.loop().stats.spill_errors, 1);
         return false;
     };
     try requestMore(miss);

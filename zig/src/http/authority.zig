@@ -6,7 +6,7 @@
 //! are kept byte for byte, without percent-decoding.
 
 const std = @import("std");
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 
 /// Enough for a DNS name of 253 characters, plus brackets and a port.
 pub const authority_bytes_max = 264;
@@ -32,18 +32,18 @@ pub fn normalize(text: []const u8, out: *Authority) bool {
     if (rest.len > 0) {
         if (rest[0] != ':') return false;
         if (rest.len > 1) {
-            port = scan.parseDecimal(rest[1..]) orelse return false;
+            port = char_scan.parseDecimal(rest[1..]) orelse return false;
             if (port.? > 65535) return false;
         }
     }
     if (host[host.len - 1] == '.') host = host[0 .. host.len - 1];
     if (host.len == 0 or host.len > 255) return false;
     if (text[0] != '[' and !hasGoodLabels(host)) return false;
-    for (host, out.bytes[0..host.len]) |c, *slot| slot.* = scan.lower(c);
+    for (host, out.bytes[0..host.len]) |c, *slot| slot.* = char_scan.lower(c);
     out.length = host.len;
     if (port) |number| if (number != default_port) {
         out.bytes[out.length] = ':';
-        out.length += 1 + scan.writeDecimal(out.bytes[out.length + 1 ..], number);
+        out.length += 1 + char_scan.writeDecimal(out.bytes[out.length + 1 ..], number);
     };
     return true;
 }
@@ -100,7 +100,7 @@ pub fn splitTarget(target: []const u8) ?Target {
     if (target[0] == '/') return .{ .path = target, .authority = null };
     const scheme = "http://";
     if (target.len <= scheme.len) return null;
-    if (!scan.equalsIgnoringCase(target[0..scheme.len], scheme)) return null;
+    if (!char_scan.equalsIgnoringCase(target[0..scheme.len], scheme)) return null;
     const rest = target[scheme.len..];
     const end = std.mem.indexOfAny(u8, rest, "/?") orelse rest.len;
     // The origin-form of "http://host?query" would need an inserted "/". No client sends this, so

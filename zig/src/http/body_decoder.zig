@@ -4,7 +4,7 @@
 //! prevents request smuggling, which exploits chunk sizes that two parsers read differently.
 
 const std = @import("std");
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 
 const size_digits_max = 16;
 /// Chunk extensions are practically unused. This leaves space for clients that sign chunks.
@@ -184,7 +184,7 @@ pub const Decoder = struct {
     }
 
     fn takeName(self: *Decoder, byte: u8) error{Malformed}!void {
-        if (!scan.isTokenByte(byte)) return error.Malformed;
+        if (!char_scan.isTokenByte(byte)) return error.Malformed;
         if (self.name_bytes < self.name.len) self.name[self.name_bytes] = byte;
         self.name_bytes = @min(self.name_bytes + 1, framing_name_bytes_max + 1);
         try self.takeText(byte, trailer_bytes_max, trailer_bytes_max);

@@ -5,9 +5,9 @@
 //! 4.3.
 
 const std = @import("std");
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 const sys = @import("../sys.zig");
-const authority_of = @import("authority.zig");
+const http_authority = @import("authority.zig");
 
 /// A header name and value, with the same layout as `nghttp2_nv` and `nghttp3_nv`.
 pub const Pair = extern struct {
@@ -59,7 +59,7 @@ pub const HeadBuilder = struct {
     length: usize = target_at,
     method: [method_bytes_max]u8 = undefined,
     method_length: usize = 0,
-    authority: [authority_of.authority_bytes_max]u8 = undefined,
+    authority: [http_authority.authority_bytes_max]u8 = undefined,
     authority_length: usize = 0,
     has_target: bool = false,
     has_line: bool = false,
@@ -76,10 +76,10 @@ pub const HeadBuilder = struct {
         if (self.status != 0) return;
         // Do not rely on the library's validation: a line break here would smuggle a second
         // request.
-        if (scan.valueEnd(value, 0) != value.len) return self.reject(400);
+        if (char_scan.valueEnd(value, 0) != value.len) return self.reject(400);
         if (name.len > 0 and name[0] == ':') return self.addPseudo(name[1..], value);
-        if (!scan.isToken(name)) return self.reject(400);
-        for (forbidden) |one| if (scan.equalsIgnoringCase(name, one)) return self.reject(400);
+        if (!char_scan.isToken(name)) return self.reject(400);
+        for (forbidden) |one| if (char_scan.equalsIgnoringCase(name, one)) return self.reject(400);
         self.endLine();
         if (std.mem.eql(u8, name, "host")) return self.addHost(value);
         if (std.mem.eql(u8, name, "cookie") and self.cookie_end != 0) return self.addCookie(value);
@@ -113,12 +113,12 @@ pub const HeadBuilder = struct {
     fn addPseudo(self: *HeadBuilder, name: []const u8, value: []const u8) void {
         if (self.has_line) return self.reject(400);
         if (std.mem.eql(u8, name, "method")) {
-            if (self.method_length != 0 or !scan.isToken(value)) return self.reject(400);
+            if (self.method_length != 0 or !char_scan.isToken(value)) return self.reject(400);
             if (value.len > self.method.len) return self.reject(501);
             @memcpy(self.method[0..value.len], value);
             self.method_length = value.len;
         } else if (std.mem.eql(u8, name, "path")) {
-            if (self.has_target or value.len == 0 or scan.targetEnd(value, 0) != value.len) return self.reject(400);
+            if (self.has_target or value.len == 0 or char_scan.targetEnd(value, 0) != value.len) return self.reject(400);
             // Allow only origin-form and "*". The scheme and authority have their own
             // pseudo-headers.
             if (value[0] != '/' and !std.mem.eql(u8, value, "*")) return self.reject(400);
@@ -202,13 +202,13 @@ pub fn readResponse(text: []u8, out: []Pair) ?ResponseHead {
         at = line_end + 2;
         if (line.len == 0) break;
         const colon = std.mem.indexOfScalar(u8, line, ':') orelse continue;
-        for (line[0..colon]) |*byte| byte.* = scan.lower(byte.*);
+        for (line[0..colon]) |*byte| byte.* = char_scan.lower(byte.*);
         if (isFraming(line[0..colon])) continue;
         if (count == out.len) return null;
-        out[count] = .of(line[0..colon], scan.trim(line[colon + 1 ..]));
+        out[count] = .of(line[0..colon], char_scan.trim(line[colon + 1 ..]));
         count += 1;
     }
-    const status = scan.parseDecimal(digits) orelse return null;
+    const status = char_scan.parseDecimal(digits) orelse return null;
     return .{ .status = @intCast(status), .pairs = out[0..count], .length = at };
 }
 
@@ -216,7 +216,7 @@ pub fn readResponse(text: []u8, out: []Pair) ?ResponseHead {
 fn lineEnd(text: []const u8, start: usize) ?usize {
     var at = start;
     while (true) : (at += 1) {
-        at = scan.valueEnd(text, at);
+        at = char_scan.valueEnd(text, at);
         if (text.len - at < 2) return null;
         if (text[at] == '\r' and text[at + 1] == '\n') return at;
     }

@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const date = @import("date.zig");
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 const Lines = @import("response_parser.zig").Lines;
 const Scratch = @import("scratch.zig").Scratch;
 
@@ -14,7 +14,7 @@ pub const Header = struct {
     value: []const u8,
 
     pub fn is(self: Header, name: []const u8) bool {
-        return scan.equalsIgnoringCase(self.name, name);
+        return char_scan.equalsIgnoringCase(self.name, name);
     }
 };
 
@@ -78,7 +78,7 @@ pub const Headers = struct {
     /// Whether a list header has the lowercase `member`, in any case.
     pub fn hasMember(self: Headers, name: []const u8, member: []const u8) bool {
         var all = self.members(name);
-        while (all.next()) |other| if (scan.equalsIgnoringCase(other, member)) return true;
+        while (all.next()) |other| if (char_scan.equalsIgnoringCase(other, member)) return true;
         return false;
     }
 
@@ -179,7 +179,7 @@ pub const ListIterator = struct {
     pub fn next(self: *ListIterator) ?[]const u8 {
         while (self.rest.len > 0) {
             const end = findComma(self.rest);
-            const member = scan.trim(self.rest[0..end]);
+            const member = char_scan.trim(self.rest[0..end]);
             self.rest = self.rest[@min(end + 1, self.rest.len)..];
             if (member.len > 0) return member;
         }

@@ -7,7 +7,7 @@
 
 const std = @import("std");
 const Head = @import("request_parser.zig").Head;
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 
 /// Delimiters per header in `parsed_lists`, over all its lines: enough for 64 weighted members.
 /// Browsers send about 10.
@@ -43,7 +43,7 @@ const parsed_response_lists = [_][]const u8{
 /// Return how much a header line counts toward `response_delimiters_max`.
 pub fn countResponseDelimiters(name: []const u8, value: []const u8) usize {
     const is_parsed = for (parsed_response_lists) |known| {
-        if (scan.equalsIgnoringCase(name, known)) break true;
+        if (char_scan.equalsIgnoringCase(name, known)) break true;
     } else std.ascii.endsWithIgnoreCase(name, "cache-control");
     return if (is_parsed) countAny(value, list_delimiters) else 0;
 }

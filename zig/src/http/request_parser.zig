@@ -8,7 +8,7 @@
 //! in CRLF, and obs-fold and space before the colon are rejected.
 
 const std = @import("std");
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 
 /// The position of one header within the head. Same layout as its C struct in neurocache.h.
 pub const Header = extern struct {
@@ -90,7 +90,7 @@ const Line = union(enum) { incomplete, too_long, malformed, end: usize };
 /// Find the CRLF of the line at `start`. Length is checked before content, so that the result does
 /// not depend on how many bytes have arrived.
 fn lineEnd(bytes: []const u8, start: usize, length_max: usize) Line {
-    const end = scan.valueEnd(bytes, start);
+    const end = char_scan.valueEnd(bytes, start);
     if (end - start > length_max) return .too_long;
     if (end == bytes.len) return .incomplete;
     if (bytes[end] != '\r') return .malformed;
@@ -125,7 +125,7 @@ fn parseHeaders(
         }
         if (end + 2 - headers_start > limits.header_bytes_max) return .{ .rejected = 431 };
         if (count == field_count_max) return .{ .rejected = 431 };
-        const name = scan.nameAt(bytes[0..end], at);
+        const name = char_scan.nameAt(bytes[0..end], at);
         table[count] = parseHeader(bytes, at, name.end, end) orelse return .{ .rejected = 400 };
         // Drop unusual names, as nginx does. CGI and WSGI map "-", and sometimes other characters,
         // to "_", so an application could take Accept_Language for Accept-Language when the cache
@@ -153,11 +153,11 @@ fn parseHeader(bytes: []const u8, start: usize, colon: usize, end: usize) ?Heade
 
 /// Parse the request line into `head`. Returns 0, or the HTTP status to reject it with.
 fn parseRequestLine(line: []const u8, head: *Head) u16 {
-    const method_end = scan.tokenEnd(line, 0);
+    const method_end = char_scan.tokenEnd(line, 0);
     if (method_end == 0 or method_end == line.len or line[method_end] != ' ') return 400;
     const target_start = method_end + 1;
-    const plain_end = scan.visibleEnd(line, target_start);
-    const target_end = scan.targetEnd(line, plain_end);
+    const plain_end = char_scan.visibleEnd(line, target_start);
+    const target_end = char_scan.targetEnd(line, plain_end);
     if (target_end == target_start or target_end == line.len or line[target_end] != ' ') return 400;
     const version = line[target_end + 1 ..];
     if (version.len != 8 or !std.mem.startsWith(u8, version, "HTTP/")) return 400;

@@ -5,10 +5,10 @@
 //! Python always agree. It does no I/O or allocation.
 
 const std = @import("std");
-const scan = @import("char_scan.zig");
-const authority_of = @import("authority.zig");
+const char_scan = @import("char_scan.zig");
+const http_authority = @import("authority.zig");
 const request_parser = @import("request_parser.zig");
-const list_limits = @import("item_count_limits.zig");
+const item_count_limits = @import("item_count_limits.zig");
 
 pub const Header = request_parser.Header;
 pub const Head = request_parser.Head;
@@ -57,7 +57,7 @@ pub const Request = struct {
     method: Method = .other,
     /// Origin-form, or "*". proxy/phases.zig removes its dot segments before any rule sees it.
     target: []const u8 = "",
-    authority: authority_of.Authority = .{},
+    authority: http_authority.Authority = .{},
     /// Set by proxy/client_identity.zig, which also corrects the authority.
     scheme: Scheme = .http,
     /// Whether the request is for the object API. Set by proxy/phases.zig once the host is known.
@@ -95,7 +95,7 @@ pub const Request = struct {
     /// Whether a header with this lowercase name is present. The name need not be one of `Known`.
     pub fn hasNamed(self: *const Request, name: []const u8) bool {
         for (self.head.headers) |header| {
-            if (scan.equalsIgnoringCase(header.name(self.head.bytes), name)) return true;
+            if (char_scan.equalsIgnoringCase(header.name(self.head.bytes), name)) return true;
         }
         return false;
     }
@@ -174,7 +174,7 @@ pub fn classify(name: []const u8) ?Known {
         else => return null,
     };
     for (candidates) |candidate| {
-        if (scan.equalsIgnoringCase(name, candidate[0])) return candidate[1];
+        if (char_scan.equalsIgnoringCase(name, candidate[0])) return candidate[1];
     }
     return null;
 }
@@ -189,7 +189,7 @@ pub fn interpret(request: *Request) u16 {
     // length.
     const framing = interpretFraming(request);
     if (framing != 0) return framing;
-    const excess = list_limits.check(&head);
+    const excess = item_count_limits.check(&head);
     if (excess != 0) return excess;
     const routing = interpretTarget(request);
     if (routing != 0) return routing;
@@ -197,7 +197,7 @@ pub fn interpret(request: *Request) u16 {
     request.expects_continue = false;
     if (request.has(.expect)) {
         if (request.isRepeated(.expect)) return 417;
-        if (!scan.equalsIgnoringCase(request.value(.expect), "100-continue")) return 417;
+        if (!char_scan.equalsIgnoringCase(request.value(.expect), "100-continue")) return 417;
         request.expects_continue = head.minor_version == 1 and request.hasBody();
     }
     return 0;
@@ -219,10 +219,10 @@ fn interpretFraming(request: *Request) u16 {
         if (request.has(.content_length) or request.head.minor_version == 0) return 400;
         if (request.isRepeated(.transfer_encoding)) return 400;
         const coding = request.value(.transfer_encoding);
-        if (!scan.equalsIgnoringCase(coding, "chunked")) {
-            var list = scan.TokenList{ .rest = coding };
+        if (!char_scan.equalsIgnoringCase(coding, "chunked")) {
+            var list = char_scan.TokenList{ .rest = coding };
             while (list.next()) |element| {
-                if (scan.equalsIgnoringCase(element, "chunked")) return 400;
+                if (char_scan.equalsIgnoringCase(element, "chunked")) return 400;
             }
             return if (coding.len == 0) 400 else 501;
         }
@@ -230,7 +230,7 @@ fn interpretFraming(request: *Request) u16 {
         request.content_length = length_unknown;
     } else if (request.has(.content_length)) {
         if (request.isRepeated(.content_length)) return 400;
-        request.content_length = scan.parseDecimal(request.value(.content_length)) orelse return 400;
+        request.content_length = char_scan.parseDecimal(request.value(.content_length)) orelse return 400;
     }
     return 0;
 }
@@ -241,18 +241,18 @@ fn interpretTarget(request: *Request) u16 {
     if (std.mem.eql(u8, head.method, "CONNECT")) return 501;
     if (request.isRepeated(.host)) return 400;
     if (request.has(.host)) {
-        if (!authority_of.normalize(request.value(.host), &request.authority)) return 400;
+        if (!http_authority.normalize(request.value(.host), &request.authority)) return 400;
     } else if (head.minor_version == 1) return 400;
     if (std.mem.eql(u8, head.target, "*")) {
         if (request.method != .options) return 400;
         request.target = head.target;
         return 0;
     }
-    const target = authority_of.splitTarget(head.target) orelse return 400;
+    const target = http_authority.splitTarget(head.target) orelse return 400;
     request.target = target.path;
     if (target.authority) |text| {
-        var named = authority_of.Authority{};
-        if (!authority_of.normalize(text, &named)) return 400;
+        var named = http_authority.Authority{};
+        if (!http_authority.normalize(text, &named)) return 400;
         // Override a conflicting Host (RFC 9112 section 3.2.2) in place, so that later readers
         // agree.
         if (request.has(.host) and !std.mem.eql(u8, named.slice(), request.authority.slice())) {
@@ -273,17 +273,17 @@ fn interpretPersistence(request: *Request) void {
     if (request.has(.connection)) {
         var lines = request.values(.connection);
         while (lines.next()) |line| {
-            var list = scan.TokenList{ .rest = line };
+            var list = char_scan.TokenList{ .rest = line };
             while (list.next()) |option| {
-                if (scan.equalsIgnoringCase(option, "close")) has_connection_close = true;
-                if (scan.equalsIgnoringCase(option, "keep-alive")) has_keep_alive = true;
-                if (scan.equalsIgnoringCase(option, "upgrade")) has_upgrade = true;
+                if (char_scan.equalsIgnoringCase(option, "close")) has_connection_close = true;
+                if (char_scan.equalsIgnoringCase(option, "keep-alive")) has_keep_alive = true;
+                if (char_scan.equalsIgnoringCase(option, "upgrade")) has_upgrade = true;
             }
         }
     }
     request.is_upgrade = has_upgrade and request.method == .get and request.head.minor_version == 1 and
         !request.hasBody() and request.has(.upgrade) and
-        !request.isRepeated(.upgrade) and scan.equalsIgnoringCase(request.value(.upgrade), "websocket");
+        !request.isRepeated(.upgrade) and char_scan.equalsIgnoringCase(request.value(.upgrade), "websocket");
     // Bytes after an upgrade request may not be HTTP, so never parse them, whatever the response.
     request.keep_alive = !has_connection_close and !request.is_upgrade and
         (request.head.minor_version == 1 or has_keep_alive);

@@ -5,8 +5,8 @@
 //! identical lengths. Anything ambiguous is rejected.
 
 const std = @import("std");
-const list_limits = @import("item_count_limits.zig");
-const scan = @import("char_scan.zig");
+const item_count_limits = @import("item_count_limits.zig");
+const char_scan = @import("char_scan.zig");
 
 pub const Limits = struct {
     field_count_max: u32,
@@ -87,18 +87,18 @@ pub fn parse(bytes: []const u8, limits: Limits, out: []u8) ParseError!Head {
         if (line.len == 0) break;
         count += 1;
         if (count > limits.field_count_max) return error.HeaderCount;
-        const colon = scan.tokenEnd(line, 0);
+        const colon = char_scan.tokenEnd(line, 0);
         if (colon == 0 or colon == line.len or line[colon] != ':') return error.HeaderLine;
         const name = line[0..colon];
         const start = at + put(out[at..], &.{ name, ": " });
-        var end = start + put(out[start..], &.{scan.trim(line[colon + 1 ..])});
+        var end = start + put(out[start..], &.{char_scan.trim(line[colon + 1 ..])});
         // Section 5.2: replace a fold with a space.
         while (reader.rest[0] == ' ' or reader.rest[0] == '\t') {
-            const more = scan.trim(try reader.line());
+            const more = char_scan.trim(try reader.line());
             if (more.len > 0) end += put(out[end..], &.{ if (end > start) " " else "", more });
         }
-        delimiters += list_limits.countResponseDelimiters(name, out[start..end]);
-        if (delimiters > list_limits.response_delimiters_max) return error.ListLength;
+        delimiters += item_count_limits.countResponseDelimiters(name, out[start..end]);
+        if (delimiters > item_count_limits.response_delimiters_max) return error.ListLength;
         const kept = try recordFraming(&head, &codings, name, out[start..end]) orelse continue;
         at = start + kept + put(out[start + kept ..], &.{"\r\n"});
     }
@@ -115,18 +115,18 @@ const Codings = struct { is_odd: bool = false, is_known: bool = false };
 /// Record a header's effect on framing. Returns how many value bytes to keep, or null to drop the
 /// header.
 fn recordFraming(head: *Head, codings: *Codings, name: []const u8, value: []const u8) ParseError!?usize {
-    if (scan.equalsIgnoringCase(name, "content-length")) {
+    if (char_scan.equalsIgnoringCase(name, "content-length")) {
         const is_first = head.content_length == null;
         var members = std.mem.splitScalar(u8, value, ',');
-        const first = scan.trim(members.first());
-        const length = scan.parseDecimal(first) orelse return error.Length;
-        while (members.next()) |member| if (!std.mem.eql(u8, scan.trim(member), first)) return error.Length;
+        const first = char_scan.trim(members.first());
+        const length = char_scan.parseDecimal(first) orelse return error.Length;
+        while (members.next()) |member| if (!std.mem.eql(u8, char_scan.trim(member), first)) return error.Length;
         if (length != head.content_length orelse length) return error.Length;
         head.content_length = length;
         return if (is_first) first.len else null;
     }
-    if (scan.equalsIgnoringCase(name, "transfer-encoding")) {
-        if (!head.is_chunked and scan.equalsIgnoringCase(value, "chunked")) {
+    if (char_scan.equalsIgnoringCase(name, "transfer-encoding")) {
+        if (!head.is_chunked and char_scan.equalsIgnoringCase(value, "chunked")) {
             head.is_chunked = true;
             return value.len;
         }
@@ -134,18 +134,18 @@ fn recordFraming(head: *Head, codings: *Codings, name: []const u8, value: []cons
         for (known_codings) |known| codings.is_known = codings.is_known or std.ascii.findIgnoreCase(value, known) != null;
         return null;
     }
-    if (scan.equalsIgnoringCase(name, "connection")) {
-        var options = scan.TokenList{ .rest = value };
-        while (options.next()) |option| head.has_connection_close = head.has_connection_close or scan.equalsIgnoringCase(option, "close");
+    if (char_scan.equalsIgnoringCase(name, "connection")) {
+        var options = char_scan.TokenList{ .rest = value };
+        while (options.next()) |option| head.has_connection_close = head.has_connection_close or char_scan.equalsIgnoringCase(option, "close");
     }
-    if (scan.equalsIgnoringCase(name, "upgrade")) head.has_websocket_upgrade = scan.equalsIgnoringCase(value, "websocket");
+    if (char_scan.equalsIgnoringCase(name, "upgrade")) head.has_websocket_upgrade = char_scan.equalsIgnoringCase(value, "websocket");
     return value.len;
 }
 
 fn parseStatusLine(line: []const u8) ParseError!Head {
     if (line.len < 12 or !std.mem.startsWith(u8, line, "HTTP/1.") or line[8] != ' ') return error.StatusLine;
     if ((line[7] != '0' and line[7] != '1') or (line.len > 12 and line[12] != ' ')) return error.StatusLine;
-    const status = scan.parseDecimal(line[9..12]) orelse return error.StatusLine;
+    const status = char_scan.parseDecimal(line[9..12]) orelse return error.StatusLine;
     if (status < 100 or status > 599) return error.StatusLine;
     return .{ .status = @intCast(status), .minor_version = line[7] - '0' };
 }
@@ -164,7 +164,7 @@ const Reader = struct {
     rest: []const u8,
 
     fn line(self: *Reader) ParseError![]const u8 {
-        const end = scan.valueEnd(self.rest, 0);
+        const end = char_scan.valueEnd(self.rest, 0);
         const last = end + @intFromBool(self.rest[end] == '\r');
         if (self.rest[last] != '\n') return error.HeaderLine;
         defer self.rest = self.rest[last + 1 ..];
@@ -179,7 +179,7 @@ pub const Line = struct {
     whole: []const u8,
 
     pub fn is(self: Line, name: []const u8) bool {
-        return scan.equalsIgnoringCase(self.name, name);
+        return char_scan.equalsIgnoringCase(self.name, name);
     }
 };
 
@@ -188,8 +188,8 @@ pub const Lines = struct {
     rest: []const u8,
 
     pub fn next(self: *Lines) ?Line {
-        const end = scan.valueEnd(self.rest, 0);
-        const colon = scan.tokenEnd(self.rest, 0);
+        const end = char_scan.valueEnd(self.rest, 0);
+        const colon = char_scan.tokenEnd(self.rest, 0);
         if (end + 2 > self.rest.len or colon + 2 > end) return null;
         defer self.rest = self.rest[end + 2 ..];
         return .{ .name = self.rest[0..colon], .value = self.rest[colon + 2 .. end], .whole = self.rest[0 .. end + 2] };

@@ -3,7 +3,7 @@
 //! Parsing is strict, as the RFC requires: one syntax error invalidates the whole value.
 
 const std = @import("std");
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 const Scratch = @import("scratch.zig").Scratch;
 
 pub const Value = union(enum) {
@@ -219,7 +219,7 @@ const Parser = struct {
 
 fn parseDigits(digits: []const u8, count_max: usize) error{Invalid}!i64 {
     if (digits.len > count_max) return error.Invalid;
-    return @intCast(scan.parseDecimal(digits) orelse return error.Invalid);
+    return @intCast(char_scan.parseDecimal(digits) orelse return error.Invalid);
 }
 
 fn isKeyByte(byte: u8) bool {
@@ -227,5 +227,5 @@ fn isKeyByte(byte: u8) bool {
 }
 
 fn isTokenByte(byte: u8) bool {
-    return scan.isTokenByte(byte) or byte == ':' or byte == '/';
+    return char_scan.isTokenByte(byte) or byte == ':' or byte == '/';
 }

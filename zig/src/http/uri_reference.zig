@@ -1,7 +1,7 @@
 //! Splits the URI references in response headers into their components (RFC 3986).
 
 const std = @import("std");
-const http = @import("headers.zig");
+const http_headers = @import("headers.zig");
 
 /// The components of a URI reference (RFC 3986 appendix B).
 pub const Reference = struct {
@@ -11,9 +11,9 @@ pub const Reference = struct {
     query: []const u8,
 
     pub fn parse(text: []const u8) Reference {
-        const before_query, const query = http.partition(std.mem.sliceTo(text, '#'), '?');
+        const before_query, const query = http_headers.partition(std.mem.sliceTo(text, '#'), '?');
         var self = Reference{ .path = before_query, .query = query orelse "" };
-        const scheme, const after_scheme = http.partition(self.path, ':');
+        const scheme, const after_scheme = http_headers.partition(self.path, ':');
         if (after_scheme != null and isScheme(scheme)) {
             self.scheme = scheme;
             self.path = after_scheme.?;
@@ -43,7 +43,7 @@ pub fn splitAuthority(scheme: []const u8, authority: []const u8) ?struct { []con
     const bracket = std.mem.indexOfScalarPos(u8, authority, start, ']') orelse start;
     const end = std.mem.indexOfScalarPos(u8, authority, bracket, ':') orelse authority.len;
     const digits = authority[@min(end + 1, authority.len)..];
-    return .{ authority[start..end], if (digits.len == 0) defaultPort(scheme) else http.parseSaturating(u32, digits) orelse return null };
+    return .{ authority[start..end], if (digits.len == 0) defaultPort(scheme) else http_headers.parseSaturating(u32, digits) orelse return null };
 }
 
 pub fn defaultPort(scheme: []const u8) u32 {

@@ -9,14 +9,13 @@
 
 const std = @import("std");
 const c = @import("c");
-const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
 const teardown = @import("../downstream/teardown.zig");
 const stream_input = @import("../downstream/stream_input.zig");
 const output = @import("../downstream/output.zig");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
-const edge = @import("../downstream/multiplexed_session.zig");
+const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Pair = @import("../http/header_list_conversion.zig").Pair;
 const FloodBudget = @import("flood_limit.zig").FloodBudget;
@@ -24,8 +23,8 @@ const SessionMemory = @import("../net/small_block_allocator.zig").SessionMemory;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 const Socket = @import("../downstream/socket.zig").Socket;
 const linux = std.os.linux;
-const Stream = edge.Stream;
-const BaseSession = edge.BaseSession;
+const Stream = multiplexed_session.Stream;
+const BaseSession = multiplexed_session.BaseSession;
 
 /// The client connection preface (RFC 9113 section 3.4).
 pub const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -46,7 +45,7 @@ const early_reset_ms = 1000;
 const truncated_reset_ms = 100;
 const early_max = 16;
 
-const operations = edge.Operations{
+const operations = multiplexed_session.Operations{
     .respond = respond,
     .wake = wake,
     .reset = reset,
@@ -110,7 +109,7 @@ pub const Session = struct {
         socket.phase = .http2;
         const settings = [_]c.nghttp2_settings_entry{
             .{ .settings_id = c.NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, .value = streams_max },
-            .{ .settings_id = c.NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, .value = edge.window_bytes },
+            .{ .settings_id = c.NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, .value = multiplexed_session.window_bytes },
             .{ .settings_id = c.NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, .value = worker.limits.header_bytes_max },
             .{ .settings_id = c.NGHTTP2_SETTINGS_ENABLE_CONNECT_PROTOCOL, .value = 1 },
             .{ .settings_id = c.NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, .value = 1 },
@@ -204,7 +203,7 @@ pub const Session = struct {
         if (link.is_blocked) return if (!min_data_rate.renewWindow(worker, link)) min_data_rate.dropClient(worker, link);
         if (link.awaited == .head) return teardown.closeSocket(worker, socket);
         link.deadline_ms = 0;
-        if (!self.is_closing) types.bump(&worker.loop.stats.timeouts_idle, 1);
+        if (!self.is_closing) abi_types.bump(&worker.loop.stats.timeouts_idle, 1);
         self.is_closing = true;
         const last = c.nghttp2_session_get_last_proc_stream_id(self.library);
         _ = c.nghttp2_submit_goaway(self.library, 0, last, c.NGHTTP2_NO_ERROR, null, 0);
@@ -392,7 +391,7 @@ fn wake(parent: *BaseSession, stream: *Stream) void {
     parent.scheduleFlush();
 }
 
-fn reset(parent: *BaseSession, stream: *Stream, reason: edge.Reset) void {
+fn reset(parent: *BaseSession, stream: *Stream, reason: multiplexed_session.Reset) void {
     const self = sessionOf(parent);
     const id: i32 = @intCast(stream.id);
     self.forget(id);
@@ -408,7 +407,7 @@ fn credit(parent: *BaseSession, stream: *Stream, count: usize) void {
 }
 
 fn widen(parent: *BaseSession, stream: *Stream) void {
-    const size = edge.reading_window_bytes;
+    const size = multiplexed_session.reading_window_bytes;
     _ = c.nghttp2_session_set_local_window_size(sessionOf(parent).library, 0, @intCast(stream.id), size);
 }
 

@@ -10,11 +10,11 @@
 const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const datagrams = @import("datagrams.zig");
-const certificates = @import("gnutls_credentials.zig");
+const gnutls_credentials = @import("gnutls_credentials.zig");
 const send_buffer = @import("send_buffer.zig");
-const syscalls = @import("random_and_timerfd.zig");
+const timerfd = @import("timerfd.zig");
 const Timers = @import("timers.zig").Timers;
 const Session = @import("session.zig").Session;
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
@@ -74,7 +74,7 @@ pub const Endpoint = struct {
     timers: Timers = .{},
     /// When the timer will fire, or `never` if it is not armed.
     armed_at: c.ngtcp2_tstamp = never,
-    tls: certificates.CertificateCache,
+    tls: gnutls_credentials.CertificateCache,
     pool: send_buffer.Pool = .{},
     alt_svc: [48]u8 = undefined,
     alt_svc_length: usize = 0,
@@ -94,10 +94,10 @@ pub const Endpoint = struct {
     /// Create an endpoint for the UDP socket `fd`, which it owns on success.
     pub fn create(worker: *Worker, fd: c_int, thread_count: u32) error{ System, OutOfMemory }!*Endpoint {
         const address = datagrams.addressOf(fd) orelse return error.System;
-        const timer = syscalls.createTimer();
+        const timer = timerfd.createTimer();
         if (timer < 0) return error.System;
         errdefer _ = std.c.close(timer);
-        var tls = certificates.CertificateCache.init() orelse return error.OutOfMemory;
+        var tls = gnutls_credentials.CertificateCache.init() orelse return error.OutOfMemory;
         errdefer tls.deinit();
         const head_buffer = try memory.alloc(u8, worker.buffers.large_bytes);
         errdefer memory.free(head_buffer);
@@ -173,7 +173,7 @@ pub const Endpoint = struct {
         self.resets_in_iteration = 0;
         for (0..self.batch.receive(self.fd)) |index| {
             const entry = self.batch.entry(index, &self.address);
-            types.bump(&self.worker.loop.stats.bytes_received, entry.bytes.len);
+            abi_types.bump(&self.worker.loop.stats.bytes_received, entry.bytes.len);
             var rest = entry.bytes;
             while (rest.len > 0) {
                 const length = @min(rest.len, entry.segment_bytes);
@@ -224,15 +224,15 @@ pub const Endpoint = struct {
         const is_full = open >= shared.options.connections_max or self.timers.items.items.len >= self.sessions_max;
         if (self.is_draining or is_full) {
             _ = shared.connection_count.fetchSub(1, .monotonic);
-            types.bump(&self.worker.loop.stats.connections_refused, 1);
+            abi_types.bump(&self.worker.loop.stats.connections_refused, 1);
             return self.reject(route, &head, c.NGTCP2_CONNECTION_REFUSED);
         }
         const session = Session.create(self, route, &first) orelse {
             _ = shared.connection_count.fetchSub(1, .monotonic);
             return;
         };
-        types.bump(&self.worker.loop.stats.connections_accepted, 1);
-        types.bump(&self.worker.loop.stats.connections_open, 1);
+        abi_types.bump(&self.worker.loop.stats.connections_accepted, 1);
+        abi_types.bump(&self.worker.loop.stats.connections_open, 1);
         session.read(route, bytes);
     }
 
@@ -258,7 +258,7 @@ pub const Endpoint = struct {
     fn offerVersions(self: *Endpoint, route: *const datagrams.Route, seen: *const c.ngtcp2_version_cid) void {
         var to: [small_bytes]u8 = undefined;
         var random: [1]u8 = undefined;
-        syscalls.fillRandom(&random);
+        sys.fillRandomRetrying(&random);
         const source = seen.scid orelse return;
         const length = c.ngtcp2_pkt_write_version_negotiation(&to, to.len, random[0], source, seen.scidlen, seen.dcid, seen.dcidlen, &[_]u32{c.NGTCP2_PROTO_VER_V1}, 1);
         self.sendOne(route, &to, length);
@@ -294,7 +294,7 @@ pub const Endpoint = struct {
         var token: [c.NGTCP2_STATELESS_RESET_TOKENLEN]u8 = undefined;
         if (!self.makeResetToken(id, &token)) return;
         var random: [reset_bytes_max - c.NGTCP2_STATELESS_RESET_TOKENLEN]u8 = undefined;
-        syscalls.fillRandom(&random);
+        sys.fillRandomRetrying(&random);
         const random_length = @min(length - 1, reset_bytes_max) - token.len;
         var to: [reset_bytes_max]u8 = undefined;
         self.sendOne(route, &to, c.ngtcp2_pkt_write_stateless_reset(&to, to.len, &token, &random, random_length));
@@ -306,7 +306,7 @@ pub const Endpoint = struct {
 
     /// Send datagrams. Any that the kernel cannot accept count as lost, and QUIC retransmits them.
     pub fn send(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8, segment_bytes: usize) void {
-        types.bump(&self.worker.loop.stats.bytes_sent, bytes.len);
+        abi_types.bump(&self.worker.loop.stats.bytes_sent, bytes.len);
         if (self.can_segment) {
             if (datagrams.send(self.fd, route, bytes, segment_bytes) != .unsegmented) return;
             self.can_segment = false;
@@ -324,7 +324,7 @@ pub const Endpoint = struct {
     /// Generate a random connection ID that steers to this thread.
     pub fn makeId(self: *const Endpoint) Id {
         var bytes: [id_bytes]u8 = undefined;
-        syscalls.fillRandom(&bytes);
+        sys.fillRandomRetrying(&bytes);
         const round = bytes[0] / self.thread_count * self.thread_count;
         const first = round + self.worker.loop.number;
         bytes[0] = @intCast(if (first > 255) first - self.thread_count else first);
@@ -367,7 +367,7 @@ pub const Endpoint = struct {
     // ------------------------------------------------------------ timers
 
     pub fn expire(self: *Endpoint) void {
-        syscalls.clearTimer(self.timer);
+        timerfd.clearTimer(self.timer);
         self.armed_at = never;
         // The loop is bounded, so a timer that is immediately due again waits for the next
         // iteration.
@@ -384,6 +384,6 @@ pub const Endpoint = struct {
         const alarm = self.timers.first() orelse return;
         if (alarm.due_at >= self.armed_at) return;
         self.armed_at = alarm.due_at;
-        syscalls.setTimer(self.timer, self.armed_at);
+        timerfd.setTimer(self.timer, self.armed_at);
     }
 };

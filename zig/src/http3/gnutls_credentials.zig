@@ -6,7 +6,7 @@
 const std = @import("std");
 const c = @import("c");
 const early_data = @import("early_data.zig");
-const credentials_of = @import("../tls/certificate_table.zig");
+const certificate_table = @import("../tls/certificate_table.zig");
 const ClientAuth = @import("../tls/client_auth.zig").ClientAuth;
 
 const memory = std.heap.c_allocator;
@@ -24,7 +24,7 @@ pub const Certificate = struct {
     credentials: c.gnutls_certificate_credentials_t,
     user_count: u32 = 1,
 
-    fn create(certificate: *const credentials_of.Certificate, clients: *const ClientAuth) ?*Certificate {
+    fn create(certificate: *const certificate_table.Certificate, clients: *const ClientAuth) ?*Certificate {
         var made: c.gnutls_certificate_credentials_t = null;
         if (c.gnutls_certificate_allocate_credentials(&made) != 0) return null;
         const self = memory.create(Certificate) catch {
@@ -53,7 +53,7 @@ pub const Certificate = struct {
 pub const CertificateCache = struct {
     priorities: c.gnutls_priority_t,
     tickets: early_data.Tickets,
-    made: std.AutoHashMapUnmanaged(*const credentials_of.Certificate, *Certificate) = .empty,
+    made: std.AutoHashMapUnmanaged(*const certificate_table.Certificate, *Certificate) = .empty,
     generation: u64 = std.math.maxInt(u64),
 
     pub fn init() ?CertificateCache {
@@ -81,7 +81,7 @@ pub const CertificateCache = struct {
 
     /// Switch to the current certificate table, which must not be empty. A new `generation` clears
     /// the cache.
-    pub fn follow(self: *CertificateCache, table: *const credentials_of.Table, generation: u64) void {
+    pub fn follow(self: *CertificateCache, table: *const certificate_table.Table, generation: u64) void {
         if (self.generation == generation) return;
         self.forget();
         self.generation = generation;
@@ -90,7 +90,7 @@ pub const CertificateCache = struct {
 
     /// Return the credentials for a server name, or null on failure. The caller must `release`
     /// them.
-    pub fn find(self: *CertificateCache, table: *const credentials_of.Table, name: []const u8) ?*Certificate {
+    pub fn find(self: *CertificateCache, table: *const certificate_table.Table, name: []const u8) ?*Certificate {
         const certificate = (table.find(name) orelse return null).first;
         const identity = self.made.get(certificate) orelse new: {
             const made = Certificate.create(certificate, &table.clients) orelse return null;

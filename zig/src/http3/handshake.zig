@@ -8,18 +8,18 @@
 //! rejected here.
 
 const c = @import("c");
-const certificates = @import("gnutls_credentials.zig");
+const gnutls_credentials = @import("gnutls_credentials.zig");
 const anti_replay = @import("anti_replay.zig");
 const requests = @import("requests.zig");
-const session_of = @import("session.zig");
-const Session = session_of.Session;
+const http3_session = @import("session.zig");
+const Session = http3_session.Session;
 
 /// Limit on a client's TLS messages at each encryption level. GnuTLS would buffer an incomplete
 /// message of up to 16 MiB, which the buffer budget does not count.
 const crypto_bytes_max = 1 << 16;
 
 pub fn onCryptoData(quic: ?*c.ngtcp2_conn, level: c.ngtcp2_encryption_level, offset: u64, bytes: [*c]const u8, length: usize, user_data: ?*anyopaque) callconv(.c) c_int {
-    const self = session_of.sessionOf(user_data);
+    const self = http3_session.sessionOf(user_data);
     // Clients must not send TLS messages after the handshake (RFC 9001 sections 4.4 and 6), but
     // GnuTLS would act on a KeyUpdate.
     if (level == c.NGTCP2_ENCRYPTION_LEVEL_1RTT) return reject(self, c.GNUTLS_A_UNEXPECTED_MESSAGE);
@@ -42,9 +42,9 @@ pub fn chooseCertificate(tls: c.gnutls_session_t) callconv(.c) c_int {
     if (self.identity != null) return 0;
     const worker = self.endpoint.worker;
     var buffer: [256]u8 = undefined;
-    const identity = self.endpoint.tls.find(worker.tls.credentials, certificates.nameOf(tls, &buffer)) orelse return -1;
+    const identity = self.endpoint.tls.find(worker.tls.credentials, gnutls_credentials.nameOf(tls, &buffer)) orelse return -1;
     self.identity = identity;
-    certificates.requestClientCertificate(tls, &worker.tls.credentials.clients, verifyClient);
+    gnutls_credentials.requestClientCertificate(tls, &worker.tls.credentials.clients, verifyClient);
     return c.gnutls_credentials_set(tls, c.GNUTLS_CRD_CERTIFICATE, identity.credentials);
 }
 
@@ -63,26 +63,26 @@ pub fn checkRetry(tls: c.gnutls_session_t, _: c_uint, _: c_uint, _: c_uint, _: ?
 /// every error.
 fn verifyClient(tls: c.gnutls_session_t) callconv(.c) c_int {
     const self = ofTls(tls);
-    self.alert = certificates.checkClientCertificate(tls);
+    self.alert = gnutls_credentials.checkClientCertificate(tls);
     return if (self.alert == null) 0 else c.GNUTLS_E_CERTIFICATE_ERROR;
 }
 
 fn ofTls(tls: c.gnutls_session_t) *Session {
     const reference: *c.ngtcp2_crypto_conn_ref = @ptrCast(@alignCast(c.gnutls_session_get_ptr(tls).?));
-    return session_of.sessionOf(reference.user_data);
+    return http3_session.sessionOf(reference.user_data);
 }
 
 /// Handle new send keys: first the handshake keys, and then the application keys, which start
 /// HTTP/3.
 pub fn onSendKey(quic: ?*c.ngtcp2_conn, level: c.ngtcp2_encryption_level, user_data: ?*anyopaque) callconv(.c) c_int {
-    const self = session_of.sessionOf(user_data);
+    const self = http3_session.sessionOf(user_data);
     if (c.ngtcp2_conn_get_remote_transport_params(quic) == null) return reject(self, c.GNUTLS_A_MISSING_EXTENSION);
     if (level != c.NGTCP2_ENCRYPTION_LEVEL_1RTT) return 0;
     return if (requests.open(self)) 0 else c.NGTCP2_ERR_CALLBACK_FAILURE;
 }
 
 pub fn complete(quic: ?*c.ngtcp2_conn, user_data: ?*anyopaque) callconv(.c) c_int {
-    const self = session_of.sessionOf(user_data);
+    const self = http3_session.sessionOf(user_data);
     const endpoint = self.endpoint;
     self.endHalfOpen();
     requests.serveWaiting(self);

@@ -14,9 +14,9 @@ const teardown = @import("../downstream/teardown.zig");
 const send_buffer = @import("send_buffer.zig");
 const early_data = @import("early_data.zig");
 const Lines = @import("dropped_header_check.zig").Lines;
-const session_of = @import("session.zig");
+const http3_session = @import("session.zig");
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
-const Session = session_of.Session;
+const Session = http3_session.Session;
 const Stream = @import("../downstream/multiplexed_session.zig").Stream;
 
 const memory = std.heap.c_allocator;
@@ -183,7 +183,7 @@ pub fn open(session: *Session) bool {
     for (&ids) |*id| if (c.ngtcp2_conn_open_uni_stream(session.quic, id, null) != 0) return false;
     if (c.nghttp3_conn_bind_control_stream(http, ids[0]) != 0) return false;
     if (c.nghttp3_conn_bind_qpack_streams(http, ids[1], ids[2]) != 0) return false;
-    c.nghttp3_conn_set_max_client_streams_bidi(http, session_of.streams_max);
+    c.nghttp3_conn_set_max_client_streams_bidi(http, http3_session.streams_max);
     if (session.endpoint.is_draining) session.drain();
     return true;
 }
@@ -260,7 +260,7 @@ pub fn requestOf(user_data: Any) ?*Request {
 }
 
 pub fn onStreamData(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, _: u64, bytes: [*c]const u8, count: usize, user_data: Any, stream_data: Any) callconv(.c) c_int {
-    const session = session_of.sessionOf(user_data);
+    const session = http3_session.sessionOf(user_data);
     const http = session.http orelse return c.NGTCP2_ERR_CALLBACK_FAILURE;
     const is_request = id & 3 == 0;
     session.fed = requestOf(stream_data) orelse if (is_request) Request.create(session, id) orelse return c.NGTCP2_ERR_CALLBACK_FAILURE else null;
@@ -291,7 +291,7 @@ pub fn onStreamData(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, _: u64, bytes: [
 }
 
 pub fn acknowledge(_: ?*c.ngtcp2_conn, id: i64, _: u64, count: u64, user_data: Any, _: Any) callconv(.c) c_int {
-    const session = session_of.sessionOf(user_data);
+    const session = http3_session.sessionOf(user_data);
     const http = session.http orelse return 0;
     const code = c.nghttp3_conn_add_ack_offset(http, id, count);
     return if (code == 0) 0 else session.failHttp(code);
@@ -300,12 +300,12 @@ pub fn acknowledge(_: ?*c.ngtcp2_conn, id: i64, _: u64, count: u64, user_data: A
 /// Pass the new stream limit to libnghttp3, since browsers prioritize requests before sending them
 /// (RFC 9218).
 pub fn allowRequests(_: ?*c.ngtcp2_conn, count: u64, user_data: Any) callconv(.c) c_int {
-    if (session_of.sessionOf(user_data).http) |http| c.nghttp3_conn_set_max_client_streams_bidi(http, count);
+    if (http3_session.sessionOf(user_data).http) |http| c.nghttp3_conn_set_max_client_streams_bidi(http, count);
     return 0;
 }
 
 pub fn unblock(_: ?*c.ngtcp2_conn, id: i64, _: u64, user_data: Any, _: Any) callconv(.c) c_int {
-    const session = session_of.sessionOf(user_data);
+    const session = http3_session.sessionOf(user_data);
     const http = session.http orelse return 0;
     const code = c.nghttp3_conn_unblock_stream(http, id);
     return if (code == 0) 0 else session.failHttp(code);
@@ -314,7 +314,7 @@ pub fn unblock(_: ?*c.ngtcp2_conn, id: i64, _: u64, user_data: Any, _: Any) call
 /// Handle RESET_STREAM, which may arrive before any of the stream's data. QPACK needs no Stream
 /// Cancellation, because there is no dynamic table (RFC 9204 section 2.2.2.2).
 pub fn onStreamReset(_: ?*c.ngtcp2_conn, id: i64, _: u64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
-    const session = session_of.sessionOf(user_data);
+    const session = http3_session.sessionOf(user_data);
     if (session.http == null or id & 3 != 0) return 0;
     const one = requestOf(stream_data) orelse Request.create(session, id) orelse
         return c.NGTCP2_ERR_CALLBACK_FAILURE;
@@ -327,7 +327,7 @@ pub fn onStreamReset(_: ?*c.ngtcp2_conn, id: i64, _: u64, _: u64, user_data: Any
 }
 
 pub fn endStream(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, code: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
-    const session = session_of.sessionOf(user_data);
+    const session = http3_session.sessionOf(user_data);
     if (session.http) |http| {
         const reason = if (flags & c.NGTCP2_STREAM_CLOSE_FLAG_APP_ERROR_CODE_SET != 0) code else c.NGHTTP3_H3_NO_ERROR;
         const result = c.nghttp3_conn_close_stream(http, id, reason);
@@ -366,7 +366,7 @@ const callbacks = c.nghttp3_callbacks{
 };
 
 fn beginHead(http: ?*c.nghttp3_conn, id: i64, user_data: Any, _: Any) callconv(.c) c_int {
-    const session = session_of.sessionOf(user_data);
+    const session = http3_session.sessionOf(user_data);
     const one = session.fed orelse return c.NGHTTP3_ERR_CALLBACK_FAILURE;
     _ = c.nghttp3_conn_set_stream_user_data(http, id, one);
     session.flood_budget.rewardRequest();
@@ -434,7 +434,7 @@ fn endRequest(_: ?*c.nghttp3_conn, _: i64, _: Any, stream_data: Any) callconv(.c
 }
 
 fn consumeLater(_: ?*c.nghttp3_conn, id: i64, count: usize, user_data: Any, _: Any) callconv(.c) c_int {
-    const quic = session_of.sessionOf(user_data).quic;
+    const quic = http3_session.sessionOf(user_data).quic;
     _ = c.ngtcp2_conn_extend_max_stream_offset(quic, id, count);
     c.ngtcp2_conn_extend_max_offset(quic, count);
     return 0;
@@ -442,7 +442,7 @@ fn consumeLater(_: ?*c.nghttp3_conn, id: i64, count: usize, user_data: Any, _: A
 
 /// Reject a request that arrived after GOAWAY.
 fn resetStream(_: ?*c.nghttp3_conn, id: i64, code: u64, user_data: Any, _: Any) callconv(.c) c_int {
-    if (find(session_of.sessionOf(user_data), id)) |one| one.reset(code);
+    if (find(http3_session.sessionOf(user_data), id)) |one| one.reset(code);
     return 0;
 }
 

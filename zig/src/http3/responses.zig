@@ -5,11 +5,11 @@
 
 const c = @import("c");
 const stream_output = @import("../downstream/stream_output.zig");
-const edge = @import("../downstream/multiplexed_session.zig");
+const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const requests = @import("requests.zig");
 const Pair = @import("../http/header_list_conversion.zig").Pair;
 const Session = @import("session.zig").Session;
-const Stream = edge.Stream;
+const Stream = multiplexed_session.Stream;
 
 const Any = ?*anyopaque;
 
@@ -49,7 +49,7 @@ fn readBody(_: ?*c.nghttp3_conn, _: i64, vectors: [*c]c.nghttp3_vec, _: usize, f
     return 1;
 }
 
-pub const operations = edge.Operations{
+pub const operations = multiplexed_session.Operations{
     .respond = respond,
     .wake = wake,
     .reset = resetByEngine,
@@ -62,7 +62,7 @@ fn ofStream(stream: *Stream) *requests.Request {
     return requests.requestOf(stream.attachment).?;
 }
 
-fn respond(parent: *edge.BaseSession, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
+fn respond(parent: *multiplexed_session.BaseSession, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
     const one = ofStream(stream);
     const http = one.session.http.?;
     one.session.canceled_count = 0;
@@ -75,13 +75,13 @@ fn respond(parent: *edge.BaseSession, stream: *Stream, status: u16, pairs: []con
     parent.scheduleFlush();
 }
 
-fn wake(parent: *edge.BaseSession, stream: *Stream) void {
+fn wake(parent: *multiplexed_session.BaseSession, stream: *Stream) void {
     const one = ofStream(stream);
     _ = c.nghttp3_conn_resume_stream(one.session.http.?, one.id);
     parent.scheduleFlush();
 }
 
-fn resetByEngine(_: *edge.BaseSession, stream: *Stream, reason: edge.Reset) void {
+fn resetByEngine(_: *multiplexed_session.BaseSession, stream: *Stream, reason: multiplexed_session.Reset) void {
     const one = ofStream(stream);
     one.stream = null;
     one.reset(switch (reason) {
@@ -91,15 +91,15 @@ fn resetByEngine(_: *edge.BaseSession, stream: *Stream, reason: edge.Reset) void
     });
 }
 
-fn credit(_: *edge.BaseSession, stream: *Stream, count: usize) void {
+fn credit(_: *multiplexed_session.BaseSession, stream: *Stream, count: usize) void {
     ofStream(stream).credit(count);
 }
 
-fn widen(parent: *edge.BaseSession, stream: *Stream) void {
-    credit(parent, stream, edge.reading_window_bytes - edge.window_bytes);
+fn widen(parent: *multiplexed_session.BaseSession, stream: *Stream) void {
+    credit(parent, stream, multiplexed_session.reading_window_bytes - multiplexed_session.window_bytes);
 }
 
-fn flush(parent: *edge.BaseSession) void {
+fn flush(parent: *multiplexed_session.BaseSession) void {
     const session: *Session = @fieldParentPtr("parent", parent);
     session.flush();
 }

@@ -4,7 +4,6 @@
 //! Each stream has a queue of fixed-size chunks, and each thread keeps a small free list.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 
 pub const Chunk = struct {
     /// Makes a chunk exactly 16 KiB, enough for a typical HTML document or about a dozen datagrams.

@@ -9,17 +9,17 @@
 //!   cache, the KV store and the admin server.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const c = @import("c");
-const types = @import("../shared/abi_types.zig");
-const edge = @import("../downstream/multiplexed_session.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const datagrams = @import("datagrams.zig");
-const certificates = @import("gnutls_credentials.zig");
+const gnutls_credentials = @import("gnutls_credentials.zig");
 const responses = @import("responses.zig");
 const requests = @import("requests.zig");
 const handshake = @import("handshake.zig");
-const syscalls = @import("random_and_timerfd.zig");
 const FloodBudget = @import("../http2/flood_limit.zig").FloodBudget;
-const timers_of = @import("timers.zig");
+const timers = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
 const SessionMemory = @import("../net/small_block_allocator.zig").SessionMemory;
 const Usage = @import("../net/connection_memory_usage.zig").Usage;
@@ -41,7 +41,7 @@ const ids_max = 7;
 const ids_given_max = 32;
 
 pub const Session = struct {
-    parent: edge.BaseSession,
+    parent: multiplexed_session.BaseSession,
     endpoint: *Endpoint,
     quic: *c.ngtcp2_conn,
     http: ?*c.nghttp3_conn = null,
@@ -66,14 +66,14 @@ pub const Session = struct {
     partial_bytes: usize = 0,
     tls: c.gnutls_session_t,
     reference: c.ngtcp2_crypto_conn_ref,
-    identity: ?*certificates.Certificate = null,
+    identity: ?*gnutls_credentials.Certificate = null,
     /// The TLS alert to send, if GnuTLS has none or a less specific one.
     alert: ?u8 = null,
     /// Whether a HelloRetryRequest was sent.
     is_hello_retried: bool = false,
     /// The destination connection ID that the client uses until it learns ours.
     first_id: Id,
-    alarm: timers_of.Alarm = .{},
+    alarm: timers.Alarm = .{},
     is_half_open: bool = true,
     is_draining: bool = false,
     /// Whether no stream data is waiting to be sent.
@@ -83,7 +83,7 @@ pub const Session = struct {
     /// The HTTP/3 error code from a callback, which can itself only return a generic failure.
     http_error: ?u64 = null,
 
-    pub fn ofAlarm(alarm: *timers_of.Alarm) *Session {
+    pub fn ofAlarm(alarm: *timers.Alarm) *Session {
         return @fieldParentPtr("alarm", alarm);
     }
 
@@ -138,8 +138,8 @@ pub const Session = struct {
         const source = endpoint.makeId();
         var parameters: c.ngtcp2_transport_params = undefined;
         c.ngtcp2_transport_params_default_versioned(c.NGTCP2_TRANSPORT_PARAMS_VERSION, &parameters);
-        parameters.initial_max_stream_data_bidi_remote = edge.window_bytes;
-        parameters.initial_max_stream_data_uni = edge.window_bytes;
+        parameters.initial_max_stream_data_bidi_remote = multiplexed_session.window_bytes;
+        parameters.initial_max_stream_data_uni = multiplexed_session.window_bytes;
         parameters.initial_max_data = window_bytes;
         parameters.initial_max_streams_bidi = streams_max;
         parameters.initial_max_streams_uni = unidirectional_max;
@@ -194,7 +194,7 @@ pub const Session = struct {
         c.gnutls_deinit(self.tls);
         if (self.identity) |identity| identity.release();
         _ = endpoint.worker.loop.shared.connection_count.fetchSub(1, .monotonic);
-        types.bump(&endpoint.worker.loop.stats.connections_open, @as(u64, 0) -% 1);
+        abi_types.bump(&endpoint.worker.loop.stats.connections_open, @as(u64, 0) -% 1);
         memory.destroy(self);
     }
 
@@ -307,7 +307,7 @@ pub const Session = struct {
         const due_at = c.ngtcp2_conn_get_expiry(self.quic) +| 999;
         // libngtcp2 reports the pacing delay as an expiry, but with nothing to send there is no
         // need to wake so soon.
-        const soonest = if (self.is_silent) endpoint.now() + timers_of.granularity else 0;
+        const soonest = if (self.is_silent) endpoint.now() + timers.granularity else 0;
         endpoint.timers.move(&self.alarm, @max(due_at, soonest));
         endpoint.arm();
     }
@@ -353,7 +353,7 @@ fn findConnection(reference: ?*c.ngtcp2_crypto_conn_ref) callconv(.c) ?*c.ngtcp2
 }
 
 fn onRandom(to: [*c]u8, count: usize, _: ?*const c.ngtcp2_rand_ctx) callconv(.c) void {
-    syscalls.fillRandom(to[0..count]);
+    sys.fillRandomRetrying(to[0..count]);
 }
 
 fn onNewId(_: ?*c.ngtcp2_conn, id: ?*Id, token: [*c]u8, _: usize, user_data: ?*anyopaque) callconv(.c) c_int {

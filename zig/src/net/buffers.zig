@@ -3,7 +3,6 @@
 //! An idle connection holds no buffer.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 
 /// Received bytes that have not been consumed. They start in the thread's shared inbox, and any
 /// leftover is moved to a dedicated buffer (`is_owned`).

@@ -8,7 +8,7 @@
 //! Source: https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const sys = @import("../sys.zig");
 const Address = @import("remote_address.zig").Address;
 
@@ -83,7 +83,7 @@ fn parseAddress(text: []const u8, family: u8) ?Address {
 
 fn parsePort(text: []const u8) ?u16 {
     if (text.len == 0 or text.len > 5 or (text.len > 1 and text[0] == '0')) return null;
-    return std.math.cast(u16, scan.parseDecimal(text) orelse return null);
+    return std.math.cast(u16, char_scan.parseDecimal(text) orelse return null);
 }
 
 fn parseBinary(bytes: []const u8) Result {

@@ -5,7 +5,6 @@
 //! needs. Its slow path was 1/16 of the cost of an HTTP/3 hit.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 
 const step_bytes = 64;
 const class_count = 64;

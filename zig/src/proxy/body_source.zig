@@ -9,18 +9,18 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const slab_of = @import("../slab/slab.zig");
-const bodies = @import("../slab/body_disk_reads.zig");
-const quarantine = @import("../slab/maintenance/corruption_check.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const slab_module = @import("../slab/slab.zig");
+const body_disk_reads = @import("../slab/body_disk_reads.zig");
+const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const eviction = @import("../slab/maintenance/eviction.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const DirectBuffer = @import("../disk/direct_io.zig").DirectBuffer;
 const ReadAhead = @import("read_ahead.zig").ReadAhead;
 const Walk = @import("sliced_body.zig").Walk;
 const Span = @import("../disk/residency_bitmap.zig").Span;
-const Slab = slab_of.Slab;
-const Object = slab_of.Object;
+const Slab = slab_module.Slab;
+const Object = slab_module.Object;
 
 pub const Kind = enum(u8) { none, object, stream };
 pub const State = enum { more, starved, finished, failed };
@@ -74,7 +74,7 @@ pub const Source = struct {
     last: ?*Command = null,
     /// For a stream: total bytes queued, and the declared Content-Length.
     queued: u64 = 0,
-    declared_length: u64 = types.length_unknown,
+    declared_length: u64 = abi_types.length_unknown,
     unsent: u64 = 0,
     since_writable: u64 = 0,
     is_finished: bool = false,
@@ -140,8 +140,8 @@ pub const Source = struct {
 
     /// Leave an aborted fill that has been sent, and ask for the rest with a WRITABLE event.
     fn becomeStream(self: *Source, slab: *Slab) void {
-        const rest = if (self.end == types.length_unknown) self.end else self.end - self.position;
-        const stream = Source{ .kind = .stream, .is_chunked = self.is_chunked, .declared_length = rest, .sent = self.sent, .since_writable = types.write_low_bytes + 1 };
+        const rest = if (self.end == abi_types.length_unknown) self.end else self.end - self.position;
+        const stream = Source{ .kind = .stream, .is_chunked = self.is_chunked, .declared_length = rest, .sent = self.sent, .since_writable = abi_types.write_low_bytes + 1 };
         self.release(slab);
         self.* = stream;
     }
@@ -164,12 +164,12 @@ pub const Source = struct {
     /// Append already written bytes of an object. Returns `finished` if all of [first, end) fit.
     fn gatherBody(self: *Source, slab: *Slab, object: *Object, first: u64, end: u64, vectors: *Vectors, left: *usize) State {
         if (first == end) return .finished;
-        if (object.isUnverified() or object.isDamaged()) switch (quarantine.classify(slab, object, 0)) {
+        if (object.isUnverified() or object.isDamaged()) switch (corruption_check.classify(slab, object, 0)) {
             .servable => {},
             .rejected => return .failed,
             .needs_load => {
-                bodies.request(slab, object, 0, object.filled());
-                return self.wait(slab, object, bodies.findAbsent(slab, object, 0, object.filled()) orelse first);
+                body_disk_reads.request(slab, object, 0, object.filled());
+                return self.wait(slab, object, body_disk_reads.findAbsent(slab, object, 0, object.filled()) orelse first);
             },
         };
         const wanted = @min(end, first +| left.*);
@@ -181,7 +181,7 @@ pub const Source = struct {
             },
             .failed, .abandoned => self.releaseDirectBuffer(slab),
         };
-        const ready = bodies.findAbsent(slab, object, first, wanted) orelse wanted;
+        const ready = body_disk_reads.findAbsent(slab, object, first, wanted) orelse wanted;
         // Send what is available before reading from disk: the client may not even accept that.
         if (ready == first and wanted != first and vectors.count == 0) return self.wait(slab, object, first);
         var at = first;
@@ -193,7 +193,7 @@ pub const Source = struct {
             at += count;
             left.* -= count;
         }
-        bodies.recordAccess(slab, object, first, at, self.read_ahead.isOpen());
+        body_disk_reads.recordAccess(slab, object, first, at, self.read_ahead.isOpen());
         return if (at == end) .finished else .more;
     }
 
@@ -208,7 +208,7 @@ pub const Source = struct {
         }
         if (self.mayUseDirectIo(object) and residency.isCold(granule)) {
             self.has_tried_direct_io = true;
-            self.direct_buffer = bodies.requestDirect(slab, object, at, @min(self.end, object.filled()));
+            self.direct_buffer = body_disk_reads.requestDirect(slab, object, at, @min(self.end, object.filled()));
             if (self.direct_buffer) |direct_buffer| {
                 self.awaited.page = residency.jobOf(direct_buffer);
                 return .starved;
@@ -237,7 +237,7 @@ pub const Source = struct {
         self.read_ahead.left_bytes = self.read_ahead.window_bytes;
         if (self.kind == .object) {
             const end = @min(self.end, self.position + left);
-            bodies.request(slab, self.object.?, self.position, end);
+            body_disk_reads.request(slab, self.object.?, self.position, end);
             if (self.walk) |walk| walk.cursor.readAhead(slab, self.position + left - end);
             return;
         }
@@ -245,7 +245,7 @@ pub const Source = struct {
         while (item) |command| : (item = command.following) {
             const count = @min(left, command.length - command.taken);
             const first = command.offset + command.taken;
-            if (command.object) |object| bodies.request(slab, object, first, first + count);
+            if (command.object) |object| body_disk_reads.request(slab, object, first, first + count);
             left -= count;
             if (left == 0) return;
         }
@@ -258,9 +258,9 @@ pub const Source = struct {
         const state = object.state();
         const filled = object.followable();
         if (state == .free) return .failed;
-        const end = if (self.end != types.length_unknown)
+        const end = if (self.end != abi_types.length_unknown)
             self.end
-        else if (state == .live) object.bodyLength() else types.length_unknown;
+        else if (state == .live) object.bodyLength() else abi_types.length_unknown;
         const readable = @min(filled, end);
         const separator: []const u8 = if (self.has_run) "\r\n" else "";
         if (readable > self.position) {
@@ -419,12 +419,12 @@ pub const Source = struct {
 
     /// Whether the body began without a Content-Length.
     pub fn hasUnknownLength(self: *const Source) bool {
-        return (if (self.kind == .stream) self.declared_length else self.end) == types.length_unknown;
+        return (if (self.kind == .stream) self.declared_length else self.end) == abi_types.length_unknown;
     }
 
     /// Mark the end of the stream. Returns false if it is shorter than the declared length.
     pub fn finish(self: *Source) bool {
-        if (self.declared_length != types.length_unknown and self.queued != self.declared_length) return false;
+        if (self.declared_length != abi_types.length_unknown and self.queued != self.declared_length) return false;
         if (self.is_chunked) self.setFrame(&.{"0\r\n\r\n"});
         self.is_finished = true;
         return true;
@@ -444,8 +444,8 @@ pub const Source = struct {
     /// writer counts its bytes since the last WRITABLE event, so every pause gets an event.
     pub fn takeWritable(self: *Source) bool {
         if (self.kind != .stream or self.is_finished) return false;
-        if (self.since_writable <= types.write_low_bytes) return false;
-        if (self.unsent > types.write_low_bytes) return false;
+        if (self.since_writable <= abi_types.write_low_bytes) return false;
+        if (self.unsent > abi_types.write_low_bytes) return false;
         self.since_writable = 0;
         return true;
     }

@@ -8,15 +8,15 @@
 //! untrusted address may be forged.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
-const peer_of = @import("../net/remote_address.zig");
-const authority_of = @import("../http/authority.zig");
+const char_scan = @import("../http/char_scan.zig");
+const remote_address = @import("../net/remote_address.zig");
+const authority = @import("../http/authority.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 const Scheme = @import("../http/request_semantics.zig").Scheme;
 const Exchange = @import("exchange.zig").Exchange;
 const Slab = @import("../slab/slab.zig").Slab;
 const Table = @import("../rules/site_table.zig").Table;
-const Address = peer_of.Address;
+const Address = remote_address.Address;
 const NetworkSet = @import("../net/network_set.zig").NetworkSet;
 
 /// Set the client address, scheme and authority. Call before looking up the site.
@@ -24,7 +24,7 @@ pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, req
     const networks = &sites.trusted;
     const peer = exchange.peer;
     request.scheme = peer.scheme;
-    if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
+    if (request.scheme == .https) authority.dropPort(&request.authority, ":443");
     const is_relayed = networks.contains(&peer.client.address);
     if (is_relayed or exchange.is_relayed) {
         // On a proxy's connection, each request may come from a different client.
@@ -59,12 +59,12 @@ fn applyForwarded(networks: *const NetworkSet, trusts_host: bool, client: *Addre
         }
     }
     if (scheme) |name| request.scheme = schemeOf(name) orelse request.scheme;
-    var named = authority_of.Authority{};
+    var named = authority.Authority{};
     // Most proxies pass on a client's X-Forwarded-Host, which would then select the site.
-    if (host) |name| if (trusts_host and authority_of.normalize(name, &named)) {
+    if (host) |name| if (trusts_host and authority.normalize(name, &named)) {
         request.authority = named;
     };
-    if (request.scheme == .https) authority_of.dropPort(&request.authority, ":443");
+    if (request.scheme == .https) authority.dropPort(&request.authority, ":443");
 }
 
 fn hasXForwardedHeaders(request: *const Request, trusts_host: bool) bool {
@@ -82,8 +82,8 @@ fn nth(request: *const Request, name: []const u8, hops: usize) ?[]const u8 {
 }
 
 fn schemeOf(name: []const u8) ?Scheme {
-    for ([_][]const u8{ "https", "wss" }) |secure| if (scan.equalsIgnoringCase(name, secure)) return .https;
-    for ([_][]const u8{ "http", "ws" }) |plain| if (scan.equalsIgnoringCase(name, plain)) return .http;
+    for ([_][]const u8{ "https", "wss" }) |secure| if (char_scan.equalsIgnoringCase(name, secure)) return .https;
+    for ([_][]const u8{ "http", "ws" }) |plain| if (char_scan.equalsIgnoringCase(name, plain)) return .http;
     return null;
 }
 
@@ -92,7 +92,7 @@ fn parameter(element: []const u8, name: []const u8) ?[]const u8 {
     var pairs = std.mem.splitScalar(u8, element, ';');
     while (pairs.next()) |pair| {
         const equals = std.mem.indexOfScalar(u8, pair, '=') orelse continue;
-        if (!scan.equalsIgnoringCase(std.mem.trim(u8, pair[0..equals], " \t"), name)) continue;
+        if (!char_scan.equalsIgnoringCase(std.mem.trim(u8, pair[0..equals], " \t"), name)) continue;
         return std.mem.trim(u8, pair[equals + 1 ..], " \t\"");
     }
     return null;
@@ -116,7 +116,7 @@ const List = struct {
             if (self.lines_left == 0) return null;
             self.lines_left -= 1;
             const header = head.headers[self.lines_left];
-            if (scan.equalsIgnoringCase(header.name(head.bytes), self.name)) self.rest = header.value(head.bytes);
+            if (char_scan.equalsIgnoringCase(header.name(head.bytes), self.name)) self.rest = header.value(head.bytes);
         }
         const text = self.rest.?;
         const comma = std.mem.lastIndexOfScalar(u8, text, ',');
@@ -137,12 +137,12 @@ const Case = struct {
 };
 
 fn expectClient(networks: *const NetworkSet, case: Case) !void {
-    const head_of = @import("../http/request_parser.zig");
+    const request_parser = @import("../http/request_parser.zig");
     var text: [1024]u8 = undefined;
     const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n", .{case.headers});
-    var table: [16]head_of.Header = undefined;
+    var table: [16]request_parser.Header = undefined;
     var request = Request{};
-    try testing.expect(head_of.parse(bytes, .{}, &table, &request.head) == .complete);
+    try testing.expect(request_parser.parse(bytes, .{}, &table, &request.head) == .complete);
     try testing.expectEqual(0, @import("../http/request_semantics.zig").interpret(&request));
     var client = Address.parse(case.peer).?;
     if (networks.contains(&client)) applyForwarded(networks, case.trusts_host, &client, &request);

@@ -5,9 +5,9 @@
 //! http/caching/sharing.zig determines the two object flags, and rules/ignored_cookies.zig identifies
 //! session cookies.
 
-const object_of = @import("../arena/object_layout.zig");
+const object_layout = @import("../arena/object_layout.zig");
 const Audience = @import("../http/caching/sharing.zig").Audience;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 const Request = @import("../http/request_semantics.zig").Request;
 
 /// Whether `object` may be served to `request`. See RFC 9111 section 3.5 for credentials and
@@ -18,5 +18,5 @@ pub fn includes(request: *const Request, object: *const Object) bool {
 
 pub fn audienceOf(object: *const Object) Audience {
     const flags = object.flags();
-    return .{ .allows_authorized = flags & object_of.flag_authorized_ok != 0, .allows_any_cookie = flags & object_of.flag_any_cookie != 0 };
+    return .{ .allows_authorized = flags & object_layout.flag_authorized_ok != 0, .allows_any_cookie = flags & object_layout.flag_any_cookie != 0 };
 }

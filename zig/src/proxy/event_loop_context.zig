@@ -6,14 +6,14 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const steady = @import("../wall_clock_offset.zig");
+const wall_clock_offset = @import("../wall_clock_offset.zig");
 const date = @import("../http/date.zig");
-const types = @import("../shared/abi_types.zig");
-const queue_of = @import("../shared/queue.zig");
-const site_counts = @import("../shared/site_response_counters.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const queue = @import("../shared/queue.zig");
+const site_response_counters = @import("../shared/site_response_counters.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const rule_table = @import("../rules/rule_table.zig");
-const sites_of = @import("../rules/site_table.zig");
+const site_table = @import("../rules/site_table.zig");
 const access_log_ring = @import("../shared/access_log_ring.zig");
 const thread_pool = @import("../shared/thread_pool.zig");
 const ClusterView = @import("../shared/cluster.zig").View;
@@ -27,7 +27,7 @@ const batch_count_max = 64;
 
 /// Access record of a response in progress; request_logging.zig records it when the response ends.
 pub const Account = struct {
-    access: types.Access = .{},
+    access: abi_types.Access = .{},
     started_us: u64 = 0,
     timed_as: Timed = .nothing,
     /// The site's counter row, set when the response ends.
@@ -42,9 +42,9 @@ pub const LoopContext = struct {
     shared: *Shared,
     /// Index of this thread.
     number: u32,
-    stats: types.Stats align(128) = .{},
-    site_rows: []site_counts.Row = &.{},
-    access_ring: queue_of.Ring(types.Access) = .{},
+    stats: abi_types.Stats align(128) = .{},
+    site_rows: []site_response_counters.Row = &.{},
+    access_ring: queue.Ring(abi_types.Access) = .{},
     text_ring: access_log_ring.Ring = .{},
     /// Last serial issued, and requests remaining until the next one is sampled for the access log.
     serial: u64 = 0,
@@ -57,7 +57,7 @@ pub const LoopContext = struct {
     /// Generation of the site table that this thread has seen; see shared/rcu.zig.
     sites_seen: std.atomic.Value(u64) = .init(0),
     /// The site table for this iteration.
-    sites: *const sites_of.Table = undefined,
+    sites: *const site_table.Table = undefined,
     /// The other nodes, for this iteration.
     cluster: *const ClusterView = &.{},
     /// Whether TLS clients must present a certificate.
@@ -78,9 +78,9 @@ pub const LoopContext = struct {
     out_length: usize = 0,
     batch_count: usize = 0,
     /// The target of the current request, if it had dot segments.
-    target: [types.key_bytes_max]u8 = undefined,
-    key: [types.key_bytes_max]u8 = undefined,
-    variant_key: [types.key_bytes_max]u8 = undefined,
+    target: [abi_types.key_bytes_max]u8 = undefined,
+    key: [abi_types.key_bytes_max]u8 = undefined,
+    variant_key: [abi_types.key_bytes_max]u8 = undefined,
     /// The site's rules, applied to the current request.
     evaluation: rule_table.Evaluation = .{},
     rule_scratch: rule_table.Scratch = undefined,
@@ -101,7 +101,7 @@ pub const LoopContext = struct {
         self.now_us = self.iteration_us;
         self.now_ms = self.iteration_us / 1000;
         self.wall_s = self.wall_iteration_us / 1_000_000;
-        steady.record(self.wall_iteration_us, sys.bootMicroseconds());
+        wall_clock_offset.record(self.wall_iteration_us, sys.bootMicroseconds());
         self.slab.eviction.clock_s.store(@intCast(self.wall_s), .monotonic);
     }
 
@@ -151,7 +151,7 @@ pub const LoopContext = struct {
     }
 
     /// Add a fully buffered response to the batch. `row` comes from `Exchange.takeRow`.
-    pub fn addToBatch(self: *LoopContext, access: *const types.Access, timed_as: Timed, row: u16) void {
+    pub fn addToBatch(self: *LoopContext, access: *const abi_types.Access, timed_as: Timed, row: u16) void {
         self.batch[self.batch_count] = .{ .access = access.*, .started_us = self.now_us, .timed_as = timed_as, .row = row };
         self.batch_count += 1;
     }
@@ -166,7 +166,7 @@ pub const LoopContext = struct {
     /// call `freeRings`.
     pub fn makeRings(self: *LoopContext) error{NoMemory}!void {
         const options = &self.shared.options;
-        self.site_rows = try site_counts.create();
+        self.site_rows = try site_response_counters.create();
         if (options.access_text_bytes > 0) {
             const count = shareOf(options.access_text_bytes, options);
             const bytes = std.c.malloc(count) orelse return error.NoMemory;
@@ -174,11 +174,11 @@ pub const LoopContext = struct {
         }
         if (options.access_ring_count == 0) return;
         const count = shareOf(options.access_ring_count, options);
-        const slots = std.c.malloc(@as(usize, count) * @sizeOf(types.Access)) orelse return error.NoMemory;
-        self.access_ring.slots = @as([*]types.Access, @ptrCast(@alignCast(slots)))[0..count];
+        const slots = std.c.malloc(@as(usize, count) * @sizeOf(abi_types.Access)) orelse return error.NoMemory;
+        self.access_ring.slots = @as([*]abi_types.Access, @ptrCast(@alignCast(slots)))[0..count];
     }
 
-    fn shareOf(amount: u32, options: *const types.Options) u32 {
+    fn shareOf(amount: u32, options: *const abi_types.Options) u32 {
         return std.math.floorPowerOfTwo(u32, @max(amount / options.thread_count, 1));
     }
 

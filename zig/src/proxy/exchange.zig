@@ -6,8 +6,8 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const body = @import("../http/body_decoder.zig");
-const peer_of = @import("../net/remote_address.zig");
+const body_decoder = @import("../http/body_decoder.zig");
+const remote_address = @import("../net/remote_address.zig");
 const exchange_state = @import("exchange_state.zig");
 const rule_table = @import("../rules/rule_table.zig");
 const peer_requests = @import("peer_requests.zig");
@@ -43,7 +43,7 @@ pub const Exchange = struct {
     generation: u32 = 0,
     /// The current or most recent socket or stream.
     link: *Link = undefined,
-    peer: *peer_of.Peer = undefined,
+    peer: *remote_address.Peer = undefined,
 
     state: exchange_state.State = .free,
     upload: exchange_state.Upload = .flowing,
@@ -51,12 +51,12 @@ pub const Exchange = struct {
     is_head_method: bool = false,
     minor_version: u8 = 1,
     /// The peer, or the client named by a trusted proxy; see client_identity.zig.
-    client: peer_of.Client = .{},
+    client: remote_address.Client = .{},
     is_relayed: bool = false,
     from_peer: peer_requests.State = .{},
     /// The site's row in shared/site_response_counters.zig.
     row: u16 = 0,
-    decoder: body.Decoder = .{},
+    decoder: body_decoder.Decoder = .{},
     credit: u64 = 0,
     /// Head and body bytes passed on so far for `request`, counted toward the buffer budget.
     head_bytes: u32 = 0,
@@ -82,7 +82,7 @@ pub const Exchange = struct {
     is_parked: bool = false,
 
     /// Attach a free exchange to a socket or stream.
-    pub fn open(self: *Exchange, link: *Link, peer: *peer_of.Peer) void {
+    pub fn open(self: *Exchange, link: *Link, peer: *remote_address.Peer) void {
         self.link = link;
         self.peer = peer;
         self.client = peer.client;

@@ -1,7 +1,7 @@
 //! Reason phrases and buffer writers for HTTP message heads.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const peer_requests = @import("peer_requests.zig");
 const Disposition = @import("exchange_state.zig").Disposition;
@@ -92,7 +92,7 @@ pub const Text = struct {
 
     pub fn putNumber(self: *Text, number: u64) Unsupported!void {
         var digits: [20]u8 = undefined;
-        try self.put(digits[0..scan.writeDecimal(&digits, number)]);
+        try self.put(digits[0..char_scan.writeDecimal(&digits, number)]);
     }
 
     /// Append `length:bytes`, the encoding used in variant keys.
@@ -142,7 +142,7 @@ pub const Writer = struct {
     }
 
     pub inline fn number(self: *Writer, value: u64) void {
-        self.length += scan.writeDecimal(self.buffer[self.length..], value);
+        self.length += char_scan.writeDecimal(self.buffer[self.length..], value);
     }
 
     pub fn statusLine(self: *Writer, status: u16) void {

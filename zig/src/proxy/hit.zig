@@ -6,33 +6,33 @@
 //! client reach the origin at will.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const object_of = @import("../arena/object_layout.zig");
-const bodies = @import("../slab/body_disk_reads.zig");
-const request_of = @import("../http/request_semantics.zig");
-const conditional = @import("../http/conditional_and_range.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const body_disk_reads = @import("../slab/body_disk_reads.zig");
+const request_semantics = @import("../http/request_semantics.zig");
+const hit_status = @import("../http/hit_status.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
-const shareability = @import("credentialed_request_check.zig");
+const credentialed_request_check = @import("credentialed_request_check.zig");
 const read_while_write = @import("read_while_write.zig");
 const sliced_body = @import("sliced_body.zig");
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
 const date_rebase = @import("../http/proxying/date_rebase.zig");
-const quarantine = @import("../slab/maintenance/corruption_check.zig");
+const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const variant = @import("variant.zig");
-const request_quota = @import("../shared/limits/in_flight_request_limit.zig");
+const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const head_writer = @import("head_writer.zig");
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
-const Request = request_of.Request;
-const Object = object_of.Object;
-const Hash = object_of.Hash;
+const Request = request_semantics.Request;
+const Object = object_layout.Object;
+const Hash = object_layout.Hash;
 const Writer = head_writer.Writer;
 const Site = @import("../rules/site_table.zig").Site;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
-const access_flags = @import("prefetch_training_flags.zig");
+const prefetch_training_flags = @import("prefetch_training_flags.zig");
 const peer_requests = @import("peer_requests.zig");
 
 /// Bodies up to this size are copied after their headers, so that pipelined hits need one send.
@@ -89,17 +89,17 @@ fn isSimple(loop: *const LoopContext, site: *const Site, request: *const Request
 
 /// Return `primary`, or the variant that the request selects if `primary` is a Vary marker.
 pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
-    if (primary.flags() & object_of.flag_variants == 0) {
+    if (primary.flags() & object_layout.flag_variants == 0) {
         // A response that was stored before the site's key had these headers must not be used.
         if (site.key.images.appliesTo(request)) return null;
         return if (site.key.selecting_names.len == 0 or request.is_object_api) primary else null;
     }
-    if (!quarantine.isServable(loop.slab, primary, loop.stats.requests)) return null;
+    if (!corruption_check.isServable(loop.slab, primary, loop.stats.requests)) return null;
     // Variants are unreachable without their marker, so every access also touches the marker.
     loop.slab.touch(primary);
     if (!site.key.hasDerivedHeaders()) return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
     var selecting: Request = undefined;
-    var table: [derived_header_count_max]request_of.Header = undefined;
+    var table: [derived_header_count_max]request_semantics.Header = undefined;
     site.key.addDerivedHeaders(request, &selecting, &loop.rule_scratch.temporary, &table) catch return null;
     return variant.find(loop.slab, &selecting, site, primary, key, &loop.variant_key);
 }
@@ -108,11 +108,11 @@ const Reuse = enum { undecided, fresh, stale };
 
 pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Object) Reuse {
     // Manifests always have the flag. With `born` at 0, the age is in the stored headers.
-    if (object.flags() & object_of.flag_no_direct_hit != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .undecided;
-    if (!shareability.includes(request, object)) return .undecided;
+    if (object.flags() & object_layout.flag_no_direct_hit != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .undecided;
+    if (!credentialed_request_check.includes(request, object)) return .undecided;
     if (object.state() != .live) return .undecided;
     if (loop.slab.needsRevalidation(object) and !request.is_object_api) return .undecided;
-    if (request.method != .head and !quarantine.isServable(loop.slab, object, loop.stats.requests)) return .undecided;
+    if (request.method != .head and !corruption_check.isServable(loop.slab, object, loop.stats.requests)) return .undecided;
     const expires: u64 = object.expires();
     if (loop.wall_s < expires) return if (mayForceRevalidation(request, object)) .undecided else .fresh;
     // The window is 0 if the origin forbids stale responses (RFC 5861 section 3).
@@ -128,7 +128,7 @@ fn mayForceRevalidation(request: *const Request, object: *const Object) bool {
 /// Whether this stale hit is dispatched, so that it opens the site and starts the revalidation.
 fn mayRevalidate(loop: *LoopContext, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
     const waiting = &loop.shared.waiting;
-    if (waiting.isScarce() and !waiting.hasSlotFor(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site))) return false;
+    if (waiting.isScarce() and !waiting.hasSlotFor(in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site))) return false;
     return loop.shared.leases.tryTake(object.hash, loop.now_ms);
 }
 
@@ -146,7 +146,7 @@ pub fn serveHit(
     const layout = SliceLayout.of(object);
     if (layout != null and exchange.from_peer.operation == .lookup) return false;
     const length = if (layout) |sliced| sliced.total_bytes else object.bodyLength();
-    const decision = conditional.decide(request, .{
+    const decision = hit_status.decide(request, .{
         .status = object.status(),
         .headers = object.headers(),
         .etag = object.etag(),
@@ -154,45 +154,45 @@ pub fn serveHit(
         .length = length,
     }, loop.wall_s);
     const first, const end = decision.bounds(length);
-    const has_body = !exchange.is_head_method and first != end and object.flags() & object_of.flag_bodiless == 0;
+    const has_body = !exchange.is_head_method and first != end and object.flags() & object_layout.flag_bodiless == 0;
     var part = sliced_body.Part{ .object = object, .first = first, .end = if (has_body) end else first };
     if (has_body) if (layout) |sliced| {
         part = sliced_body.open(loop, exchange, request, site, object, sliced, first, end) orelse return false;
     };
     loop.slab.touch(object);
-    types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
-    var access = types.Access{
+    abi_types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
+    var access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
         // Only an object that holds the entire response body is reported.
         .object = if (layout == null or (has_body and part.walk == null)) loop.slab.handleOf(part.object) else 0,
-        .outcome = if (is_stale) types.Outcome.stale else if (loop.slab.takePrefetched(object))
-            types.Outcome.prefetched
+        .outcome = if (is_stale) abi_types.Outcome.stale else if (loop.slab.takePrefetched(object))
+            abi_types.Outcome.prefetched
         else
-            types.Outcome.hit,
+            abi_types.Outcome.hit,
         .status = object.status(),
-        .flags = access_flags.flagsOf(exchange, request),
+        .flags = prefetch_training_flags.flagsOf(exchange, request),
         .serial = serial,
     };
     switch (decision) {
         .full => {},
         .not_modified => {
             access.status = 304;
-            access.flags |= types.AccessFlag.not_modified;
-            types.bump(&loop.stats.hits_not_modified, 1);
+            access.flags |= abi_types.AccessFlag.not_modified;
+            abi_types.bump(&loop.stats.hits_not_modified, 1);
         },
         .partial => {
             access.status = 206;
-            access.flags |= types.AccessFlag.partial;
-            types.bump(&loop.stats.hits_partial, 1);
+            access.flags |= abi_types.AccessFlag.partial;
+            abi_types.bump(&loop.stats.hits_partial, 1);
         },
         .unsatisfiable => access.status = 416,
     }
     const x_cache = if (site.flags & SiteFlag.x_cache == 0 or request.is_object_api)
         ""
     else switch (access.outcome) {
-        types.Outcome.prefetched => "X-Cache: PREFETCHED\r\n",
-        types.Outcome.stale => "X-Cache: STALE\r\n",
+        abi_types.Outcome.prefetched => "X-Cache: PREFETCHED\r\n",
+        abi_types.Outcome.stale => "X-Cache: STALE\r\n",
         else => "X-Cache: HIT\r\n",
     };
     if (!exchange.peer.is_node or !peer_requests.writeEntryHead(loop, exchange, object, access.status, length, false)) {
@@ -206,8 +206,8 @@ fn writeHitHead(
     loop: *LoopContext,
     exchange: *Exchange,
     object: *const Object,
-    decision: conditional.Decision,
-    access: *const types.Access,
+    decision: hit_status.Decision,
+    access: *const abi_types.Access,
     total_bytes: u64,
     x_cache: []const u8,
 ) void {
@@ -220,7 +220,7 @@ fn writeHitHead(
     };
     var writer = Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_writer.overhead_bytes_max) };
     writer.statusLine(status);
-    if (status != 304 and object.flags() & object_of.flag_bodiless == 0) writer.contentLength(end - first);
+    if (status != 304 and object.flags() & object_layout.flag_bodiless == 0) writer.contentLength(end - first);
     switch (decision) {
         .partial => |range| {
             writer.text("Content-Range: bytes ");
@@ -249,15 +249,15 @@ fn writeHitHead(
     writer.number(loop.wall_s -| object.born());
     writer.text("\r\nCache-Status: " ++ head_writer.cache_name ++ "; hit");
     const expires: u64 = object.expires();
-    if (expires != types.time_never) {
+    if (expires != abi_types.time_never) {
         writer.text("; ttl=");
         if (loop.wall_s > expires) writer.text("-");
         writer.number(if (loop.wall_s > expires) loop.wall_s - expires else expires - loop.wall_s);
     }
-    if (access.outcome == types.Outcome.stale) {
-        const is_purged = object.flags() & object_of.flag_soft_purged != 0;
+    if (access.outcome == abi_types.Outcome.stale) {
+        const is_purged = object.flags() & object_layout.flag_soft_purged != 0;
         writer.text(if (is_purged) "; detail=soft-purged" else "; detail=stale-while-revalidate");
-    } else if (access.outcome == types.Outcome.prefetched) writer.text("; detail=prefetched");
+    } else if (access.outcome == abi_types.Outcome.prefetched) writer.text("; detail=prefetched");
     writer.text("\r\n");
     writer.text(x_cache);
     if (status == 304 and exchange.decision != null) writer.confirmed = response_headers.describe(object.status(), object.headers());
@@ -265,12 +265,12 @@ fn writeHitHead(
     loop.commit(writer.length);
 }
 
-fn sendHitBody(loop: *LoopContext, exchange: *Exchange, part: sliced_body.Part, access: *types.Access) void {
+fn sendHitBody(loop: *LoopContext, exchange: *Exchange, part: sliced_body.Part, access: *abi_types.Access) void {
     const object, const first, const end = .{ part.object, part.first, part.end };
     // A stream's body is pulled later, when the stream is scheduled.
     const is_short = end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first);
-    if (is_short and part.walk == null and bodies.findAbsent(loop.slab, object, first, end) == null) {
-        bodies.recordAccess(loop.slab, object, first, end, false);
+    if (is_short and part.walk == null and body_disk_reads.findAbsent(loop.slab, object, first, end) == null) {
+        body_disk_reads.recordAccess(loop.slab, object, first, end, false);
         var at = first;
         while (at < end) {
             const chunk = loop.slab.chunkAt(object, at);

@@ -4,9 +4,9 @@
 //! so none of that happens here. fetch/peers/serving.zig continues for requests that miss.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const scan = @import("../http/char_scan.zig");
-const protocol = @import("../http/peer_protocol.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const char_scan = @import("../http/char_scan.zig");
+const peer_protocol = @import("../http/peer_protocol.zig");
 const date_rebase = @import("../http/proxying/date_rebase.zig");
 const head_writer = @import("head_writer.zig");
 const synthetic = @import("synthetic.zig");
@@ -30,8 +30,8 @@ const entry_head_bytes_max = 32768;
 /// The state of an exchange on the peer port.
 pub const State = struct {
     /// Null for a client's request.
-    operation: ?protocol.Operation = null,
-    result: protocol.Result = .declined,
+    operation: ?peer_protocol.Operation = null,
+    result: peer_protocol.Result = .declined,
     /// Whether the request has been declined while its fetch was connecting.
     is_withdrawn: bool = false,
     /// Set if the response to a background request is uncacheable, which marks no key hit-for-miss.
@@ -61,7 +61,7 @@ pub const State = struct {
     /// Whether the request may be served from the cache under this key and these settings.
     pub fn mayHit(self: *const State, settings: ?*const FetchSettings, key: []const u8) bool {
         if ((self.operation orelse return true) == .object) return true;
-        return self.digest == protocol.digest((settings orelse return false).rules_digest, key);
+        return self.digest == peer_protocol.digest((settings orelse return false).rules_digest, key);
     }
 };
 
@@ -85,10 +85,10 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     return true;
 }
 
-fn readHeader(exchange: *const Exchange, request: *const Request) ?protocol.Request {
+fn readHeader(exchange: *const Exchange, request: *const Request) ?peer_protocol.Request {
     const head = &request.head;
     const header = for (head.headers) |line| {
-        if (scan.equalsIgnoringCase(line.name(head.bytes), protocol.lowercase_name)) break protocol.parse(protocol.Request, line.value(head.bytes)) orelse return null;
+        if (char_scan.equalsIgnoringCase(line.name(head.bytes), peer_protocol.lowercase_name)) break peer_protocol.parse(peer_protocol.Request, line.value(head.bytes)) orelse return null;
     } else return null;
     if (header.node == 0 or (exchange.peer.node != 0 and exchange.peer.node != header.node)) return null;
     const is_read = request.method == .get or (request.method == .head and header.operation == .object);
@@ -116,7 +116,7 @@ fn decline(loop: *LoopContext, exchange: *Exchange, request: *const Request) voi
 pub fn writeResult(loop: *const LoopContext, exchange: *const Exchange, writer: *head_writer.Writer) void {
     const state = &exchange.from_peer;
     if (state.operation != .control) loop.shared.cluster.count(if (state.result == .declined) .received_miss else .received_plain, 1);
-    writer.text(protocol.header_name ++ ": ");
+    writer.text(peer_protocol.header_name ++ ": ");
     writer.text(@tagName(state.result));
     writer.text("\r\n");
 }
@@ -135,13 +135,13 @@ pub fn writeEntryHead(loop: *LoopContext, exchange: *Exchange, object: *Object, 
     var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, head_bytes + head_writer.overhead_bytes_max) };
     writer.statusLine(status);
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");
-    if (length != types.length_unknown and status != 204) writer.contentLength(length);
+    if (length != abi_types.length_unknown and status != 204) writer.contentLength(length);
     const start = writer.length;
     writer.text(headers);
     if (is_complete and object.bodyLength() > date_rebase.moved_body_bytes) date_rebase.move(writer.buffer[start..writer.length], object.born(), object.born());
-    writer.text(protocol.header_name ++ ": entry");
+    writer.text(peer_protocol.header_name ++ ": entry");
     var words = std.Io.Writer.fixed(writer.buffer[writer.length..]);
-    protocol.write(protocol.Entry{
+    peer_protocol.write(peer_protocol.Entry{
         .now_s = std.math.lossyCast(u32, loop.wall_s),
         .born_s = object.born(),
         .expires_s = object.expires(),
@@ -157,6 +157,6 @@ pub fn writeEntryHead(loop: *LoopContext, exchange: *Exchange, object: *Object, 
     writer.endHead(exchange.disposition);
     loop.commit(writer.length);
     loop.shared.cluster.count(.received_entry, 1);
-    if (length != types.length_unknown) loop.shared.cluster.count(.received_entry_bytes, length);
+    if (length != abi_types.length_unknown) loop.shared.cluster.count(.received_entry_bytes, length);
     return true;
 }

@@ -1,17 +1,17 @@
 //! The life of a request in the engine, as a sequence of phases.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const body = @import("../http/body_decoder.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const body_decoder = @import("../http/body_decoder.zig");
 const dot_segments = @import("../http/dot_segments.zig");
-const request_quota = @import("../shared/limits/in_flight_request_limit.zig");
+const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
 const response_headers = @import("../rules/response_headers.zig");
 const site_table = @import("../rules/site_table.zig");
-const access_flags = @import("prefetch_training_flags.zig");
-const accounting = @import("request_logging.zig");
+const prefetch_training_flags = @import("prefetch_training_flags.zig");
+const request_logging = @import("request_logging.zig");
 const client_identity = @import("client_identity.zig");
-const events = @import("request_events.zig");
+const request_events = @import("request_events.zig");
 const hit = @import("hit.zig");
 const synthetic = @import("synthetic.zig");
 const peer_requests = @import("peer_requests.zig");
@@ -41,7 +41,7 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
     if (!identify(loop, exchange, request)) return;
     const host = classify(loop, exchange, request) orelse return synthetic.reject(loop, exchange, 414);
     const site = host.site;
-    const serial = accounting.recordTexts(loop, exchange, request);
+    const serial = request_logging.recordTexts(loop, exchange, request);
     const key = site.writeKey(request, &loop.key) orelse return synthetic.reject(loop, exchange, 414);
     const hash = loop.slab.hashKey(key);
 
@@ -80,7 +80,7 @@ fn identify(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.disposition = dispositionOf(loop, request);
     exchange.decoder = .{};
     if (exchange.peer.is_node) return peer_requests.admit(loop, exchange, request);
-    types.bump(&loop.stats.requests, 1);
+    abi_types.bump(&loop.stats.requests, 1);
     client_identity.identify(loop.sites, loop.slab, exchange, request);
     return true;
 }
@@ -137,19 +137,19 @@ fn isForNode(loop: *const LoopContext, request: *const Request) bool {
 
 /// Pass the request to a miss or to Python.
 fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, fetch_settings: ?*FetchSettings, serial: u64) void {
-    exchange.slot = loop.shared.waiting.take(request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
+    exchange.slot = loop.shared.waiting.take(in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
         return synthetic.shed(loop, exchange, request, hash, serial);
     exchange.decoder = if (request.is_chunked)
-        body.Decoder.initChunked()
+        body_decoder.Decoder.initChunked()
     else
-        body.Decoder.initLength(request.content_length);
+        body_decoder.Decoder.initLength(request.content_length);
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
-    const access = types.Access{
+    const access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
-        .flags = access_flags.flagsOfDispatched(exchange, request),
+        .flags = prefetch_training_flags.flagsOfDispatched(exchange, request),
         .serial = serial,
     };
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
@@ -161,20 +161,20 @@ fn dispatch(loop: *LoopContext, exchange: *Exchange, request: *const Request, ke
     };
     exchange.has_local_events = blob.snapshot != null;
     exchange.credit = if (exchange.has_local_events and request.hasBody() and !request.expects_continue) upload_window_bytes else 0;
-    events.sendRequest(loop, exchange, blob);
+    request_events.sendRequest(loop, exchange, blob);
 }
 
 /// Start a background revalidation for a stale hit. If that fails, a later hit tries again.
 fn revalidate(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: *FetchSettings) void {
-    const blob = events.createRequest(loop, exchange, request, key, hash) orelse return;
+    const blob = request_events.createRequest(loop, exchange, request, key, hash) orelse return;
     blob.attachSnapshot(loop, request, site, settings) catch return blob.destroy();
-    events.sendRevalidation(loop, blob);
+    request_events.sendRevalidation(loop, blob);
 }
 
 /// Create the REQUEST event, and keep what the response will need. Returns null if out of memory.
-fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: ?*FetchSettings) ?*events.Blob {
+fn createEvent(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, settings: ?*FetchSettings) ?*request_events.Blob {
     exchange.retainDecision(loop.sites) catch return null;
-    const blob = events.createRequest(loop, exchange, request, key, hash) orelse return null;
+    const blob = request_events.createRequest(loop, exchange, request, key, hash) orelse return null;
     // A request that has overridden a rule must never become a miss.
     if (loop.evaluation.decision.response != null or isForControlPlane(loop, site, settings, request)) return blob;
     blob.attachSnapshot(loop, request, site, settings) catch {

@@ -5,8 +5,8 @@
 //! neuro/prefetch/sessionizer.py.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
-const types = @import("../shared/abi_types.zig");
+const char_scan = @import("../http/char_scan.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const Client = @import("../net/remote_address.zig").Client;
 const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request_semantics.zig").Request;
@@ -15,15 +15,15 @@ const signature = "nc_signature=";
 
 /// Return the access record flags that depend only on the request.
 pub fn flagsOf(exchange: *Exchange, request: *const Request) u8 {
-    var flags: u8 = if (exchange.is_head_method) types.AccessFlag.head else 0;
+    var flags: u8 = if (exchange.is_head_method) abi_types.AccessFlag.head else 0;
     if (exchange.client.kind == .unknown) {
         exchange.client.kind = classifyClient(request);
         exchange.peer.client.kind = exchange.client.kind;
     }
-    if (request.has_session_cookie) flags |= types.AccessFlag.cookie;
-    if (exchange.client.kind == .bot) flags |= types.AccessFlag.bot;
+    if (request.has_session_cookie) flags |= abi_types.AccessFlag.cookie;
+    if (exchange.client.kind == .bot) flags |= abi_types.AccessFlag.bot;
     if (request.method == .get and !request.is_object_api and !request.has(.authorization) and
-        exchange.client.kind == .browser) flags |= types.AccessFlag.open;
+        exchange.client.kind == .browser) flags |= abi_types.AccessFlag.open;
     return flags;
 }
 
@@ -31,7 +31,7 @@ pub fn flagsOf(exchange: *Exchange, request: *const Request) u8 {
 /// signature is not part of the key.
 pub fn flagsOfDispatched(exchange: *Exchange, request: *const Request) u8 {
     const flags = flagsOf(exchange, request);
-    return if (std.mem.indexOf(u8, request.target, signature) == null) flags else flags & ~types.AccessFlag.open;
+    return if (std.mem.indexOf(u8, request.target, signature) == null) flags else flags & ~abi_types.AccessFlag.open;
 }
 
 /// Classify a client by User-Agent. It is a bot if the header is missing, contains a typical word
@@ -48,7 +48,7 @@ fn classifyClient(request: *const Request) Client.Kind {
             else => continue,
         };
         for (words) |word| {
-            if (agent.len - at >= word.len and scan.equalsIgnoringCase(agent[at..][0..word.len], word)) return .bot;
+            if (agent.len - at >= word.len and char_scan.equalsIgnoringCase(agent[at..][0..word.len], word)) return .bot;
         }
     }
     return if (agent.len == 0) .bot else .browser;

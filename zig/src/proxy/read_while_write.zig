@@ -2,18 +2,18 @@
 //!
 //! shared/active_fills.zig lists the eligible fills.
 
-const types = @import("../shared/abi_types.zig");
-const shareability = @import("credentialed_request_check.zig");
-const object_of = @import("../arena/object_layout.zig");
-const access_flags = @import("prefetch_training_flags.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const credentialed_request_check = @import("credentialed_request_check.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const prefetch_training_flags = @import("prefetch_training_flags.zig");
 const head_writer = @import("head_writer.zig");
 const Site = @import("../rules/site_table.zig").Site;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 const Request = @import("../http/request_semantics.zig").Request;
-const Object = object_of.Object;
-const Hash = object_of.Hash;
+const Object = object_layout.Object;
+const Hash = object_layout.Hash;
 
 const head_overhead_bytes_max = 512;
 
@@ -23,8 +23,8 @@ pub fn tryJoin(loop: *LoopContext, exchange: *Exchange, request: *const Request,
     if (request.method != .get or request.has(.range) or request.has(.if_none_match)) return false;
     if (request.has(.if_modified_since) or request.has(.authorization)) return false;
     const object = loop.shared.active_fills.find(loop.slab, &loop.shared.purge_history, hash, key) orelse return false;
-    const unfit = object_of.flag_no_direct_hit | object_of.flag_bodiless | object_of.flag_variants;
-    if (object.flags() & unfit != 0 or loop.wall_s >= object.expires() or !shareability.includes(request, object)) {
+    const unfit = object_layout.flag_no_direct_hit | object_layout.flag_bodiless | object_layout.flag_variants;
+    if (object.flags() & unfit != 0 or loop.wall_s >= object.expires() or !credentialed_request_check.includes(request, object)) {
         loop.slab.unpin(object);
         return false;
     }
@@ -34,7 +34,7 @@ pub fn tryJoin(loop: *LoopContext, exchange: *Exchange, request: *const Request,
 
 fn serve(loop: *LoopContext, exchange: *Exchange, request: *const Request, object: *Object, hash: Hash, site: *const Site, serial: u64) void {
     const length = object.bodyLength();
-    const is_delimited = length != types.length_unknown;
+    const is_delimited = length != abi_types.length_unknown;
     const is_chunked = !is_delimited and exchange.usesChunkedEncoding();
     if (!is_delimited and !is_chunked) exchange.closeAfter();
     const headers = object.headers();
@@ -50,13 +50,13 @@ fn serve(loop: *LoopContext, exchange: *Exchange, request: *const Request, objec
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
     const handle = loop.slab.handleOf(object);
-    const access = types.Access{
+    const access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
         .object = handle,
-        .outcome = types.Outcome.collapsed,
+        .outcome = abi_types.Outcome.collapsed,
         .status = object.status(),
-        .flags = access_flags.flagsOf(exchange, request),
+        .flags = prefetch_training_flags.flagsOf(exchange, request),
         .serial = serial,
     };
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .hit };

@@ -5,11 +5,11 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const Node = @import("../shared/queue.zig").Node;
 const Field = @import("../http/request_parser.zig").Header;
-const request_of = @import("../http/request_semantics.zig");
-const Request = request_of.Request;
+const request_semantics = @import("../http/request_semantics.zig");
+const Request = request_semantics.Request;
 const site_table = @import("../rules/site_table.zig");
 const Decision = @import("../rules/rule_table.zig").Decision;
 const FetchSettings = @import("../rules/fetch_settings.zig").FetchSettings;
@@ -32,7 +32,7 @@ pub const Snapshot = struct {
 
 pub const Blob = struct {
     node: Node = .{},
-    event: types.Event,
+    event: abi_types.Event,
     /// Null if the event belongs to no request, or no longer counts toward its exchange.
     exchange: ?*Exchange,
     in_local: std.DoublyLinkedList.Node = .{},
@@ -85,7 +85,7 @@ pub const Blob = struct {
 
     /// Copy a REQUEST event with its snapshot. Returns null if out of memory.
     pub fn copyWithSnapshot(self: *const Blob) ?*Blob {
-        const copy, _ = self.copyRequest(types.EventKind.request, 0) orelse return null;
+        const copy, _ = self.copyRequest(abi_types.EventKind.request, 0) orelse return null;
         copy.attachCopyOf(self.snapshot.?.*) catch {
             copy.destroy();
             return null;
@@ -98,7 +98,7 @@ pub const Blob = struct {
         const request = &self.snapshot.?.request;
         request.method, request.head.method = .{ .get, "GET" };
         self.exchange = null;
-        self.event.serial = types.serial_unlogged;
+        self.event.serial = abi_types.serial_unlogged;
     }
 
     fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
@@ -158,7 +158,7 @@ pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash)
         @intFromPtr(request.target.ptr) < @intFromPtr(head.bytes.ptr) + head.bytes.len;
     const outside: []const u8 = if (is_inside) "" else request.target;
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
-    const blob = Blob.create(types.EventKind.request, null, header_table_bytes + data_bytes) orelse return null;
+    const blob = Blob.create(abi_types.EventKind.request, null, header_table_bytes + data_bytes) orelse return null;
     const event = &blob.event;
     const tail = blob.tail(header_table_bytes + data_bytes);
     @memcpy(tail[0..header_table_bytes], std.mem.sliceAsBytes(head.headers));
@@ -172,7 +172,7 @@ pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash)
     @memcpy(data[outside_at..], outside);
     const target_at = if (is_inside) @intFromPtr(request.target.ptr) - @intFromPtr(head.bytes.ptr) else outside_at;
     event.* = .{
-        .kind = types.EventKind.request,
+        .kind = abi_types.EventKind.request,
         .data = data.ptr,
         .data_length = data.len,
         .headers = @ptrCast(@alignCast(tail.ptr)),
@@ -193,7 +193,7 @@ pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash)
 }
 
 /// Make a parsed request point into its event.
-fn rebaseRequest(parsed: *Request, event: *const types.Event) void {
+fn rebaseRequest(parsed: *Request, event: *const abi_types.Event) void {
     const data = event.data.?;
     parsed.target = data[event.target_offset..][0..event.target_length];
     parsed.head = .{
@@ -207,7 +207,7 @@ fn rebaseRequest(parsed: *Request, event: *const types.Event) void {
 }
 
 fn flagsOf(exchange: *const Exchange, request: *const Request) u16 {
-    const Flag = types.EventFlag;
+    const Flag = abi_types.EventFlag;
     var flags: u16 = 0;
     if (request.is_object_api) flags |= Flag.object_api;
     if (request.hasBody()) flags |= Flag.has_body;
@@ -225,7 +225,7 @@ pub const BodyBuilder = struct {
     length: usize = 0,
 
     pub fn begin(exchange: *Exchange, capacity: usize) ?BodyBuilder {
-        const blob = Blob.create(types.EventKind.body, exchange, capacity) orelse return null;
+        const blob = Blob.create(abi_types.EventKind.body, exchange, capacity) orelse return null;
         return .{ .blob = blob, .buffer = blob.tail(capacity) };
     }
 
@@ -241,7 +241,7 @@ pub const BodyBuilder = struct {
     pub fn push(self: *BodyBuilder, loop: *LoopContext, is_last: bool) void {
         self.blob.event.data = self.buffer.ptr;
         self.blob.event.data_length = self.length;
-        if (is_last) self.blob.event.flags |= types.EventFlag.last;
+        if (is_last) self.blob.event.flags |= abi_types.EventFlag.last;
         _ = self.blob.exchange.?.seen.bodies_out.fetchAdd(1, .seq_cst);
         send(loop, self.blob.exchange.?, self.blob);
     }
@@ -254,7 +254,7 @@ pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
     if (source.kind != .stream) return true;
     if (source.walk) |walk| if (!walk.startMiss(loop, exchange)) return false;
     if (!source.takeWritable()) return true;
-    const blob = Blob.create(types.EventKind.writable, exchange, 0) orelse return false;
+    const blob = Blob.create(abi_types.EventKind.writable, exchange, 0) orelse return false;
     send(loop, exchange, blob);
     return true;
 }
@@ -263,7 +263,7 @@ pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
 pub fn endRequest(loop: *LoopContext, exchange: *Exchange, status: i16) void {
     if (exchange.request == 0) return;
     // Without this event the miss or Python would wait forever, so there is no way to recover.
-    const blob = Blob.create(types.EventKind.closed, exchange, 0) orelse
+    const blob = Blob.create(abi_types.EventKind.closed, exchange, 0) orelse
         @panic("out of memory allocating a close event");
     blob.event.status = status;
     blob.slot = exchange.slot;
@@ -295,13 +295,13 @@ pub fn sendRevalidation(loop: *LoopContext, blob: *Blob) void {
 
 /// Queue an event for Python.
 pub fn sendToPython(loop: *LoopContext, blob: *Blob) void {
-    if (blob.event.kind == types.EventKind.request) types.bump(&loop.stats.slow_path, 1);
+    if (blob.event.kind == abi_types.EventKind.request) abi_types.bump(&loop.stats.slow_path, 1);
     loop.shared.events.push(&blob.node);
 }
 
 /// An origin-side event. neurocache.h documents the members that each kind uses.
 pub const FetchEvent = struct {
-    fetch_event: types.FetchEvent,
+    fetch_event: abi_types.FetchEvent,
     fetch: u64 = 0,
     number: u64 = 0,
     length: u64 = 0,
@@ -311,12 +311,12 @@ pub const FetchEvent = struct {
 };
 
 pub fn pushFetchEvent(loop: *LoopContext, fetch_event: FetchEvent) error{OutOfMemory}!void {
-    const blob = Blob.create(types.EventKind.fetch_event, null, fetch_event.payload.len + fetch_event.data.len) orelse return error.OutOfMemory;
+    const blob = Blob.create(abi_types.EventKind.fetch_event, null, fetch_event.payload.len + fetch_event.data.len) orelse return error.OutOfMemory;
     const tail = blob.tail(fetch_event.payload.len + fetch_event.data.len);
     @memcpy(tail[0..fetch_event.payload.len], fetch_event.payload);
     @memcpy(tail[fetch_event.payload.len..], fetch_event.data);
     blob.event = .{
-        .kind = types.EventKind.fetch_event,
+        .kind = abi_types.EventKind.fetch_event,
         .status = @backingInt(fetch_event.fetch_event),
         .fetch = fetch_event.fetch,
         .serial = fetch_event.number,

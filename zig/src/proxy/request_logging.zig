@@ -3,8 +3,8 @@
 //! Records reach Python through the rings in shared/queue.zig and shared/access_log_ring.zig.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
-const types = @import("../shared/abi_types.zig");
+const char_scan = @import("../http/char_scan.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const peer_requests = @import("peer_requests.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
@@ -41,13 +41,13 @@ pub fn recordAbort(loop: *LoopContext, exchange: *Exchange) void {
     const source = &exchange.source;
     if (exchange.state == .dispatched) {
         access.status = client_closed_request;
-        access.outcome = types.Outcome.err;
+        access.outcome = abi_types.Outcome.err;
     } else if (!exchange.isResponding()) return;
     // A client that has the declared length may disconnect before the writer ends the stream.
     if (!source.isFullySent()) {
-        access.flags |= types.AccessFlag.aborted;
+        access.flags |= abi_types.AccessFlag.aborted;
         exchange.account.timed_as = .nothing;
-        types.bump(&loop.stats.requests_aborted, 1);
+        abi_types.bump(&loop.stats.requests_aborted, 1);
     }
     recordEnd(loop, exchange, source.sentBytes());
 }
@@ -59,36 +59,36 @@ fn record(loop: *LoopContext, account: *Account) void {
     const duration_us = loop.now_us -| account.started_us;
     access.duration_us = std.math.cast(u32, duration_us) orelse std.math.maxInt(u32);
     access.time_us = loop.wallUs();
-    types.bump(&stats.outcomes[access.outcome], 1);
+    abi_types.bump(&stats.outcomes[access.outcome], 1);
     // Counting 499 as 4xx would let impatient clients fail a canary.
-    const has_response = access.status != client_closed_request or access.flags & types.AccessFlag.aborted == 0;
-    if (has_response) types.bump(&stats.status_class[access.status / 100], 1);
+    const has_response = access.status != client_closed_request or access.flags & abi_types.AccessFlag.aborted == 0;
+    if (has_response) abi_types.bump(&stats.status_class[access.status / 100], 1);
     loop.site_rows[account.row].count(access, has_response, account.timed_as != .nothing);
-    const bucket = @min(64 - @as(usize, @clz(duration_us)), types.duration_buckets - 1);
+    const bucket = @min(64 - @as(usize, @clz(duration_us)), abi_types.duration_buckets - 1);
     switch (account.timed_as) {
         .hit => {
-            types.bump(&stats.hit_duration[bucket], 1);
-            types.bump(&stats.hit_duration_sum_us, duration_us);
+            abi_types.bump(&stats.hit_duration[bucket], 1);
+            abi_types.bump(&stats.hit_duration_sum_us, duration_us);
         },
         .other => {
-            types.bump(&stats.other_duration[bucket], 1);
-            types.bump(&stats.other_duration_sum_us, duration_us);
+            abi_types.bump(&stats.other_duration[bucket], 1);
+            abi_types.bump(&stats.other_duration_sum_us, duration_us);
         },
         .nothing => {},
     }
     if (loop.access_ring.slots.len == 0) return;
     if (loop.access_ring.push(access)) {
-        types.bump(&stats.access_recorded, 1);
-    } else types.bump(&stats.access_dropped, 1);
+        abi_types.bump(&stats.access_recorded, 1);
+    } else abi_types.bump(&stats.access_dropped, 1);
 }
 
 /// Write the request's text for the access log if it is sampled, and return its serial.
 pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *const Request) u64 {
     const every = loop.sites.text_every;
-    if (every == 0 or exchange.peer.is_node or loop.text_ring.bytes.len == 0) return types.serial_unlogged;
+    if (every == 0 or exchange.peer.is_node or loop.text_ring.bytes.len == 0) return abi_types.serial_unlogged;
     if (loop.text_countdown > 0) {
         loop.text_countdown -= 1;
-        return types.serial_unlogged;
+        return abi_types.serial_unlogged;
     }
     loop.text_countdown = every - 1;
     loop.serial += 1;
@@ -110,8 +110,8 @@ pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *cons
         .selecting = writeSelecting(request, &selecting),
     });
     if (is_written) return serial;
-    types.bump(&loop.stats.text_dropped, 1);
-    return types.serial_unlogged;
+    abi_types.bump(&loop.stats.text_dropped, 1);
+    return abi_types.serial_unlogged;
 }
 
 /// Write as many complete negotiation headers as fit. The value of Authorization is redacted.
@@ -121,7 +121,7 @@ fn writeSelecting(request: *const Request, out: []u8) []const u8 {
     var at = credentials.len;
     const bytes = request.head.bytes;
     for (request.head.headers) |header| for (selecting_names) |name| {
-        if (!scan.equalsIgnoringCase(header.name(bytes), name)) continue;
+        if (!char_scan.equalsIgnoringCase(header.name(bytes), name)) continue;
         const value = header.value(bytes);
         if (out.len - at < name.len + value.len + 2) continue;
         for ([_][]const u8{ name, ":", value, "\n" }) |part| {

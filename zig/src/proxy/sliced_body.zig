@@ -7,12 +7,11 @@
 //! (fetch/slices/transfer.zig).
 
 const std = @import("std");
-const sys = @import("../sys.zig");
-const request_quota = @import("../shared/limits/in_flight_request_limit.zig");
-const bodies = @import("../slab/body_disk_reads.zig");
+const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
+const body_disk_reads = @import("../slab/body_disk_reads.zig");
 const purge = @import("../slab/purge.zig");
-const quarantine = @import("../slab/maintenance/corruption_check.zig");
-const events = @import("request_events.zig");
+const corruption_check = @import("../slab/maintenance/corruption_check.zig");
+const request_events = @import("request_events.zig");
 const Exchange = @import("exchange.zig").Exchange;
 const Layout = @import("../slab/slice_layout.zig").Layout;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
@@ -47,7 +46,7 @@ pub fn open(
     if (cursor.isDone()) return part;
     const settings = loop.sites.findHost(request.authority.slice()).fetch_settings.load(.acquire);
     const key = purge.primaryOf(manifest.key());
-    const event = events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key)) orelse return null;
+    const event = request_events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key)) orelse return null;
     defer if (part.walk == null) event.destroy();
     event.attachSnapshot(loop, request, site, settings) catch return null;
     const walk: *Walk = @ptrCast(@alignCast(std.c.malloc(@sizeOf(Walk)) orelse return null));
@@ -55,7 +54,7 @@ pub fn open(
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     loop.slab.pin(manifest);
-    walk.* = .{ .cursor = cursor, .event = event, .quota_keys = request_quota.quotaKeysOf(loop.slab, &exchange.client, request, site) };
+    walk.* = .{ .cursor = cursor, .event = event, .quota_keys = in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site) };
     part.walk = walk;
     return part;
 }
@@ -83,7 +82,7 @@ const Cursor = struct {
     /// Advance past the next part and return it, or return null if its slice cannot be served.
     pub fn take(self: *Cursor, slab: *Slab) ?Part {
         const part = self.peek(slab) orelse return null;
-        if (!quarantine.isServable(slab, part.object, self.hit_count)) return null;
+        if (!corruption_check.isServable(slab, part.object, self.hit_count)) return null;
         slab.touch(part.object);
         self.hit_count += 1;
         self.at += part.end - part.first;
@@ -96,7 +95,7 @@ const Cursor = struct {
         ahead.end = @min(self.end, self.at +| byte_count);
         while (!ahead.isDone()) {
             const part = ahead.peek(slab) orelse return;
-            bodies.request(slab, part.object, part.first, part.end);
+            body_disk_reads.request(slab, part.object, part.first, part.end);
             ahead.at += part.end - part.first;
         }
     }
@@ -120,8 +119,8 @@ pub const Walk = struct {
     cursor: Cursor,
     /// The REQUEST event for `startMiss`, created in advance because the request's bytes are not kept.
     /// Null once the miss has it.
-    event: ?*events.Blob,
-    quota_keys: request_quota.QuotaKeys,
+    event: ?*request_events.Blob,
+    quota_keys: in_flight_request_limit.QuotaKeys,
 
     pub fn destroy(self: *Walk, slab: *Slab) void {
         if (self.event) |event| event.destroy();
@@ -136,7 +135,7 @@ pub const Walk = struct {
         blob.event.serial = exchange.account.access.serial;
         exchange.slot = loop.shared.responding.take(self.quota_keys) orelse loop.shared.waiting.take(self.quota_keys) orelse return false;
         self.event = null;
-        events.sendRequest(loop, exchange, blob);
+        request_events.sendRequest(loop, exchange, blob);
         return true;
     }
 };

@@ -1,9 +1,8 @@
 //! Responses that the engine generates itself: those of site rules, and its own errors.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const events = @import("request_events.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_events = @import("request_events.zig");
 const head_writer = @import("head_writer.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Decision = @import("../rules/rule_table.zig").Decision;
@@ -40,13 +39,13 @@ pub fn respond(loop: *LoopContext, exchange: *Exchange, decision: *const Decisio
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
 
-    const access = types.Access{
+    const access = abi_types.Access{
         .hash = .{ 0, template.reason },
         .client_hash = exchange.client.hash,
         .body_bytes = body.len,
-        .outcome = if (is_error) types.Outcome.err else types.Outcome.bypass,
+        .outcome = if (is_error) abi_types.Outcome.err else abi_types.Outcome.bypass,
         .status = template.status,
-        .flags = types.AccessFlag.synthetic | if (exchange.is_head_method) types.AccessFlag.head else 0,
+        .flags = abi_types.AccessFlag.synthetic | if (exchange.is_head_method) abi_types.AccessFlag.head else 0,
         .serial = serial,
     };
     const command = queued orelse {
@@ -73,7 +72,7 @@ pub fn rejectBody(loop: *LoopContext, exchange: *Exchange) void {
     const table = exchange.decision_table.?;
     exchange.decision_table = null;
     const retained = exchange.decision.?;
-    events.endRequest(loop, exchange, -1);
+    request_events.endRequest(loop, exchange, -1);
     abandonInput(exchange);
     var decision = retained.*;
     decision.response = &decision.body_limit.?.response;
@@ -123,17 +122,17 @@ pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
     loop.emit(exchange.link, formatRejection(loop, status, &scratch));
     const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
     abandonInput(exchange);
-    const access = types.Access{
+    const access = abi_types.Access{
         .client_hash = exchange.client.hash,
-        .outcome = types.Outcome.err,
+        .outcome = abi_types.Outcome.err,
         .status = status,
         .serial = serial,
     };
     loop.addToBatch(&access, .nothing, exchange.takeRow());
 }
 
-fn countRejection(stats: *types.Stats, status: u16) void {
-    types.bump(switch (status) {
+fn countRejection(stats: *abi_types.Stats, status: u16) void {
+    abi_types.bump(switch (status) {
         408 => &stats.rejected_408,
         414 => &stats.rejected_414,
         431 => &stats.rejected_431,
@@ -167,7 +166,7 @@ pub fn formatRejection(loop: *LoopContext, status: u16, out: []u8) []const u8 {
 /// a body.
 pub fn shed(loop: *LoopContext, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
     if (request.hasBody()) return reject(loop, exchange, 503);
-    types.bump(&loop.stats.shed, 1);
+    abi_types.bump(&loop.stats.shed, 1);
     var writer = Writer{ .buffer = loop.reserve(exchange.link, head_overhead_bytes_max) };
     writer.statusLine(503);
     writer.text("Date: ");
@@ -176,12 +175,12 @@ pub fn shed(loop: *LoopContext, exchange: *Exchange, request: *const Request, ha
     writer.text("Cache-Status: " ++ cache_name ++ "; detail=overloaded\r\n");
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
-    const access = types.Access{
+    const access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
-        .outcome = types.Outcome.err,
+        .outcome = abi_types.Outcome.err,
         .status = 503,
-        .flags = if (exchange.is_head_method) types.AccessFlag.head else 0,
+        .flags = if (exchange.is_head_method) abi_types.AccessFlag.head else 0,
         .serial = serial,
     };
     loop.addToBatch(&access, .nothing, exchange.takeRow());

@@ -10,15 +10,15 @@ const std = @import("std");
 const content_coding = @import("../rules/origin/content_coding.zig");
 const image_variant = @import("../rules/image_variant.zig");
 const implicit_vary = @import("../rules/implicit_vary.zig");
-const scan = @import("../http/char_scan.zig");
-const http = @import("../http/headers.zig");
+const char_scan = @import("../http/char_scan.zig");
+const http_headers = @import("../http/headers.zig");
 const vary = @import("../http/caching/vary.zig");
 const Scratch = @import("../http/scratch.zig").Scratch;
-const object_of = @import("../arena/object_layout.zig");
+const object_layout = @import("../arena/object_layout.zig");
 const Site = @import("../rules/site_table.zig").Site;
 const Request = @import("../http/request_semantics.zig").Request;
 const Slab = @import("../slab/slab.zig").Slab;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 const Text = @import("head_writer.zig").Text;
 const Unsupported = @import("head_writer.zig").Unsupported;
 
@@ -59,10 +59,10 @@ fn hidesHeaders(request: *const Request) bool {
     if (!request.has(.connection)) return false;
     var lines = request.values(.connection);
     while (lines.next()) |line| {
-        var list = scan.TokenList{ .rest = line };
+        var list = char_scan.TokenList{ .rest = line };
         while (list.next()) |option| {
             for ([_][]const u8{ "keep-alive", "close", "te" }) |ordinary| {
-                if (scan.equalsIgnoringCase(option, ordinary)) break;
+                if (char_scan.equalsIgnoringCase(option, ordinary)) break;
             } else return true;
         }
     }
@@ -126,10 +126,10 @@ pub fn normalValue(request: *const Request, codings: []const []const u8, name: [
     return text.written();
 }
 
-fn linesNamed(scratch: *Scratch, request: *const Request, name: []const u8) Scratch.Error!http.Headers {
-    var lines: std.ArrayList(http.Header) = .empty;
+fn linesNamed(scratch: *Scratch, request: *const Request, name: []const u8) Scratch.Error!http_headers.Headers {
+    var lines: std.ArrayList(http_headers.Header) = .empty;
     for (request.head.headers) |header| {
-        if (!scan.equalsIgnoringCase(header.name(request.head.bytes), name)) continue;
+        if (!char_scan.equalsIgnoringCase(header.name(request.head.bytes), name)) continue;
         try scratch.append(&lines, .{ .name = name, .value = header.value(request.head.bytes) });
     }
     return .{ .lines = lines.items };

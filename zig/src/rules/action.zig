@@ -3,12 +3,12 @@
 //! neuro/rules/compiler.py encodes each action by its name, followed by its members in order.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const cors = @import("cors.zig");
 const header_edit = @import("origin/header_edit.zig");
 const rate_limit = @import("rate_limit.zig");
 const signed_url = @import("signed_url.zig");
-const statuses = @import("../http/methods_and_statuses.zig");
+const classification = @import("../http/classification.zig");
 const ttl = @import("origin/ttl.zig");
 const url_template = @import("url_template.zig");
 const Evaluation = @import("rule_table.zig").Evaluation;
@@ -54,7 +54,7 @@ pub const Action = union(enum) {
     route: Route,
     request_headers: header_edit.Edit,
 
-    // These change the origin's response before it is stored; see origin/response.zig.
+    // These change the origin's response before it is stored; see origin/response_rules.zig.
     storage_headers: header_edit.Edit,
     ttl: ttl.Rule,
 
@@ -97,7 +97,7 @@ pub const ErrorPage = struct {
     content: Content,
 
     pub fn replacesOrigin(self: *const ErrorPage, status: u16) bool {
-        return self.replaces == .all or (self.replaces == .gateway_failures and statuses.isGatewayFailure(status));
+        return self.replaces == .all or (self.replaces == .gateway_failures and classification.isGatewayFailure(status));
     }
 };
 
@@ -192,7 +192,7 @@ const Password = struct {
         if (!request.has(.authorization) or request.isRepeated(.authorization)) return null;
         const value = request.value(.authorization);
         const scheme = std.mem.sliceTo(value, ' ');
-        return if (scan.equalsIgnoringCase(scheme, "basic")) scan.trim(value[scheme.len..]) else null;
+        return if (char_scan.equalsIgnoringCase(scheme, "basic")) char_scan.trim(value[scheme.len..]) else null;
     }
 };
 

@@ -9,7 +9,7 @@
 
 const std = @import("std");
 const condition = @import("condition.zig");
-const http = @import("../http/headers.zig");
+const http_headers = @import("../http/headers.zig");
 const image_variant = @import("image_variant.zig");
 const wildcard = @import("wildcard.zig");
 const Header = @import("../http/request_parser.zig").Header;
@@ -146,16 +146,16 @@ pub const KeyRules = struct {
     }
 
     /// Like `addDerivedHeaders`, for a list of headers.
-    pub fn withDerivedHeaders(self: *const KeyRules, scratch: *Scratch, request: http.Headers) Scratch.Error!http.Headers {
+    pub fn withDerivedHeaders(self: *const KeyRules, scratch: *Scratch, request: http_headers.Headers) Scratch.Error!http_headers.Headers {
         var genuine = try request.without(scratch, .{cookie_headers});
-        var derived: std.ArrayList(http.Header) = .empty;
+        var derived: std.ArrayList(http_headers.Header) = .empty;
         for (self.cookies) |cookie| {
             var value = Writer.Allocating.init(scratch.fixed.allocator());
             writeCookies(request.values("cookie"), cookie.name, &value.writer) catch return error.OutOfMemory;
             if (value.written().len > 0) try scratch.append(&derived, .{ .name = cookie.header, .value = value.written() });
         }
         if (self.includes_device) {
-            genuine = try genuine.without(scratch, .{http.staticNames(&.{device_header})});
+            genuine = try genuine.without(scratch, .{http_headers.staticNames(&.{device_header})});
             try scratch.append(&derived, .{ .name = device_header, .value = deviceClass(request.first("user-agent") orelse "") });
         }
         return genuine.extend(scratch, derived.items);

@@ -4,21 +4,21 @@
 //! before the cache lookup, and its response conditions when there is a response.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
-const request_of = @import("../http/request_semantics.zig");
+const char_scan = @import("../http/char_scan.zig");
+const request_semantics = @import("../http/request_semantics.zig");
 const method_condition = @import("method_condition.zig");
-const path_of = @import("path.zig");
+const rules_path = @import("path.zig");
 const path_pattern = @import("path_pattern.zig");
 const wildcard = @import("wildcard.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const NetworkSet = @import("../net/network_set.zig").NetworkSet;
 const Pattern = wildcard.Pattern;
-const Request = request_of.Request;
+const Request = request_semantics.Request;
 
 /// The request that conditions are tested against.
 pub const Subject = struct {
     request: *Request,
-    path: *const path_of.Path,
+    path: *const rules_path.Path,
     /// The query that the client sent, and what the cache key keeps of it. Neither has its `?`.
     query: []const u8,
     key_query: []const u8,
@@ -36,7 +36,7 @@ pub const PathCondition = struct {
     mode: path_pattern.Mode,
     patterns: []const path_pattern.PathPattern,
 
-    pub fn matches(self: PathCondition, mode: path_pattern.Mode, path: *const path_of.Path) bool {
+    pub fn matches(self: PathCondition, mode: path_pattern.Mode, path: *const rules_path.Path) bool {
         for (self.patterns) |*pattern| if (pattern.matches(mode, path)) return true;
         return false;
     }
@@ -55,7 +55,7 @@ pub const RequestCondition = union(enum) {
     cookies: []const Pair,
     user_agents: []const Pattern,
     networks: NetworkSet,
-    scheme: request_of.Scheme,
+    scheme: request_semantics.Scheme,
     signed_in,
 
     fn matches(self: *const RequestCondition, subject: *const Subject) error{UnknownAddress}!bool {
@@ -97,7 +97,7 @@ pub const Clause = struct {
     }
 
     /// Whether the path matches however an origin interprets it, given that the request matches.
-    pub fn isCertain(self: *const Clause, path: *const path_of.Path) bool {
+    pub fn isCertain(self: *const Clause, path: *const rules_path.Path) bool {
         for (self.request) |*condition| {
             if (condition.* == .path and condition.path.mode == .broad and !condition.path.matches(.strict, path)) return false;
         }
@@ -122,7 +122,7 @@ pub const Clause = struct {
         const has_status = for (self.statuses) |range| {
             if (range.low <= response.status and response.status <= range.high) break true;
         } else self.statuses.len == 0;
-        const media_type = scan.trim(std.mem.sliceTo(response.content_type, ';'));
+        const media_type = char_scan.trim(std.mem.sliceTo(response.content_type, ';'));
         return has_status and (self.content_types.len == 0 or wildcard.matchesAny(self.content_types, .ignored, media_type));
     }
 };
@@ -152,7 +152,7 @@ fn Cookies(comptime Lines: type) type {
             while (true) {
                 while (self.rest.len == 0) self.rest = self.lines.next() orelse return null;
                 const end = std.mem.indexOfScalar(u8, self.rest, ';') orelse self.rest.len;
-                const cookie = NameValue.split(scan.trim(self.rest[0..end]));
+                const cookie = NameValue.split(char_scan.trim(self.rest[0..end]));
                 self.rest = self.rest[@min(end + 1, self.rest.len)..];
                 if (cookie.name.len > 0) return cookie;
             }
@@ -169,8 +169,8 @@ fn hasParameter(query: []const u8, pairs: []const Pair, scratch: []u8) bool {
     var parts = std.mem.tokenizeScalar(u8, query, '&');
     while (parts.next()) |part| {
         const parameter = NameValue.split(part);
-        const name = path_of.decode(parameter.name, scratch);
-        if (matchesPair(pairs, .exact, name, path_of.decode(parameter.value, scratch[name.len..]))) return true;
+        const name = rules_path.decode(parameter.name, scratch);
+        if (matchesPair(pairs, .exact, name, rules_path.decode(parameter.value, scratch[name.len..]))) return true;
     }
     return false;
 }

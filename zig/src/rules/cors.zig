@@ -1,7 +1,7 @@
 //! Cross-origin resource sharing. Source: the Fetch standard, section 3.2 (CORS protocol).
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const wildcard = @import("wildcard.zig");
 const Pattern = wildcard.Pattern;
 const Request = @import("../http/request_semantics.zig").Request;
@@ -32,7 +32,7 @@ fn isSerializedOrigin(text: []const u8) bool {
     const authority = text[3 + (std.mem.indexOf(u8, text, "://") orelse return false) ..];
     const host = std.mem.sliceTo(authority, ':');
     for (host) |byte| if (!std.ascii.isAlphanumeric(byte) and byte != '.' and byte != '-' and byte != '_') return false;
-    return host.len == authority.len or scan.parseDecimal(authority[host.len + 1 ..]) != null;
+    return host.len == authority.len or char_scan.parseDecimal(authority[host.len + 1 ..]) != null;
 }
 
 /// The methods or headers that a preflight response allows.
@@ -49,10 +49,10 @@ pub const Allowed = struct {
         const value_start = out.end;
         try out.writeAll(self.names);
         for (request.head.headers) |header| {
-            if (!scan.equalsIgnoringCase(header.name(request.head.bytes), requested)) continue;
-            var members = scan.TokenList{ .rest = header.value(request.head.bytes) };
+            if (!char_scan.equalsIgnoringCase(header.name(request.head.bytes), requested)) continue;
+            var members = char_scan.TokenList{ .rest = header.value(request.head.bytes) };
             while (members.next()) |member| {
-                if (!scan.isToken(member) or !wildcard.matchesAny(self.patterns, .ignored, member)) continue;
+                if (!char_scan.isToken(member) or !wildcard.matchesAny(self.patterns, .ignored, member)) continue;
                 if (out.end > value_start) try out.writeAll(", ");
                 try out.writeAll(member);
             }

@@ -4,7 +4,7 @@
 //! result. The list is in neuro/http/proxying/ignored_cookies.py.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const wildcard = @import("wildcard.zig");
 const Headers = @import("../http/headers.zig").Headers;
 const Request = @import("../http/request_semantics.zig").Request;
@@ -69,8 +69,8 @@ pub const IgnoredCookies = struct {
             const start = at;
             while (at < line.len and line[at] != '=' and line[at] != ';') at += 1;
             const has_value = at < line.len and line[at] == '=';
-            if (!self.has(if (has_value) line[start..at] else scan.trim(line[start..at]))) return false;
-            at = scan.cookieEnd(line, at);
+            if (!self.has(if (has_value) line[start..at] else char_scan.trim(line[start..at]))) return false;
+            at = char_scan.cookieEnd(line, at);
             // Some servers start a new cookie after a character that is invalid in a value.
             while (at < line.len and line[at] != ';') : (at += 1) if (line[at] == '=') return false;
         }
@@ -123,7 +123,7 @@ test "cookies match by name or prefix" {
 fn areAllInReference(ignored: IgnoredCookies, line: []const u8) bool {
     var pairs = std.mem.splitScalar(u8, line, ';');
     while (pairs.next()) |pair| {
-        const text = scan.trim(pair);
+        const text = char_scan.trim(pair);
         const end = std.mem.indexOfScalar(u8, text, '=') orelse text.len;
         if (text.len > 0 and !ignored.has(text[0..end])) return false;
         var is_odd = false;

@@ -5,7 +5,7 @@
 //! width, such as `image/avif;width=640`. fetch/storing/image.zig converts images on a miss.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const PathPattern = @import("path_pattern.zig").PathPattern;
 const Request = @import("../http/request_semantics.zig").Request;
 
@@ -56,7 +56,7 @@ pub const ImageRules = struct {
         // A peer that refreshes a variant has only the key and the normal form.
         const text = findWidth(query[@min(query.len, 1)..], '&') orelse
             findWidth(if (request.has(.accept)) request.value(.accept) else "", ';') orelse return 0;
-        const wanted = scan.parseDecimal(text) orelse return 0;
+        const wanted = char_scan.parseDecimal(text) orelse return 0;
         var chosen: u16 = 0;
         for (self.widths) |width| {
             if (chosen < wanted) chosen = width;
@@ -79,10 +79,10 @@ fn accepts(request: *const Request, format: Format) bool {
         var members = std.mem.splitScalar(u8, line, ',');
         while (members.next()) |member| {
             var parts = std.mem.splitScalar(u8, member, ';');
-            const media_type = scan.trim(parts.first());
+            const media_type = char_scan.trim(parts.first());
             if (!std.ascii.startsWithIgnoreCase(media_type, "image/") or !std.ascii.eqlIgnoreCase(media_type["image/".len..], @tagName(format))) continue;
             while (parts.next()) |part| {
-                if (std.ascii.startsWithIgnoreCase(scan.trim(part), "q=")) return std.mem.indexOfAny(u8, part, "123456789") != null;
+                if (std.ascii.startsWithIgnoreCase(char_scan.trim(part), "q=")) return std.mem.indexOfAny(u8, part, "123456789") != null;
             }
             return true;
         }

@@ -10,7 +10,7 @@
 //! docs/development/decisions/0241.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 
 /// Site flags (rules/site_table.zig) declaring that no response depends on Accept, a GET's Content-Type,
@@ -63,18 +63,18 @@ const subresource_types = [_][]const u8{
 };
 
 fn isAmong(name: []const u8, known: []const []const u8) bool {
-    for (known) |other| if (scan.equalsIgnoringCase(name, other)) return true;
+    for (known) |other| if (char_scan.equalsIgnoringCase(name, other)) return true;
     return false;
 }
 
 /// Strip a nonzero weight from an Accept member. Other parameters and q=0 are kept.
 fn withoutWeight(member: []const u8) []const u8 {
     const end = std.mem.lastIndexOfScalar(u8, member, ';') orelse return member;
-    const parameter = scan.trim(member[end + 1 ..]);
+    const parameter = char_scan.trim(member[end + 1 ..]);
     if (!std.ascii.startsWithIgnoreCase(parameter, "q=")) return member;
     for (parameter[2..]) |letter| if (!std.ascii.isDigit(letter) and letter != '.') return member;
     if (std.mem.countScalar(u8, parameter, '.') > 1) return member;
-    return if (std.mem.indexOfAny(u8, parameter, "123456789") != null) scan.trim(member[0..end]) else member;
+    return if (std.mem.indexOfAny(u8, parameter, "123456789") != null) char_scan.trim(member[0..end]) else member;
 }
 
 /// Accept values of common browsers (as of 2026) and tools. They are compared verbatim, because
@@ -107,10 +107,10 @@ fn acceptsPage(request: *const Request) bool {
     while (lines.next()) |line| {
         var members = std.mem.splitScalar(u8, line, ',');
         while (members.next()) |text| {
-            const member = scan.trim(text);
+            const member = char_scan.trim(text);
             if (member.len == 0) continue;
             const name = withoutWeight(member);
-            if (scan.equalsIgnoringCase(member, "text/html")) {
+            if (char_scan.equalsIgnoringCase(member, "text/html")) {
                 takes_html = true;
                 if (is_first) begins_with_html = true;
             } else if (std.mem.eql(u8, name, "*/*")) {

@@ -5,9 +5,9 @@
 //! on its safe side, as for a path with several interpretations.
 
 const std = @import("std");
-const classes = @import("../http/proxying/header_classes.zig");
-const http = @import("../http/headers.zig");
-const path_of = @import("path.zig");
+const header_classes = @import("../http/proxying/header_classes.zig");
+const http_headers = @import("../http/headers.zig");
+const rules_path = @import("path.zig");
 const Request = @import("../http/request_semantics.zig").Request;
 
 /// A request with more overrides is assumed to have any method.
@@ -29,13 +29,13 @@ pub const Overrides = struct {
         self.is_read = true;
         const bytes = request.head.bytes;
         for (request.head.headers) |header| {
-            if (classes.isMethodOverride(header.name(bytes))) self.add(header.value(bytes));
+            if (header_classes.isMethodOverride(header.name(bytes))) self.add(header.value(bytes));
         }
         var parts = std.mem.tokenizeAny(u8, query, "&;");
         while (parts.next()) |part| {
-            const name, const value = http.partition(part, '=');
-            if (!isParameter(path_of.decode(name, scratch))) continue;
-            self.add(path_of.decode(value orelse "", scratch));
+            const name, const value = http_headers.partition(part, '=');
+            if (!isParameter(rules_path.decode(name, scratch))) continue;
+            self.add(rules_path.decode(value orelse "", scratch));
         }
     }
 
@@ -70,7 +70,7 @@ pub const MethodCondition = struct {
 
     /// Unless the mode is `real`, `overrides` must have been read.
     pub fn matches(self: MethodCondition, method: []const u8, overrides: *const Overrides) bool {
-        const is_listed = http.indexOf(self.names, method) != null;
+        const is_listed = http_headers.indexOf(self.names, method) != null;
         return switch (self.mode) {
             .real => is_listed,
             .any => self.has(method) or self.isAmbiguous(method, overrides),

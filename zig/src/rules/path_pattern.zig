@@ -1,11 +1,11 @@
 //! Matches path patterns against the interpretations of a request's path (path.zig).
 
 const std = @import("std");
-const binary = @import("../shared/binary_reader.zig");
-const path_of = @import("path.zig");
+const binary_reader = @import("../shared/binary_reader.zig");
+const rules_path = @import("path.zig");
 const wildcard = @import("wildcard.zig");
 const Allocator = std.mem.Allocator;
-const Path = path_of.Path;
+const Path = rules_path.Path;
 const Pattern = wildcard.Pattern;
 
 /// How a rule treats a path that servers interpret differently. Each errs on the rule's safe side.
@@ -36,7 +36,7 @@ pub const PathPattern = struct {
 
     pub fn init(memory: Allocator, text: []const u8) error{OutOfMemory}!PathPattern {
         const written = try Pattern.init(memory, text);
-        const decoded = try mapParts(memory, written, path_of.decode);
+        const decoded = try mapParts(memory, written, rules_path.decode);
         var spellings: std.ArrayList(Pattern) = .empty;
         var lowered: std.ArrayList(Pattern) = .empty;
         for ([_]Pattern{ written, decoded, try mapParts(memory, decoded, mergeSeparators) }, 0..) |spelling, index| {
@@ -47,14 +47,14 @@ pub const PathPattern = struct {
         }
         return .{
             .written = written,
-            .unescaped = try mapParts(memory, written, path_of.unescape),
+            .unescaped = try mapParts(memory, written, rules_path.unescape),
             .as_sent = try mapParts(memory, written, respellAsClient),
             .spellings = spellings.items,
             .lowered = lowered.items,
         };
     }
 
-    pub fn decode(reader: *binary.Reader, memory: Allocator) binary.Error!PathPattern {
+    pub fn decode(reader: *binary_reader.Reader, memory: Allocator) binary_reader.Error!PathPattern {
         return init(memory, try reader.text());
     }
 
@@ -92,7 +92,7 @@ pub const PathPattern = struct {
 /// Convert an offset into `Path.unescaped` to an offset into `raw`.
 fn rawOffset(raw: []const u8, offset: usize) usize {
     var at: usize = 0;
-    for (0..offset) |_| at += if (path_of.escapeAt(raw, at) == null) 1 else 3;
+    for (0..offset) |_| at += if (rules_path.escapeAt(raw, at) == null) 1 else 3;
     return at;
 }
 
@@ -108,7 +108,7 @@ fn lower(text: []const u8, out: []u8) []u8 {
 }
 
 fn respellAsClient(text: []const u8, out: []u8) []u8 {
-    return path_of.respell(text, .decode, out);
+    return rules_path.respell(text, .decode, out);
 }
 
 fn mergeSeparators(text: []const u8, out: []u8) []u8 {

@@ -4,7 +4,7 @@
 //! node itself. A change of these rules therefore needs no purge.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const wildcard = @import("wildcard.zig");
 const Decision = @import("rule_table.zig").Decision;
 const HeaderEdit = @import("action.zig").HeaderEdit;
@@ -60,7 +60,7 @@ pub fn describe(status: u16, lines: []const u8) Response {
     const name = "content-type:";
     var rest = std.mem.splitSequence(u8, lines, "\r\n");
     const content_type = while (rest.next()) |line| {
-        if (std.ascii.startsWithIgnoreCase(line, name)) break scan.trim(line[name.len..]);
+        if (std.ascii.startsWithIgnoreCase(line, name)) break char_scan.trim(line[name.len..]);
     } else "";
     return .{ .status = status, .content_type = content_type };
 }
@@ -77,7 +77,7 @@ const Head = struct {
         const newline = std.mem.indexOfScalarPos(u8, self.buffer[0..self.length], start, '\n') orelse return null;
         const text = self.buffer[start..@max(start, newline -| 1)];
         const name = std.mem.sliceTo(text, ':');
-        return .{ .start = start, .end = newline + 1, .name = name, .value = scan.trim(text[@min(name.len + 1, text.len)..]) };
+        return .{ .start = start, .end = newline + 1, .name = name, .value = char_scan.trim(text[@min(name.len + 1, text.len)..]) };
     }
 
     fn firstHeader(self: *const Head) ?Line {
@@ -85,7 +85,7 @@ const Head = struct {
     }
 
     fn describeResponse(self: *const Head) Response {
-        const status = scan.parseDecimal(self.buffer["HTTP/1.1 ".len..][0..3]).?;
+        const status = char_scan.parseDecimal(self.buffer["HTTP/1.1 ".len..][0..3]).?;
         return describe(@intCast(status), self.buffer[self.lineAt(0).?.end..self.length]);
     }
 
@@ -123,9 +123,9 @@ const Head = struct {
         var last: ?Line = null;
         var next = self.firstHeader();
         while (next) |line| : (next = self.lineAt(line.end)) {
-            if (!scan.equalsIgnoringCase(line.name, "vary") or line.value.len == 0) continue;
-            var names = scan.TokenList{ .rest = line.value };
-            while (names.next()) |name| if (scan.equalsIgnoringCase(name, "origin") or std.mem.eql(u8, name, "*")) return;
+            if (!char_scan.equalsIgnoringCase(line.name, "vary") or line.value.len == 0) continue;
+            var names = char_scan.TokenList{ .rest = line.value };
+            while (names.next()) |name| if (char_scan.equalsIgnoringCase(name, "origin") or std.mem.eql(u8, name, "*")) return;
             last = line;
         }
         if (last) |line| self.insert(line.end - 2, ", Origin") else self.append(&.{"Vary: Origin\r\n"});

@@ -6,10 +6,9 @@
 //! same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
 
 const std = @import("std");
-const sys = @import("../sys.zig");
-const action_of = @import("action.zig");
+const rules_action = @import("action.zig");
 const condition = @import("condition.zig");
-const path_of = @import("path.zig");
+const rules_path = @import("path.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Limiter = @import("rate_limit.zig").Limiter;
 const Overrides = @import("method_condition.zig").Overrides;
@@ -33,7 +32,7 @@ pub const Rule = struct {
     /// Whether the action runs only if the cache cannot serve the request.
     is_for_misses: bool,
     bypasses_cache: bool,
-    action: action_of.Action,
+    action: rules_action.Action,
 
     /// Test the request conditions. Returns `Match.exceptions`, or null if the rule does not apply.
     fn matchRequest(self: *const Rule, subject: *const condition.Subject) error{UnknownAddress}!?u15 {
@@ -84,11 +83,11 @@ pub const Decision = struct {
     rules: []const Rule = &.{},
     matches: []const Match = &.{},
     /// The response that a rule sends instead of the cache or an origin, and its additional lines.
-    response: ?*const action_of.Template = null,
+    response: ?*const rules_action.Template = null,
     response_lines: []const u8 = "",
     bypasses_cache: bool = false,
     /// Set if the length of the request body is limited but not declared.
-    body_limit: ?*const action_of.BodyLimit = null,
+    body_limit: ?*const rules_action.BodyLimit = null,
     /// The origin request's target is `base_path`, then `rewritten` or the path, then the query.
     base_path: []const u8 = "",
     rewritten: []const u8 = "",
@@ -96,7 +95,7 @@ pub const Decision = struct {
     allowed_origin: []const u8 = "",
 
     /// Return the content of `response`: the first error page for it, or the template's own.
-    pub fn responseContent(self: *const Decision) action_of.Content {
+    pub fn responseContent(self: *const Decision) rules_action.Content {
         const template = self.response.?;
         if (!template.accepts_page) return template.content;
         var pages = self.actions(.error_page, .{ .status = template.status, .content_type = template.content.media_type });
@@ -132,7 +131,7 @@ pub const Decision = struct {
     }
 };
 
-const ActionKind = std.meta.Tag(action_of.Action);
+const ActionKind = std.meta.Tag(rules_action.Action);
 
 fn ActionIterator(comptime kind: ActionKind) type {
     return struct {
@@ -140,7 +139,7 @@ fn ActionIterator(comptime kind: ActionKind) type {
         rest: []const Match,
         response: ?condition.Response,
 
-        pub fn next(self: *@This()) ?*const @FieldType(action_of.Action, @tagName(kind)) {
+        pub fn next(self: *@This()) ?*const @FieldType(rules_action.Action, @tagName(kind)) {
             while (self.rest.len > 0) {
                 const match = self.rest[0];
                 self.rest = self.rest[1..];
@@ -155,13 +154,13 @@ fn ActionIterator(comptime kind: ActionKind) type {
 
 /// Working memory for one evaluation at a time.
 pub const Scratch = struct {
-    path: path_of.Path,
-    signed_prefix: path_of.Path,
+    path: rules_path.Path,
+    signed_prefix: rules_path.Path,
     overrides: Overrides,
     matches: [rule_count_max]Match,
     lines: [response_lines_bytes_max]u8,
-    rewritten: [2 * path_of.bytes_max]u8,
-    temporary: [3 * path_of.bytes_max]u8,
+    rewritten: [2 * rules_path.bytes_max]u8,
+    temporary: [3 * rules_path.bytes_max]u8,
 };
 
 pub const Input = struct {
@@ -219,7 +218,7 @@ pub const Evaluation = struct {
     }
 
     /// End the evaluation with a response, which gets the header lines written to `lines`.
-    pub fn respond(self: *Evaluation, template: *const action_of.Template) void {
+    pub fn respond(self: *Evaluation, template: *const rules_action.Template) void {
         self.decision.response = template;
         self.decision.response_lines = self.lines.buffered();
     }
@@ -230,7 +229,7 @@ pub const Evaluation = struct {
 
     fn prepare(self: *Evaluation, input: Input, scratch: *Scratch) Error!void {
         const target = input.request.target;
-        if (target.len > path_of.bytes_max) return error.UrlTooLong;
+        if (target.len > rules_path.bytes_max) return error.UrlTooLong;
         scratch.path.normalize(std.mem.sliceTo(target, '?'));
         scratch.overrides = .{};
         self.subject = .{

@@ -1,7 +1,7 @@
 //! Heuristic detection of secrets and personal identifiers in URLs; see neuro/cache/sensitive_urls.py.
 
 const std = @import("std");
-const http = @import("../http/headers.zig");
+const http_headers = @import("../http/headers.zig");
 const path = @import("path.zig");
 const Scratch = @import("../http/scratch.zig").Scratch;
 const ascii = std.ascii;
@@ -15,7 +15,7 @@ const run_bytes_min = 10;
 /// The names of static assets often contain a content hash, which is not a secret.
 const asset_extensions = [_][]const u8{ ".css", ".js", ".mjs", ".wasm", ".woff", ".woff2", ".ttf" };
 /// Words in the name of a query parameter that indicate a secret or personal value.
-const secret_words = http.staticNames(&.{
+const secret_words = http_headers.staticNames(&.{
     "access",     "account",     "accountid", "auth",     "authorization", "bearer",   "clientid",  "code",
     "credential", "credentials", "csrf",      "customer", "customerid",    "deviceid", "email",     "guid",
     "hash",       "hmac",        "jwt",       "key",      "mail",          "member",   "memberid",  "nonce",
@@ -30,7 +30,7 @@ pub const Finding = enum { long, token, parameter };
 /// Return why an absolute URL is sensitive, or null if it is not.
 pub fn find(scratch: *Scratch, url: []const u8) Scratch.Error!?Finding {
     if (url.len > url_bytes_max) return .long;
-    const location, const query = http.partition(url, '?');
+    const location, const query = http_headers.partition(url, '?');
     var segments = std.mem.splitScalar(u8, try decode(scratch, location), '/');
     for (0..3) |_| _ = segments.next(); // The scheme and the authority.
     while (segments.next()) |segment| if (isSecret(segment)) return .token;
@@ -41,7 +41,7 @@ pub fn find(scratch: *Scratch, url: []const u8) Scratch.Error!?Finding {
 
 /// Like `find`, for one `name=value` pair of a query.
 pub fn findInParameter(scratch: *Scratch, parameter: []const u8) Scratch.Error!?Finding {
-    const name, const value = http.partition(parameter, '=');
+    const name, const value = http_headers.partition(parameter, '=');
     if (isSecretName(try scratch.lower(try decode(scratch, name)))) return .parameter;
     return if (isSecret(try decode(scratch, value orelse ""))) .token else null;
 }

@@ -1,7 +1,7 @@
 //! Verification of signed URLs. neuro/rules/signed_urls.py creates them and describes the format.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const Hmac = std.crypto.auth.hmac.sha2.HmacSha256;
 const NameValue = @import("condition.zig").NameValue;
 const Path = @import("path.zig").Path;
@@ -29,7 +29,7 @@ pub fn verify(keys: []const Key, url: Url, now_s: u64, scratch: []u8, prefix_pat
     }
     const given = found.get(.nc_signature) orelse return .missing;
     const expires = found.get(.nc_expires) orelse "";
-    const expires_s = scan.parseDecimal(expires) orelse return .malformed;
+    const expires_s = char_scan.parseDecimal(expires) orelse return .malformed;
     if (expires.len > expires_digits_max) return .malformed;
     const key = for (keys) |key| {
         if (std.mem.eql(u8, key.id, found.get(.nc_key) orelse "")) break key;

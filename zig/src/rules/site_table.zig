@@ -3,7 +3,7 @@
 //! neuro/rules/host_routing.py encodes the table, and engine/config_publish.zig publishes it.
 
 const std = @import("std");
-const binary = @import("../shared/binary_reader.zig");
+const binary_reader = @import("../shared/binary_reader.zig");
 const implicit_vary = @import("implicit_vary.zig");
 const rule_table = @import("rule_table.zig");
 const wildcard = @import("wildcard.zig");
@@ -40,7 +40,7 @@ pub const Site = struct {
     cookies: IgnoredCookies = .{},
 
     /// Read everything but `cookies`, which is long and the same for most sites.
-    pub fn decode(reader: *binary.Reader, memory: std.mem.Allocator) binary.Error!Site {
+    pub fn decode(reader: *binary_reader.Reader, memory: std.mem.Allocator) binary_reader.Error!Site {
         var self = Site{};
         inline for (.{ "flags", "key", "codings", "origin", "rules" }) |name| @field(self, name) = try reader.value(@FieldType(Site, name), memory);
         try rule_table.validate(self.rules);
@@ -114,7 +114,7 @@ pub const Table = struct {
     /// The site of unconfigured hosts. Python sends the error response.
     const unknown = Site{ .flags = Flag.python };
 
-    pub fn create(bytes: []const u8) binary.Error!*Table {
+    pub fn create(bytes: []const u8) binary_reader.Error!*Table {
         const self = try std.heap.c_allocator.create(Table);
         errdefer std.heap.c_allocator.destroy(self);
         self.* = .{ .arena = .init(std.heap.c_allocator) };
@@ -169,7 +169,7 @@ pub const Table = struct {
     }
 
     /// Publish the fetch settings of some hosts. Only Python's thread may call this.
-    pub fn setFetchSettings(self: *Table, bytes: []const u8) binary.Error!void {
+    pub fn setFetchSettings(self: *Table, bytes: []const u8) binary_reader.Error!void {
         const decoded = try self.decode(struct { patterns: []const []const u8, settings: FetchSettings }, bytes);
         for (decoded.patterns) |pattern| {
             const slot = if (std.mem.eql(u8, pattern, "*")) &self.default_fetch_settings else (self.lookUp(nameOf(pattern)) orelse return error.Invalid).fetch_settings;
@@ -177,9 +177,9 @@ pub const Table = struct {
         }
     }
 
-    fn decode(self: *Table, comptime T: type, bytes: []const u8) binary.Error!*T {
+    fn decode(self: *Table, comptime T: type, bytes: []const u8) binary_reader.Error!*T {
         const memory = self.arena.allocator();
-        var reader = binary.Reader{ .bytes = try memory.dupe(u8, bytes) };
+        var reader = binary_reader.Reader{ .bytes = try memory.dupe(u8, bytes) };
         const value = try memory.create(T);
         value.* = try reader.value(T, memory);
         return if (reader.isAtEnd()) value else error.Invalid;
@@ -199,9 +199,9 @@ pub const Table = struct {
         return null;
     }
 
-    fn read(self: *Table, bytes: []const u8) binary.Error!void {
+    fn read(self: *Table, bytes: []const u8) binary_reader.Error!void {
         const memory = self.arena.allocator();
-        var reader = binary.Reader{ .bytes = bytes };
+        var reader = binary_reader.Reader{ .bytes = bytes };
         const encoded = try reader.value(Encoded, memory);
         if (encoded.version != format_version or !reader.isAtEnd()) return error.Invalid;
         inline for (.{ "text_every", "trusted", "trusts_forwarded_host", "object_hosts" }) |name| @field(self, name) = @field(encoded, name);

@@ -1,7 +1,7 @@
 //! The target of a redirect or rewrite, in which `$1` to `$9` stand for what each `*` matched.
 
 const std = @import("std");
-const path_of = @import("path.zig");
+const rules_path = @import("path.zig");
 const Captures = @import("path_pattern.zig").Captures;
 const Writer = std.Io.Writer;
 
@@ -32,7 +32,7 @@ pub fn isTraversal(template: []const u8, captures: *const Captures, scratch: []u
     for ("=&") |delimiter| std.mem.replaceScalar(u8, query, delimiter, '/');
     var result = Writer.fixed(scratch[template.len..]);
     try substitute(&result, text, captures, "");
-    return path_of.countParents(result.buffered()) > path_of.countParents(text);
+    return rules_path.countParents(result.buffered()) > rules_path.countParents(text);
 }
 
 /// Write `text` with its references replaced, and the `escaped` bytes of captures percent-encoded.

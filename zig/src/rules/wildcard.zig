@@ -3,8 +3,8 @@
 //! Matching never backtracks: each literal part is searched for once, from left to right.
 
 const std = @import("std");
-const scan = @import("../http/char_scan.zig");
-const binary = @import("../shared/binary_reader.zig");
+const char_scan = @import("../http/char_scan.zig");
+const binary_reader = @import("../shared/binary_reader.zig");
 
 /// `.ignored` requires a pattern in lower case.
 pub const Case = enum { exact, ignored };
@@ -23,7 +23,7 @@ pub const Pattern = struct {
         return .{ .parts = parts };
     }
 
-    pub fn decode(reader: *binary.Reader, memory: std.mem.Allocator) binary.Error!Pattern {
+    pub fn decode(reader: *binary_reader.Reader, memory: std.mem.Allocator) binary_reader.Error!Pattern {
         return init(memory, try reader.text());
     }
 
@@ -63,7 +63,7 @@ pub fn matchesAny(patterns: []const Pattern, comptime case: Case, text: []const 
 }
 
 fn isEqual(comptime case: Case, text: []const u8, part: []const u8) bool {
-    return if (case == .exact) std.mem.eql(u8, text, part) else scan.equalsIgnoringCase(text, part);
+    return if (case == .exact) std.mem.eql(u8, text, part) else char_scan.equalsIgnoringCase(text, part);
 }
 
 /// Return the first offset of `part` in `text` at or after `start`.

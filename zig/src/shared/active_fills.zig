@@ -7,11 +7,11 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const purge = @import("../slab/purge.zig");
-const slab_of = @import("../slab/slab.zig");
+const slab_module = @import("../slab/slab.zig");
 const PurgeHistory = @import("../slab/purge_history.zig").PurgeHistory;
-const Slab = slab_of.Slab;
-const Object = slab_of.Object;
-const Hash = slab_of.Hash;
+const Slab = slab_module.Slab;
+const Object = slab_module.Object;
+const Hash = slab_module.Hash;
 
 /// Twice the default limit on fills.
 const slot_count = 1024;

@@ -4,7 +4,7 @@
 //! it drops entries, as RFC 9875 section 2.2.1 allows; those responses stay cached until they expire.
 
 const std = @import("std");
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Mutex = @import("../threads.zig").Mutex;
 
 const allocator = std.heap.c_allocator;
 

@@ -7,7 +7,7 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const Cause = @import("../http/proxying/failure_cause.zig").Cause;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Mutex = @import("../threads.zig").Mutex;
 
 const allocator = std.heap.c_allocator;
 

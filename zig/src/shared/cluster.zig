@@ -3,7 +3,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const binary = @import("binary_reader.zig");
+const binary_reader = @import("binary_reader.zig");
 const WriteHistory = @import("write_history.zig").WriteHistory;
 
 pub const NodeId = u16;
@@ -95,11 +95,11 @@ pub const Table = struct {
     next: ?*Table = null,
 
     /// Deserialize a table. Empty `bytes` describe a standalone node.
-    pub fn create(bytes: []const u8) binary.Error!*Table {
+    pub fn create(bytes: []const u8) binary_reader.Error!*Table {
         const self = try std.heap.c_allocator.create(Table);
         self.* = .{ .arena = .init(std.heap.c_allocator) };
         errdefer self.destroy();
-        var reader = binary.Reader{ .bytes = bytes };
+        var reader = binary_reader.Reader{ .bytes = bytes };
         if (bytes.len > 0) self.view = try reader.value(View, self.arena.allocator());
         return if (reader.isAtEnd()) self else error.Invalid;
     }

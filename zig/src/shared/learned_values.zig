@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const Hash = @import("../arena/object_layout.zig").Hash;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Mutex = @import("../threads.zig").Mutex;
 
 const allocator = std.heap.c_allocator;
 

@@ -4,8 +4,7 @@
 //! downstream/response_commands.zig executes commands.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
-const types = @import("abi_types.zig");
+const abi_types = @import("abi_types.zig");
 const Node = @import("queue.zig").Node;
 const Object = @import("../slab/slab.zig").Object;
 
@@ -41,10 +40,10 @@ pub const Command = struct {
     /// For `read`: bytes granted.
     count: u64 = 0,
     status: u16 = 0,
-    fetch_command: types.FetchCommand = .close,
+    fetch_command: abi_types.FetchCommand = .close,
     /// For `write`: whether this ends the body.
     is_last: bool = false,
-    response: types.Response = undefined,
+    response: abi_types.Response = undefined,
     /// For a miss's HTTP/1.x response: a complete small body, copied after the headers.
     inline_body: []const u8 = "",
     /// The body object of a response or write, pinned by the calling thread.

@@ -3,7 +3,7 @@
 //! Serving a fresh hit touches none of it, unless a rate limit applies.
 
 const std = @import("std");
-const types = @import("abi_types.zig");
+const abi_types = @import("abi_types.zig");
 const cluster = @import("cluster.zig");
 const Atomic = std.atomic.Value;
 const BufferBudget = @import("limits/buffer_budget.zig").BufferBudget;
@@ -25,7 +25,7 @@ const SpillSpace = @import("limits/spill_space.zig").SpillSpace;
 const ThreadPool = @import("thread_pool.zig").ThreadPool;
 
 pub const Shared = struct {
-    options: types.Options,
+    options: abi_types.Options,
     events: Queue,
     rate_limits: *RateLimitBuckets,
     client_counts: ClientCounts = .{},
@@ -33,7 +33,7 @@ pub const Shared = struct {
     image_bytes: std.atomic.Value(u64) = .init(0),
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
-    routing: Atomic(types.Routing) = .init(.{}),
+    routing: Atomic(abi_types.Routing) = .init(.{}),
     cluster: cluster.State = .{},
     cache_locks: CacheLocks = .{},
     slice_locks: SliceLocks = .{},
@@ -45,7 +45,7 @@ pub const Shared = struct {
     spill_space: SpillSpace = .{},
     /// Object directory counters, indexed by key digest. 0 means that no node in the cluster has
     /// the key (_core/object_location_table.pyx).
-    directory_counters: Atomic(?*const [types.directory_counter_count]u8) = .init(null),
+    directory_counters: Atomic(?*const [abi_types.directory_counter_count]u8) = .init(null),
     /// REPORT events that Python has not freed.
     unread_events: Atomic(u32) align(64) = .init(0),
     /// Fetches without a client, and streaming fills.

@@ -4,7 +4,7 @@
 //! no lock and shares no cache line.
 
 const std = @import("std");
-const types = @import("abi_types.zig");
+const abi_types = @import("abi_types.zig");
 
 /// Unused rows take no physical memory. Row 0 counts requests without a site.
 pub const row_count = 16384;
@@ -20,19 +20,19 @@ pub const Row = extern struct {
     duration_sum_us: u64,
     duration: [time_buckets]u64,
 
-    pub fn count(self: *Row, access: *const types.Access, has_response: bool, is_timed: bool) void {
-        const Outcome = types.Outcome;
+    pub fn count(self: *Row, access: *const abi_types.Access, has_response: bool, is_timed: bool) void {
+        const Outcome = abi_types.Outcome;
         const outcome = access.outcome;
-        types.bump(&self.requests, 1);
-        types.bump(&self.body_bytes, access.body_bytes);
+        abi_types.bump(&self.requests, 1);
+        abi_types.bump(&self.body_bytes, access.body_bytes);
         const is_hit = outcome == Outcome.hit or outcome == Outcome.stale or outcome == Outcome.prefetched;
-        if (is_hit) types.bump(&self.hits, 1);
-        if (is_hit or outcome < Outcome.bypass) types.bump(&self.lookups, 1);
-        if (has_response and access.status >= 200) types.bump(&self.status_class[access.status / 100 - 2], 1);
+        if (is_hit) abi_types.bump(&self.hits, 1);
+        if (is_hit or outcome < Outcome.bypass) abi_types.bump(&self.lookups, 1);
+        if (has_response and access.status >= 200) abi_types.bump(&self.status_class[access.status / 100 - 2], 1);
         if (!is_timed) return;
-        types.bump(&self.duration_sum_us, access.duration_us);
+        abi_types.bump(&self.duration_sum_us, access.duration_us);
         const bits = 32 - @as(usize, @clz(access.duration_us / 1000));
-        types.bump(&self.duration[@min((bits + 1) / 2, time_buckets - 1)], 1);
+        abi_types.bump(&self.duration[@min((bits + 1) / 2, time_buckets - 1)], 1);
     }
 
     /// Add a row that its thread may be updating concurrently.

@@ -8,8 +8,8 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const threads = @import("../thread_spawn_and_mutex.zig");
-const queue_of = @import("queue.zig");
+const threads = @import("../threads.zig");
+const shared_queue = @import("queue.zig");
 
 const thread_count_max = 8;
 
@@ -22,12 +22,12 @@ pub const Job = struct {
 
     completions: *Completions = undefined,
     pool_node: std.DoublyLinkedList.Node = .{},
-    completion_node: queue_of.Node = .{},
+    completion_node: shared_queue.Node = .{},
 };
 
 /// The finished jobs of one engine thread. Only that thread calls these methods.
 pub const Completions = struct {
-    queue: queue_of.Queue = undefined,
+    queue: shared_queue.Queue = undefined,
     /// Submitted jobs whose `done` has not been called.
     pending_count: usize = 0,
 

@@ -4,8 +4,8 @@
 
 const std = @import("std");
 const key_hash = @import("key_hash.zig");
-const object_module = @import("../arena/object_layout.zig");
-const Object = object_module.Object;
+const object_layout = @import("../arena/object_layout.zig");
+const Object = object_layout.Object;
 const Slab = @import("slab.zig").Slab;
 
 /// One key of a `findMany` batch, and its result.
@@ -38,9 +38,9 @@ inline fn prefetchObject(slab: *const Slab, ref: u32, key_length: usize) void {
 /// Prefetch the second, and if needed the third, cache line of an object for a key of this length.
 inline fn prefetchKey(object: *const Object, key_length: usize) void {
     const bytes: [*]const u8 = @ptrCast(object);
-    @prefetch(bytes + object_module.unit_bytes, .{});
-    if (object_module.header_bytes + key_length > 2 * object_module.unit_bytes) {
-        @prefetch(bytes + 2 * object_module.unit_bytes, .{});
+    @prefetch(bytes + object_layout.unit_bytes, .{});
+    if (object_layout.header_bytes + key_length > 2 * object_layout.unit_bytes) {
+        @prefetch(bytes + 2 * object_layout.unit_bytes, .{});
     }
 }
 

@@ -4,7 +4,7 @@
 //! bodies are always in memory. The caller must have pinned the object or found it in the current
 //! epoch. Ranges run from `first` up to, but not including, `end`.
 const std = @import("std");
-const granules = @import("../disk/residency_bitmap.zig");
+const residency_bitmap = @import("../disk/residency_bitmap.zig");
 const direct_io = @import("../disk/direct_io.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = @import("../arena/object_layout.zig").Object;
@@ -71,8 +71,8 @@ pub fn request(slab: *Slab, object: *Object, first: u64, end: u64) void {
 /// is free.
 pub fn requestDirect(slab: *Slab, object: *Object, first: u64, end: u64) ?*direct_io.DirectBuffer {
     const residency = &slab.arena.residency;
-    var at = std.mem.alignBackward(u64, first, granules.bytes);
-    const last = std.mem.alignForward(u64, end, granules.bytes);
+    var at = std.mem.alignBackward(u64, first, residency_bitmap.bytes);
+    const last = std.mem.alignForward(u64, end, residency_bitmap.bytes);
     if (last - at > direct_io.buffer_bytes) return null;
     const direct_buffer = residency.direct_buffers.take() orelse return null;
     direct_buffer.first = at;

@@ -5,10 +5,10 @@
 //! until `watch` is called.
 
 const std = @import("std");
-const memory = @import("../anonymous_mappings.zig");
-const object_module = @import("../arena/object_layout.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
+const object_layout = @import("../arena/object_layout.zig");
 const Slab = @import("slab.zig").Slab;
-const Object = object_module.Object;
+const Object = object_layout.Object;
 const Blake2b128 = std.crypto.hash.blake2.Blake2b128;
 
 /// Maximum ring size. A larger ring would amount to a copy of the index.
@@ -33,7 +33,7 @@ pub fn digestOf(key: []const u8) [16]u8 {
 }
 
 pub const Changes = struct {
-    ring: memory.Table(Change) = .{},
+    ring: anonymous_mappings.Table(Change) = .{},
     head: u64 = 0,
     tail: u64 = 0,
     dropped: u64 = 0,
@@ -46,8 +46,8 @@ pub const Changes = struct {
 /// Restart the feed with an empty ring of `count` changes. 0 turns it off.
 pub fn watch(slab: *Slab, count: u32) error{ NoMemory, Invalid }!void {
     if (count > count_max) return error.Invalid;
-    var ring: memory.Table(Change) = .{};
-    if (count != 0) ring = try memory.Table(Change).init(&slab.failpoint, count);
+    var ring: anonymous_mappings.Table(Change) = .{};
+    if (count != 0) ring = try anonymous_mappings.Table(Change).init(&slab.failpoint, count);
     slab.lock();
     var old = slab.changes;
     slab.changes = .{ .ring = ring };

@@ -9,16 +9,16 @@
 
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
-const object_module = @import("../arena/object_layout.zig");
-const pages_module = @import("../arena/slot_allocator.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const slot_allocator = @import("../arena/slot_allocator.zig");
 const size_class = @import("../size_class.zig");
 const Entry = @import("../disk/granule_checksums.zig").Entry;
 const Slab = @import("slab.zig").Slab;
-const Object = object_module.Object;
-const Extent = object_module.Extent;
-const ExtentHeader = object_module.ExtentHeader;
-const TableHeader = object_module.TableHeader;
-const unit_bytes = object_module.unit_bytes;
+const Object = object_layout.Object;
+const Extent = object_layout.Extent;
+const ExtentHeader = object_layout.ExtentHeader;
+const TableHeader = object_layout.TableHeader;
+const unit_bytes = object_layout.unit_bytes;
 
 /// Extent tables double in size, so no body can have a longer chain of them.
 const tables_max = 32;
@@ -43,9 +43,9 @@ fn checksum(slab: *Slab, object: *const Object) u32 {
     const place = [_]u32{ slab.refOf(object), object.size_class, object.generation.load(.monotonic) };
     var sum = crc32c.extend(slab.checksum_seed, std.mem.asBytes(&place));
     sum = crc32c.extend(sum, bytes[checksummed_start..checksummed_end]);
-    const code = object.code_word.load(.monotonic) & ~object_module.flag_prefetched;
+    const code = object.code_word.load(.monotonic) & ~object_layout.flag_prefetched;
     sum = crc32c.extend(sum, std.mem.asBytes(&code));
-    sum = crc32c.extend(sum, bytes[object_module.header_bytes..object.headLength()]);
+    sum = crc32c.extend(sum, bytes[object_layout.header_bytes..object.headLength()]);
     const extents = slab.extentHeaderIfAny(object) orelse return sum;
     sum = crc32c.extend(sum, std.mem.asBytes(extents));
     return crc32c.extend(sum, std.mem.sliceAsBytes(slab.extents(object)));
@@ -57,7 +57,7 @@ pub fn isHeaderIntact(slab: *Slab, object: *const Object, class: u8) bool {
     if (object.size_class != class or object.generation.load(.monotonic) == 0) return false;
     const slot_bytes = size_class.slotBytes(class);
     const head = object.headLength();
-    if (object.key_length == 0 or object.key_length > object_module.key_bytes_max) return false;
+    if (object.key_length == 0 or object.key_length > object_layout.key_bytes_max) return false;
     if (head > slot_bytes) return false;
     if (@as(u32, object.etag_offset) + object.etag_length > object.headers_length) return false;
     // The length of a body in extents is in the extent header, so validate that first.
@@ -100,11 +100,11 @@ fn areExtentsInside(slab: *Slab, object: *const Object, slot_bytes: usize) bool 
 
 /// Return the class of an extent slot, or null if `ref` is not one.
 fn extentClass(slab: *Slab, ref: u32) ?u8 {
-    const page = pages_module.pageOf(ref);
+    const page = slot_allocator.pageOf(ref);
     if (page == 0 or page >= slab.arena.pageCount()) return null;
     const class = slab.pages.classOf(ref);
     if (class >= size_class.count or size_class.isHead(class)) return null;
-    return if (pages_module.slotOf(ref, class) == null) null else class;
+    return if (slot_allocator.slotOf(ref, class) == null) null else class;
 }
 
 /// Whether the body matches its checksum. Reads the entire body and may block on the disk. The

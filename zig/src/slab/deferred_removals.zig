@@ -5,7 +5,7 @@
 //! index is not in the file. If the queue is full, the caller writes to the file and blocks.
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const catalog = @import("object_registration.zig");
+const object_registration = @import("object_registration.zig");
 const fill = @import("fill.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = @import("../arena/object_layout.zig").Object;
@@ -68,7 +68,7 @@ pub fn apply(slab: *Slab) void {
         .delete => |delete| {
             slab.journal.append(.remove, delete.hash, 0, 0);
             const object = delete.object orelse continue;
-            if (object.isIndexed()) catalog.unlink(slab, object);
+            if (object.isIndexed()) object_registration.unlink(slab, object);
             slab.unpin(object);
         },
     };

@@ -10,17 +10,17 @@
 //! handles without losing objects.
 
 const std = @import("std");
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
-const bodies = @import("body_disk_reads.zig");
-const deferred = @import("deferred_removals.zig");
-const maintenance = @import("maintenance/thread.zig");
-const object_module = @import("../arena/object_layout.zig");
-const pages_module = @import("../arena/slot_allocator.zig");
-const space = @import("maintenance/reclaim.zig");
+const body_disk_reads = @import("body_disk_reads.zig");
+const deferred_removals = @import("deferred_removals.zig");
+const maintenance_thread = @import("maintenance/thread.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const slot_allocator = @import("../arena/slot_allocator.zig");
+const reclaim = @import("maintenance/reclaim.zig");
 const Index = @import("index.zig").Index;
 const Slab = @import("slab.zig").Slab;
-const Object = object_module.Object;
+const Object = object_layout.Object;
 
 pub const Report = extern struct {
     /// Pinned objects that remain readable, and the memory that their bodies may take.
@@ -38,14 +38,14 @@ pub fn detach(slab: *Slab, bytes_max: u64) error{ WrongState, NoMemory }!Report 
     if (!slab.arena.isFile()) return if (slab.arena.probe.peek() == .read_only) .{} else error.WrongState;
     var index = try Index.init(&slab.failpoint, slab.arena.bytes.len);
     errdefer index.deinit();
-    var copier: Copier = .{ .slab = slab, .bytes_max = bytes_max, .target = try memory.mapSparse(&slab.failpoint, slab.arena.bytes.len) };
-    errdefer memory.unmap(copier.target);
+    var copier: Copier = .{ .slab = slab, .bytes_max = bytes_max, .target = try anonymous_mappings.mapSparse(&slab.failpoint, slab.arena.bytes.len) };
+    errdefer anonymous_mappings.unmap(copier.target);
     // With huge pages, each copied header would take 2 MiB.
     _ = std.c.madvise(copier.target.ptr, copier.target.len, std.c.MADV.NOHUGEPAGE);
-    maintenance.stop(slab);
+    maintenance_thread.stop(slab);
     slab.maintenance.scrub_bytes_per_s = 0;
     slab.arena.residency.io_threads.finish(&slab.arena.residency);
-    deferred.apply(slab);
+    deferred_removals.apply(slab);
     copier.copyPinned();
     // An interrupted recovery scan does not count as a failed attempt.
     slab.arena.block.attempts = 0;
@@ -61,7 +61,7 @@ pub fn detach(slab: *Slab, bytes_max: u64) error{ WrongState, NoMemory }!Report 
 
 const Copier = struct {
     slab: *Slab,
-    target: memory.Region,
+    target: anonymous_mappings.Region,
     bytes_max: u64,
     report: Report = .{},
 
@@ -72,7 +72,7 @@ const Copier = struct {
             if (class >= size_class.head_count) continue;
             for (0..size_class.slotCount(class)) |slot| {
                 if (!pages.isTaken(@intCast(index), @intCast(slot))) continue;
-                const object = pages.object(pages_module.refOf(@intCast(index), class, @intCast(slot)));
+                const object = pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
                 if (self.slab.pinsOf(object).count() != 0 and object.state() != .free) self.copyObject(object);
             }
         }
@@ -82,8 +82,8 @@ const Copier = struct {
         // A quarantined object with an undamaged body has a corrupt header.
         const is_header_intact = !object.isQuarantined() or object.isDamaged();
         const is_readable = is_header_intact and (!object.hasExtents() or self.copyExtents(object));
-        const copy: *Object = @ptrCast(@alignCast(self.copyBytes(space.bytesOf(self.slab, self.slab.refOf(object)))));
-        _ = copy.marks.fetchAnd(~object_module.mark_indexed, .monotonic);
+        const copy: *Object = @ptrCast(@alignCast(self.copyBytes(reclaim.bytesOf(self.slab, self.slab.refOf(object)))));
+        _ = copy.marks.fetchAnd(~object_layout.mark_indexed, .monotonic);
         if (is_readable) {
             self.report.objects += 1;
         } else {
@@ -97,16 +97,16 @@ const Copier = struct {
     fn copyExtents(self: *Copier, object: *Object) bool {
         const slab = self.slab;
         const table = slab.extentHeader(object).table.load(.monotonic);
-        if (table != 0) _ = self.copyBytes(space.bytesOf(slab, table));
+        if (table != 0) _ = self.copyBytes(reclaim.bytesOf(slab, table));
         // A fill goes on to use the space that it has reserved.
         const extents = slab.extents(object);
-        const reserved = if (extents.len == 0) 0 else @as(u64, extents[extents.len - 1].end) * object_module.unit_bytes;
+        const reserved = if (extents.len == 0) 0 else @as(u64, extents[extents.len - 1].end) * object_layout.unit_bytes;
         if (object.isDamaged() or reserved > self.bytes_max - self.report.bytes) return false;
         self.report.bytes += reserved;
         var at: u64 = 0;
         while (at < object.filled()) {
             const chunk = slab.chunkAt(object, at);
-            if (!bodies.load(slab, object, at, at + chunk.len)) return false;
+            if (!body_disk_reads.load(slab, object, at, at + chunk.len)) return false;
             _ = self.copyBytes(chunk);
             at += chunk.len;
         }

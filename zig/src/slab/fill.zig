@@ -8,22 +8,22 @@
 //! small or wastes space.
 
 const size_class = @import("../size_class.zig");
-const object_module = @import("../arena/object_layout.zig");
-const space = @import("maintenance/reclaim.zig");
-const bodies = @import("body_disk_reads.zig");
-const catalog = @import("object_registration.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const reclaim = @import("maintenance/reclaim.zig");
+const body_disk_reads = @import("body_disk_reads.zig");
+const object_registration = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
 const checksum = @import("checksum.zig");
-const deferred = @import("deferred_removals.zig");
+const deferred_removals = @import("deferred_removals.zig");
 const Precondition = @import("purge_history.zig").Precondition;
 const Slab = @import("slab.zig").Slab;
-const Object = object_module.Object;
-const Extent = object_module.Extent;
-const ExtentHeader = object_module.ExtentHeader;
-const TableHeader = object_module.TableHeader;
-const Blocking = space.Blocking;
-const unit_bytes = object_module.unit_bytes;
-const length_unknown = object_module.length_unknown;
+const Object = object_layout.Object;
+const Extent = object_layout.Extent;
+const ExtentHeader = object_layout.ExtentHeader;
+const TableHeader = object_layout.TableHeader;
+const Blocking = reclaim.Blocking;
+const unit_bytes = object_layout.unit_bytes;
+const length_unknown = object_layout.length_unknown;
 
 /// Inline extent entries for a body of unknown length, enough for about 5 MiB.
 const entries_unknown = 12;
@@ -57,8 +57,8 @@ pub const Spec = struct {
     status: u16 = 200,
 };
 
-pub const BeginError = error{ Invalid, TooLarge } || space.Error;
-pub const BufferError = error{ WrongState, TooLarge } || space.Error;
+pub const BeginError = error{ Invalid, TooLarge } || reclaim.Error;
+pub const BufferError = error{ WrongState, TooLarge } || reclaim.Error;
 
 /// Extent layout for a body of known length: full pages, then at most two smaller extents.
 pub const Plan = struct {
@@ -101,10 +101,10 @@ pub const Plan = struct {
 };
 
 fn check(slab: *Slab, spec: *const Spec) BeginError!void {
-    if (spec.key.len == 0 or spec.key.len > object_module.key_bytes_max) return error.Invalid;
+    if (spec.key.len == 0 or spec.key.len > object_layout.key_bytes_max) return error.Invalid;
     if (spec.status < 100 or spec.status > 599) return error.Invalid;
-    if (spec.flags > object_module.flags_mask) return error.Invalid;
-    const bound = object_module.part_bytes_max;
+    if (spec.flags > object_layout.flags_mask) return error.Invalid;
+    const bound = object_layout.part_bytes_max;
     if (spec.headers.len > bound or spec.headers_304.len > bound or spec.meta.len > bound) return error.TooLarge;
     if (@as(u64, spec.etag_offset) + spec.etag_length > spec.headers.len) return error.Invalid;
     if (spec.body_length != length_unknown and spec.body_length > slab.bodyBytesMax()) return error.TooLarge;
@@ -116,7 +116,7 @@ pub fn begin(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Obj
     try check(slab, spec);
     if (!slab.arena.probe.isWritable()) return error.NoSpace;
     // A queued delete of the same key must be journaled before this object.
-    deferred.apply(slab);
+    deferred_removals.apply(slab);
     return make(slab, spec, blocking);
 }
 
@@ -128,7 +128,7 @@ fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
 
 fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
     const strings = spec.key.len + spec.headers.len + spec.headers_304.len + spec.meta.len;
-    const head = object_module.header_bytes + strings;
+    const head = object_layout.header_bytes + strings;
     const is_inline = isInline(slab, head, spec.body_length);
     var entries: u64 = 0;
     if (!is_inline) {
@@ -141,7 +141,7 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
     const bytes = head + if (is_inline) spec.body_length else table_bytes;
     const class = slab.head_grain.headFor(@intCast(bytes));
     if (class == size_class.none) return error.TooLarge;
-    const ref = try space.allocate(slab, class, blocking);
+    const ref = try reclaim.allocate(slab, class, blocking);
     const object = slab.pages.object(ref);
     writeHead(slab, object, spec, class, is_inline);
     if (!is_inline) {
@@ -158,7 +158,7 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
         };
     }
     slab.pinsOf(object).openPinned();
-    object.state_word.store(@backingInt(object_module.State.filling), .release);
+    object.state_word.store(@backingInt(object_layout.State.filling), .release);
     var generation = slab.generation.fetchAdd(1, .monotonic) +% 1;
     // Generation 0 means no object. Generations repeat only after 2^32 fills.
     if (generation == 0) generation = slab.generation.fetchAdd(1, .monotonic) +% 1;
@@ -173,7 +173,7 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.saved_hits = 0;
     object.rank = .{ .priority = 0, .place = 0, .frequency = 0 };
     object.size_class = class;
-    object.marks.store(if (is_inline) 0 else object_module.mark_extents, .monotonic);
+    object.marks.store(if (is_inline) 0 else object_layout.mark_extents, .monotonic);
     object.setDeclaredLength(spec.body_length);
     object.hash = slab.hashKey(spec.key).lo;
     object.inline_filled.store(0, .monotonic);
@@ -191,7 +191,7 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.setCode(spec.status, @intCast(spec.flags));
     object.body_crc32c = 0;
     object.header_crc32c = 0;
-    var at: usize = object_module.header_bytes;
+    var at: usize = object_layout.header_bytes;
     const base: [*]u8 = @ptrCast(object);
     for ([_][]const u8{ spec.key, spec.headers, spec.headers_304, spec.meta }) |part| {
         @memcpy(base[at..][0..part.len], part);
@@ -199,19 +199,19 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     }
 }
 
-fn reserve(slab: *Slab, object: *Object, body_length: u64, blocking: Blocking) space.Error!void {
+fn reserve(slab: *Slab, object: *Object, body_length: u64, blocking: Blocking) reclaim.Error!void {
     const plan = Plan.make(slab.grain, body_length);
     for (0..plan.pages) |_| try append(slab, object, size_class.page_class, blocking);
     for (plan.tail[0..plan.tail_count]) |class| try append(slab, object, class, blocking);
 }
 
 /// Append one extent to the body's capacity.
-fn append(slab: *Slab, object: *Object, class: u8, blocking: Blocking) space.Error!void {
+fn append(slab: *Slab, object: *Object, class: u8, blocking: Blocking) reclaim.Error!void {
     const header = slab.extentHeader(object);
     const count = header.count.load(.monotonic);
     if (count == header.capacity) try growTable(slab, object, header, blocking);
-    const ref = try space.allocate(slab, class, blocking);
-    space.ownerOf(slab, ref).store(slab.refOf(object), .release);
+    const ref = try reclaim.allocate(slab, class, blocking);
+    reclaim.ownerOf(slab, ref).store(slab.refOf(object), .release);
     const table = slab.extentTable(header);
     const start = if (count == 0) 0 else table[count - 1].end;
     table[count] = .{ .ref = ref, .end = start + @as(u32, @intCast(size_class.slotBytes(class) / unit_bytes)) };
@@ -220,19 +220,19 @@ fn append(slab: *Slab, object: *Object, class: u8, blocking: Blocking) space.Err
 
 /// Switch to an external table with at least twice the capacity. The old table is kept, because
 /// readers may still be using it.
-fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, blocking: Blocking) space.Error!void {
+fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, blocking: Blocking) reclaim.Error!void {
     const wanted = @sizeOf(TableHeader) + 2 * @as(u64, header.capacity) * @sizeOf(Extent);
     const class = slab.grain.extentAtLeast(wanted);
     const capacity = (size_class.slotBytes(class) - @sizeOf(TableHeader)) / @sizeOf(Extent);
     if (capacity <= header.capacity) return error.NoSpace;
-    const ref = try space.allocate(slab, class, blocking);
+    const ref = try reclaim.allocate(slab, class, blocking);
     const residency = &slab.arena.residency;
-    const bytes = space.bytesOf(slab, ref);
+    const bytes = reclaim.bytesOf(slab, ref);
     if (!residency.tryHold(bytes) and (blocking == .none or !residency.hold(bytes))) {
         slab.pages.freeSlot(ref);
         return if (blocking == .none) error.WouldWait else error.NoSpace;
     }
-    space.ownerOf(slab, ref).store(slab.refOf(object), .release);
+    reclaim.ownerOf(slab, ref).store(slab.refOf(object), .release);
     const table: *TableHeader = @ptrCast(slab.pages.object(ref));
     table.* = .{ .previous = header.table.load(.monotonic), .capacity = @intCast(capacity) };
     const entries: [*]Extent = @ptrFromInt(@intFromPtr(table) + @sizeOf(TableHeader));
@@ -244,7 +244,7 @@ fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, blocking: Bloc
 
 /// Free an object that was never exposed to readers.
 fn discard(slab: *Slab, object: *Object) void {
-    space.freeSlots(slab, object);
+    reclaim.freeSlots(slab, object);
 }
 
 /// Return the space that can be written without allocating.
@@ -368,19 +368,19 @@ fn tryPublish(slab: *Slab, fill: *Object, copy: ?*Object, condition: ?Preconditi
     }
     enter(slab, stored);
     if (stored != fill) {
-        fill.state_word.store(@backingInt(object_module.State.live), .release);
-        space.retire(slab, fill);
+        fill.state_word.store(@backingInt(object_layout.State.live), .release);
+        reclaim.retire(slab, fill);
         slab.unpin(fill);
         close(slab);
     }
-    _ = space.reclaim(slab, 64);
+    _ = reclaim.reclaim(slab, 64);
     return true;
 }
 
 /// Mark an object LIVE and index it. Requires the slab lock.
 fn enter(slab: *Slab, stored: *Object) void {
-    stored.state_word.store(@backingInt(object_module.State.live), .release);
-    catalog.insert(slab, stored);
+    stored.state_word.store(@backingInt(object_layout.State.live), .release);
+    object_registration.insert(slab, stored);
     close(slab);
     slab.counters.fills.add(1);
 }
@@ -390,8 +390,8 @@ pub fn completeUnindexed(slab: *Slab, fill: *Object) EndError!void {
     try finish(slab, fill);
     slab.lock();
     defer slab.unlock();
-    fill.state_word.store(@backingInt(object_module.State.live), .release);
-    space.retire(slab, fill);
+    fill.state_word.store(@backingInt(object_layout.State.live), .release);
+    reclaim.retire(slab, fill);
     close(slab);
 }
 
@@ -407,15 +407,15 @@ fn end(slab: *Slab, fill: *Object) void {
     const is_frozen = slab.arena.probe.check() == .frozen;
     slab.lock();
     defer slab.unlock();
-    if (is_frozen and deferred.pushAbort(slab, fill)) return;
+    if (is_frozen and deferred_removals.pushAbort(slab, fill)) return;
     markDead(slab, fill);
-    _ = space.reclaim(slab, 64);
+    _ = reclaim.reclaim(slab, 64);
 }
 
 /// End an aborted fill. Requires the slab lock.
 pub fn markDead(slab: *Slab, fill: *Object) void {
-    fill.state_word.store(@backingInt(object_module.State.dead), .release);
-    space.retire(slab, fill);
+    fill.state_word.store(@backingInt(object_layout.State.dead), .release);
+    reclaim.retire(slab, fill);
     slab.unpin(fill);
     close(slab);
 }
@@ -439,7 +439,7 @@ fn trim(slab: *Slab, fill: *Object) void {
     const start = if (entries.len == 1) 0 else @as(u64, entries[entries.len - 2].end) * unit_bytes;
     if (fill.filled() > start) return;
     slab.extentHeader(fill).count.store(@intCast(entries.len - 1), .release);
-    space.freeExtent(slab, entries[entries.len - 1].ref);
+    reclaim.freeExtent(slab, entries[entries.len - 1].ref);
 }
 
 fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
@@ -461,7 +461,7 @@ pub fn compact(slab: *Slab, fill: *Object, blocking: Blocking) error{ WouldWait,
     if (fill.state() != .filling) return error.WrongState;
     if (!is_worth_it) return null;
     const is_written_aside = slab.arena.residency.is_memory_limited and !isInline(slab, fill.headLength(), fill.filled());
-    if (blocking == .none and (is_written_aside or !bodies.isInMemory(slab, fill))) return error.WouldWait;
+    if (blocking == .none and (is_written_aside or !body_disk_reads.isInMemory(slab, fill))) return error.WouldWait;
     const copy = make(slab, &specOf(fill), blocking) catch |reason| return if (reason == error.WouldWait) error.WouldWait else null;
     copyBody(slab, fill, copy, blocking) catch |reason| {
         end(slab, copy);
@@ -476,7 +476,7 @@ pub fn compact(slab: *Slab, fill: *Object, blocking: Blocking) error{ WouldWait,
 
 /// Copy and verify the entire body of `fill`, which may also be a stored object. May block on disk.
 pub fn copyBody(slab: *Slab, fill: *Object, copy: *Object, blocking: Blocking) (BufferError || error{Corrupt})!void {
-    if (!bodies.load(slab, fill, 0, fill.filled())) return error.Corrupt;
+    if (!body_disk_reads.load(slab, fill, 0, fill.filled())) return error.Corrupt;
     while (copy.filled() < fill.filled()) {
         var chunk = slab.chunkAt(fill, copy.filled());
         try write(slab, copy, &chunk, blocking);

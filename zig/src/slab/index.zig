@@ -20,7 +20,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 
 pub const entries_per_bucket = 8;
 /// The initial table is sized for an arena full of 16 KiB objects.
@@ -43,7 +43,7 @@ const Bucket = extern struct { words: [entries_per_bucket]Word align(64) };
 pub const Match = struct { word: *Word, ref: u32 };
 
 const Table = struct {
-    memory: memory.Table(Bucket) = .{},
+    memory: anonymous_mappings.Table(Bucket) = .{},
     mask: u32 = 0,
 
     inline fn first(self: *const Table, tag: u32) *Bucket {
@@ -74,7 +74,7 @@ pub const Index = struct {
     emptied_at: u64 = none,
     bucket_count_last: u64,
 
-    pub fn init(failpoint: *memory.Failpoint, arena_bytes: u64) memory.Error!Index {
+    pub fn init(failpoint: *anonymous_mappings.Failpoint, arena_bytes: u64) anonymous_mappings.Error!Index {
         const last = arena_bytes / arena_bytes_per_entry_last / entries_per_bucket;
         var self: Index = .{ .bucket_count_last = std.math.ceilPowerOfTwoAssert(u64, @max(last, bucket_count_min)) };
         const wanted = arena_bytes / arena_bytes_per_entry_first / entries_per_bucket;
@@ -82,9 +82,9 @@ pub const Index = struct {
         return self;
     }
 
-    fn open(self: *Index, failpoint: *memory.Failpoint, table: u8, count: u64) memory.Error!void {
+    fn open(self: *Index, failpoint: *anonymous_mappings.Failpoint, table: u8, count: u64) anonymous_mappings.Error!void {
         self.tables[table] = .{
-            .memory = try memory.Table(Bucket).init(failpoint, count),
+            .memory = try anonymous_mappings.Table(Bucket).init(failpoint, count),
             .mask = @intCast(count - 1),
         };
     }
@@ -94,7 +94,7 @@ pub const Index = struct {
     }
 
     /// Size the table for `entry_count` entries. Call before the first insertion.
-    pub fn reserve(self: *Index, failpoint: *memory.Failpoint, entry_count: u64) memory.Error!void {
+    pub fn reserve(self: *Index, failpoint: *anonymous_mappings.Failpoint, entry_count: u64) anonymous_mappings.Error!void {
         const wanted = std.math.ceilPowerOfTwoAssert(u64, entry_count * 16 / full_sixteenths / entries_per_bucket + 1);
         const count = @min(wanted, self.bucket_count_last);
         if (count <= @as(u64, self.tables[0].mask) + 1) return;
@@ -201,7 +201,7 @@ pub const Index = struct {
 
     /// Insert a reference and return null, or return an occupant that the caller must remove before
     /// retrying. Grows a nearly full table if memory allows. Requires the slab lock.
-    pub fn insert(self: *Index, failpoint: *memory.Failpoint, epoch: u64, hash: u64, ref: u32) ?u32 {
+    pub fn insert(self: *Index, failpoint: *anonymous_mappings.Failpoint, epoch: u64, hash: u64, ref: u32) ?u32 {
         if (self.now().is_growing) {
             if (self.move(epoch)) |victim| return victim;
         } else if (self.used.load(.monotonic) >= self.capacity() / 16 * full_sixteenths) {
@@ -249,7 +249,7 @@ pub const Index = struct {
         return null;
     }
 
-    fn grow(self: *Index, failpoint: *memory.Failpoint) void {
+    fn grow(self: *Index, failpoint: *anonymous_mappings.Failpoint) void {
         const table = self.now().table;
         const count = @as(u64, self.tables[table].mask) + 1;
         if (count >= self.bucket_count_last or self.emptied_at != none) return;

@@ -2,21 +2,21 @@
 //!
 //! Slots are allocated and freed elsewhere (maintenance/reclaim.zig).
 
-const changes = @import("change_feed.zig");
+const change_feed = @import("change_feed.zig");
 const size_class = @import("../size_class.zig");
-const pages_module = @import("../arena/slot_allocator.zig");
-const object_module = @import("../arena/object_layout.zig");
-const deferred = @import("deferred_removals.zig");
+const slot_allocator = @import("../arena/slot_allocator.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const deferred_removals = @import("deferred_removals.zig");
 const purge = @import("purge.zig");
-const quarantine = @import("maintenance/corruption_check.zig");
+const corruption_check = @import("maintenance/corruption_check.zig");
 const checksum = @import("checksum.zig");
-const space = @import("maintenance/reclaim.zig");
+const reclaim = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");
 const Index = @import("index.zig").Index;
 const Precondition = @import("purge_history.zig").Precondition;
 const Slab = @import("slab.zig").Slab;
-const Object = object_module.Object;
-const Hash = object_module.Hash;
+const Object = object_layout.Object;
+const Hash = object_layout.Hash;
 
 /// Return the size class whose eviction queue holds the object; evicting it frees at least one slot
 /// of that class. An object with extents is queued under its largest extent.
@@ -55,12 +55,12 @@ pub fn put(slab: *Slab, object: *Object) bool {
         leave(slab, old, false);
     } else {
         // Each eviction frees an entry in the bucket that needs one, so this loop is short.
-        while (slab.index.insert(&slab.failpoint, slab.epochs.now(), hash, ref)) |victim| space.evict(slab, slab.pages.object(victim));
+        while (slab.index.insert(&slab.failpoint, slab.epochs.now(), hash, ref)) |victim| reclaim.evict(slab, slab.pages.object(victim));
     }
-    _ = object.marks.fetchOr(object_module.mark_indexed, .monotonic);
+    _ = object.marks.fetchOr(object_layout.mark_indexed, .monotonic);
     slab.eviction.insert(slab, object, queueClass(slab, object));
     stats.account(slab, object, .in);
-    changes.record(slab, object, .stored);
+    change_feed.record(slab, object, .stored);
     demand(slab, object, true);
     return is_replacement;
 }
@@ -82,14 +82,14 @@ fn take(slab: *Slab, object: *Object, is_eviction: bool) void {
 }
 
 fn leave(slab: *Slab, object: *Object, is_eviction: bool) void {
-    _ = object.marks.fetchAnd(~object_module.mark_indexed, .monotonic);
+    _ = object.marks.fetchAnd(~object_layout.mark_indexed, .monotonic);
     checksum.invalidate(object);
     slab.journal.removed.add(object.hash);
     slab.eviction.remove(slab, object, queueClass(slab, object), is_eviction);
     stats.account(slab, object, .out);
-    changes.record(slab, object, .removed);
+    change_feed.record(slab, object, .removed);
     if (!is_eviction) demand(slab, object, false);
-    space.retire(slab, object);
+    reclaim.retire(slab, object);
 }
 
 /// Add or remove an object's slots in the per-class demand that drives slab rebalancing.
@@ -113,10 +113,10 @@ pub fn delete(slab: *Slab, key: []const u8) error{NotFound}!void {
     defer slab.unlock();
     const object = if (slab.findMatch(hash, key)) |found| slab.pages.object(found.ref) else null;
     if (object != null) slab.counters.deletes.add(1);
-    if (is_frozen and deferred.pushDelete(slab, hash.lo, object)) return if (object == null) error.NotFound;
+    if (is_frozen and deferred_removals.pushDelete(slab, hash.lo, object)) return if (object == null) error.NotFound;
     defer slab.journal.append(.remove, hash.lo, 0, 0);
     unlink(slab, object orelse return error.NotFound);
-    _ = space.reclaim(slab, 64);
+    _ = reclaim.reclaim(slab, 64);
 }
 
 /// Whether the key has no object and none can reappear after a crash, so `delete` is unnecessary.
@@ -160,7 +160,7 @@ pub fn acquire(slab: *Slab, key: []const u8, is_access: bool) ?*Object {
     // A soft purge and the removal of a corrupt object write to the cache file.
     const would_block = (effect == .soft or object.isDamaged()) and slab.arena.probe.check() == .frozen;
     if (effect == .soft and !would_block) purge.applySoftPurge(slab, object);
-    if (would_block or !quarantine.admit(slab, object)) {
+    if (would_block or !corruption_check.admit(slab, object)) {
         slab.unpin(object);
         return null;
     }
@@ -183,17 +183,17 @@ fn findPinned(slab: *Slab, hash: Hash, key: []const u8, effect: *purge.Effect) ?
 /// Pin and return the next indexed object at or after `cursor`, and advance the cursor. An object
 /// relocated during the iteration may be returned twice or not at all.
 pub fn scan(slab: *Slab, cursor: *u64) ?*Object {
-    const page_units = size_class.page_bytes / object_module.unit_bytes;
+    const page_units = size_class.page_bytes / object_layout.unit_bytes;
     while (cursor.* / page_units < slab.arena.pageCount()) {
         const ticket = slab.epochs.enterGuest();
         defer slab.epochs.leaveGuest(ticket);
         const page: u32 = @intCast(cursor.* / page_units);
         const class = slab.pages.table.items[page].class.load(.acquire);
         if (class < size_class.head_count) {
-            const units = size_class.slotBytes(class) / object_module.unit_bytes;
+            const units = size_class.slotBytes(class) / object_layout.unit_bytes;
             var slot: u32 = @intCast((cursor.* % page_units + units - 1) / units);
             while (slot < size_class.slotCount(class)) : (slot += 1) {
-                const ref = pages_module.refOf(page, class, slot);
+                const ref = slot_allocator.refOf(page, class, slot);
                 if (tryPinIndexed(slab, slab.pages.object(ref))) |object| {
                     cursor.* = @as(u64, ref) + units;
                     return object;
@@ -239,10 +239,10 @@ fn setTimes(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, s
     object.stale_while_revalidate_word.store(swr_s, .monotonic);
     object.stale_if_error_word.store(sie_s, .monotonic);
     object.setExpires(expires);
-    _ = object.code_word.fetchAnd(~object_module.flag_soft_purged, .monotonic);
+    _ = object.code_word.fetchAnd(~object_layout.flag_soft_purged, .monotonic);
     if (!object.isIndexed()) return;
     checksum.update(slab, object);
-    changes.record(slab, object, .refreshed);
+    change_feed.record(slab, object, .refreshed);
     if (!is_shorter) return;
     slab.journal.append(.stale, object.hash, slab.refOf(object), object.generation.load(.monotonic));
 }

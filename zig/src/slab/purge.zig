@@ -12,15 +12,15 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../anonymous_mappings.zig");
-const catalog = @import("object_registration.zig");
-const object_module = @import("../arena/object_layout.zig");
-const pages_module = @import("../arena/slot_allocator.zig");
+const anonymous_mappings = @import("../anonymous_mappings.zig");
+const object_registration = @import("object_registration.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const slot_allocator = @import("../arena/slot_allocator.zig");
 const checksum = @import("checksum.zig");
 const size_class = @import("../size_class.zig");
-const space = @import("maintenance/reclaim.zig");
+const reclaim = @import("maintenance/reclaim.zig");
 const Slab = @import("slab.zig").Slab;
-const Object = object_module.Object;
+const Object = object_layout.Object;
 
 /// Prefix of variant keys. No client request can produce such a key (see neuro.cache.key).
 const variant_prefix = "vary:";
@@ -139,7 +139,7 @@ pub fn primaryOf(key: []const u8) []const u8 {
 
 /// Return an object's NUL-terminated tags. They end its metadata, followed by their 2-byte length.
 pub fn tagsOf(object: *const Object) []const u8 {
-    if (object.flags() & object_module.flag_tagged == 0) return &.{};
+    if (object.flags() & object_layout.flag_tagged == 0) return &.{};
     const meta = object.meta();
     if (meta.len < 2) return &.{};
     const length = std.mem.readInt(u16, meta[meta.len - 2 ..][0..2], .little);
@@ -150,7 +150,7 @@ pub fn tagsOf(object: *const Object) []const u8 {
 /// The slab's own copy of a rule set, with a link for the retire list.
 const RuleSet = struct {
     rules: Rules,
-    region: memory.Region,
+    region: anonymous_mappings.Region,
     retired_at: u64 = 0,
     next: ?*RuleSet = null,
 };
@@ -166,16 +166,16 @@ pub const Purge = struct {
     }
 
     pub fn deinit(self: *Purge) void {
-        if (self.active.load(.monotonic)) |active| memory.unmap(active.region);
+        if (self.active.load(.monotonic)) |active| anonymous_mappings.unmap(active.region);
         while (self.retired) |active| {
             self.retired = active.next;
-            memory.unmap(active.region);
+            anonymous_mappings.unmap(active.region);
         }
     }
 };
 
 /// Replace the active rules with a copy of `rules`, which may be empty.
-pub fn enforce(slab: *Slab, rules: *const Rules) memory.Error!void {
+pub fn enforce(slab: *Slab, rules: *const Rules) anonymous_mappings.Error!void {
     const self = &slab.purge;
     const is_any = rules.keys.len + rules.prefixes.len + rules.tags.len != 0;
     const next = if (is_any) try copy(&slab.failpoint, rules) else null;
@@ -198,16 +198,16 @@ fn dropRetired(slab: *Slab) void {
     while (link.*) |active| {
         if (slab.epochs.now() -% active.retired_at >= 2) {
             link.* = active.next;
-            memory.unmap(active.region);
+            anonymous_mappings.unmap(active.region);
         } else link = &active.next;
     }
 }
 
-fn copy(failpoint: *memory.Failpoint, rules: *const Rules) memory.Error!*RuleSet {
+fn copy(failpoint: *anonymous_mappings.Failpoint, rules: *const Rules) anonymous_mappings.Error!*RuleSet {
     const kinds = [_][]const Rule{ rules.keys, rules.prefixes, rules.tags };
     var bytes: usize = @sizeOf(RuleSet) + rules.text.len;
     for (kinds) |kind| bytes += kind.len * @sizeOf(Rule);
-    const region = try memory.map(failpoint, bytes);
+    const region = try anonymous_mappings.map(failpoint, bytes);
     const active: *RuleSet = @ptrCast(region.ptr);
     var copies: [kinds.len][]const Rule = undefined;
     var at: usize = @sizeOf(RuleSet);
@@ -234,13 +234,13 @@ pub fn applySoftPurge(slab: *Slab, object: *Object) void {
     slab.lock();
     defer slab.unlock();
     const active = slab.purge.active.load(.monotonic) orelse return;
-    markStale(slab, catalog.current(slab, object), active.rules.wall_s);
+    markStale(slab, object_registration.current(slab, object), active.rules.wall_s);
 }
 
 /// Expire a pinned object at `wall_s`, keeping its stale windows. Requires the slab lock.
 fn markStale(slab: *Slab, object: *Object, wall_s: u32) void {
     if (!object.isIndexed() or object.neverExpires()) return;
-    _ = object.code_word.fetchOr(object_module.flag_soft_purged, .monotonic);
+    _ = object.code_word.fetchOr(object_layout.flag_soft_purged, .monotonic);
     object.setExpires(@min(object.expires(), wall_s));
     checksum.update(slab, object);
 }
@@ -268,7 +268,7 @@ pub const Report = struct {
 
 /// Whether the object is a Vary marker, which is not counted as a response.
 fn isMarker(object: *const Object) bool {
-    return object.flags() & object_module.flag_variants != 0;
+    return object.flags() & object_layout.flag_variants != 0;
 }
 
 /// Apply `rules` to all objects, or only count matches in a dry run. Call without the lock and
@@ -315,13 +315,13 @@ fn sweepPage(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report
             markStale(slab, object, rules.wall_s);
             continue;
         }
-        catalog.unlink(slab, object);
+        object_registration.unlink(slab, object);
         slab.counters.deletes.add(1);
     }
     slab.unlock();
     for (batch.objects[0..batch.count]) |object| slab.unpin(object);
     slab.lock();
-    _ = space.reclaim(slab, 0);
+    _ = reclaim.reclaim(slab, 0);
     slab.unlock();
     return has_more;
 }
@@ -345,11 +345,11 @@ fn gather(
         const slot = next.*;
         next.* += 1;
         if (slot + slots_ahead < slots) {
-            const ahead: [*]const u8 = @ptrCast(slab.pages.object(pages_module.refOf(page, class, slot + slots_ahead)));
+            const ahead: [*]const u8 = @ptrCast(slab.pages.object(slot_allocator.refOf(page, class, slot + slots_ahead)));
             @prefetch(ahead, .{});
-            @prefetch(ahead + object_module.unit_bytes, .{});
+            @prefetch(ahead + object_layout.unit_bytes, .{});
         }
-        const object = slab.pages.object(pages_module.refOf(page, class, slot));
+        const object = slab.pages.object(slot_allocator.refOf(page, class, slot));
         if (object.generation.load(.acquire) == 0 or object.state() != .live or !object.isIndexed()) continue;
         report.seen += 1;
         const found = rules.match(object);

@@ -3,7 +3,7 @@
 //! It validates rule offsets and parent chains before passing them to purge.zig.
 
 const std = @import("std");
-const abi = @import("slab_abi.zig");
+const slab_abi = @import("slab_abi.zig");
 const purge = @import("purge.zig");
 const Slab = @import("slab.zig").Slab;
 
@@ -42,7 +42,7 @@ fn rulesOf(given: *const PurgeRules) ?purge.Rules {
         if (rule.parent != 0 and (number < counts[0] or rule.parent > number - counts[0])) return null;
     }
     return .{
-        .text = abi.slice(given.text, given.text_length),
+        .text = slab_abi.slice(given.text, given.text_length),
         .keys = all[0..counts[0]],
         .prefixes = all[counts[0]..][0..counts[1]],
         .tags = all[counts[0] + counts[1] ..],
@@ -62,13 +62,13 @@ export fn nc_purge_is_revalidating(slab: *Slab) u32 {
     return @intFromBool(slab.revalidation.isActive());
 }
 
-export fn nc_purge_enforce(slab: *Slab, given: *const PurgeRules) abi.Status {
+export fn nc_purge_enforce(slab: *Slab, given: *const PurgeRules) slab_abi.Status {
     const rules = rulesOf(given) orelse return .invalid;
-    purge.enforce(slab, &rules) catch |reason| return abi.statusOf(reason);
+    purge.enforce(slab, &rules) catch |reason| return slab_abi.statusOf(reason);
     return .ok;
 }
 
-export fn nc_purge_sweep(slab: *Slab, given: *const PurgeRules, is_dry_run: i32, out: *PurgeReport) abi.Status {
+export fn nc_purge_sweep(slab: *Slab, given: *const PurgeRules, is_dry_run: i32, out: *PurgeReport) slab_abi.Status {
     const rules = rulesOf(given) orelse return .invalid;
     const target: []u8 = if (out.sample) |sample| sample[0..out.sample_length] else &.{};
     var report: purge.Report = .{ .sample = target };

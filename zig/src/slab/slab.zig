@@ -15,39 +15,39 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
-const memory = @import("../anonymous_mappings.zig");
+const Mutex = @import("../threads.zig").Mutex;
+const anonymous_mappings = @import("../anonymous_mappings.zig");
 const size_class = @import("../size_class.zig");
 const arena_module = @import("../arena/arena.zig");
-const recovery = @import("maintenance/recovery_scan.zig");
-const catalog = @import("object_registration.zig");
-const changes = @import("change_feed.zig");
+const recovery_scan = @import("maintenance/recovery_scan.zig");
+const object_registration = @import("object_registration.zig");
+const change_feed = @import("change_feed.zig");
 const crc32c = @import("../crc32c.zig");
-const journal = @import("../arena/removal_journal.zig");
-const maintenance = @import("maintenance/thread.zig");
+const removal_journal = @import("../arena/removal_journal.zig");
+const maintenance_thread = @import("maintenance/thread.zig");
 const key_hash = @import("key_hash.zig");
-const lookups = @import("batched_lookup.zig");
+const batched_lookup = @import("batched_lookup.zig");
 const superblock = @import("../arena/superblock.zig");
-const page_move = @import("maintenance/page_rebalance.zig");
-const pages_module = @import("../arena/slot_allocator.zig");
-const object_module = @import("../arena/object_layout.zig");
-const index_module = @import("index.zig");
+const page_rebalance = @import("maintenance/page_rebalance.zig");
+const slot_allocator = @import("../arena/slot_allocator.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const slab_index = @import("index.zig");
 const epoch = @import("epoch.zig");
 const eviction = @import("maintenance/eviction.zig");
 const purge = @import("purge.zig");
 const relocation = @import("maintenance/relocation.zig");
 const deferred_removals = @import("deferred_removals.zig");
 const stats = @import("stats.zig");
-const space = @import("maintenance/reclaim.zig");
+const reclaim = @import("maintenance/reclaim.zig");
 
-pub const Hash = object_module.Hash;
-pub const Object = object_module.Object;
-pub const State = object_module.State;
+pub const Hash = object_layout.Hash;
+pub const Object = object_layout.Object;
+pub const State = object_layout.State;
 const revalidation_rounds = @import("revalidation_rounds.zig");
 const Pins = @import("../arena/access_counters.zig").Pins;
-const Extent = object_module.Extent;
-const ExtentHeader = object_module.ExtentHeader;
-const unit_bytes = object_module.unit_bytes;
+const Extent = object_layout.Extent;
+const ExtentHeader = object_layout.ExtentHeader;
+const unit_bytes = object_layout.unit_bytes;
 
 const reader_count_default = 64;
 const reader_count_max = 4096;
@@ -73,38 +73,38 @@ pub const OpenError = error{ NoMemory, System, Invalid };
 
 pub const Slab = struct {
     arena: arena_module.Arena,
-    pages: pages_module.Pages,
-    index: index_module.Index,
+    pages: slot_allocator.Pages,
+    index: slab_index.Index,
     epochs: epoch.Epochs,
-    readers: memory.Table(epoch.Reader),
+    readers: anonymous_mappings.Table(epoch.Reader),
     /// Per granule, the object that owns the extent starting there, or 0.
-    owners: memory.Table(Atomic(u32)),
+    owners: anonymous_mappings.Table(Atomic(u32)),
     eviction: eviction.Eviction,
     counters: stats.Counters = .{},
-    retired: space.Retired = .{},
+    retired: reclaim.Retired = .{},
     deferred: deferred_removals.Queue = .{},
-    pressure: page_move.Pressure = .{},
+    pressure: page_rebalance.Pressure = .{},
     mover: relocation.Mover = .{},
     /// Size classes for heads, chosen by the memory budget because heads stay in memory.
     head_grain: size_class.Grain,
     grain: size_class.Grain,
-    failpoint: memory.Failpoint,
+    failpoint: anonymous_mappings.Failpoint,
     mutex: Mutex = .{},
     hash_key: [16]u8,
     /// Seed of header checksums, derived from the secret hash key.
     checksum_seed: u32,
-    journal: journal.Journal,
+    journal: removal_journal.Journal,
     purge: purge.Purge = .{},
     revalidation: revalidation_rounds.Rounds = .{},
-    changes: changes.Changes = .{},
-    recovery: recovery.RecoveryScan = .{},
-    maintenance: maintenance.Maintenance,
+    changes: change_feed.Changes = .{},
+    recovery: recovery_scan.RecoveryScan = .{},
+    maintenance: maintenance_thread.Maintenance,
     object_bytes_max: u64,
     generation: Atomic(u32) = .init(0),
     fills_open: Atomic(u32) = .init(0),
     /// Whether the cache file was released to another process (detach.zig).
     is_detached: bool = false,
-    region: memory.Region,
+    region: anonymous_mappings.Region,
 
     /// Create a slab or reopen its cache file. On error.System, `errno` receives the cause.
     pub fn open(options: Options, errno: *i32) OpenError!*Slab {
@@ -117,24 +117,24 @@ pub const Slab = struct {
         const reader_count = if (options.reader_count_max == 0) reader_count_default else options.reader_count_max;
         if (reader_count > reader_count_max) return error.Invalid;
 
-        var failpoint: memory.Failpoint = .{ .fail_at = options.fail_allocation };
-        const region = try memory.map(&failpoint, @sizeOf(Slab));
-        errdefer memory.unmap(region);
+        var failpoint: anonymous_mappings.Failpoint = .{ .fail_at = options.fail_allocation };
+        const region = try anonymous_mappings.map(&failpoint, @sizeOf(Slab));
+        errdefer anonymous_mappings.unmap(region);
         const self: *Slab = @ptrCast(@alignCast(region.ptr));
-        var readers = try memory.Table(epoch.Reader).init(&failpoint, reader_count);
+        var readers = try anonymous_mappings.Table(epoch.Reader).init(&failpoint, reader_count);
         errdefer readers.deinit();
         const granule_count = length / size_class.granule_bytes;
-        var owners = try memory.Table(Atomic(u32)).init(&failpoint, granule_count);
+        var owners = try anonymous_mappings.Table(Atomic(u32)).init(&failpoint, granule_count);
         errdefer owners.deinit();
-        var index = try index_module.Index.init(&failpoint, length);
+        var index = try slab_index.Index.init(&failpoint, length);
         errdefer index.deinit();
         self.arena = try arena_module.Arena.open(&failpoint, options.path, length, options.hash_key, errno);
         errdefer self.arena.close();
-        var pages = try pages_module.Pages.init(&self.arena, &failpoint);
+        var pages = try slot_allocator.Pages.init(&self.arena, &failpoint);
         errdefer pages.deinit();
         const arena = self.arena;
-        var removals: journal.Journal = .{};
-        if (arena.isFile()) removals = try journal.Journal.open(&failpoint, self.arena.journalArea());
+        var removals: removal_journal.Journal = .{};
+        if (arena.isFile()) removals = try removal_journal.Journal.open(&failpoint, self.arena.journalArea());
         errdefer removals.deinit();
         var queues = try eviction.Eviction.init(&failpoint, options.policy, length);
         errdefer queues.deinit();
@@ -169,8 +169,8 @@ pub const Slab = struct {
     fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
         if (self.arena.isFile()) try self.arena.manageMemory(&self.failpoint, options.path.?, options.memory_bytes, errno);
         if (self.arena.previous.isReusable() and self.arena.previous != .clean) self.journal.removed.recordAll();
-        if (self.arena.previous.isReusable()) try recovery.prepare(self, &self.failpoint);
-        maintenance.start(self) catch return error.NoMemory;
+        if (self.arena.previous.isReusable()) try recovery_scan.prepare(self, &self.failpoint);
+        maintenance_thread.start(self) catch return error.NoMemory;
     }
 
     /// Close and free the slab. Fails with error.Busy while an object is pinned, a fill is open or
@@ -178,15 +178,15 @@ pub const Slab = struct {
     pub fn close(self: *Slab) error{Busy}!void {
         deferred_removals.apply(self);
         if (self.epochs.registeredCount() != 0 or self.fills_open.load(.acquire) != 0) return error.Busy;
-        maintenance.stop(self);
+        maintenance_thread.stop(self);
         self.lock();
         // No readers remain, so free all retired objects, which also unpins their relocated copies.
-        _ = space.reclaim(self, self.retired.pinned.count);
-        const pinned = space.anyPinned(self);
+        _ = reclaim.reclaim(self, self.retired.pinned.count);
+        const pinned = reclaim.anyPinned(self);
         self.unlock();
         if (pinned) {
             // If the thread cannot restart, the slab still serves, but without maintenance.
-            maintenance.resumeWork(self);
+            maintenance_thread.resumeWork(self);
             return error.Busy;
         }
         if (self.arena.isFile()) self.leaveFile();
@@ -200,7 +200,7 @@ pub const Slab = struct {
         self.owners.deinit();
         self.readers.deinit();
         self.arena.close();
-        memory.unmap(self.region);
+        anonymous_mappings.unmap(self.region);
     }
 
     /// Return the bytes of bookkeeping outside the arena: index, pages, extent owners and readers.
@@ -228,7 +228,7 @@ pub const Slab = struct {
     /// Copy the hit counts to the object headers, for the next process.
     fn saveHits(self: *Slab) void {
         var cursor: u64 = 0;
-        while (catalog.scan(self, &cursor)) |object| {
+        while (object_registration.scan(self, &cursor)) |object| {
             const hits = self.hitsOf(object).load(.monotonic);
             if (object.saved_hits != hits) object.saved_hits = hits;
             self.unpin(object);
@@ -288,12 +288,12 @@ pub const Slab = struct {
         return if (self.purge.match(object) == .none) object else null;
     }
 
-    pub const findMany = lookups.findMany;
+    pub const findMany = batched_lookup.findMany;
     pub const needsRevalidation = revalidation_rounds.isDue;
     pub const markRevalidated = revalidation_rounds.markRevalidated;
 
-    pub inline fn findMatch(self: *Slab, hash: Hash, key: []const u8) ?index_module.Match {
-        return self.index.find(hash.lo, lookups.KeyIs{ .slab = self, .hash = hash.lo, .key = key });
+    pub inline fn findMatch(self: *Slab, hash: Hash, key: []const u8) ?slab_index.Match {
+        return self.index.find(hash.lo, batched_lookup.KeyIs{ .slab = self, .hash = hash.lo, .key = key });
     }
 
     /// Record a hit for the eviction policy. The cache file is not written.
@@ -303,8 +303,8 @@ pub const Slab = struct {
 
     /// Clear NC_OBJECT_PREFETCHED. Returns true only for the caller that cleared it.
     pub fn takePrefetched(self: *Slab, object: *Object) bool {
-        if (object.flags() & object_module.flag_prefetched == 0 or !self.arena.probe.isWritable()) return false;
-        return object.code_word.fetchAnd(~object_module.flag_prefetched, .monotonic) & object_module.flag_prefetched != 0;
+        if (object.flags() & object_layout.flag_prefetched == 0 or !self.arena.probe.isWritable()) return false;
+        return object.code_word.fetchAnd(~object_layout.flag_prefetched, .monotonic) & object_layout.flag_prefetched != 0;
     }
 
     pub inline fn hitsOf(self: *const Slab, object: *const Object) *Atomic(u8) {
@@ -328,10 +328,10 @@ pub const Slab = struct {
     pub fn objectOf(self: *Slab, handle: u64) ?*Object {
         const ref: u32 = @truncate(handle);
         const generation: u32 = @truncate(handle >> 32);
-        if (generation == 0 or pages_module.pageOf(ref) >= self.arena.pageCount()) return null;
+        if (generation == 0 or slot_allocator.pageOf(ref) >= self.arena.pageCount()) return null;
         const class = self.pages.classOf(ref);
         if (class >= size_class.head_count) return null;
-        if (pages_module.slotOf(ref, class) == null) return null;
+        if (slot_allocator.slotOf(ref, class) == null) return null;
         const object = self.pages.object(ref);
         return if (object.generation.load(.acquire) == generation) object else null;
     }
@@ -390,7 +390,7 @@ pub const Slab = struct {
     pub fn extentTable(self: *Slab, header: *ExtentHeader) [*]Extent {
         const table = header.table.load(.acquire);
         if (table == 0) return @ptrFromInt(@intFromPtr(header) + @sizeOf(ExtentHeader));
-        return @ptrFromInt(@intFromPtr(self.pages.object(table)) + @sizeOf(object_module.TableHeader));
+        return @ptrFromInt(@intFromPtr(self.pages.object(table)) + @sizeOf(object_layout.TableHeader));
     }
 
     /// Return the bytes from `offset` to the end of its extent, filled or not. `offset` must be

@@ -4,19 +4,19 @@
 //! being reused.
 
 const std = @import("std");
-const bodies = @import("body_disk_reads.zig");
-const catalog = @import("object_registration.zig");
+const body_disk_reads = @import("body_disk_reads.zig");
+const object_registration = @import("object_registration.zig");
 const crc32c = @import("../crc32c.zig");
 const detach = @import("detach.zig");
-const fill_module = @import("fill.zig");
-const object_module = @import("../arena/object_layout.zig");
-const quarantine = @import("maintenance/corruption_check.zig");
+const slab_fill = @import("fill.zig");
+const object_layout = @import("../arena/object_layout.zig");
+const corruption_check = @import("maintenance/corruption_check.zig");
 const slab_module = @import("slab.zig");
-const space = @import("maintenance/reclaim.zig");
+const reclaim = @import("maintenance/reclaim.zig");
 const stats = @import("stats.zig");
 const sys = @import("../sys.zig");
 const Slab = slab_module.Slab;
-const Object = object_module.Object;
+const Object = object_layout.Object;
 
 pub const Status = enum(i32) {
     ok = 0,
@@ -183,7 +183,7 @@ fn pinned(slab: *Slab, handle: u64) ?*Object {
     return if (slab.pinsOf(held.object).count() == 0) null else held.object;
 }
 
-fn blockingOf(may_wait: i32) space.Blocking {
+fn blockingOf(may_wait: i32) reclaim.Blocking {
     return if (may_wait == 0) .none else .waits;
 }
 
@@ -192,7 +192,7 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: 
     if (spec.key == null) return .invalid;
     if ((spec.headers == null and spec.headers_length != 0) or (spec.meta == null and spec.meta_length != 0) or
         (spec.headers_304 == null and spec.headers_304_length != 0)) return .invalid;
-    const object = fill_module.begin(slab, &.{
+    const object = slab_fill.begin(slab, &.{
         .key = slice(spec.key, spec.key_length),
         .headers = slice(spec.headers, spec.headers_length),
         .headers_304 = slice(spec.headers_304, spec.headers_304_length),
@@ -217,14 +217,14 @@ export fn nc_fill_write(slab: *Slab, fill: u64, bytes: ?[*]const u8, length: u64
     const object = pinned(slab, fill) orelse return .not_found;
     var rest = slice(bytes, length);
     defer out_count.* = length - rest.len;
-    fill_module.write(slab, object, &rest, blockingOf(may_wait)) catch |reason| return statusOf(reason);
+    slab_fill.write(slab, object, &rest, blockingOf(may_wait)) catch |reason| return statusOf(reason);
     return .ok;
 }
 
 export fn nc_fill_compact(slab: *Slab, fill: u64, may_wait: i32, out: *u64) Status {
     out.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
-    const copy = fill_module.compact(slab, object, blockingOf(may_wait)) catch |reason| return statusOf(reason);
+    const copy = slab_fill.compact(slab, object, blockingOf(may_wait)) catch |reason| return statusOf(reason);
     if (copy) |one| out.* = slab.handleOf(one);
     return .ok;
 }
@@ -233,27 +233,27 @@ export fn nc_fill_publish(slab: *Slab, fill: u64, copy: u64, out: *u64) Status {
     out.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
     const tight = if (copy == 0) null else pinned(slab, copy) orelse return .not_found;
-    const stored = fill_module.publish(slab, object, tight) catch |reason| return statusOf(reason);
+    const stored = slab_fill.publish(slab, object, tight) catch |reason| return statusOf(reason);
     out.* = slab.handleOf(stored);
     return .ok;
 }
 
 export fn nc_fill_complete_unindexed(slab: *Slab, fill: u64) Status {
     const object = pinned(slab, fill) orelse return .not_found;
-    fill_module.completeUnindexed(slab, object) catch |reason| return statusOf(reason);
+    slab_fill.completeUnindexed(slab, object) catch |reason| return statusOf(reason);
     return .ok;
 }
 
 export fn nc_fill_abort(slab: *Slab, fill: u64) Status {
     const object = pinned(slab, fill) orelse return .not_found;
-    fill_module.abort(slab, object) catch |reason| return statusOf(reason);
+    slab_fill.abort(slab, object) catch |reason| return statusOf(reason);
     return .ok;
 }
 
 export fn nc_object_acquire(slab: *Slab, key: ?[*]const u8, key_length: u64, touch: i32, out: *u64) Status {
     out.* = 0;
-    if (key == null or key_length == 0 or key_length > object_module.key_bytes_max) return .invalid;
-    const object = catalog.acquire(slab, slice(key, key_length), touch != 0) orelse return .not_found;
+    if (key == null or key_length == 0 or key_length > object_layout.key_bytes_max) return .invalid;
+    const object = object_registration.acquire(slab, slice(key, key_length), touch != 0) orelse return .not_found;
     out.* = slab.handleOf(object);
     return .ok;
 }
@@ -304,7 +304,7 @@ export fn nc_object_chunk(slab: *Slab, handle: u64, offset: u64, out: *?[*]const
     out.* = null;
     out_length.* = 0;
     const object = pinned(slab, handle) orelse return .not_found;
-    if (object.isUnverified() and !quarantine.verify(slab, object)) return .corrupt;
+    if (object.isUnverified() and !corruption_check.verify(slab, object)) return .corrupt;
     const chunk = slab.chunkAt(object, offset);
     out.* = chunk.ptr;
     out_length.* = chunk.len;
@@ -315,24 +315,24 @@ export fn nc_object_load(slab: *Slab, handle: u64, offset: u64, length: u64, may
     const object = pinned(slab, handle) orelse return .not_found;
     const end = offset +| length;
     if (object.isDamaged()) return .corrupt;
-    if (!object.isUnverified() and bodies.findAbsent(slab, object, offset, end) == null) {
-        bodies.recordAccess(slab, object, offset, end, true);
+    if (!object.isUnverified() and body_disk_reads.findAbsent(slab, object, offset, end) == null) {
+        body_disk_reads.recordAccess(slab, object, offset, end, true);
         return .ok;
     }
     if (may_wait == 0) return .would_wait;
     // Load all of a short unverified body, since verification is about to read it.
-    const needs_full_load = object.isUnverified() and quarantine.isShort(object);
-    if (!bodies.load(slab, object, if (needs_full_load) 0 else offset, if (needs_full_load) object.filled() else end)) {
-        quarantine.removeCorruptBody(slab, object);
+    const needs_full_load = object.isUnverified() and corruption_check.isShort(object);
+    if (!body_disk_reads.load(slab, object, if (needs_full_load) 0 else offset, if (needs_full_load) object.filled() else end)) {
+        corruption_check.removeCorruptBody(slab, object);
         return .corrupt;
     }
-    return if (!object.isUnverified() or quarantine.verify(slab, object)) .ok else .corrupt;
+    return if (!object.isUnverified() or corruption_check.verify(slab, object)) .ok else .corrupt;
 }
 
 export fn nc_object_refresh(slab: *Slab, handle: u64, born: u32, expires: u32, swr_s: u32, sie_s: u32) Status {
     const object = pinned(slab, handle) orelse return .not_found;
     if (object.state() != .live) return .wrong_state;
-    catalog.refresh(slab, object, born, expires, swr_s, sie_s);
+    object_registration.refresh(slab, object, born, expires, swr_s, sie_s);
     return .ok;
 }
 
@@ -349,14 +349,14 @@ export fn nc_object_set_retained(slab: *Slab, handle: u64, is_retained: u32) Sta
 }
 
 export fn nc_object_delete(slab: *Slab, key: ?[*]const u8, key_length: u64) Status {
-    if (key == null or key_length == 0 or key_length > object_module.key_bytes_max) return .invalid;
-    catalog.delete(slab, slice(key, key_length)) catch |reason| return statusOf(reason);
+    if (key == null or key_length == 0 or key_length > object_layout.key_bytes_max) return .invalid;
+    object_registration.delete(slab, slice(key, key_length)) catch |reason| return statusOf(reason);
     return .ok;
 }
 
 export fn nc_object_confirm(slab: *Slab, handle: u64) Status {
     const object = pinned(slab, handle) orelse return .not_found;
-    catalog.confirm(slab, object);
+    object_registration.confirm(slab, object);
     return .ok;
 }
 
@@ -381,7 +381,7 @@ export fn nc_slab_read_recovery(slab: *Slab, out: *RecoveryReport) void {
 
 export fn nc_slab_scan(slab: *Slab, cursor: *u64, out: *u64) Status {
     out.* = 0;
-    const object = catalog.scan(slab, cursor) orelse return .not_found;
+    const object = object_registration.scan(slab, cursor) orelse return .not_found;
     out.* = slab.handleOf(object);
     return .ok;
 }
@@ -411,7 +411,7 @@ export fn nc_slab_reclaim(slab: *Slab) u64 {
     if (!slab.arena.probe.isWritable()) return 0;
     slab.lock();
     defer slab.unlock();
-    return space.reclaim(slab, slab.retired.pinned.count);
+    return reclaim.reclaim(slab, slab.retired.pinned.count);
 }
 
 export fn nc_slab_read_stats(slab: *Slab, out: *stats.SlabStats) void {

@@ -9,10 +9,10 @@
 
 const std = @import("std");
 const msgpack = @import("../msgpack.zig");
-const object_of = @import("../arena/object_layout.zig");
+const object_layout = @import("../arena/object_layout.zig");
 const purge = @import("purge.zig");
 const Slab = @import("slab.zig").Slab;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 
 const key_prefix = "vary:";
 /// The selecting header of a slice key, with its length. No real header name has a colon.
@@ -31,7 +31,7 @@ pub const Layout = struct {
     /// Return the layout of a manifest, or null for any other object.
     pub fn of(object: *const Object) ?Layout {
         // Manifests have this flag so that code that is unaware of slices never sends their empty body.
-        if (object.flags() & (object_of.flag_no_direct_hit | object_of.flag_variants) != object_of.flag_no_direct_hit) return null;
+        if (object.flags() & (object_layout.flag_no_direct_hit | object_layout.flag_variants) != object_layout.flag_no_direct_hit) return null;
         if (object.status() != 200 or object.bodyLength() != 0) return null;
         return parse(object.meta()) catch null;
     }
@@ -48,7 +48,7 @@ pub const Layout = struct {
     /// Return the stored slice `number` of `manifest`, or null if it is missing, purged or has the
     /// wrong length. Call inside an epoch.
     pub fn find(self: Layout, slab: *Slab, manifest: *const Object, number: u64) ?*Object {
-        var buffer: [object_of.key_bytes_max]u8 = undefined;
+        var buffer: [object_layout.key_bytes_max]u8 = undefined;
         const key = writeKey(manifest.key(), self.nonce, number, &buffer) orelse return null;
         const slice = slab.find(slab.hashKey(key), key) orelse return null;
         return if (slice.bodyLength() == lengthOf(number, self.slice_bytes, self.total_bytes)) slice else null;
@@ -76,7 +76,7 @@ pub fn nonceOf(key: []const u8) ?u64 {
     return std.fmt.parseInt(u64, key[key_prefix.len..colon], 10) catch null;
 }
 
-export fn nc_slice_key(manifest_key: [*]const u8, key_length: u64, nonce: u64, number: u64, out: *[object_of.key_bytes_max]u8) u64 {
+export fn nc_slice_key(manifest_key: [*]const u8, key_length: u64, nonce: u64, number: u64, out: *[object_layout.key_bytes_max]u8) u64 {
     return (writeKey(manifest_key[0..key_length], nonce, number, out) orelse return 0).len;
 }
 

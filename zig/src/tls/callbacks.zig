@@ -7,7 +7,7 @@
 const std = @import("std");
 const c = @import("c");
 const ssl_operations = @import("ssl_operations.zig");
-const scan = @import("../http/char_scan.zig");
+const char_scan = @import("../http/char_scan.zig");
 const Channel = @import("server_connection.zig").Channel;
 const Choice = @import("certificate_table.zig").Choice;
 const ClientAuth = @import("client_auth.zig").ClientAuth;
@@ -81,7 +81,7 @@ fn readName(extension: []const u8, out: *[name_bytes_max]u8) []const u8 {
     if (extension.len < 5 or extension[2] != 0) return "";
     const length = std.mem.readInt(u16, extension[3..5], .big);
     if (length > extension.len - 5 or length > out.len) return "";
-    for (extension[5..][0..length], out[0..length]) |byte, *slot| slot.* = scan.lower(byte);
+    for (extension[5..][0..length], out[0..length]) |byte, *slot| slot.* = char_scan.lower(byte);
     return out[0..length];
 }
 

@@ -6,7 +6,7 @@
 const std = @import("std");
 const c = @import("c");
 const ssl_operations = @import("ssl_operations.zig");
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Mutex = @import("../threads.zig").Mutex;
 
 const protocols = "\x08http/1.1";
 /// Forward-secret ciphers, as in Python's `ssl`. The list is broader than for clients, because

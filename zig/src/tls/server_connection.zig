@@ -9,11 +9,11 @@
 const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
 const ssl_operations = @import("ssl_operations.zig");
 const origin_tls = @import("origin_tls.zig");
-const credentials_of = @import("certificate_table.zig");
+const certificate_table = @import("certificate_table.zig");
 const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Received = sys.Received;
 const Pending = @import("../net/buffers.zig").Pending;
@@ -36,9 +36,9 @@ const hellos_per_iteration_max = 8;
 
 /// State and scratch buffers shared by all TLS channels of a thread.
 pub const ThreadState = struct {
-    stats: *types.Stats,
+    stats: *abi_types.Stats,
     /// The credentials table for this event loop iteration.
-    credentials: *const credentials_of.Table = undefined,
+    credentials: *const certificate_table.Table = undefined,
     /// The generation of `credentials`; see shared/rcu.zig.
     credentials_seen: std.atomic.Value(u64) = .init(0),
     /// The credentials for connections from other nodes.

@@ -6,13 +6,13 @@
 //! failure. The cache, slices, prefetching and health checks therefore need no code for buckets.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const http = @import("../http/headers.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const http_headers = @import("../http/headers.zig");
 const validation = @import("../http/caching/validation.zig");
 const s3 = @import("s3.zig");
 const Fetch = @import("fetch.zig").Fetch;
-const Headers = http.Headers;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
+const Headers = http_headers.Headers;
+const Mutex = @import("../threads.zig").Mutex;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 const memory = std.heap.c_allocator;
@@ -20,8 +20,8 @@ const Error = error{OutOfMemory};
 
 /// An error response is read to its end, so that its connection can be reused, or up to this size.
 const error_body_bytes_max = 8192;
-const request_headers = http.staticNames(&.{ "range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since" });
-const response_headers = http.staticNames(&.{
+const request_headers = http_headers.staticNames(&.{ "range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since" });
+const response_headers = http_headers.staticNames(&.{
     "accept-ranges", "cache-control", "content-disposition", "content-encoding", "content-language", "content-length",
     "content-range", "content-type",  "date",                "etag",             "expires",          "last-modified",
 });
@@ -104,8 +104,8 @@ const Step = struct {
     fn run(gateway: *Gateway, fetch: *Fetch, scratch: *Scratch) Error!void {
         // This node serialized the request, so it is well-formed.
         const request = fetch.request.items;
-        const line, const lines = http.partition(request[0 .. std.mem.indexOf(u8, request, "\r\n\r\n").? + 2], '\n');
-        const method, const rest = http.partition(line, ' ');
+        const line, const lines = http_headers.partition(request[0 .. std.mem.indexOf(u8, request, "\r\n\r\n").? + 2], '\n');
+        const method, const rest = http_headers.partition(line, ' ');
         const target = std.mem.sliceTo(rest.?, ' ');
         const path = std.mem.sliceTo(target, '?');
         const self = Step{
@@ -122,9 +122,9 @@ const Step = struct {
     }
 
     fn begin(self: Step) Error!void {
-        const is_read = http.indexOf(&.{ "GET", "HEAD" }, self.method) != null and !self.fetch.flags.has_body;
+        const is_read = http_headers.indexOf(&.{ "GET", "HEAD" }, self.method) != null and !self.fetch.flags.has_body;
         if (is_read and try self.send(.object)) return;
-        types.bump(&self.fetch.stats().bucket_rejections, 1);
+        abi_types.bump(&self.fetch.stats().bucket_rejections, 1);
         return if (is_read) self.respond(404, "") else self.respond(405, "Allow: GET, HEAD\r\n");
     }
 
@@ -138,10 +138,10 @@ const Step = struct {
         };
         const key = try s3.findKey(scratch, self.bucket.prefix, self.bucket.index, path) orelse return false;
         var headers = if (lookup == .directory) Headers{} else try self.headers.only(scratch, .{request_headers});
-        if (self.gateway.ignores_range) headers = try headers.without(scratch, .{http.staticNames(&.{"range"})});
+        if (self.gateway.ignores_range) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"range"})});
         // The entity tag takes precedence (RFC 9110 section 13.1.3), and the date of a deleted page
         // says nothing about the fallback document.
-        if (lookup == .fallback or headers.has("if-none-match")) headers = try headers.without(scratch, .{http.staticNames(&.{"if-modified-since"})});
+        if (lookup == .fallback or headers.has("if-none-match")) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"if-modified-since"})});
         const method = if (lookup == .directory) "HEAD" else self.method;
         const head = try s3.signRequest(scratch, self.bucket, method, key, try headers.serialize(scratch), self.fetch.fetches.loop.wall_s);
         try replaceText(&self.gateway.signed_request, head);
@@ -156,7 +156,7 @@ const Step = struct {
         switch (reading.head.status) {
             200, 206, 304 => try self.handleObject(lookup, headers),
             412, 416 => |status| {
-                const range = try headers.only(self.scratch, .{http.staticNames(&.{"content-range"})});
+                const range = try headers.only(self.scratch, .{http_headers.staticNames(&.{"content-range"})});
                 if (status == 416 and self.headers.has("if-range") and try self.resendWithoutRange(lookup)) return;
                 try self.respond(status, try range.serialize(self.scratch));
             },
@@ -180,7 +180,7 @@ const Step = struct {
         if (is_unwanted_part and try self.resendWithoutRange(lookup)) return;
         const allowed = try headers.only(self.scratch, .{response_headers});
         try replaceText(&head.lines, try allowed.serialize(self.scratch));
-        if (lookup == .fallback) types.bump(&self.fetch.stats().bucket_fallbacks, 1);
+        if (lookup == .fallback) abi_types.bump(&self.fetch.stats().bucket_fallbacks, 1);
         self.gateway.has_result = true;
     }
 

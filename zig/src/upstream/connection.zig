@@ -8,7 +8,7 @@ const c = @import("c");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
 const ssl_operations = @import("../tls/ssl_operations.zig");
-const Origin = @import("origin_limits_and_counters.zig").Origin;
+const Origin = @import("origin_state.zig").Origin;
 const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
 const linux = std.os.linux;
 

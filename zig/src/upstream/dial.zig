@@ -7,14 +7,14 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const events = @import("../proxy/request_events.zig");
+const request_events = @import("../proxy/request_events.zig");
 const origin_tls = @import("../tls/origin_tls.zig");
-const fetch_of = @import("fetch.zig");
+const upstream_fetch = @import("fetch.zig");
 const OriginSet = @import("origin_set.zig").OriginSet;
 const Connection = @import("connection.zig").Connection;
-const Fetch = fetch_of.Fetch;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
-const never = fetch_of.never;
+const Fetch = upstream_fetch.Fetch;
+const Mutex = @import("../threads.zig").Mutex;
+const never = upstream_fetch.never;
 
 /// Mirrors NC_ADDRESSES_MAX.
 const addresses_max = 8;
@@ -108,7 +108,7 @@ pub const Dial = struct {
     started_count: usize = 0,
     winner: usize = 0,
     /// Why the latest attempt failed.
-    failure: fetch_of.Failure = .connect_failed,
+    failure: upstream_fetch.Failure = .connect_failed,
     in_backlog: std.DoublyLinkedList.Node = .{},
     is_in_backlog: bool = false,
 
@@ -116,7 +116,7 @@ pub const Dial = struct {
         /// Step again at this time, or after an event.
         pending: u64,
         connected: *Connection,
-        failed: fetch_of.Failure,
+        failed: upstream_fetch.Failure,
     };
 
     pub fn deinit(self: *Dial) void {
@@ -254,9 +254,9 @@ pub const Dial = struct {
         return .{ .connected = connection };
     }
 
-    fn notifyPython(self: *Dial, kind: @FieldType(events.FetchEvent, "fetch_event"), payload: []const u8) error{OutOfMemory}!void {
+    fn notifyPython(self: *Dial, kind: @FieldType(request_events.FetchEvent, "fetch_event"), payload: []const u8) error{OutOfMemory}!void {
         const fetch = self.fetch;
-        try events.pushFetchEvent(fetch.fetches.loop, .{ .fetch_event = kind, .fetch = try fetch.ensureId(), .number = @intFromPtr(fetch.origin), .payload = payload });
+        try request_events.pushFetchEvent(fetch.fetches.loop, .{ .fetch_event = kind, .fetch = try fetch.ensureId(), .number = @intFromPtr(fetch.origin), .payload = payload });
     }
 
     fn fail(self: *Dial, attempt: *Attempt, errno: i32) void {
@@ -265,7 +265,7 @@ pub const Dial = struct {
         self.close(attempt);
     }
 
-    fn failTls(self: *Dial, attempt: *Attempt, failure: fetch_of.Failure, reason: []const u8) void {
+    fn failTls(self: *Dial, attempt: *Attempt, failure: upstream_fetch.Failure, reason: []const u8) void {
         self.failure = failure;
         self.fetch.error_text = reason;
         self.close(attempt);

@@ -13,16 +13,16 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const response_parser = @import("../http/response_parser.zig");
 const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 const Connection = @import("connection.zig").Connection;
 const Dial = @import("dial.zig").Dial;
 const Gateway = @import("bucket_gateway.zig").Gateway;
-const Origin = @import("origin_limits_and_counters.zig").Origin;
+const Origin = @import("origin_state.zig").Origin;
 const ResponseReader = @import("response_reader.zig").ResponseReader;
 const Spill = @import("spill.zig").Spill;
-const Stats = @import("origin_limits_and_counters.zig").Stats;
+const Stats = @import("origin_state.zig").Stats;
 const linux = std.os.linux;
 pub const Fetches = @import("scheduler.zig").Fetches;
 
@@ -35,7 +35,7 @@ const acknowledgment_ms_min = 1000;
 pub const window_bytes_first = 65536;
 pub const window_bytes = 262144;
 /// The window under buffer pressure. It exceeds the low mark, or no WRITABLE event would reopen it.
-const window_bytes_min = types.write_low_bytes + 1;
+const window_bytes_min = abi_types.write_low_bytes + 1;
 /// How long the window must stay full before the body goes to disk. A client that takes a window in
 /// this time reads at 20 Mbit/s.
 const spill_delay_ms = 100;
@@ -367,7 +367,7 @@ pub const Fetch = struct {
         // closing.
         const since_ms = if (self.flags.is_repeatable) 0 else self.fetches.loop.now_ms -| options.fresh_ms;
         if (pool.take(self.origin, if (self.flags.is_probe) never else since_ms)) |connection| {
-            types.bump(&self.stats().reused, 1);
+            abi_types.bump(&self.stats().reused, 1);
             return self.connect(connection);
         }
         if (self.origin.open_count.load(.monotonic) >= options.connections_max) {
@@ -386,7 +386,7 @@ pub const Fetch = struct {
             .connected => |connection| {
                 self.dropDial();
                 self.connect(connection);
-                if (self.flags.is_probe) self.phase = .done else types.bump(&self.stats().connects, 1);
+                if (self.flags.is_probe) self.phase = .done else abi_types.bump(&self.stats().connects, 1);
             },
         }
     }
@@ -430,7 +430,7 @@ pub const Fetch = struct {
             return transport.recordEvent(linux.EPOLL.RDHUP);
         };
         self.sent += count;
-        types.bump(&self.stats().bytes_sent, count);
+        abi_types.bump(&self.stats().bytes_sent, count);
         if (count > 0) self.moved_ms = self.fetches.loop.now_ms;
     }
 
@@ -456,7 +456,7 @@ pub const Fetch = struct {
         self.received_bytes += bytes.len;
         self.fetches.received_bytes += bytes.len;
         self.step_ms = never;
-        types.bump(&self.stats().bytes_received, bytes.len);
+        abi_types.bump(&self.stats().bytes_received, bytes.len);
         const buffered = self.reading.body.items.len;
         const result = self.reading.take(bytes, &self.origin.options);
         self.divert(buffered);
@@ -500,7 +500,7 @@ pub const Fetch = struct {
         if (!had_died or !may_repeat or self.origin.is_closed.load(.monotonic)) return self.fail(.closed);
         self.dropConnection();
         self.retry_count += 1;
-        types.bump(&self.stats().retries, 1);
+        abi_types.bump(&self.stats().retries, 1);
         self.sent = 0;
         self.is_send_aborted = false;
         self.phase = .wanting;

@@ -5,12 +5,12 @@
 //! (neuro/upstream/origin_set.py).
 
 const std = @import("std");
-const events = @import("../proxy/request_events.zig");
+const request_events = @import("../proxy/request_events.zig");
 const load_balancer = @import("load_balancer.zig");
 const CircuitBreaker = @import("circuit_breaker.zig").CircuitBreaker;
 const Fetch = @import("fetch.zig").Fetch;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
-const Origin = @import("origin_limits_and_counters.zig").Origin;
+const Mutex = @import("../threads.zig").Mutex;
+const Origin = @import("origin_state.zig").Origin;
 const RetryBudget = @import("circuit_breaker.zig").RetryBudget;
 
 /// A subset of the members, with one bit for each index.
@@ -350,7 +350,7 @@ pub const Attempts = struct {
     /// Notify Python of a retried failure. At most one event per member and outcome is pending.
     fn report(self: *const Attempts, fetch: *const Fetch, outcome: Outcome) void {
         const count = self.current().unreported.getPtr(outcome);
-        if (count.* == 0) events.pushFetchEvent(fetch.fetches.loop, .{
+        if (count.* == 0) request_events.pushFetchEvent(fetch.fetches.loop, .{
             .fetch_event = .retried,
             .number = @intFromPtr(self.set),
             .payload = fetch.error_text,

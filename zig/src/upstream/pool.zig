@@ -9,12 +9,12 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const connection_of = @import("connection.zig");
-const Connection = connection_of.Connection;
-const Holder = connection_of.Holder;
-const Mutex = @import("../thread_spawn_and_mutex.zig").Mutex;
-const Origin = @import("origin_limits_and_counters.zig").Origin;
+const abi_types = @import("../shared/abi_types.zig");
+const upstream_connection = @import("connection.zig");
+const Connection = upstream_connection.Connection;
+const Holder = upstream_connection.Holder;
+const Mutex = @import("../threads.zig").Mutex;
+const Origin = @import("origin_state.zig").Origin;
 const OriginSet = @import("origin_set.zig").OriginSet;
 const linux = std.os.linux;
 
@@ -23,7 +23,7 @@ pub const sweep_interval_ms = 1000;
 /// The pools of all threads. Connection records are recycled but not freed while threads run, since
 /// a late epoll event may refer to one.
 pub const Pools = struct {
-    each: [types.thread_count_max]*Pool = undefined,
+    each: [abi_types.thread_count_max]*Pool = undefined,
     mutex: Mutex = .{},
     free: std.DoublyLinkedList = .{},
     /// All origins and origin sets, as linked lists. Used only by Python's thread.
@@ -43,7 +43,7 @@ pub const Pools = struct {
     }
 
     /// Allocate a connection record, which owns `transport` on success. Thread-safe.
-    pub fn create(self: *Pools, transport: connection_of.Transport) ?*Connection {
+    pub fn create(self: *Pools, transport: upstream_connection.Transport) ?*Connection {
         self.mutex.lock();
         const node = self.free.pop();
         self.mutex.unlock();
@@ -112,7 +112,7 @@ pub const Pool = struct {
     /// it.
     pub fn adopt(self: *Pool, connection: *Connection) bool {
         connection.holder.store(self.holder(.used), .release);
-        return sys.watch(self.epoll, connection.transport.fd, connection_of.watched, @intFromPtr(connection) | connection_of.mark);
+        return sys.watch(self.epoll, connection.transport.fd, upstream_connection.watched, @intFromPtr(connection) | upstream_connection.mark);
     }
 
     /// Return a connection to this thread's pool, or close it if it is too old or its origin is
@@ -135,7 +135,7 @@ pub const Pool = struct {
     /// Return the connection for an epoll event if this thread is using it. An idle one is instead
     /// probed, and closed if it has data or EOF.
     pub fn findUsed(self: *Pool, tag: u64, ready: u32) ?*Connection {
-        const connection: *Connection = @ptrFromInt(tag & ~connection_of.mark);
+        const connection: *Connection = @ptrFromInt(tag & ~upstream_connection.mark);
         if (connection.holder.load(.acquire) == self.holder(.used)) return connection;
         if (ready == linux.EPOLL.OUT) return null;
         self.mutex.lock();
@@ -171,7 +171,7 @@ pub const Pool = struct {
 
     fn isSilent(self: *const Pool, connection: *Connection) bool {
         const received = connection.transport.probe();
-        if (received == .bytes) types.bump(&connection.transport.origin.per_thread[self.number].stats.unsolicited, 1);
+        if (received == .bytes) abi_types.bump(&connection.transport.origin.per_thread[self.number].stats.unsolicited, 1);
         return received == .nothing;
     }
 

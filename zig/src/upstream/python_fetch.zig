@@ -5,12 +5,12 @@
 //! commands for it are dropped.
 
 const std = @import("std");
-const types = @import("../shared/abi_types.zig");
-const events = @import("../proxy/request_events.zig");
-const fetch_of = @import("fetch.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const request_events = @import("../proxy/request_events.zig");
+const upstream_fetch = @import("fetch.zig");
 const Command = @import("../shared/python_command.zig").Command;
-const Fetch = fetch_of.Fetch;
-const Fetches = fetch_of.Fetches;
+const Fetch = upstream_fetch.Fetch;
+const Fetches = upstream_fetch.Fetches;
 const Outcome = @import("origin_set.zig").Outcome;
 
 /// Minimum bytes charged to the window per event, so that a trickling origin cannot flood the
@@ -29,7 +29,7 @@ pub fn execute(fetches: *Fetches, command: *Command) void {
         },
         .read => {
             fetch.unforwarded_bytes -|= command.count;
-            fetch.window = fetch_of.window_bytes;
+            fetch.window = upstream_fetch.window_bytes;
         },
         .close => return fetch.destroy(),
         .begin => unreachable,
@@ -55,9 +55,9 @@ fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
     const reading = &fetch.reading;
     while (reading.interims.items.len > 0) reading.dropInterim();
     if (fetch.hasHead() and (!fetch.is_head_reported or reading.body.items.len > 0 or fetch.phase == .done)) try emitResponse(fetch);
-    if (fetch.flags.is_probe and fetch.phase == .done) try events.pushFetchEvent(loop, .{ .fetch_event = .body, .fetch = fetch.name, .flags = types.EventFlag.last });
+    if (fetch.flags.is_probe and fetch.phase == .done) try request_events.pushFetchEvent(loop, .{ .fetch_event = .body, .fetch = fetch.name, .flags = abi_types.EventFlag.last });
     if (fetch.phase != .failed) return;
-    try events.pushFetchEvent(loop, .{
+    try request_events.pushFetchEvent(loop, .{
         .fetch_event = .failed,
         .fetch = fetch.name,
         .number = @backingInt(fetch.failure),
@@ -68,19 +68,19 @@ fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
 }
 
 fn emitResponse(fetch: *Fetch) error{OutOfMemory}!void {
-    const Flag = types.EventFlag;
+    const Flag = abi_types.EventFlag;
     const reading = &fetch.reading;
     const head = &reading.head;
-    var event = events.FetchEvent{ .fetch_event = .body, .fetch = fetch.name, .data = reading.body.items };
+    var event = request_events.FetchEvent{ .fetch_event = .body, .fetch = fetch.name, .data = reading.body.items };
     if (!fetch.is_head_reported) {
         fetch.is_head_reported = true;
         event.fetch_event = .head;
         event.number = head.status;
         event.payload = head.lines;
-        event.length = head.content_length orelse types.length_unknown;
+        event.length = head.content_length orelse abi_types.length_unknown;
     }
     if (fetch.phase == .done) event.flags |= Flag.last;
-    try events.pushFetchEvent(fetch.fetches.loop, event);
+    try request_events.pushFetchEvent(fetch.fetches.loop, event);
     if (event.data.len > 0) fetch.unforwarded_bytes += @max(event.data.len, event_bytes_min);
     reading.body.clearAndFree(std.heap.c_allocator);
 }

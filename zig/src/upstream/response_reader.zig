@@ -7,7 +7,7 @@
 const std = @import("std");
 const response_parser = @import("../http/response_parser.zig");
 const Decoder = @import("../http/body_decoder.zig").Decoder;
-const Options = @import("origin_limits_and_counters.zig").Options;
+const Options = @import("origin_state.zig").Options;
 
 const memory = std.heap.c_allocator;
 

@@ -4,8 +4,8 @@
 //! Source: Amazon S3 API Reference, "Authenticating Requests (AWS Signature Version 4)".
 
 const std = @import("std");
-const http = @import("../http/headers.zig");
-const path_of = @import("../rules/path.zig");
+const http_headers = @import("../http/headers.zig");
+const rules_path = @import("../rules/path.zig");
 const Hmac = std.crypto.auth.hmac.sha2.HmacSha256;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Sha256 = std.crypto.hash.sha2.Sha256;
@@ -36,13 +36,13 @@ pub const Bucket = struct {
 pub fn findKey(scratch: *Scratch, prefix: []const u8, index: []const u8, target: []const u8) Scratch.Error!?[]const u8 {
     const encoded = std.mem.sliceTo(target, '?');
     if (!std.mem.startsWith(u8, encoded, "/") or encoded.len > 1 + 3 * key_bytes_max) return null;
-    const path = path_of.decode(encoded, try scratch.alloc(u8, encoded.len));
+    const path = rules_path.decode(encoded, try scratch.alloc(u8, encoded.len));
     const key = try scratch.concat(&.{ prefix, path[1..], if (std.mem.endsWith(u8, path, "/")) index else "" });
     if (key.len > key_bytes_max or !std.unicode.utf8ValidateSlice(key)) return null;
     for (key) |byte| if (std.ascii.isControl(byte) or byte == '\\') return null;
     var segments = std.mem.splitScalar(u8, key, '/');
     while (segments.next()) |segment| {
-        if (segment.len > segment_bytes_max or http.indexOf(&.{ "", ".", ".." }, std.mem.trim(u8, segment, " ")) != null) return null;
+        if (segment.len > segment_bytes_max or http_headers.indexOf(&.{ "", ".", ".." }, std.mem.trim(u8, segment, " ")) != null) return null;
     }
     return key;
 }
@@ -51,13 +51,13 @@ pub fn findKey(scratch: *Scratch, prefix: []const u8, index: []const u8, target:
 pub fn signRequest(scratch: *Scratch, bucket: Bucket, method: []const u8, key: []const u8, unsigned: []const u8, now_s: u64) Scratch.Error![]const u8 {
     const path = try encodePath(scratch, try scratch.concat(&.{ if (bucket.name.len > 0) "/" else "", bucket.name, "/", key }));
     const time = try formatTime(scratch, now_s);
-    const sorted = [_]http.Header{
+    const sorted = [_]http_headers.Header{
         .{ .name = "host", .value = bucket.host },
         .{ .name = "x-amz-content-sha256", .value = empty_body_hash },
         .{ .name = "x-amz-date", .value = time },
         .{ .name = "x-amz-security-token", .value = bucket.token },
     };
-    const signed = http.Headers{ .lines = sorted[0 .. sorted.len - @intFromBool(bucket.token.len == 0)] };
+    const signed = http_headers.Headers{ .lines = sorted[0 .. sorted.len - @intFromBool(bucket.token.len == 0)] };
 
     var canonical = Sha256.init(.{});
     for ([_][]const u8{ method, "\n", path, "\n\n" }) |part| canonical.update(part);

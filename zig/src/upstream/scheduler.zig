@@ -2,15 +2,15 @@
 
 const std = @import("std");
 const sys = @import("../sys.zig");
-const fetch_of = @import("fetch.zig");
-const pool_of = @import("pool.zig");
+const upstream_fetch = @import("fetch.zig");
+const upstream_pool = @import("pool.zig");
 const Connection = @import("connection.zig").Connection;
-const Fetch = fetch_of.Fetch;
+const Fetch = upstream_fetch.Fetch;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
-const Origin = @import("origin_limits_and_counters.zig").Origin;
+const Origin = @import("origin_state.zig").Origin;
 
 const memory = std.heap.c_allocator;
-const never = fetch_of.never;
+const never = upstream_fetch.never;
 
 /// Fetch steps per event loop iteration, which bounds the delay to cache hits.
 const steps_max = 16;
@@ -23,7 +23,7 @@ const scan_interval_ms_min = 5;
 /// All fetches of one thread, with their run queue and connection pool.
 pub const Fetches = struct {
     loop: *LoopContext,
-    pool: pool_of.Pool,
+    pool: upstream_pool.Pool,
     all: std.DoublyLinkedList = .{},
     count: usize = 0,
     due: std.DoublyLinkedList = .{},
@@ -37,7 +37,7 @@ pub const Fetches = struct {
     received_bytes: u64 = 0,
     next_scan_ms: u64 = never,
     next_sweep_ms: u64 = never,
-    inbox: [fetch_of.window_bytes_first]u8 = undefined,
+    inbox: [upstream_fetch.window_bytes_first]u8 = undefined,
 
     /// Destroy all fetches and idle connections, without calling any listener.
     pub fn closeAll(self: *Fetches) void {
@@ -68,7 +68,7 @@ pub const Fetches = struct {
 
     pub fn keep(self: *Fetches, connection: *Connection) void {
         self.pool.keep(connection, self.loop.now_ms);
-        if (self.next_sweep_ms == never) self.next_sweep_ms = self.loop.now_ms + pool_of.sweep_interval_ms;
+        if (self.next_sweep_ms == never) self.next_sweep_ms = self.loop.now_ms + upstream_pool.sweep_interval_ms;
     }
 
     /// Record an epoll event and schedule its fetch. The work is deferred so that clients are
@@ -94,7 +94,7 @@ pub const Fetches = struct {
             fetch.step();
         }
         if (now_ms >= self.next_scan_ms) self.scan(now_ms);
-        if (now_ms >= self.next_sweep_ms) self.next_sweep_ms = if (self.pool.sweep(now_ms)) now_ms + pool_of.sweep_interval_ms else never;
+        if (now_ms >= self.next_sweep_ms) self.next_sweep_ms = if (self.pool.sweep(now_ms)) now_ms + upstream_pool.sweep_interval_ms else never;
     }
 
     /// Return the bytes that all fetches hold in the engine, in the kernel and in Python's queues.

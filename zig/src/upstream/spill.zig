@@ -12,8 +12,7 @@
 
 const std = @import("std");
 const c = @import("c");
-const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const spill_space = @import("../shared/limits/spill_space.zig");
 const Job = @import("../shared/thread_pool.zig").Job;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
@@ -174,7 +173,7 @@ pub const Spill = struct {
         const self: *Spill = @fieldParentPtr("change_job", job);
         const change = self.change.?;
         self.change = null;
-        if (!self.is_change_ok and change != .punch) types.bump(&self.loop.stats.spill_errors, 1);
+        if (!self.is_change_ok and change != .punch) abi_types.bump(&self.loop.stats.spill_errors, 1);
         switch (change) {
             .create => {},
             .write => |write| {
@@ -203,7 +202,7 @@ pub const Spill = struct {
     fn finishRead(job: *Job) void {
         const self: *Spill = @fieldParentPtr("read_job", job);
         self.read_state = .finished;
-        if (!self.is_read_ok) types.bump(&self.loop.stats.spill_errors, 1);
+        if (!self.is_read_ok) abi_types.bump(&self.loop.stats.spill_errors, 1);
         if (self.owner) |owner| self.notify(owner) else self.proceed();
     }
 

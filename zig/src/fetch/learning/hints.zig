@@ -3,10 +3,10 @@
 //! neuro/prefetch/early_hints.py publishes the links and serves the speculation rules.
 
 const std = @import("std");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const sensitive_urls = @import("../../rules/sensitive_urls.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
@@ -27,11 +27,11 @@ pub fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
 }
 
 /// Return the headers to add to a response that is about to be stored. Those of the origin take precedence.
-pub fn pageHeaders(miss: *const Miss, scratch: *Scratch, status: u16, entry: *const Entry) Scratch.Error![]const http.Header {
+pub fn pageHeaders(miss: *const Miss, scratch: *Scratch, status: u16, entry: *const Entry) Scratch.Error![]const http_headers.Header {
     const settings = miss.snapshot.settings;
     const has_speculation_rules = miss.snapshot.site.flags & SiteFlag.speculation_rules != 0;
     if (!settings.has_early_hints and !has_speculation_rules) return &.{};
-    const is_page = status == 200 and http.startsWithAny(entry.headers.first("content-type") orelse "", &.{"text/html"});
+    const is_page = status == 200 and http_headers.startsWithAny(entry.headers.first("content-type") orelse "", &.{"text/html"});
     if (!is_page or entry.freshness.expiresS() <= miss.loop().wall_s or miss.request.message.has_implicit_vary) return &.{};
     const url = miss.primaryKey();
     if (try sensitive_urls.find(scratch, url) != null) return &.{};

@@ -8,17 +8,17 @@
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
-const caching = @import("../../http/caching/types.zig");
+const caching_types = @import("../../http/caching/types.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
-const object_of = @import("../../arena/object_layout.zig");
+const object_layout = @import("../../arena/object_layout.zig");
 const background = @import("../background.zig");
 const collapsing = @import("../collapsing.zig");
 const control_plane = @import("../control_plane.zig");
 const report = @import("../report.zig");
 const Headers = @import("../../http/headers.zig").Headers;
 const Miss = @import("../miss.zig").Miss;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 pub const reason = "stale-by-budget";
@@ -65,7 +65,7 @@ pub const Stored = struct { status: u16, flags: u32, born_s: u32, expires_s: u32
 /// Whether a budget applies to a response: it is complete, had a TTL, and its origin allows stale use.
 pub fn coversResponse(scratch: *Scratch, stored: Stored, rules_digest: []const u8) Scratch.Error!bool {
     if (stored.status != 200 or stored.expires_s <= stored.born_s) return false;
-    if (stored.flags & (object_of.flag_soft_purged | object_of.flag_no_direct_hit) != 0) return false;
+    if (stored.flags & (object_layout.flag_soft_purged | object_layout.flag_no_direct_hit) != 0) return false;
     const meta = try metadata.decode(scratch, stored.meta) orelse return false;
     if (!meta.may_serve_stale or !std.mem.eql(u8, meta.rules_digest, rules_digest)) return false;
     // These directives count even if a TTL rule has overridden them.
@@ -77,7 +77,7 @@ pub fn coversResponse(scratch: *Scratch, stored: Stored, rules_digest: []const u
 }
 
 /// Whether a budget applies to a request: it has no session and is not a reload.
-pub fn coversRequest(scratch: *Scratch, request: caching.Request) Scratch.Error!bool {
+pub fn coversRequest(scratch: *Scratch, request: caching_types.Request) Scratch.Error!bool {
     return !request.isPersonal() and (try cache_control.ofRequest(scratch, request.headers)).is_empty;
 }
 

@@ -8,15 +8,15 @@
 //! up only on a peer that falls silent, because the origin would otherwise get the request twice.
 
 const std = @import("std");
-const types = @import("../../shared/abi_types.zig");
-const binary = @import("../../shared/binary_reader.zig");
+const abi_types = @import("../../shared/abi_types.zig");
+const binary_reader = @import("../../shared/binary_reader.zig");
 const cluster = @import("../../shared/cluster.zig");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
-const protocol = @import("../../http/peer_protocol.zig");
+const peer_protocol = @import("../../http/peer_protocol.zig");
 const change_feed = @import("../../slab/change_feed.zig");
-const request_rules = @import("../../rules/origin/request.zig");
-const fetch_of = @import("../../upstream/fetch.zig");
+const request_rules = @import("../../rules/origin/request_rules.zig");
+const upstream_fetch = @import("../../upstream/fetch.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const control_plane = @import("../control_plane.zig");
 const failure = @import("../failure.zig");
@@ -26,7 +26,7 @@ const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const upload = @import("../upload.zig");
 const response = @import("response.zig");
-const sources_of = @import("sources.zig");
+const peers_sources = @import("sources.zig");
 const tracing = @import("../tracing.zig");
 const writes = @import("writes.zig");
 const Error = @import("../miss.zig").Error;
@@ -39,18 +39,18 @@ const revalidation_bytes_max = 256 << 10;
 const peer_header_bytes_max = 192;
 /// No client waits for a background request, so it can wait for a busy control plane.
 const background_directory_timeout_ms = 15_000;
-const replaced_headers = http.staticNames(&.{ "host", "content-length", "expect", protocol.lowercase_name });
+const replaced_headers = http_headers.staticNames(&.{ "host", "content-length", "expect", peer_protocol.lowercase_name });
 
 pub const State = struct {
-    sources: sources_of.Sources = .{},
-    listing: sources_of.Listing = .{},
+    sources: peers_sources.Sources = .{},
+    listing: peers_sources.Listing = .{},
     writes: writes.State = .{},
     has_used_fallbacks: bool = false,
     /// Why the origin has failed, if that is the reason for trying peers.
     origin_failure: ?failure.Cause = null,
 
     /// The peer to which `miss.fetch` goes. The remaining members describe that fetch.
-    source: ?sources_of.Source = null,
+    source: ?peers_sources.Source = null,
     attempt: origin_set.Attempts = undefined,
     is_body_streamed: bool = false,
     progress: response.Progress = .{},
@@ -107,7 +107,7 @@ pub fn isForRange(miss: *const Miss) bool {
 /// Whether the object directory may have the key. This has few false positives.
 fn mayBeListed(miss: *const Miss) bool {
     const counts = miss.loop().shared.directory_counters.load(.acquire) orelse return false;
-    const index = std.mem.readInt(u32, change_feed.digestOf(miss.primaryKey())[4..8], .little) % types.directory_counter_count;
+    const index = std.mem.readInt(u32, change_feed.digestOf(miss.primaryKey())[4..8], .little) % abi_types.directory_counter_count;
     return @atomicLoad(u8, &counts[index], .monotonic) != 0;
 }
 
@@ -116,8 +116,8 @@ fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!voi
     const loop = miss.loop();
     const route = routeOf(miss);
     const is_warming = miss.background.kind == .peer_copy;
-    var reader = binary.Reader{ .bytes = try miss.arena.allocator().dupe(u8, listing orelse "") };
-    self.listing = reader.value(sources_of.Listing, miss.arena.allocator()) catch .{};
+    var reader = binary_reader.Reader{ .bytes = try miss.arena.allocator().dupe(u8, listing orelse "") };
+    self.listing = reader.value(peers_sources.Listing, miss.arena.allocator()) catch .{};
     self.sources = if (!isShareable(miss)) .{} else .choose(&.{
         .key = miss.primaryKey(),
         .own = loop.cluster.own,
@@ -138,7 +138,7 @@ fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!voi
 
 fn addFallbacks(miss: *Miss) void {
     miss.peer.has_used_fallbacks = true;
-    const operation: protocol.Operation = if (isShareable(miss) and !isForRange(miss)) .fallback else .relay;
+    const operation: peer_protocol.Operation = if (isShareable(miss) and !isForRange(miss)) .fallback else .relay;
     if (operation == .fallback or !miss.is_background) miss.peer.sources.addFallbacks(routeOf(miss), operation);
 }
 
@@ -158,7 +158,7 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
 }
 
 /// Returns false if the peer is gone, has failed too often, or has no connection left.
-fn trySend(miss: *Miss, scratch: *Scratch, source: sources_of.Source) Error!bool {
+fn trySend(miss: *Miss, scratch: *Scratch, source: peers_sources.Source) Error!bool {
     const self = &miss.peer;
     const loop = miss.loop();
     const set: *origin_set.OriginSet = @ptrFromInt(loop.cluster.findPeer(source.node) orelse return false);
@@ -180,22 +180,22 @@ fn trySend(miss: *Miss, scratch: *Scratch, source: sources_of.Source) Error!bool
     return true;
 }
 
-fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: protocol.Operation) Error![]const u8 {
+fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: peer_protocol.Operation) Error![]const u8 {
     const request = &miss.snapshot.request;
     const settings = miss.snapshot.settings;
     const loop = miss.loop();
     var value = std.Io.Writer.fixed(try scratch.alloc(u8, peer_header_bytes_max));
-    var header = protocol.Request{
+    var header = peer_protocol.Request{
         .operation = operation,
         .node = loop.cluster.own,
         .purge_position = loop.shared.cluster.known_position.load(.seq_cst),
-        .digest = protocol.digest(settings.rules_digest, miss.primaryKey()),
+        .digest = peer_protocol.digest(settings.rules_digest, miss.primaryKey()),
         .scheme = request.scheme,
-        .is_relayed = !miss.is_background and miss.event.event.flags & types.EventFlag.relayed != 0,
+        .is_relayed = !miss.is_background and miss.event.event.flags & abi_types.EventFlag.relayed != 0,
         .client_address = if (miss.is_background) request_rules.anonymous_address else try origin_request.clientAddress(miss, scratch),
     };
     writes.describe(miss, &header);
-    protocol.write(header, &value) catch unreachable;
+    peer_protocol.write(header, &value) catch unreachable;
 
     var headers = if (miss.is_background) miss.request.message.headers else try hop_by_hop.remove(scratch, try origin_request.clientHeaders(miss, scratch));
     headers = try headers.without(scratch, .{replaced_headers});
@@ -203,9 +203,9 @@ fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: prot
     // The peer's origin may be this node, as its shield.
     if (!miss.is_background) headers = try headers.extend(scratch, &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }});
     if (request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
-    if (miss.trace != null) headers = try headers.without(scratch, .{http.staticNames(&.{"traceparent"})});
+    if (miss.trace != null) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     headers = try upload.addFraming(miss, scratch, method, headers);
-    return scratch.print("{s} {s} HTTP/1.1\r\nHost: {s}\r\n" ++ protocol.header_name ++ ":{s}\r\n{s}{s}\r\n", .{ method, request.target, request.authority.slice(), value.buffered(), try headers.serialize(scratch), try tracing.beginAttempt(miss) });
+    return scratch.print("{s} {s} HTTP/1.1\r\nHost: {s}\r\n" ++ peer_protocol.header_name ++ ":{s}\r\n{s}{s}\r\n", .{ method, request.target, request.authority.slice(), value.buffered(), try headers.serialize(scratch), try tracing.beginAttempt(miss) });
 }
 
 // ---------------------------------------------------------------- waiting
@@ -215,7 +215,7 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     while (fetch.reading.interims.items.len > 0) fetch.reading.dropInterim();
     if (fetch.phase == .failed and !miss.peer.progress.is_accepted) return fail(miss, scratch, @tagName(fetch.failure));
-    fetch.alarm_ms = fetch_of.never;
+    fetch.alarm_ms = upstream_fetch.never;
     if (fetch.hasHead() and try response.handle(miss, scratch)) return;
     const left_ms = findDeadlineMs(miss) -| miss.loop().now_ms;
     if (left_ms > 0) fetch.setAlarm(left_ms) else try fail(miss, scratch, "timeout");

@@ -9,13 +9,13 @@
 
 const std = @import("std");
 const crc32c = @import("../../crc32c.zig");
-const types = @import("../../shared/abi_types.zig");
-const http = @import("../../http/headers.zig");
+const abi_types = @import("../../shared/abi_types.zig");
+const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
-const protocol = @import("../../http/peer_protocol.zig");
+const peer_protocol = @import("../../http/peer_protocol.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const vary = @import("../../http/caching/vary.zig");
-const object_of = @import("../../arena/object_layout.zig");
+const object_layout = @import("../../arena/object_layout.zig");
 const background = @import("../background.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
@@ -24,7 +24,6 @@ const collapsing = @import("../collapsing.zig");
 const failure = @import("../failure.zig");
 const invalidation = @import("../storing/invalidation.zig");
 const long_lived = @import("../long_lived.zig");
-const origin_request = @import("../origin_request.zig");
 const passthrough = @import("../passthrough.zig");
 const report = @import("../report.zig");
 const request = @import("request.zig");
@@ -33,7 +32,7 @@ const writes = @import("writes.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const Counter = @import("../../shared/cluster.zig").Counter;
 const Error = @import("../miss.zig").Error;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
@@ -41,7 +40,7 @@ const Sha256 = @import("../../sha2.zig").Sha256;
 const small_bytes_max = 256 << 10;
 /// Smaller differences between two clocks may be ticks during the transfer, and do not shift any times.
 const clock_tolerance_s = 2;
-const framing_headers = http.staticNames(&.{ "content-length", protocol.lowercase_name });
+const framing_headers = http_headers.staticNames(&.{ "content-length", peer_protocol.lowercase_name });
 
 /// The state of one peer response.
 pub const Progress = struct {
@@ -56,7 +55,7 @@ pub const Progress = struct {
 
 /// A peer's cached response, with the times of `meta` by this node's clock.
 const Copy = struct {
-    entry: protocol.Entry,
+    entry: peer_protocol.Entry,
     meta: metadata.Metadata,
     headers: Headers,
     /// How far this node's clock is ahead of the peer's.
@@ -67,7 +66,7 @@ const Copy = struct {
     }
 
     fn audience(self: *const Copy) Audience {
-        return .{ .allows_authorized = self.entry.flags & object_of.flag_authorized_ok != 0, .allows_any_cookie = self.entry.flags & object_of.flag_any_cookie != 0 };
+        return .{ .allows_authorized = self.entry.flags & object_layout.flag_authorized_ok != 0, .allows_any_cookie = self.entry.flags & object_layout.flag_any_cookie != 0 };
     }
 };
 
@@ -75,9 +74,9 @@ const Copy = struct {
 pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
     const fetch = miss.fetch.?;
     const received = try Headers.parse(scratch, fetch.reading.head.lines);
-    const word, const rest = http.partition(if (findLast(received, protocol.lowercase_name)) |index| received.lines[index].value else "", ' ');
+    const word, const rest = http_headers.partition(if (findLast(received, peer_protocol.lowercase_name)) |index| received.lines[index].value else "", ' ');
     // The head of a tunnel has no peer header.
-    const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(protocol.Result, word) orelse {
+    const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(peer_protocol.Result, word) orelse {
         try request.fail(miss, scratch, "not a peer response");
         return true;
     };
@@ -85,7 +84,7 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
     const headers = try (try hop_by_hop.remove(scratch, received)).without(scratch, .{framing_headers});
     const operation = miss.peer.source.?.operation;
     if (result == .entry and operation.wantsEntry()) {
-        const entry = protocol.parse(protocol.Entry, rest orelse "");
+        const entry = peer_protocol.parse(peer_protocol.Entry, rest orelse "");
         const is_complete = entry != null and entry.?.checksum != null;
         const length = fetch.reading.head.content_length orelse small_bytes_max + 1;
         if (fetch.phase == .exchanging and is_complete and length <= small_bytes_max) {
@@ -178,7 +177,7 @@ fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: 
 // ---------------------------------------------------------------- cached responses
 
 /// Returns null if the entry is malformed, or is not a complete response that may serve this request.
-fn readCopy(miss: *const Miss, scratch: *Scratch, parsed: ?protocol.Entry, headers: Headers) Scratch.Error!?Copy {
+fn readCopy(miss: *const Miss, scratch: *Scratch, parsed: ?peer_protocol.Entry, headers: Headers) Scratch.Error!?Copy {
     const base64 = std.base64.standard.Decoder;
     const entry = parsed orelse return null;
     const encoded = try scratch.alloc(u8, base64.calcSizeForSlice(entry.metadata) catch return null);
@@ -261,7 +260,7 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
     // The peer checks the origin's digest only at the end of its own fill.
     if (copy.entry.checksum == null) try miss.body.verifyDigest(miss, scratch);
     const spec = &objects.response;
-    spec.body_length = miss.body.length orelse types.length_unknown;
+    spec.body_length = miss.body.length orelse abi_types.length_unknown;
     spec.born, spec.expires = .{ @max(1, copy.shift(copy.entry.born_s)), copy.shift(copy.entry.expires_s) };
     spec.stale_while_revalidate, spec.stale_if_error = .{ copy.entry.stale_while_revalidate_s, copy.entry.stale_if_error_s };
     const reason = try reasonOf(miss, scratch);

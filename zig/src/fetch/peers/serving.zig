@@ -3,9 +3,9 @@
 
 const std = @import("std");
 const sys = @import("../../sys.zig");
-const types = @import("../../shared/abi_types.zig");
+const abi_types = @import("../../shared/abi_types.zig");
 const cache_control = @import("../../http/caching/cache_control.zig");
-const protocol = @import("../../http/peer_protocol.zig");
+const peer_protocol = @import("../../http/peer_protocol.zig");
 const peer_requests = @import("../../proxy/peer_requests.zig");
 const background = @import("../background.zig");
 const collapsing = @import("../collapsing.zig");
@@ -48,13 +48,13 @@ pub fn decline(miss: *Miss) error{OutOfMemory}!void {
 
 fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
     const command = try miss.command(.respond, "");
-    command.response = std.mem.zeroInit(types.Response, .{ .status = peer_requests.declined_status, .outcome = types.Outcome.err });
+    command.response = std.mem.zeroInit(abi_types.Response, .{ .status = peer_requests.declined_status, .outcome = abi_types.Outcome.err });
     setResult(miss, .declined);
     miss.execute(command);
 }
 
 /// Set the result that the response will state, if it goes to a peer.
-pub fn setResult(miss: *const Miss, result: protocol.Result) void {
+pub fn setResult(miss: *const Miss, result: peer_protocol.Result) void {
     if (miss.isForPeer() and miss.hasClient()) miss.exchange.?.from_peer.result = result;
 }
 

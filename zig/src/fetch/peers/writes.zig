@@ -6,7 +6,7 @@
 //! invalidates the URL too and fetches it again.
 
 const std = @import("std");
-const protocol = @import("../../http/peer_protocol.zig");
+const peer_protocol = @import("../../http/peer_protocol.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const write_history = @import("../../shared/write_history.zig");
 const invalidation = @import("../storing/invalidation.zig");
@@ -38,7 +38,7 @@ pub fn record(miss: *const Miss, name: []const u8, etag: ?[]const u8) void {
 }
 
 /// State in a peer request the last write to its URL, here or at the peer for which this node fetches.
-pub fn describe(miss: *Miss, header: *protocol.Request) void {
+pub fn describe(miss: *Miss, header: *peer_protocol.Request) void {
     const own = find(miss, miss.primaryKey());
     const received = receivedWrite(miss);
     const write: Write = if (received.time_s == 0) own else if (own.time_s == 0) received else .{ .time_s = @max(own.time_s, received.time_s) };
@@ -114,7 +114,7 @@ fn columnsOf(miss: *const Miss, name: []const u8) write_history.Columns {
 
 /// Compression weakens a stored ETag, so the prefix does not count.
 fn hashEtag(key: []const u8, etag: []const u8) u32 {
-    return if (etag.len == 0) 0 else @truncate(protocol.digest(std.mem.trimStart(u8, etag, "W/"), normalize(key)));
+    return if (etag.len == 0) 0 else @truncate(peer_protocol.digest(std.mem.trimStart(u8, etag, "W/"), normalize(key)));
 }
 
 /// A write applies under either scheme, with and without implicit Vary.

@@ -1,13 +1,13 @@
 //! One version of a sliced file: its manifest and the slices that are cached.
 
 const std = @import("std");
-const object_of = @import("../../arena/object_layout.zig");
-const catalog = @import("../../slab/object_registration.zig");
+const object_layout = @import("../../arena/object_layout.zig");
+const object_registration = @import("../../slab/object_registration.zig");
 const slice_layout = @import("../../slab/slice_layout.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const Layout = slice_layout.Layout;
 const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 const Span = @import("../../http/caching/range.zig").Span;
 
 /// Return a manifest nonce that also records which member of the origin set has this version.
@@ -40,14 +40,14 @@ pub const File = struct {
         return .{ .offset = number * self.layout.slice_bytes, .length = slice_layout.lengthOf(number, self.layout.slice_bytes, self.layout.total_bytes) };
     }
 
-    pub fn writeKey(self: File, number: u64, out: *[object_of.key_bytes_max]u8) ?[]const u8 {
+    pub fn writeKey(self: File, number: u64, out: *[object_layout.key_bytes_max]u8) ?[]const u8 {
         return slice_layout.writeKey(self.manifest.key(), self.layout.nonce, number, out);
     }
 
     /// Return a slice that is stored or being filled. It is valid in this iteration.
     pub fn find(self: File, number: u64) ?*Object {
         const slab = self.loop.slab;
-        var buffer: [object_of.key_bytes_max]u8 = undefined;
+        var buffer: [object_layout.key_bytes_max]u8 = undefined;
         const key = self.writeKey(number, &buffer) orelse return null;
         // A fill is indexed before it is unlisted, so this order cannot miss it.
         const fill = self.loop.shared.active_fills.find(slab, &self.loop.shared.purge_history, slab.hashKey(key), key);
@@ -66,7 +66,7 @@ pub const File = struct {
     /// Delete the manifest, which makes the slices unreachable. Returns false if it was gone already.
     pub fn remove(self: File) bool {
         if (!self.isCurrent()) return false;
-        catalog.delete(self.loop.slab, self.manifest.key()) catch return false;
+        object_registration.delete(self.loop.slab, self.manifest.key()) catch return false;
         return true;
     }
 };

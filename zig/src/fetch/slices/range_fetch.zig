@@ -5,14 +5,14 @@
 //! several attempts return another version.
 
 const std = @import("std");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const entity_tag = @import("../../http/caching/entity_tag.zig");
 const range = @import("../../http/caching/range.zig");
 const validation = @import("../../http/caching/validation.zig");
-const fetch_of = @import("../../upstream/fetch.zig");
+const upstream_fetch = @import("../../upstream/fetch.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const File = @import("file.zig").File;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Span = range.Span;
@@ -128,7 +128,7 @@ pub const Stream = struct {
     pub fn peek(self: *Stream, miss: *Miss, limit: u64) []const u8 {
         const body = &miss.body;
         if (self.consumed == body.output.items.len) {
-            miss.fetch.?.window = if (miss.loop().shared.buffer_budget.isUnderPressure()) fetch_of.window_bytes_first else fetch_of.window_bytes;
+            miss.fetch.?.window = if (miss.loop().shared.buffer_budget.isUnderPressure()) upstream_fetch.window_bytes_first else upstream_fetch.window_bytes;
             self.consumed = 0;
             body.clearOutput();
             body.read(miss);

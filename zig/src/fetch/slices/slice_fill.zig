@@ -3,13 +3,13 @@
 //! A purge cannot race with it: a slice is reachable only through the nonce of its manifest.
 
 const std = @import("std");
-const types = @import("../../shared/abi_types.zig");
+const abi_types = @import("../../shared/abi_types.zig");
 const metadata = @import("../../http/caching/metadata.zig");
-const object_of = @import("../../arena/object_layout.zig");
+const object_layout = @import("../../arena/object_layout.zig");
 const fill = @import("../../slab/fill.zig");
 const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
 const File = @import("file.zig").File;
-const Object = object_of.Object;
+const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Slot = @import("../../shared/active_fills.zig").Slot;
 
@@ -48,7 +48,7 @@ pub const SliceFill = struct {
     pub fn write(self: *SliceFill, bytes: *[]const u8, blocking: Blocking) WriteError!void {
         const slab = self.file.loop.slab;
         if (self.object == null) {
-            var key: [object_of.key_bytes_max]u8 = undefined;
+            var key: [object_layout.key_bytes_max]u8 = undefined;
             self.object = try fill.begin(slab, &.{
                 .key = self.file.writeKey(self.number, &key) orelse return error.TooLarge,
                 .status = 206,
@@ -56,8 +56,8 @@ pub const SliceFill = struct {
                 .body_length = self.file.spanOf(self.number).length,
                 .born = self.file.manifest.born(),
                 // Only the manifest expires.
-                .expires = types.time_never,
-                .flags = object_of.flag_no_direct_hit | (self.file.manifest.flags() & object_of.flag_tagged),
+                .expires = abi_types.time_never,
+                .flags = object_layout.flag_no_direct_hit | (self.file.manifest.flags() & object_layout.flag_tagged),
             }, blocking);
         }
         try fill.write(slab, self.object.?, bytes, blocking);

@@ -8,11 +8,11 @@
 //! a manifest continues in transfer.zig. See docs/development/decisions/0097-slices.md.
 
 const std = @import("std");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const range = @import("../../http/caching/range.zig");
 const response_parser = @import("../../http/response_parser.zig");
-const scan = @import("../../http/char_scan.zig");
-const catalog = @import("../../slab/object_registration.zig");
+const char_scan = @import("../../http/char_scan.zig");
+const object_registration = @import("../../slab/object_registration.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const background = @import("../background.zig");
 const failure = @import("../failure.zig");
@@ -20,14 +20,14 @@ const image = @import("../storing/image.zig");
 const origin_request = @import("../origin_request.zig");
 const origin_response = @import("../origin_response.zig");
 const report = @import("../report.zig");
-const file_of = @import("file.zig");
+const slices_file = @import("file.zig");
 const range_fetch = @import("range_fetch.zig");
 const Command = @import("../../shared/python_command.zig").Command;
 const Content = range_fetch.Content;
 const Context = @import("../miss.zig").Context;
-const File = file_of.File;
+const File = slices_file.File;
 const Error = @import("../miss.zig").Error;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Layout = @import("../../slab/slice_layout.zig").Layout;
 const Mark = @import("../../shared/slice_locks.zig").Mark;
 const Miss = @import("../miss.zig").Miss;
@@ -36,7 +36,7 @@ const Part = @import("../../http/caching/reply.zig").Part;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Transfer = @import("transfer.zig").Transfer;
-const Transformed = @import("../../rules/origin/response.zig").Transformed;
+const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 const Version = range_fetch.Version;
 
 /// A request that has found this many versions gone is forwarded without slicing.
@@ -44,7 +44,7 @@ const restarts_max = 2;
 /// Limit on the slices of a file whose origin returns less than the configured slice size.
 const short_slices_max = 16;
 /// These describe one message, not the responses that are later built from its bytes.
-const message_headers = http.staticNames(&.{ "content-range", "content-length", "content-digest", "content-md5" });
+const message_headers = http_headers.staticNames(&.{ "content-range", "content-length", "content-digest", "content-md5" });
 
 pub const State = struct {
     /// Whether the response may become a manifest.
@@ -103,7 +103,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch, stale: ?*Object, vary_names: []const
     const headers = miss.request.message.headers;
     const slice_bytes = snapshot.settings.slice_bytes;
     self.is_allowed = slice_bytes > 0 and miss.may_collapse and miss.forward != .bypass and self.restart_count < restarts_max and
-        http.containsAll(if (stale != null) vary_names else snapshot.site.key.selecting_names, miss.request.unkeyed) and
+        http_headers.containsAll(if (stale != null) vary_names else snapshot.site.key.selecting_names, miss.request.unkeyed) and
         !Mark.unsliceable.isSet(loop.shared, miss.lock_key.url, loop.now_ms) and !Mark.unsliceable.isSet(loop.shared, miss.lock_key.collapse, loop.now_ms);
     const layout = if (stale) |object| Layout.of(object) else null;
     // A complete object is revalidated as a whole.
@@ -129,7 +129,7 @@ fn alignRange(scratch: *Scratch, wanted: range.Spec, slice_bytes: u64) Scratch.E
 pub fn addRange(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
     if (miss.slices.transfer) |transfer| return transfer.request.?.addHeaders(scratch, headers, transfer.version);
     // Range applies only to GET (RFC 9110 section 14.2), but some origins also apply it to HEAD.
-    if (miss.uses_cache and !miss.may_collapse and miss.snapshot.request.method == .head) return headers.without(scratch, .{http.staticNames(&.{"range"})});
+    if (miss.uses_cache and !miss.may_collapse and miss.snapshot.request.method == .head) return headers.without(scratch, .{http_headers.staticNames(&.{"range"})});
     const ranged = try headers.replace(scratch, .{ .name = "Range", .value = miss.slices.range orelse return headers });
     // A client that has another version needs the whole file.
     return ranged.replace(scratch, .{ .name = "If-Range", .value = miss.request.message.headers.first("if-range") orelse return ranged });
@@ -137,8 +137,8 @@ pub fn addRange(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.
 
 /// Return the origins that are unlikely to have the version that the miss revalidates or sends.
 pub fn avoidedOrigins(miss: *const Miss, set: *const origin_set.OriginSet) origin_set.Mask {
-    const transfer = miss.slices.transfer orelse return file_of.otherOrigins(set, (Layout.of(miss.stale orelse return 0) orelse return 0).nonce);
-    return if (transfer.request.?.tried != 0) transfer.request.?.tried else file_of.otherOrigins(set, transfer.file.layout.nonce);
+    const transfer = miss.slices.transfer orelse return slices_file.otherOrigins(set, (Layout.of(miss.stale orelse return 0) orelse return 0).nonce);
+    return if (transfer.request.?.tried != 0) transfer.request.?.tried else slices_file.otherOrigins(set, transfer.file.layout.nonce);
 }
 
 fn hasSentRange(miss: *const Miss) bool {
@@ -185,9 +185,9 @@ fn findContent(miss: *const Miss, response: *const Transformed) ?Content {
     if (head.status != 200 or length <= miss.snapshot.settings.policy.object_bytes_max or length > Content.bytes_max) return null;
     if (isRangeIgnored(miss)) return null;
     if (range.ContentRange.parse(headers.first("content-range") orelse "")) |declared| if (declared.isIncomplete(length)) return null;
-    var units = scan.TokenList{ .rest = headers.first("accept-ranges") orelse return null };
+    var units = char_scan.TokenList{ .rest = headers.first("accept-ranges") orelse return null };
     while (units.next()) |unit| {
-        if (scan.equalsIgnoringCase(unit, "bytes")) return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
+        if (char_scan.equalsIgnoringCase(unit, "bytes")) return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
     }
     return null;
 }
@@ -219,7 +219,7 @@ fn chooseLayout(miss: *Miss, scratch: *Scratch, content: Content, version: Versi
     };
     miss.context.nonce += 1;
     const source = if (miss.attempts) |*attempts| attempts.index else 0;
-    return .{ .total_bytes = content.total_bytes, .slice_bytes = slice_bytes, .nonce = file_of.makeNonce(miss.context.nonce, source) };
+    return .{ .total_bytes = content.total_bytes, .slice_bytes = slice_bytes, .nonce = slices_file.makeNonce(miss.context.nonce, source) };
 }
 
 /// Return the headers of the response as those of the 200 that is stored.
@@ -243,7 +243,7 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool 
     }
     const slab = loop.slab;
     if (miss.stale) |stale| {
-        if (!miss.request.message.isPersonal() and miss.request.unkeyed.len == 0 and !background.isAnonymous(miss)) catalog.delete(slab, stale.key()) catch {};
+        if (!miss.request.message.isPersonal() and miss.request.unkeyed.len == 0 and !background.isAnonymous(miss)) object_registration.delete(slab, stale.key()) catch {};
         slab.unpin(stale);
     }
     miss.stale, miss.may_collapse, miss.is_conditional, miss.reason = .{ null, false, false, "no-slices" };
@@ -267,9 +267,9 @@ fn suitsClient(miss: *const Miss, response: Headers) bool {
     if (own == null or sent == null) return head.status == 416 and own == null and sent == null;
     if (std.mem.eql(u8, own.?, sent.?)) return true;
 
-    const total_text = http.partition(response.single("content-range") orelse "", '/')[1] orelse return false;
+    const total_text = http_headers.partition(response.single("content-range") orelse "", '/')[1] orelse return false;
     var spans: [range.ranges_max]range.Span = undefined;
-    const selection = range.select(own.?, http.parseSaturating(u63, total_text) orelse return false, &spans);
+    const selection = range.select(own.?, http_headers.parseSaturating(u63, total_text) orelse return false, &spans);
     if (head.status == 416) return selection == .unsatisfiable;
     const content = Content.ofPartial(response, head.content_length) orelse return false;
     return selection == .spans and selection.spans.len == 1 and std.meta.eql(selection.spans[0], content.span);

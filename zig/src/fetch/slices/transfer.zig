@@ -10,10 +10,10 @@
 //! is slow or has left.
 
 const std = @import("std");
-const types = @import("../../shared/abi_types.zig");
-const bodies = @import("../../slab/body_disk_reads.zig");
-const quarantine = @import("../../slab/maintenance/corruption_check.zig");
-const request_rules = @import("../../rules/origin/request.zig");
+const abi_types = @import("../../shared/abi_types.zig");
+const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
+const request_rules = @import("../../rules/origin/request_rules.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
 const client_limit = @import("../client_limit.zig");
 const control_plane = @import("../control_plane.zig");
@@ -216,7 +216,7 @@ pub const Transfer = struct {
     pub fn isWritable(self: *const Transfer) bool {
         if (self.head != null or !self.isReading() or self.isBurstUsed()) return false;
         const source = &self.miss.exchange.?.source;
-        return @min(source.unsent, source.since_writable) <= types.write_low_bytes;
+        return @min(source.unsent, source.since_writable) <= abi_types.write_low_bytes;
     }
 
     fn isBurstUsed(self: *const Transfer) bool {
@@ -258,7 +258,7 @@ pub const Transfer = struct {
         const is_own = self.fill != null and self.fill.?.number == number;
         const slice = (if (is_own) self.fill.?.object else self.find(number)) orelse return false;
         if (slice.state() == .live) {
-            if ((self.held == null or slice != self.held.?.slice) and !quarantine.isServable(slab, slice, self.file.loop.stats.requests +% number)) {
+            if ((self.held == null or slice != self.held.?.slice) and !corruption_check.isServable(slab, slice, self.file.loop.stats.requests +% number)) {
                 if (!slice.isDamaged() and self.miss.stage == .slicing) self.verify(number, slice);
                 return false;
             }
@@ -270,7 +270,7 @@ pub const Transfer = struct {
         if (count == 0) return false;
         // The body source reads ahead from disk only within what is queued.
         const ahead_bytes = @min(span.length - count, self.miss.exchange.?.source.read_ahead.window_bytes);
-        if (ahead_bytes > 0 and !is_own) if (self.find(number + 1)) |next| bodies.request(slab, next, 0, @min(ahead_bytes, next.filled()));
+        if (ahead_bytes > 0 and !is_own) if (self.find(number + 1)) |next| body_disk_reads.request(slab, next, 0, @min(ahead_bytes, next.filled()));
         const command = try self.miss.command(.write, "");
         slab.pin(slice);
         command.object, command.handle, command.offset, command.length = .{ slice, slab.handleOf(slice), offset, count };
@@ -583,7 +583,7 @@ pub const Transfer = struct {
 
     fn runVerify(job: *Job) void {
         const slab, const slice = .{ of(job).file.loop.slab, of(job).held.?.slice };
-        if (bodies.load(slab, slice, 0, slice.filled())) _ = quarantine.verify(slab, slice) else quarantine.removeCorruptBody(slab, slice);
+        if (body_disk_reads.load(slab, slice, 0, slice.filled())) _ = corruption_check.verify(slab, slice) else corruption_check.removeCorruptBody(slab, slice);
     }
 
     fn endJob(job: *Job) void {

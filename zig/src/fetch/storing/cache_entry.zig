@@ -1,15 +1,15 @@
 //! Converts an evaluated response to the objects that the slab stores: the response and its Vary marker.
 
 const std = @import("std");
-const types = @import("../../shared/abi_types.zig");
-const http = @import("../../http/headers.zig");
+const abi_types = @import("../../shared/abi_types.zig");
+const http_headers = @import("../../http/headers.zig");
 const entity_tag = @import("../../http/caching/entity_tag.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
 const metadata = @import("../../http/caching/metadata.zig");
-const placement_of = @import("../../http/caching/variant_placement.zig");
+const variant_placement = @import("../../http/caching/variant_placement.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const validation = @import("../../http/caching/validation.zig");
-const object_of = @import("../../arena/object_layout.zig");
+const object_layout = @import("../../arena/object_layout.zig");
 const wildcard = @import("../../rules/wildcard.zig");
 const date_rebase = @import("../../http/proxying/date_rebase.zig");
 const variant = @import("../../proxy/variant.zig");
@@ -20,7 +20,7 @@ const origin_response = @import("../origin_response.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../miss.zig").Error;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Metadata = metadata.Metadata;
 const Miss = @import("../miss.zig").Miss;
 const Response = @import("../../http/caching/types.zig").Response;
@@ -29,7 +29,7 @@ const Slab = @import("../../slab/slab.zig").Slab;
 const Spec = @import("../../slab/fill.zig").Spec;
 
 /// The two largest times are reserved.
-const time_s_max = types.time_never - 2;
+const time_s_max = abi_types.time_never - 2;
 /// This many of a URL's oldest variants, and of its newest, are read to represent all of them.
 const variant_sample_half = 16;
 
@@ -49,7 +49,7 @@ pub const Objects = struct {
 };
 
 /// Return the headers of a stored response as a hit would send them, with rebased dates.
-pub fn readHeaders(scratch: *Scratch, object: *const object_of.Object) Scratch.Error!Headers {
+pub fn readHeaders(scratch: *Scratch, object: *const object_layout.Object) Scratch.Error!Headers {
     const lines = try scratch.concat(&.{object.headers()});
     if (object.state() == .live and object.bodyLength() > date_rebase.moved_body_bytes) date_rebase.move(lines, object.born(), object.born());
     return Headers.parse(scratch, lines);
@@ -78,7 +78,7 @@ pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) 
     if (marker != null and try isTooWide(miss, scratch, marker.?, meta.vary_names, headers)) marker = null;
     const implicit_count = if (miss.request.message.has_implicit_vary) settings.policy.implicit_vary_names.len else 0;
     miss.context.nonce += 1;
-    switch (try placement_of.place(scratch, &.{
+    switch (try variant_placement.place(scratch, &.{
         .primary_key = key,
         .request = miss.request.message.headers,
         .response = headers,
@@ -87,7 +87,7 @@ pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) 
         .new_nonce = miss.context.nonce,
         .names_max = @intCast(settings.vary_names_max + implicit_count),
         .variants_max = settings.variants_max,
-        .key_bytes_max = types.key_bytes_max,
+        .key_bytes_max = abi_types.key_bytes_max,
     })) {
         .rejected => |reason| objects.rejection = reason.code(),
         .placed => |placement| {
@@ -100,7 +100,7 @@ pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) 
     return objects;
 }
 
-fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placement_of.Marker) Error!void {
+fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: variant_placement.Marker) Error!void {
     const now_s = miss.loop().wall_s;
     const is_selected_as_sent = for (marker.names) |name| {
         if (forwarding.isRewritten(name) or wildcard.matchesAny(miss.snapshot.settings.edited_names, .exact, name)) break false;
@@ -111,8 +111,8 @@ fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: placemen
         .meta = try encode(miss, scratch, objects, &.{ .is_marker = true, .response_time_s = now_s, .nonce = marker.nonce, .vary_names = marker.names, .variants = marker.variants }),
         .body_length = objects.marker_body.len,
         .born = @intCast(now_s),
-        .expires = types.time_never,
-        .flags = object_of.flag_no_direct_hit | object_of.flag_variants,
+        .expires = abi_types.time_never,
+        .flags = object_layout.flag_no_direct_hit | object_layout.flag_variants,
     };
 }
 
@@ -121,7 +121,7 @@ pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const 
     const stale = miss.stale.?;
     var new = withEntry(old.*, response, entry);
     var objects = Objects{ .response = .{ .key = stale.key(), .body_length = 0 } };
-    const is_moved = !http.containsAll(old.vary_names, entry.vary_names);
+    const is_moved = !http_headers.containsAll(old.vary_names, entry.vary_names);
     if (is_moved) {
         new.vary_names = entry.vary_names;
         objects = try place(miss, scratch, &new, entry.headers);
@@ -129,7 +129,7 @@ pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const 
     try describe(miss, scratch, &objects, stale.status(), entry, &new);
     const spec = &objects.response;
     spec.body_length = stale.bodyLength();
-    const is_same = spec.flags == stale.flags() & ~(object_of.flag_soft_purged | object_of.flag_prefetched) and
+    const is_same = spec.flags == stale.flags() & ~(object_layout.flag_soft_purged | object_layout.flag_prefetched) and
         new.must_validate == old.must_validate and new.may_serve_stale == old.may_serve_stale and
         std.mem.eql(u8, new.surrogate_control, old.surrogate_control) and
         std.mem.eql(u8, try scratch.join(" ", new.tags), try scratch.join(" ", old.tags)) and
@@ -159,7 +159,7 @@ pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, 
     if (freshness.born_s <= 0) headers = try headers.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s}) }});
     try describeHead(miss, scratch, objects, status, headers, entry.audience, meta);
     const spec = &objects.response;
-    if (freshness.born_s <= 0) spec.flags |= object_of.flag_no_direct_hit;
+    if (freshness.born_s <= 0) spec.flags |= object_layout.flag_no_direct_hit;
     spec.born, spec.expires = .{ clampTime(freshness.born_s), clampTime(freshness.expiresS()) };
     spec.stale_while_revalidate, spec.stale_if_error = .{ freshness.stale_while_revalidate_s, freshness.stale_if_error_s };
 }
@@ -170,11 +170,11 @@ pub fn describeHead(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u
     const lines = try miss.keep(try headers.serialize(scratch));
     const etag = if (entity_tag.of(headers) != null) response_parser.Lines.find(lines, "etag").?.value else lines[0..0];
     var flags: u32 = 0;
-    if (audience.allows_authorized) flags |= object_of.flag_authorized_ok;
-    if (audience.allows_any_cookie) flags |= object_of.flag_any_cookie;
-    if (meta.tags.len > 0) flags |= object_of.flag_tagged;
-    if (meta.slice_bytes > 0) flags |= object_of.flag_no_direct_hit;
-    if (status == 204) flags |= object_of.flag_bodiless;
+    if (audience.allows_authorized) flags |= object_layout.flag_authorized_ok;
+    if (audience.allows_any_cookie) flags |= object_layout.flag_any_cookie;
+    if (meta.tags.len > 0) flags |= object_layout.flag_tagged;
+    if (meta.slice_bytes > 0) flags |= object_layout.flag_no_direct_hit;
+    if (status == 204) flags |= object_layout.flag_bodiless;
     objects.response = .{
         .key = objects.response.key,
         .status = status,
@@ -214,8 +214,8 @@ pub fn hasEntityTag(slab: *Slab, scratch: *Scratch, key: []const u8, etag: []con
 /// Some origins list a header in Vary only if the request has it, so one response with a shorter list does
 /// not retire the header. A variant does not count if the origin has also sent the same representation
 /// with the shorter list: a 304 keeps the old list, and can keep it fresh forever.
-fn isTooWide(miss: *const Miss, scratch: *Scratch, marker: placement_of.Marker, names: vary.Names, response: Headers) Scratch.Error!bool {
-    if (http.containsAll(names, marker.names)) return false;
+fn isTooWide(miss: *const Miss, scratch: *Scratch, marker: variant_placement.Marker, names: vary.Names, response: Headers) Scratch.Error!bool {
+    if (http_headers.containsAll(names, marker.names)) return false;
     const variants = try sampleVariants(miss.loop().slab, scratch, miss.primaryKey(), marker);
     var narrow = std.ArrayList(u64).initBuffer(try scratch.alloc(u64, variants.len + 1));
     var wide = std.ArrayList(u64).initBuffer(try scratch.alloc(u64, variants.len));
@@ -224,7 +224,7 @@ fn isTooWide(miss: *const Miss, scratch: *Scratch, marker: placement_of.Marker, 
         var temporary = scratch.*;
         const headers = try Headers.parse(&temporary, object.headers());
         const is_narrow = for (try vary.selectingNames(&temporary, headers, miss.request.message.has_implicit_vary, &miss.snapshot.settings.policy)) |name| {
-            if (http.indexOf(marker.names, name) != null and http.indexOf(names, name) == null) break false;
+            if (http_headers.indexOf(marker.names, name) != null and http_headers.indexOf(names, name) == null) break false;
         } else true;
         if (is_narrow) {
             narrow.appendAssumeCapacity(identify(headers) orelse continue);
@@ -241,8 +241,8 @@ fn identify(headers: Headers) ?u64 {
     return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, validator), headers.first("access-control-allow-origin") orelse "");
 }
 
-fn sampleVariants(slab: *Slab, scratch: *Scratch, key: []const u8, marker: placement_of.Marker) Scratch.Error![]const *object_of.Object {
-    var sample = std.ArrayList(*object_of.Object).initBuffer(try scratch.alloc(*object_of.Object, 2 * variant_sample_half));
+fn sampleVariants(slab: *Slab, scratch: *Scratch, key: []const u8, marker: variant_placement.Marker) Scratch.Error![]const *object_layout.Object {
+    var sample = std.ArrayList(*object_layout.Object).initBuffer(try scratch.alloc(*object_layout.Object, 2 * variant_sample_half));
     for (marker.variants, 0..) |suffix, index| {
         if (index >= variant_sample_half and index + variant_sample_half < marker.variants.len) continue;
         var temporary = scratch.*;
@@ -251,15 +251,15 @@ fn sampleVariants(slab: *Slab, scratch: *Scratch, key: []const u8, marker: place
     return sample.items;
 }
 
-fn findMarker(slab: *Slab, scratch: *Scratch, key: []const u8) Scratch.Error!?placement_of.Marker {
+fn findMarker(slab: *Slab, scratch: *Scratch, key: []const u8) Scratch.Error!?variant_placement.Marker {
     const object = findHead(slab, key) orelse return null;
-    if (object.flags() & object_of.flag_variants == 0) return null;
+    if (object.flags() & object_layout.flag_variants == 0) return null;
     const meta = try metadata.decode(scratch, object.meta()) orelse return null;
     return .{ .nonce = meta.nonce, .names = meta.vary_names, .variants = meta.variants };
 }
 
 /// Return an object for reading its head in this iteration. It may be soft-purged or unverified.
-fn findHead(slab: *Slab, key: []const u8) ?*object_of.Object {
+fn findHead(slab: *Slab, key: []const u8) ?*object_layout.Object {
     const object = slab.pages.object((slab.findMatch(slab.hashKey(key), key) orelse return null).ref);
     return if (slab.purge.match(object) == .hard or object.isDamaged()) null else object;
 }

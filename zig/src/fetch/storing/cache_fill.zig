@@ -7,11 +7,11 @@
 //! A response that was purged during its fetch (slab/purge_history.zig) or fails its digest check is
 //! completed for its current readers, but not stored.
 
-const bodies = @import("../../slab/body_disk_reads.zig");
-const catalog = @import("../../slab/object_registration.zig");
+const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const object_registration = @import("../../slab/object_registration.zig");
 const fill = @import("../../slab/fill.zig");
 const purge = @import("../../slab/purge.zig");
-const fetch_of = @import("../../upstream/fetch.zig");
+const upstream_fetch = @import("../../upstream/fetch.zig");
 const client_response = @import("../client_response.zig");
 const control_plane = @import("../control_plane.zig");
 const phases = @import("../phases.zig");
@@ -209,7 +209,7 @@ pub const CacheFill = struct {
         }
         const object = self.object.?;
         if (self.source) |source| {
-            if (blocking == .none and (source.bodyLength() > small_bytes_max or !bodies.isInMemory(slab, source))) return error.WouldWait;
+            if (blocking == .none and (source.bodyLength() > small_bytes_max or !body_disk_reads.isInMemory(slab, source))) return error.WouldWait;
             return fill.copyBody(slab, source, object, blocking);
         }
         try fill.write(slab, object, &self.unwritten, blocking);
@@ -231,7 +231,7 @@ pub const CacheFill = struct {
             self.marker = null;
         }
         for (self.objects.obsolete_keys) |key| {
-            if (!catalog.isDurablyAbsent(slab, slab.hashKey(key), key)) catalog.delete(slab, key) catch {};
+            if (!object_registration.isDurablyAbsent(slab, slab.hashKey(key), key)) object_registration.delete(slab, key) catch {};
         }
         return true;
     }
@@ -279,7 +279,7 @@ pub const CacheFill = struct {
         const miss = self.miss;
         const body = &miss.body;
         const shared = miss.loop().shared;
-        miss.fetch.?.window = if (shared.buffer_budget.isUnderPressure()) fetch_of.window_bytes_first else fetch_of.window_bytes;
+        miss.fetch.?.window = if (shared.buffer_budget.isUnderPressure()) upstream_fetch.window_bytes_first else upstream_fetch.window_bytes;
         while (true) {
             if (self.job_result == null) {
                 body.read(miss);

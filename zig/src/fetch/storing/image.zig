@@ -6,21 +6,21 @@
 //! or takes too long, the original is served.
 
 const std = @import("std");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const vary = @import("../../http/caching/vary.zig");
 const content_coding = @import("../../rules/origin/content_coding.zig");
 const image_variant = @import("../../rules/image_variant.zig");
-const binary = @import("../../shared/binary_reader.zig");
+const binary_reader = @import("../../shared/binary_reader.zig");
 const control_plane = @import("../control_plane.zig");
 const failure = @import("../failure.zig");
 const origin_response = @import("../origin_response.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../miss.zig").Error;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-const Transformed = @import("../../rules/origin/response.zig").Transformed;
+const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
 
 const image_bytes_max = 32 << 20;
 /// Limit on the node's originals that are being received, are queued or are being converted.
@@ -30,8 +30,8 @@ const reply_margin_ms = 2000;
 
 const result_header = "NeuroCache-Image";
 const original_variant = "image/*;width=0";
-const body_headers = http.staticNames(&.{ "content-type", "content-length", "content-digest", "content-md5", "digest", "repr-digest", "neurocache-image" });
-const validators = http.staticNames(&.{ "etag", "last-modified" });
+const body_headers = http_headers.staticNames(&.{ "content-type", "content-length", "content-digest", "content-md5", "digest", "repr-digest", "neurocache-image" });
+const validators = http_headers.staticNames(&.{ "etag", "last-modified" });
 
 /// Mirrors `Result` in neuro/images/converter.py.
 const Result = union(enum) {
@@ -69,7 +69,7 @@ pub fn prepareRequest(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     const request = &miss.request;
     request.message.headers = try request.message.headers.replace(scratch, .{ .name = "Accept", .value = try scratch.concat(&.{accept}) });
     // As an unkeyed header, Accept keeps requests for different variants from being collapsed.
-    request.unkeyed = (try http.NameSet.init(scratch, &.{ request.unkeyed, &.{"accept"} })).names;
+    request.unkeyed = (try http_headers.NameSet.init(scratch, &.{ request.unkeyed, &.{"accept"} })).names;
 }
 
 /// Return the headers with which the origin sends the original.
@@ -174,7 +174,7 @@ fn submit(miss: *Miss, scratch: *Scratch, original: []const u8) Error!bool {
 
 fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     const memory = miss.arena.allocator();
-    var reader = binary.Reader{ .bytes = try memory.dupe(u8, reply orelse "") };
+    var reader = binary_reader.Reader{ .bytes = try memory.dupe(u8, reply orelse "") };
     miss.image.result = reader.value(Result, memory) catch .busy;
     try origin_response.storeOrPass(miss, scratch);
 }
@@ -186,7 +186,7 @@ fn describe(scratch: *Scratch, original: Headers, result: Result) Scratch.Error!
         headers = try (try withoutBodyHeaders(scratch, headers)).extend(scratch, &.{.{ .name = "Content-Type", .value = result.converted.media_type }});
     } else if (result.retryAfterS() != null) {
         // With a validator, a 304 would keep the original cached indefinitely.
-        headers = try headers.without(scratch, .{ validators, http.staticNames(&.{ "expires", "cdn-cache-control" }) });
+        headers = try headers.without(scratch, .{ validators, http_headers.staticNames(&.{ "expires", "cdn-cache-control" }) });
         headers = try headers.replace(scratch, .{ .name = "Cache-Control", .value = "no-cache" });
     }
     return headers.replace(scratch, .{ .name = result_header, .value = @tagName(result) });
@@ -195,5 +195,5 @@ fn describe(scratch: *Scratch, original: Headers, result: Result) Scratch.Error!
 /// Remove what holds only for the original bytes (RFC 9110 section 8.8.1).
 fn withoutBodyHeaders(scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
     const rest = try headers.without(scratch, .{body_headers});
-    return rest.replace(scratch, try content_coding.weakEntityTag(scratch, rest) orelse return rest.without(scratch, .{http.staticNames(&.{"etag"})}));
+    return rest.replace(scratch, try content_coding.weakEntityTag(scratch, rest) orelse return rest.without(scratch, .{http_headers.staticNames(&.{"etag"})}));
 }

@@ -4,13 +4,13 @@
 //! removal has reached the disk, so that it reads its own write even after a crash.
 
 const std = @import("std");
-const rules = @import("../../http/caching/invalidation.zig");
+const invalidation = @import("../../http/caching/invalidation.zig");
 const tags = @import("../../http/caching/tags.zig");
-const catalog = @import("../../slab/object_registration.zig");
+const object_registration = @import("../../slab/object_registration.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const cache_entry = @import("cache_entry.zig");
 const control_plane = @import("../control_plane.zig");
-const peer_writes = @import("../peers/writes.zig");
+const peers_writes = @import("../peers/writes.zig");
 const phases = @import("../phases.zig");
 const Headers = @import("../../http/headers.zig").Headers;
 const Job = @import("../../shared/thread_pool.zig").Job;
@@ -39,10 +39,10 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
     miss.invalidation.has_started = true;
     const loop = miss.loop();
     const status = miss.fetch.?.reading.head.status;
-    const found = try rules.find(scratch, miss.request.method, miss.primaryKey(), miss.request.message.headers, status, response);
-    const current_etag = rules.currentEntityTag(miss.request.method, status, response);
+    const found = try invalidation.find(scratch, miss.request.method, miss.primaryKey(), miss.request.message.headers, status, response);
+    const current_etag = invalidation.currentEntityTag(miss.request.method, status, response);
     // This comes first, so that a peer fetch either states the write or is invalidated below.
-    if (!found.is_redirected) for (found.uris, 0..) |uri, index| peer_writes.record(miss, uri, if (index == 0) current_etag else null);
+    if (!found.is_redirected) for (found.uris, 0..) |uri, index| peers_writes.record(miss, uri, if (index == 0) current_etag else null);
     const keys = try listKeys(miss, scratch, found, current_etag);
     if (keys.len + found.groups.len == 0) return;
     var needs_flush = false;
@@ -58,7 +58,7 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
     var flush = Flush{ .miss = miss, .shared = loop.shared, .slab = loop.slab, .group_count = found.groups.len };
     for (found.groups, 0..) |name, index| {
         const group = try qualifyGroup(miss, scratch, name);
-        peer_writes.record(miss, group, null);
+        peers_writes.record(miss, group, null);
         loop.shared.purge_history.record(loop.slab, .{ .groups = &.{group} });
         flush.group_hashes[index] = loop.slab.hashKey(group).lo;
     }
@@ -87,7 +87,7 @@ pub fn qualifyGroup(miss: *const Miss, scratch: *Scratch, name: []const u8) Scra
 }
 
 /// Return the primary keys of the URIs, under either scheme, with and without implicit Vary.
-fn listKeys(miss: *const Miss, scratch: *Scratch, found: rules.Invalidation, current_etag: ?[]const u8) Scratch.Error![]const []const u8 {
+fn listKeys(miss: *const Miss, scratch: *Scratch, found: invalidation.Invalidation, current_etag: ?[]const u8) Scratch.Error![]const []const u8 {
     var keys: std.ArrayList([]const u8) = .empty;
     for (found.uris, 0..) |uri, index| {
         const scheme_end = std.mem.indexOf(u8, uri, "://") orelse continue;
@@ -113,9 +113,9 @@ pub fn invalidateKey(shared: *Shared, slab: *Slab, key: []const u8) bool {
     } else {
         const ticket = slab.epochs.enterGuest();
         defer slab.epochs.leaveGuest(ticket);
-        if (catalog.isDurablyAbsent(slab, hash, key)) return false;
+        if (object_registration.isDurablyAbsent(slab, hash, key)) return false;
     }
-    catalog.delete(slab, key) catch {};
+    object_registration.delete(slab, key) catch {};
     return true;
 }
 

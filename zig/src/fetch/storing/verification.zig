@@ -2,8 +2,8 @@
 //! body then causes a miss instead of an aborted response.
 
 const std = @import("std");
-const bodies = @import("../../slab/body_disk_reads.zig");
-const quarantine = @import("../../slab/maintenance/corruption_check.zig");
+const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
 const phases = @import("../phases.zig");
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
@@ -29,7 +29,7 @@ pub const Verification = union(enum) {
 pub fn mustWait(miss: *Miss, object: *Object) error{OutOfMemory}!bool {
     const slab = miss.loop().slab;
     if (miss.verification != .none) return miss.verification == .running;
-    if (!object.isUnverified() or bodies.isResident(slab, object)) return false;
+    if (!object.isUnverified() or body_disk_reads.isResident(slab, object)) return false;
     const task = try allocator.create(Task);
     task.* = .{ .slab = slab, .object = object, .miss = miss };
     slab.pin(object);
@@ -47,8 +47,8 @@ const Task = struct {
     fn run(job: *Job) void {
         const self: *Task = @alignCast(@fieldParentPtr("job", job));
         if (!self.object.isUnverified()) return;
-        if (!bodies.load(self.slab, self.object, 0, self.object.filled())) return quarantine.removeCorruptBody(self.slab, self.object);
-        _ = quarantine.verify(self.slab, self.object);
+        if (!body_disk_reads.load(self.slab, self.object, 0, self.object.filled())) return corruption_check.removeCorruptBody(self.slab, self.object);
+        _ = corruption_check.verify(self.slab, self.object);
     }
 
     fn end(job: *Job) void {

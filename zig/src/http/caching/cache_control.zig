@@ -5,10 +5,10 @@
 //! argument still forbids storing, and a `max-age` that is not a number makes the response stale.
 
 const std = @import("std");
-const http = @import("../headers.zig");
-const scan = @import("../char_scan.zig");
+const http_headers = @import("../headers.zig");
+const char_scan = @import("../char_scan.zig");
 const structured_fields = @import("../structured_fields.zig");
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 
 pub const surrogate_control = "surrogate-control";
@@ -41,7 +41,7 @@ pub const Name = enum {
     fn parse(text: []const u8) ?Name {
         var buffer: [@tagName(.stale_while_revalidate).len]u8 = undefined;
         if (text.len > buffer.len or std.mem.indexOfScalar(u8, text, '_') != null) return null;
-        for (text, buffer[0..text.len]) |byte, *out| out.* = if (byte == '-') '_' else scan.lower(byte);
+        for (text, buffer[0..text.len]) |byte, *out| out.* = if (byte == '-') '_' else char_scan.lower(byte);
         return std.meta.stringToEnum(Name, buffer[0..text.len]);
     }
 };
@@ -79,7 +79,7 @@ pub const Directives = struct {
     }
 
     /// Return the headers that the qualified forms of `no-cache` and `private` exclude from storage.
-    pub fn unstorableNames(self: *const Directives, scratch: *Scratch) Scratch.Error!http.NameSet {
+    pub fn unstorableNames(self: *const Directives, scratch: *Scratch) Scratch.Error!http_headers.NameSet {
         return .init(scratch, &.{ self.no_cache_names.items, self.private_names.items });
     }
 
@@ -113,7 +113,7 @@ pub const Directives = struct {
 
 /// Parse delta-seconds (RFC 9111 section 1.2.2). Values above 2^32 - 1 saturate.
 pub fn parseDeltaSeconds(text: []const u8) ?u32 {
-    return http.parseSaturating(u32, text);
+    return http_headers.parseSaturating(u32, text);
 }
 
 /// Return the directives in effect for a response: those of the first valid header in `targets`, or
@@ -137,9 +137,9 @@ fn parseCacheControl(scratch: *Scratch, headers: Headers) Scratch.Error!Directiv
     var directives = Directives{ .source = "cache-control" };
     var members = headers.members("cache-control");
     while (members.next()) |member| {
-        const name, const text = http.partition(member, '=');
+        const name, const text = http_headers.partition(member, '=');
         const argument: Argument = if (text) |given| try parseArgument(scratch, given) else .none;
-        if (scan.isToken(name) and argument != .malformed) {
+        if (char_scan.isToken(name) and argument != .malformed) {
             try directives.add(scratch, name, argument);
             continue;
         }
@@ -147,7 +147,7 @@ fn parseCacheControl(scratch: *Scratch, headers: Headers) Scratch.Error!Directiv
         var pieces = std.mem.splitScalar(u8, member, ',');
         while (pieces.next()) |piece| {
             const start = std.mem.trimStart(u8, piece, " \t\"");
-            const end = scan.tokenEnd(start, 0);
+            const end = char_scan.tokenEnd(start, 0);
             if (end > 0) try directives.add(scratch, start[0..end], .malformed);
         }
     }
@@ -156,8 +156,8 @@ fn parseCacheControl(scratch: *Scratch, headers: Headers) Scratch.Error!Directiv
 
 /// Parse a token or a quoted string (RFC 9110 section 5.6.4).
 fn parseArgument(scratch: *Scratch, text: []const u8) Scratch.Error!Argument {
-    if (scan.isToken(text)) return .{ .text = text };
-    if (!std.mem.startsWith(u8, text, "\"") or scan.valueEnd(text, 0) != text.len) return .malformed;
+    if (char_scan.isToken(text)) return .{ .text = text };
+    if (!std.mem.startsWith(u8, text, "\"") or char_scan.valueEnd(text, 0) != text.len) return .malformed;
     var unquoted = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, text.len));
     var is_escaped = false;
     for (text[1..], 2..) |byte, end| {
@@ -170,8 +170,8 @@ fn parseArgument(scratch: *Scratch, text: []const u8) Scratch.Error!Argument {
 
 /// Parse a list of header names. If any is invalid, the result is empty.
 fn parseHeaderNames(scratch: *Scratch, text: []const u8) Scratch.Error![]const []const u8 {
-    const names = try http.collect(scratch, http.ListIterator{ .rest = text });
-    for (names) |name| if (!scan.isToken(name)) return &.{};
+    const names = try http_headers.collect(scratch, http_headers.ListIterator{ .rest = text });
+    for (names) |name| if (!char_scan.isToken(name)) return &.{};
     return names;
 }
 
@@ -216,14 +216,14 @@ fn parseSurrogateControl(scratch: *Scratch, headers: Headers) Scratch.Error!?Dir
     var chosen: ?struct { lifetime: []const u8, extension: ?[]const u8, is_targeted: bool } = null;
     var members = headers.members(surrogate_control);
     while (members.next()) |member| {
-        const directive, const device = http.partition(member, ';');
-        if (device != null and !scan.equalsIgnoringCase(scan.trim(device.?), device_token)) continue;
-        const name, const argument = http.partition(scan.trim(directive), '=');
+        const directive, const device = http_headers.partition(member, ';');
+        if (device != null and !char_scan.equalsIgnoringCase(char_scan.trim(device.?), device_token)) continue;
+        const name, const argument = http_headers.partition(char_scan.trim(directive), '=');
         // `no-store-remote` addresses caches that are far from the origin, such as this one.
-        if (scan.equalsIgnoringCase(name, "no-store") or scan.equalsIgnoringCase(name, "no-store-remote")) {
+        if (char_scan.equalsIgnoringCase(name, "no-store") or char_scan.equalsIgnoringCase(name, "no-store-remote")) {
             try directives.add(scratch, "no-store", .none);
-        } else if (scan.equalsIgnoringCase(name, "max-age")) {
-            const lifetime, const extension = http.partition(argument orelse "", '+');
+        } else if (char_scan.equalsIgnoringCase(name, "max-age")) {
+            const lifetime, const extension = http_headers.partition(argument orelse "", '+');
             if (parseDeltaSeconds(lifetime) == null or parseDeltaSeconds(extension orelse "0") == null) continue;
             if (device == null and chosen != null and chosen.?.is_targeted) continue;
             chosen = .{ .lifetime = lifetime, .extension = extension, .is_targeted = device != null };

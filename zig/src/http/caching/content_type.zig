@@ -1,8 +1,8 @@
 //! Checks on a response's Content-Type that prevent storing it.
 
 const std = @import("std");
-const http = @import("../headers.zig");
-const scan = @import("../char_scan.zig");
+const http_headers = @import("../headers.zig");
+const char_scan = @import("../char_scan.zig");
 const Scratch = @import("../scratch.zig").Scratch;
 
 /// File extensions that caches are commonly configured to store, and the prefixes of their media types.
@@ -27,7 +27,7 @@ pub fn expectedFor(path: []const u8) ?[]const []const u8 {
     const extension = path[(std.mem.lastIndexOfScalar(u8, path, '.') orelse return null) + 1 ..];
     for (static_files) |file| {
         var known = std.mem.splitScalar(u8, file.extensions, ' ');
-        while (known.next()) |other| if (scan.equalsIgnoringCase(extension, other)) return file.media_types;
+        while (known.next()) |other| if (char_scan.equalsIgnoringCase(extension, other)) return file.media_types;
     }
     return null;
 }
@@ -41,11 +41,11 @@ pub fn isDeceptive(scratch: *Scratch, uri: []const u8, content_type: ?[]const u8
     const path = uri[0 .. std.mem.indexOfAny(u8, uri, "?#") orelse uri.len];
     const segment = path[if (std.mem.lastIndexOfScalar(u8, path, '/')) |slash| slash + 1 else 0..];
     const expected = expectedFor(std.Uri.percentDecodeInPlace(try scratch.concat(&.{segment}))) orelse return false;
-    const media_type = scan.trim(std.mem.sliceTo(content_type orelse "", ';'));
-    return !scan.equalsIgnoringCase(media_type, "application/octet-stream") and !http.startsWithAny(media_type, expected);
+    const media_type = char_scan.trim(std.mem.sliceTo(content_type orelse "", ';'));
+    return !char_scan.equalsIgnoringCase(media_type, "application/octet-stream") and !http_headers.startsWithAny(media_type, expected);
 }
 
 /// Whether a response is an endless stream, such as server-sent events. A recording is useless to later clients.
-pub fn isLiveStream(headers: http.Headers) bool {
-    return http.startsWithAny(scan.trim(headers.first("content-type") orelse ""), &.{ "text/event-stream", "multipart/x-mixed-replace" });
+pub fn isLiveStream(headers: http_headers.Headers) bool {
+    return http_headers.startsWithAny(char_scan.trim(headers.first("content-type") orelse ""), &.{ "text/event-stream", "multipart/x-mixed-replace" });
 }

@@ -1,7 +1,7 @@
 //! Entity tags: syntax and comparison (RFC 9110 section 8.8.3). A tag includes its quotes and any `W/`.
 
 const std = @import("std");
-const scan = @import("../char_scan.zig");
+const char_scan = @import("../char_scan.zig");
 const Headers = @import("../headers.zig").Headers;
 
 pub fn isValid(text: []const u8) bool {
@@ -83,7 +83,7 @@ const List = struct {
     }
 
     fn addMember(self: *List, text: []const u8) void {
-        const member = scan.trim(text);
+        const member = char_scan.trim(text);
         if (member.len == 0) return;
         self.member_count += 1;
         if (std.mem.eql(u8, member, "*")) self.has_star = true;

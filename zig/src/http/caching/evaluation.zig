@@ -20,10 +20,10 @@ const cache_control = @import("cache_control.zig");
 const content_type = @import("content_type.zig");
 const freshness = @import("freshness.zig");
 const hop_by_hop = @import("../hop_by_hop.zig");
-const http = @import("../headers.zig");
+const http_headers = @import("../headers.zig");
 const range = @import("range.zig");
 const sharing = @import("sharing.zig");
-const statuses = @import("../methods_and_statuses.zig");
+const classification = @import("../classification.zig");
 const storability = @import("storability.zig");
 const tags = @import("tags.zig");
 const types = @import("types.zig");
@@ -31,7 +31,7 @@ const validation = @import("validation.zig");
 const vary = @import("vary.zig");
 const Decision = types.Decision;
 const Directives = cache_control.Directives;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Policy = types.Policy;
 const Request = types.Request;
 const Response = types.Response;
@@ -88,10 +88,10 @@ pub fn evaluateUpdate(scratch: *Scratch, request: Request, stored: Stored, updat
     const received = try freshness.withDate(scratch, update.headers, update.response_time_s);
     var merged = try validation.merge(scratch, stored.headers, received, policy.targets);
     // Many origins omit Vary from a 304, so names are added and never removed.
-    merged = try vary.add(scratch, merged, try http.collect(scratch, received.members("vary")));
+    merged = try vary.add(scratch, merged, try http_headers.collect(scratch, received.members("vary")));
 
     // Restore what is stored apart from the headers, unless the update replaces it.
-    var more: std.ArrayList(http.Header) = .empty;
+    var more: std.ArrayList(http_headers.Header) = .empty;
     if (stored.surrogate_control.len > 0 and !merged.has(cache_control.surrogate_control)) {
         try scratch.append(&more, .{ .name = cache_control.surrogate_control, .value = stored.surrogate_control });
     }
@@ -130,7 +130,7 @@ fn findPersonalReason(request: Request, entry: *const Entry, decision: Decision)
 /// the client's directives caused the fetch; an error may then come from a firewall that rejects that client.
 pub fn describesResource(status: u16, is_forced: bool) bool {
     if (is_forced and status >= 400) return status == 404 or status == 410;
-    return status < 500 and status != 405 and status != 414 and !statuses.isClientSpecific(status);
+    return status < 500 and status != 405 and status != 414 and !classification.isClientSpecific(status);
 }
 
 fn decideStorability(scratch: *Scratch, request: Request, response: Response, directives: *const Directives, policy: *const Policy) Scratch.Error!Decision {
@@ -162,9 +162,9 @@ fn findObstacle(scratch: *Scratch, request: Request, response: Response, entry: 
 }
 
 /// Generated for every response from the cache.
-const regenerated = http.staticNames(&.{ "age", "cache-status", "content-length" });
+const regenerated = http_headers.staticNames(&.{ "age", "cache-status", "content-length" });
 /// Addressed to this cache, and never sent to clients.
-const internal = http.staticNames(&.{
+const internal = http_headers.staticNames(&.{
     cache_control.surrogate_control, cache_control.rule_header, cache_control.grace_header, tags.surrogate_key, tags.cache_tag,
 });
 

@@ -7,7 +7,7 @@
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
 const date = @import("../date.zig");
-const statuses = @import("../methods_and_statuses.zig");
+const classification = @import("../classification.zig");
 const types = @import("types.zig");
 const Directives = cache_control.Directives;
 const Headers = @import("../headers.zig").Headers;
@@ -126,7 +126,7 @@ pub fn findTerms(scratch: *Scratch, request: types.Request, response: types.Resp
         stated
     else if (policy.heuristic != null and hasHeuristicBasis(response, directives))
         .{ .source = .heuristic, .lifetime_s = policy.heuristic.?.lifetime_s_max, .percent = policy.heuristic.?.percent }
-    else if (default_ttl_s > 0 and statuses.isHeuristicallyCacheable(response.status))
+    else if (default_ttl_s > 0 and classification.isHeuristicallyCacheable(response.status))
         .{ .source = .default, .lifetime_s = default_ttl_s }
     else
         .{ .source = .none, .lifetime_s = 0 };
@@ -163,7 +163,7 @@ fn findExplicit(headers: Headers, directives: *const Directives) ?Terms {
 /// an origin that sends it does not expect caching.
 fn hasHeuristicBasis(response: types.Response, directives: *const Directives) bool {
     if (response.headers.hasMember("pragma", "no-cache")) return false;
-    if (!statuses.isHeuristicallyCacheable(response.status) and !directives.has(.public)) return false;
+    if (!classification.isHeuristicallyCacheable(response.status) and !directives.has(.public)) return false;
     return response.headers.singleDate("last-modified", response.response_time_s) != null;
 }
 

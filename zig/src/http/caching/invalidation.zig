@@ -4,13 +4,13 @@ const std = @import("std");
 const content_type = @import("content_type.zig");
 const dot_segments = @import("../dot_segments.zig");
 const entity_tag = @import("entity_tag.zig");
-const http = @import("../headers.zig");
-const scan = @import("../char_scan.zig");
-const statuses = @import("../methods_and_statuses.zig");
+const http_headers = @import("../headers.zig");
+const char_scan = @import("../char_scan.zig");
+const classification = @import("../classification.zig");
 const tags = @import("tags.zig");
 const uri_reference = @import("../uri_reference.zig");
 const Reference = uri_reference.Reference;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 
 pub const Invalidation = struct {
@@ -25,7 +25,7 @@ pub const Invalidation = struct {
 
 /// Return what a response invalidates. That is nothing for a safe method or an error.
 pub fn find(scratch: *Scratch, method: []const u8, target_uri: []const u8, request: Headers, status: u16, response: Headers) Scratch.Error!Invalidation {
-    if (statuses.isSafe(method) or !statuses.isNonError(status)) return .{};
+    if (classification.isSafe(method) or !classification.isNonError(status)) return .{};
     const is_redirected = status == 301 or status == 307 or status == 308;
     var uris: std.ArrayList([]const u8) = .empty;
     try scratch.append(&uris, target_uri);
@@ -35,8 +35,8 @@ pub fn find(scratch: *Scratch, method: []const u8, target_uri: []const u8, reque
             const uri = try resolveSameOrigin(scratch, target_uri, value) orelse continue;
             // This is optional, and a client can often choose where it is redirected. A redirect
             // therefore counts only if it can be the result of a form, which leads to a page.
-            if (!statuses.isSuccessful(status) and content_type.expectedFor(std.mem.sliceTo(uri, '?')) != null) continue;
-            if (http.indexOf(uris.items, uri) == null) try scratch.append(&uris, uri);
+            if (!classification.isSuccessful(status) and content_type.expectedFor(std.mem.sliceTo(uri, '?')) != null) continue;
+            if (http_headers.indexOf(uris.items, uri) == null) try scratch.append(&uris, uri);
         }
     };
     if (isWebDavTransfer(method, status)) {
@@ -51,7 +51,7 @@ pub fn find(scratch: *Scratch, method: []const u8, target_uri: []const u8, reque
 /// The client chooses Destination, so only WebDAV's own success statuses count. An application that
 /// ignores the method responds with 200 or a redirect.
 fn isWebDavTransfer(method: []const u8, status: u16) bool {
-    return http.indexOf(&.{ "COPY", "MOVE" }, method) != null and (status == 201 or status == 204 or status == 207);
+    return http_headers.indexOf(&.{ "COPY", "MOVE" }, method) != null and (status == 201 or status == 204 or status == 207);
 }
 
 /// Return the strong ETag that the target has after an unsafe request, if the response states it.
@@ -59,7 +59,7 @@ fn isWebDavTransfer(method: []const u8, status: u16) bool {
 /// File servers respond to POST as they do to GET, so a stored response with this ETag is still valid.
 /// Methods that write are excluded, since their responses may repeat the old ETag.
 pub fn currentEntityTag(method: []const u8, status: u16, response: Headers) ?[]const u8 {
-    if (status != 200 or http.indexOf(&.{ "PUT", "PATCH", "DELETE", "MOVE" }, method) != null) return null;
+    if (status != 200 or http_headers.indexOf(&.{ "PUT", "PATCH", "DELETE", "MOVE" }, method) != null) return null;
     const tag = entity_tag.of(response) orelse return null;
     return if (entity_tag.isWeak(tag)) null else tag;
 }
@@ -69,7 +69,7 @@ pub fn currentEntityTag(method: []const u8, status: u16, response: Headers) ?[]c
 ///
 /// The result has no fragment and no empty query, and its origin is spelled as in `base`.
 pub fn resolveSameOrigin(scratch: *Scratch, base: []const u8, reference: []const u8) Scratch.Error!?[]const u8 {
-    if (reference.len == 0 or scan.valueEnd(reference, 0) != reference.len) return null;
+    if (reference.len == 0 or char_scan.valueEnd(reference, 0) != reference.len) return null;
     const own = Reference.parse(base);
     const other = Reference.parse(reference);
     const scheme = own.scheme orelse return null;
@@ -92,7 +92,7 @@ pub fn resolveSameOrigin(scratch: *Scratch, base: []const u8, reference: []const
 /// Whether the response to a POST represents its target, so that it may serve later GET requests if it
 /// has explicit freshness (RFC 9110 section 9.3.3).
 pub fn representsTarget(scratch: *Scratch, method: []const u8, target_uri: []const u8, status: u16, response: Headers) Scratch.Error!bool {
-    if (!std.mem.eql(u8, method, "POST") or !statuses.isSuccessful(status) or status == 206) return false;
+    if (!std.mem.eql(u8, method, "POST") or !classification.isSuccessful(status) or status == 206) return false;
     const location = try resolveSameOrigin(scratch, target_uri, response.single("content-location") orelse return false);
     return std.mem.eql(u8, location orelse return false, target_uri);
 }

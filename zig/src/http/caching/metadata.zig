@@ -4,7 +4,7 @@
 //! version and the members of `Metadata` in order, with the exceptions that the last two describe.
 
 const std = @import("std");
-const http = @import("../headers.zig");
+const http_headers = @import("../headers.zig");
 const msgpack = @import("../../msgpack.zig");
 const Scratch = @import("../scratch.zig").Scratch;
 
@@ -110,7 +110,7 @@ fn read(scratch: *Scratch, reader: *msgpack.Reader) ReadError!Metadata {
     }
     if (has_digest) metadata.rules_digest = try readValue([]const u8, scratch, reader);
     const tag_block = try readValue([]const u8, scratch, reader);
-    metadata.tags = try http.collect(scratch, std.mem.tokenizeScalar(u8, tag_block[0..tag_block.len -| 2], 0));
+    metadata.tags = try http_headers.collect(scratch, std.mem.tokenizeScalar(u8, tag_block[0..tag_block.len -| 2], 0));
     return metadata;
 }
 

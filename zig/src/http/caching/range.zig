@@ -1,8 +1,8 @@
 //! Byte ranges: Range and Content-Range (RFC 9110 section 14). If-Range is in validation.zig.
 
 const std = @import("std");
-const http = @import("../headers.zig");
-const scan = @import("../char_scan.zig");
+const http_headers = @import("../headers.zig");
+const char_scan = @import("../char_scan.zig");
 
 /// A request with more ranges gets the complete response. PDF readers request about a dozen.
 pub const ranges_max = 64;
@@ -26,21 +26,21 @@ pub const Spec = union(enum) {
     suffix_length: u64,
 
     fn parse(member: []const u8) ?Spec {
-        const before, const rest = http.partition(member, '-');
+        const before, const rest = http_headers.partition(member, '-');
         const after = rest orelse return null;
-        if (before.len == 0) return .{ .suffix_length = http.parseSaturating(u64, after) orelse return null };
-        const first = http.parseSaturating(u64, before) orelse return null;
+        if (before.len == 0) return .{ .suffix_length = http_headers.parseSaturating(u64, after) orelse return null };
+        const first = http_headers.parseSaturating(u64, before) orelse return null;
         if (after.len == 0) return .{ .from = .{ .first = first, .last = null } };
-        const last = http.parseSaturating(u64, after) orelse return null;
+        const last = http_headers.parseSaturating(u64, after) orelse return null;
         return if (last < first) null else .{ .from = .{ .first = first, .last = last } };
     }
 };
 
 /// Return the members of a Range value, or null if it has another unit, no member or too many.
-fn members(value: []const u8) ?http.ListIterator {
-    const unit, const ranges = http.partition(value, '=');
-    if (!scan.equalsIgnoringCase(unit, "bytes")) return null;
-    const list = http.ListIterator{ .rest = ranges orelse return null };
+fn members(value: []const u8) ?http_headers.ListIterator {
+    const unit, const ranges = http_headers.partition(value, '=');
+    if (!char_scan.equalsIgnoringCase(unit, "bytes")) return null;
+    const list = http_headers.ListIterator{ .rest = ranges orelse return null };
     var rest = list;
     var count: usize = 0;
     while (rest.next()) |_| count += 1;
@@ -101,8 +101,8 @@ pub const ContentRange = struct {
     pub fn parse(value: []const u8) ?ContentRange {
         const unit = "bytes ";
         if (!std.ascii.startsWithIgnoreCase(value, unit)) return null;
-        const range, const complete = http.partition(value[unit.len..], '/');
-        const before, const after = http.partition(range, '-');
+        const range, const complete = http_headers.partition(value[unit.len..], '/');
+        const before, const after = http_headers.partition(range, '-');
         const first = parsePosition(before) orelse return null;
         const last = parsePosition(after orelse return null) orelse return null;
         const is_unknown = std.mem.eql(u8, complete orelse return null, "*");
@@ -112,7 +112,7 @@ pub const ContentRange = struct {
     }
 
     fn parsePosition(digits: []const u8) ?u64 {
-        return if (digits.len <= 19) http.parseSaturating(u64, digits) else null;
+        return if (digits.len <= 19) http_headers.parseSaturating(u64, digits) else null;
     }
 
     /// Whether a 200 with this Content-Range is really a 206. `body_length` is its Content-Length, if any.

@@ -6,15 +6,15 @@
 const std = @import("std");
 const date = @import("../date.zig");
 const freshness = @import("freshness.zig");
-const http = @import("../headers.zig");
+const http_headers = @import("../headers.zig");
 const range = @import("range.zig");
-const statuses = @import("../methods_and_statuses.zig");
+const classification = @import("../classification.zig");
 const validation = @import("validation.zig");
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 const Span = range.Span;
 
-const of_complete_content = http.staticNames(&.{ "content-digest", "content-md5", "content-range" });
+const of_complete_content = http_headers.staticNames(&.{ "content-digest", "content-md5", "content-range" });
 
 pub const Stored = struct {
     status: u16,
@@ -41,7 +41,7 @@ pub const Reply = struct {
 /// Build the response, with Age. `boundary` must be unpredictable if Range has several members.
 pub fn build(scratch: *Scratch, method: []const u8, request: Headers, stored: Stored, now_s: u64, boundary: []const u8) Scratch.Error!Reply {
     var reply = try select(scratch, method, request, stored, @intCast(now_s), boundary);
-    const ageless = try reply.headers.without(scratch, .{http.staticNames(&.{"age"})});
+    const ageless = try reply.headers.without(scratch, .{http_headers.staticNames(&.{"age"})});
     reply.headers = try ageless.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{currentAgeS(stored, now_s)}) }});
     return reply;
 }
@@ -54,8 +54,8 @@ fn currentAgeS(stored: Stored, now_s: u64) u64 {
 
 fn select(scratch: *Scratch, method: []const u8, request: Headers, stored: Stored, now_s: i64, boundary: []const u8) Scratch.Error!Reply {
     const complete = Reply{ .status = stored.status, .headers = stored.headers, .length = stored.length };
-    if (!statuses.isCacheable(method) or !statuses.isSuccessful(stored.status)) return complete;
-    if (!request.hasAny(http.staticNames(&.{ "if-none-match", "if-modified-since", "range" }))) return complete;
+    if (!classification.isCacheable(method) or !classification.isSuccessful(stored.status)) return complete;
+    if (!request.hasAny(http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "range" }))) return complete;
     const validators = validation.Validators.of(stored.headers, now_s);
     var dated = validators;
     dated.date_s = validators.date_s orelse @intCast(stored.born_s);
@@ -69,13 +69,13 @@ fn select(scratch: *Scratch, method: []const u8, request: Headers, stored: Store
         .unsatisfiable => {
             const now = try scratch.alloc(u8, date.imf_length);
             date.formatSigned(now[0..date.imf_length], now_s);
-            const lines = [_]http.Header{ .{ .name = "Date", .value = now }, .{ .name = "Content-Range", .value = try scratch.print("bytes */{d}", .{total}) } };
+            const lines = [_]http_headers.Header{ .{ .name = "Date", .value = now }, .{ .name = "Content-Range", .value = try scratch.print("bytes */{d}", .{total}) } };
             return .{ .status = 416, .headers = try Headers.extend(.{}, scratch, &lines), .length = 0 };
         },
         .spans => |spans| {
             const headers = try stored.headers.without(scratch, .{of_complete_content});
             if (spans.len > 1) return frameMultipart(scratch, headers, spans, total, boundary);
-            const line = http.Header{ .name = "Content-Range", .value = try contentRange(scratch, spans[0], total) };
+            const line = http_headers.Header{ .name = "Content-Range", .value = try contentRange(scratch, spans[0], total) };
             return .{ .status = 206, .headers = try headers.extend(scratch, &.{line}), .offset = spans[0].offset, .length = spans[0].length };
         },
     }

@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
-const http = @import("../headers.zig");
+const http_headers = @import("../headers.zig");
 const reuse = @import("reuse.zig");
 const types = @import("types.zig");
 const vary = @import("vary.zig");
@@ -95,9 +95,9 @@ fn fetch(forward: Forward) Plan {
 /// Whether the response was stored under all headers that select it now. A reload can add some.
 fn isFullySelected(scratch: *Scratch, input: *const Input, stored: *const Stored, policy: *const types.Policy) Scratch.Error!bool {
     const names = stored.meta.vary_names;
-    if (input.is_image and http.indexOf(names, "accept") == null) return false;
-    if (std.mem.eql(u8, stored.meta.rules_digest, input.rules_digest)) return http.containsAll(names, policy.selecting_names);
-    return http.containsAll(names, try vary.selectingNames(scratch, try .parse(scratch, stored.head), input.request.has_implicit_vary, policy));
+    if (input.is_image and http_headers.indexOf(names, "accept") == null) return false;
+    if (std.mem.eql(u8, stored.meta.rules_digest, input.rules_digest)) return http_headers.containsAll(names, policy.selecting_names);
+    return http_headers.containsAll(names, try vary.selectingNames(scratch, try .parse(scratch, stored.head), input.request.has_implicit_vary, policy));
 }
 
 /// Whether a revalidation may be conditional. After the site's rules have changed, a 304 would keep the

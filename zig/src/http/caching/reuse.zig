@@ -3,7 +3,7 @@
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
-const statuses = @import("../methods_and_statuses.zig");
+const classification = @import("../classification.zig");
 const types = @import("types.zig");
 const Decision = types.Decision;
 const Directives = cache_control.Directives;
@@ -25,7 +25,7 @@ pub const Stored = struct {
 
 /// Return why a request cannot use the cache at all, or null if it can.
 pub fn findBypassReason(method: []const u8, headers: Headers, has_body: bool) ?types.Reason {
-    if (!statuses.isCacheable(method)) return .method;
+    if (!classification.isCacheable(method)) return .method;
     // A body could change the response without being in the cache key.
     if (has_body) return .request_body;
     // Only the origin can evaluate these (section 4.3.2).
@@ -77,7 +77,7 @@ pub fn decideOnFailure(stored: Stored, status: ?u16, now_s: i64, policy: *const 
     if (!stored.may_serve_stale) return .deny(if (status == null) .must_revalidate else .origin_failed);
     const stale_s = now_s - stored.expires_s;
     if (status == null and stale_s <= 0) return .allow(.origin_failed);
-    if ((status == null or statuses.isServerFailure(status.?)) and stale_s < stored.stale_if_error_s) return .allow(.stale_if_error);
-    if ((status == null or statuses.isGatewayFailure(status.?)) and stale_s < policy.stale_when_disconnected_s) return .allow(.disconnected);
+    if ((status == null or classification.isServerFailure(status.?)) and stale_s < stored.stale_if_error_s) return .allow(.stale_if_error);
+    if ((status == null or classification.isGatewayFailure(status.?)) and stale_s < policy.stale_when_disconnected_s) return .allow(.disconnected);
     return .deny(.origin_failed);
 }

@@ -9,8 +9,8 @@
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
-const http = @import("../headers.zig");
-const Headers = http.Headers;
+const http_headers = @import("../headers.zig");
+const Headers = http_headers.Headers;
 
 /// The directive with which a TTL rule declares that all clients may share the response.
 pub const any_cookie_directive = "any-cookie";
@@ -26,7 +26,7 @@ const static_types = [_][]const u8{
 fn isStatic(headers: Headers) bool {
     const media_type = headers.single("content-type") orelse return false;
     return std.mem.indexOfScalar(u8, media_type, ',') == null and
-        http.startsWithAny(media_type, &static_types);
+        http_headers.startsWithAny(media_type, &static_types);
 }
 
 /// A response's lifetime and who set it.

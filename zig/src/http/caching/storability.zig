@@ -2,7 +2,7 @@
 //! some stricter defaults. Whether storing it is useful is decided in evaluation.zig.
 
 const std = @import("std");
-const statuses = @import("../methods_and_statuses.zig");
+const classification = @import("../classification.zig");
 const types = @import("types.zig");
 const vary = @import("vary.zig");
 const Decision = types.Decision;
@@ -25,11 +25,11 @@ pub fn decide(context: Context, status: u16, headers: Headers, directives: *cons
     // A range that becomes slices is evaluated as the 200 of its file (section 3.3).
     if (status == 206) return .deny(.partial_content);
     if (status == 304) return .deny(.not_modified);
-    if (statuses.isClientSpecific(status) and !(status == 400 and context.stores_bad_request)) return .deny(.status_never_stored);
+    if (classification.isClientSpecific(status) and !(status == 400 and context.stores_bad_request)) return .deny(.status_never_stored);
 
     // Section 5.2.2.3: with an understood status, `must-understand` overrides `no-store`.
     if (directives.has(.must_understand)) {
-        if (!statuses.isUnderstood(status)) return .deny(.must_understand);
+        if (!classification.isUnderstood(status)) return .deny(.must_understand);
     } else if (directives.has(.no_store)) return .deny(.no_store);
     if (directives.isUnqualified(.private)) return .deny(.private);
     if (context.has_request_no_store) return .deny(.request_no_store);
@@ -44,7 +44,7 @@ pub fn decide(context: Context, status: u16, headers: Headers, directives: *cons
     if (directives.has(.s_maxage)) return .allow(.s_maxage);
     if (directives.has(.max_age)) return .allow(.max_age);
     if (headers.has("expires") and !directives.isTargeted()) return .allow(.expires);
-    return if (statuses.isHeuristicallyCacheable(status)) .allow(.status) else .deny(.no_explicit_freshness);
+    return if (classification.isHeuristicallyCacheable(status)) .allow(.status) else .deny(.no_explicit_freshness);
 }
 
 /// Whether there is a Set-Cookie that `no-cache` and `private` do not exclude from storage.

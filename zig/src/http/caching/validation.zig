@@ -6,10 +6,10 @@ const cache_control = @import("cache_control.zig");
 const date = @import("../date.zig");
 const entity_tag = @import("entity_tag.zig");
 const hop_by_hop = @import("../hop_by_hop.zig");
-const http = @import("../headers.zig");
+const http_headers = @import("../headers.zig");
 const Decision = @import("types.zig").Decision;
-const Header = http.Header;
-const Headers = http.Headers;
+const Header = http_headers.Header;
+const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 
 /// The validators of a response, with its Date. Times are Unix seconds.
@@ -57,11 +57,11 @@ pub fn applicableRange(request: anytype, stored: Validators, now_s: i64) ?[]cons
     return if (stored.isDateStrong() and date.parseSigned(condition, now_s) == stored.modified_s) range else null;
 }
 
-const representation_metadata = http.staticNames(&.{
+const representation_metadata = http_headers.staticNames(&.{
     "content-encoding", "content-language", "content-length", "content-md5",
     "content-range",    "content-type",     "content-digest", "repr-digest",
 });
-const last_modified = http.staticNames(&.{"last-modified"});
+const last_modified = http_headers.staticNames(&.{"last-modified"});
 
 /// Return the headers of a 304 for a stored response (RFC 9110 section 15.4.5).
 pub fn notModifiedHeaders(scratch: *Scratch, stored: Headers) Scratch.Error!Headers {
@@ -114,15 +114,15 @@ pub fn matchesHead(stored: Headers, stored_length: ?u64, response: Headers) bool
         if (known.next() != null) return false;
     }
     const length = response.first("content-length") orelse return true;
-    return stored_length != null and http.parseSaturating(u64, length) == stored_length;
+    return stored_length != null and http_headers.parseSaturating(u64, length) == stored_length;
 }
 
 /// These describe the stored bytes, so an update must not change them (RFC 9111 section 3.2).
-const kept_on_update = http.staticNames(&.{
+const kept_on_update = http_headers.staticNames(&.{
     "content-encoding", "content-length", "content-md5", "content-range", "etag", "content-digest", "repr-digest", "vary",
 });
 /// Age belongs to one exchange, and is recomputed for every response from the cache.
-const age = http.staticNames(&.{"age"});
+const age = http_headers.staticNames(&.{"age"});
 
 /// Return the stored headers after an update, each header of which replaces all lines of its name
 /// (RFC 9111 section 3.2). Lines keep their position, so an update that changes nothing gives the same bytes.
@@ -136,7 +136,7 @@ pub fn merge(scratch: *Scratch, stored: Headers, update: Headers, targets: []con
     var merged = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, old.lines.len + new.lines.len));
     const names = try scratch.alloc([]const u8, new.lines.len);
     for (new.lines, names) |line, *name| name.* = line.name;
-    const replaced = try http.NameSet.init(scratch, &.{names});
+    const replaced = try http_headers.NameSet.init(scratch, &.{names});
     const unplaced = try new.groupBy(scratch, replaced);
     for (old.lines) |line| if (replaced.find(line.name)) |index| {
         merged.appendSliceAssumeCapacity(unplaced[index].items);

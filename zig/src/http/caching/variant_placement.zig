@@ -6,9 +6,9 @@
 //! is part of the cache file format.
 
 const std = @import("std");
-const http = @import("../headers.zig");
+const http_headers = @import("../headers.zig");
 const vary = @import("vary.zig");
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Reason = @import("types.zig").Reason;
 const Scratch = @import("../scratch.zig").Scratch;
 
@@ -86,7 +86,7 @@ pub fn place(scratch: *Scratch, input: *const Input) Scratch.Error!Outcome {
     var marker = Marker{ .nonce = input.new_nonce, .names = input.names };
     var is_stored = false;
     if (input.marker) |stored| {
-        const all = (try http.NameSet.init(scratch, &.{ stored.names, input.names })).names;
+        const all = (try http_headers.NameSet.init(scratch, &.{ stored.names, input.names })).names;
         if (all.len <= input.names_max) {
             is_stored = all.len == stored.names.len;
             if (is_stored) marker = stored else marker.names = all;
@@ -103,7 +103,7 @@ pub fn place(scratch: *Scratch, input: *const Input) Scratch.Error!Outcome {
         if (std.mem.eql(u8, better, key)) break;
         if (better.len <= input.key_bytes_max) try scratch.append(&obsolete, better);
     };
-    const is_new = http.indexOf(marker.variants, suffix) == null;
+    const is_new = http_headers.indexOf(marker.variants, suffix) == null;
     if (is_new) {
         var variants = std.ArrayList([]const u8).initBuffer(try scratch.alloc([]const u8, marker.variants.len + 1));
         variants.appendSliceAssumeCapacity(marker.variants);

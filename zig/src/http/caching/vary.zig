@@ -9,9 +9,9 @@
 //! coding that it has, and serves all clients that accept it.
 
 const std = @import("std");
-const http = @import("../headers.zig");
-const scan = @import("../char_scan.zig");
-const Headers = http.Headers;
+const http_headers = @import("../headers.zig");
+const char_scan = @import("../char_scan.zig");
+const Headers = http_headers.Headers;
 const Policy = @import("types.zig").Policy;
 const Scratch = @import("../scratch.zig").Scratch;
 
@@ -26,14 +26,14 @@ pub const Values = []const ?[]const u8;
 /// Whether Vary has "*" or a malformed name, so that no later request matches.
 pub fn neverMatches(response: Headers) bool {
     var members = response.members("vary");
-    while (members.next()) |name| if (std.mem.eql(u8, name, "*") or !scan.isToken(name)) return true;
+    while (members.next()) |name| if (std.mem.eql(u8, name, "*") or !char_scan.isToken(name)) return true;
     return false;
 }
 
 /// Return the names in Vary (RFC 9110 section 12.5.5), or null if it never matches.
 pub fn parse(scratch: *Scratch, response: Headers) Scratch.Error!?Names {
     if (neverMatches(response)) return null;
-    return (try http.NameSet.init(scratch, &.{try http.collect(scratch, response.members("vary"))})).names;
+    return (try http_headers.NameSet.init(scratch, &.{try http_headers.collect(scratch, response.members("vary"))})).names;
 }
 
 /// Return the response headers with `names` added to Vary, unless it already covers them.
@@ -65,9 +65,9 @@ pub fn selectingNames(scratch: *Scratch, response: Headers, has_implicit_vary: b
 
     var kept: std.ArrayList([]const u8) = .empty;
     for ([_]Names{ declared, by_coding, by_origin, implicit }) |names| {
-        for (names) |name| if (http.indexOf(policy.handled_vary, name) == null) try scratch.append(&kept, name);
+        for (names) |name| if (http_headers.indexOf(policy.handled_vary, name) == null) try scratch.append(&kept, name);
     }
-    return (try http.NameSet.init(scratch, &.{ kept.items, policy.selecting_names })).names;
+    return (try http_headers.NameSet.init(scratch, &.{ kept.items, policy.selecting_names })).names;
 }
 
 // -- Matching.
@@ -82,7 +82,7 @@ pub fn selectingValues(scratch: *Scratch, names: Names, request: Headers) Scratc
 /// Return the values of all variants that can serve the request, best first.
 pub fn acceptableValues(scratch: *Scratch, names: Names, request: Headers) Scratch.Error![]const Values {
     const own = try selectingValues(scratch, names, request);
-    const at = http.indexOf(names, accept_encoding);
+    const at = http_headers.indexOf(names, accept_encoding);
     var buffer: EncodingBuffer = undefined;
     const encodings = acceptableEncodings(if (at) |index| own[index] else null, &buffer);
     const variants = try scratch.alloc(Values, encodings.len);
@@ -93,7 +93,7 @@ pub fn acceptableValues(scratch: *Scratch, names: Names, request: Headers) Scrat
 /// Return the values under which the response to a request is stored.
 pub fn storageValues(scratch: *Scratch, names: Names, request: Headers, response: Headers) Scratch.Error!Values {
     const own = try selectingValues(scratch, names, request);
-    const at = http.indexOf(names, accept_encoding) orelse return own;
+    const at = http_headers.indexOf(names, accept_encoding) orelse return own;
     return withValue(scratch, own, at, storageEncoding(own[at], try response.combined(scratch, "content-encoding") orelse ""));
 }
 
@@ -123,13 +123,13 @@ pub const LanguageMatcher = struct {
 
     /// Returns null if no variant can match.
     pub fn init(scratch: *Scratch, names: Names, request: Headers) Scratch.Error!?LanguageMatcher {
-        const index = http.indexOf(names, accept_language) orelse return null;
+        const index = http_headers.indexOf(names, accept_language) orelse return null;
         const preferred = try preferredLanguage(scratch, request) orelse return null;
         return .{ .preferred = preferred, .acceptable = try acceptableValues(scratch, names, request), .language_index = index };
     }
 
     pub fn matches(self: LanguageMatcher, stored: Values, language: []const u8) bool {
-        return scan.equalsIgnoringCase(scan.trim(language), self.preferred) and matchesExcept(self.acceptable, stored, self.language_index);
+        return char_scan.equalsIgnoringCase(char_scan.trim(language), self.preferred) and matchesExcept(self.acceptable, stored, self.language_index);
     }
 };
 
@@ -150,7 +150,7 @@ pub fn areEqual(one: ?[]const u8, other: ?[]const u8) bool {
 
 /// Return the lowercase language range with the highest weight in Accept-Language, unless there is a tie.
 pub fn preferredLanguage(scratch: *Scratch, request: Headers) Scratch.Error!?[]const u8 {
-    const list = try WeightedList.parse(scratch, try http.collect(scratch, request.members(accept_language)), .languages) orelse return null;
+    const list = try WeightedList.parse(scratch, try http_headers.collect(scratch, request.members(accept_language)), .languages) orelse return null;
     var best = Weighted{ .item = "*", .weight = 0 };
     var is_tied = false;
     for (list.members, 1..) |member, next| {
@@ -191,7 +191,7 @@ pub fn acceptableEncodings(own: ?[]const u8, buffer: *EncodingBuffer) []const ?[
 /// coding, although gzip was offered, is what all clients that accept gzip get.
 pub fn storageEncoding(own: ?[]const u8, coding: []const u8) ?[]const u8 {
     if (own != null and isTypical(own.?)) for (shared_variants) |variant| {
-        const is_used = scan.equalsIgnoringCase(if (coding.len == 0) "gzip" else coding, variant.coding);
+        const is_used = char_scan.equalsIgnoringCase(if (coding.len == 0) "gzip" else coding, variant.coding);
         if (is_used and std.mem.indexOf(u8, own.?, variant.coding) != null) return variant.value;
     };
     return own;
@@ -201,7 +201,7 @@ pub fn storageEncoding(own: ?[]const u8, coding: []const u8) ?[]const u8 {
 /// requests share no variant, because the origin may have responded to what is unusual in them.
 fn isTypical(value: []const u8) bool {
     var members = std.mem.splitScalar(u8, value, ',');
-    while (members.next()) |member| if (http.indexOf(&.{ "br", "deflate", "gzip", "zstd" }, member) == null) return false;
+    while (members.next()) |member| if (http_headers.indexOf(&.{ "br", "deflate", "gzip", "zstd" }, member) == null) return false;
     return std.mem.indexOf(u8, value, "gzip") != null;
 }
 
@@ -213,7 +213,7 @@ fn isTypical(value: []const u8) bool {
 /// repeat an item. Any other value is split at commas and joined again without whitespace.
 pub fn normalize(scratch: *Scratch, name: []const u8, request: Headers) Scratch.Error!?[]const u8 {
     if (!request.has(name)) return null;
-    const members = try http.collect(scratch, request.members(name));
+    const members = try http_headers.collect(scratch, request.members(name));
     const kind: ?WeightedList.Kind = if (std.mem.eql(u8, name, accept_encoding)) .codings else if (std.mem.eql(u8, name, accept_language)) .languages else null;
     if (kind != null) if (try WeightedList.parse(scratch, members, kind.?)) |list| {
         if (!list.hasDuplicates()) return try list.format(scratch, kind.?);
@@ -243,13 +243,13 @@ pub const WeightedList = struct {
         var is_malformed = false;
         const members = try scratch.alloc(Weighted, texts.len);
         for (texts, members) |text, *member| {
-            const item, const parameter = http.partition(try scratch.lower(text), ';');
-            member.item = scan.trim(item);
-            const weight = if (parameter) |given| parseWeight(scan.trim(given)) else weight_max;
+            const item, const parameter = http_headers.partition(try scratch.lower(text), ';');
+            member.item = char_scan.trim(item);
+            const weight = if (parameter) |given| parseWeight(char_scan.trim(given)) else weight_max;
             member.weight = weight orelse 0;
             is_malformed = is_malformed or weight == null;
             // These are aliases (RFC 9110 sections 8.4.1.1 and 8.4.1.3).
-            if (kind == .codings and http.indexOf(&.{ "x-gzip", "x-compress" }, member.item) != null) member.item = member.item[2..];
+            if (kind == .codings and http_headers.indexOf(&.{ "x-gzip", "x-compress" }, member.item) != null) member.item = member.item[2..];
         }
         return .{ .members = members, .is_malformed = is_malformed };
     }
@@ -277,7 +277,7 @@ pub const WeightedList = struct {
                 else => std.mem.trimEnd(u8, try scratch.print("{s};q=0.{d:0>3}", .{ member.item, member.weight }), "0"),
             });
         }
-        http.sort(texts.items);
+        http_headers.sort(texts.items);
         return scratch.join(",", texts.items);
     }
 };

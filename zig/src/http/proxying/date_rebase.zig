@@ -5,7 +5,7 @@
 //! IMF-fixdate values are rebased. See docs/development/decisions/0349.
 
 const std = @import("std");
-const scan = @import("../char_scan.zig");
+const char_scan = @import("../char_scan.zig");
 const date = @import("../date.zig");
 const Lines = @import("../response_parser.zig").Lines;
 
@@ -44,8 +44,8 @@ fn find(head: []u8, name: []const u8) ?*[date.imf_length]u8 {
     var at: usize = 0;
     while (std.mem.indexOfPos(u8, head, at, "\r\n")) |end| : (at = end + 2) {
         const line = head[at..end];
-        if (line.len < name.len or !scan.equalsIgnoringCase(line[0..name.len], name)) continue;
-        const value = scan.trim(line[name.len..]);
+        if (line.len < name.len or !char_scan.equalsIgnoringCase(line[0..name.len], name)) continue;
+        const value = char_scan.trim(line[name.len..]);
         if (found != null or value.len != date.imf_length) return null;
         const start = @intFromPtr(value.ptr) - @intFromPtr(head.ptr);
         found = head[start..][0..date.imf_length];

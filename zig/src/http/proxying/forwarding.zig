@@ -5,13 +5,13 @@
 //! them would let one client write into the cache of all.
 
 const std = @import("std");
-const classes = @import("header_classes.zig");
+const header_classes = @import("header_classes.zig");
 const hop_by_hop = @import("../hop_by_hop.zig");
-const http = @import("../headers.zig");
-const scan = @import("../char_scan.zig");
+const http_headers = @import("../headers.zig");
+const char_scan = @import("../char_scan.zig");
 const uri_reference = @import("../uri_reference.zig");
-const Header = http.Header;
-const Headers = http.Headers;
+const Header = http_headers.Header;
+const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 
 /// A request that has passed more proxies is in a loop, whatever their names.
@@ -21,10 +21,10 @@ pub const hops_max = 64;
 pub const own_cookie_prefix = "neurocache_";
 
 /// Headers to which this proxy appends itself.
-const traces = http.staticNames(&.{ "cdn-loop", "via" });
+const traces = http_headers.staticNames(&.{ "cdn-loop", "via" });
 /// Framing and 100-continue belong to the sender, and Host must agree with the cache key. The surrogate
 /// capabilities of one client's proxies do not hold for all clients that get the response.
-const replaced = http.staticNames(&.{ "content-length", "expect", "host", "surrogate-capability" });
+const replaced = http_headers.staticNames(&.{ "content-length", "expect", "host", "surrogate-capability" });
 
 /// This proxy, and the client of one request.
 pub const Hop = struct {
@@ -47,13 +47,13 @@ pub const Hop = struct {
 
 /// Whether a client must not send this header, at least in a request that uses the cache.
 pub fn isClientClaim(name: []const u8) bool {
-    return classes.isInternal(name) or classes.isProxyHeader(name);
+    return header_classes.isInternal(name) or header_classes.isProxyHeader(name);
 }
 
 /// Whether the origin receives a different value of this header than the client sent, or none.
 pub fn isRewritten(name: []const u8) bool {
     inline for (.{ traces, replaced, hop_by_hop.names, hop_by_hop.proxy_authentication }) |set| if (set.has(name)) return true;
-    return scan.equalsIgnoringCase(name, "max-forwards") or isClientClaim(name);
+    return char_scan.equalsIgnoringCase(name, "max-forwards") or isClientClaim(name);
 }
 
 /// Whether the request has already passed this proxy, or too many others (RFC 8586 section 2, RFC 9110
@@ -66,7 +66,7 @@ pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
         if (count > hops_max) return true;
     }
     var members = request.members("cdn-loop");
-    while (members.next()) |member| if (std.ascii.eqlIgnoreCase(scan.trim(std.mem.sliceTo(member, ';')), cdn_id)) return true;
+    while (members.next()) |member| if (std.ascii.eqlIgnoreCase(char_scan.trim(std.mem.sliceTo(member, ';')), cdn_id)) return true;
     members = request.members("via");
     while (members.next()) |member| {
         var parts = std.mem.tokenizeAny(u8, member, " \t");
@@ -78,13 +78,13 @@ pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
 
 /// Return how many more proxies may forward the request, or null for any number (RFC 9110 section 7.6.2).
 pub fn maxForwards(request: Headers) ?u32 {
-    return http.parseSaturating(u32, request.single("max-forwards") orelse return null);
+    return http_headers.parseSaturating(u32, request.single("max-forwards") orelse return null);
 }
 
 /// Return the request headers for the origin, without framing headers.
 pub fn requestHeaders(scratch: *Scratch, request: Headers, hop: Hop) Scratch.Error!Headers {
     var kept = try withoutOwnCookies(scratch, try hop_by_hop.remove(scratch, request));
-    kept = try kept.without(scratch, .{ hop_by_hop.proxy_authentication, replaced, classes.always_written, Untrusted{ .hop = &hop } });
+    kept = try kept.without(scratch, .{ hop_by_hop.proxy_authentication, replaced, header_classes.always_written, Untrusted{ .hop = &hop } });
     if (maxForwards(kept)) |count| kept = try kept.replace(scratch, .{ .name = "Max-Forwards", .value = try scratch.print("{d}", .{count -| 1}) });
     if (hop.is_relayed) kept = try overwriteProxyHeaders(scratch, kept, hop);
 
@@ -104,10 +104,10 @@ const Untrusted = struct {
     hop: *const Hop,
 
     pub fn has(self: Untrusted, name: []const u8) bool {
-        if (classes.isCommon(name)) return false;
-        if (self.hop.is_uncached and classes.isKeptIfUncached(name)) return false;
-        if (classes.isInternal(name) or (!self.hop.is_relayed and classes.isProxyHeader(name))) return true;
-        return !self.hop.trusts_forwarded_host and classes.isMountHeader(name);
+        if (header_classes.isCommon(name)) return false;
+        if (self.hop.is_uncached and header_classes.isKeptIfUncached(name)) return false;
+        if (header_classes.isInternal(name) or (!self.hop.is_relayed and header_classes.isProxyHeader(name))) return true;
+        return !self.hop.trusts_forwarded_host and header_classes.isMountHeader(name);
     }
 };
 
@@ -118,12 +118,12 @@ fn overwriteProxyHeaders(scratch: *Scratch, headers: Headers, hop: Hop) Scratch.
     const port = if (uri_reference.splitAuthority(hop.scheme, hop.authority)) |parts| parts[1] else default_port;
     var result = headers;
     inline for (.{
-        .{ classes.addresses, hop.client_address },
-        .{ classes.schemes, hop.scheme },
-        .{ classes.tls_switches, @as([]const u8, if (std.mem.eql(u8, hop.scheme, "https")) "on" else "off") },
-        .{ classes.ports, try scratch.print("{d}", .{port}) },
-        .{ classes.hosts, hop.authority },
-        .{ http.staticNames(&.{"cf-visitor"}), try scratch.concat(&.{ "{\"scheme\":\"", hop.scheme, "\"}" }) },
+        .{ header_classes.addresses, hop.client_address },
+        .{ header_classes.schemes, hop.scheme },
+        .{ header_classes.tls_switches, @as([]const u8, if (std.mem.eql(u8, hop.scheme, "https")) "on" else "off") },
+        .{ header_classes.ports, try scratch.print("{d}", .{port}) },
+        .{ header_classes.hosts, hop.authority },
+        .{ http_headers.staticNames(&.{"cf-visitor"}), try scratch.concat(&.{ "{\"scheme\":\"", hop.scheme, "\"}" }) },
     }) |known| for (known[0].keys()) |name| {
         if (result.has(name)) result = try result.replace(scratch, .{ .name = name, .value = known[1] });
     };
@@ -137,22 +137,22 @@ fn withoutOwnCookies(scratch: *Scratch, request: Headers) Scratch.Error!Headers 
     lines = request.values("cookie");
     while (lines.next()) |line| {
         var parts = std.mem.splitScalar(u8, line, ';');
-        while (parts.next()) |part| if (!std.mem.startsWith(u8, scan.trim(part), own_cookie_prefix)) try scratch.append(&kept, scan.trim(part));
+        while (parts.next()) |part| if (!std.mem.startsWith(u8, char_scan.trim(part), own_cookie_prefix)) try scratch.append(&kept, char_scan.trim(part));
     }
-    if (kept.items.len == 0) return request.without(scratch, .{http.staticNames(&.{"cookie"})});
+    if (kept.items.len == 0) return request.without(scratch, .{http_headers.staticNames(&.{"cookie"})});
     return request.replace(scratch, .{ .name = "Cookie", .value = try scratch.join("; ", kept.items) });
 }
 
 /// Return the end-to-end headers of an origin's interim or final response. Alt-Svc is removed too: it names
 /// ports of the origin, which are closed here or bypass the cache (RFC 7838 section 3).
 pub fn withoutOriginHop(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
-    return (try hop_by_hop.remove(scratch, response)).without(scratch, .{http.staticNames(&.{"alt-svc"})});
+    return (try hop_by_hop.remove(scratch, response)).without(scratch, .{http_headers.staticNames(&.{"alt-svc"})});
 }
 
 /// Return the headers of an origin's final response for the client, with this proxy in Via.
 pub fn responseHeaders(scratch: *Scratch, response: Headers, cdn_id: []const u8, minor_version: u8) Scratch.Error!Headers {
     const kept = try withoutOriginHop(scratch, response);
-    const others = try kept.without(scratch, .{http.staticNames(&.{"via"})});
+    const others = try kept.without(scratch, .{http_headers.staticNames(&.{"via"})});
     return others.extend(scratch, &.{try viaLine(scratch, kept, cdn_id, minor_version)});
 }
 

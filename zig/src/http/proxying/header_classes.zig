@@ -10,8 +10,8 @@
 //! Header values are not examined here; see rules/implicit_vary.zig and rules/ignored_cookies.zig.
 
 const std = @import("std");
-const http = @import("../headers.zig");
-const scan = @import("../char_scan.zig");
+const http_headers = @import("../headers.zig");
+const char_scan = @import("../char_scan.zig");
 
 /// Headers with which a client that can send only GET and POST names another method: WordPress,
 /// Rack, Symfony, Express, OData. rules/method_condition.zig applies site rules to that method.
@@ -184,7 +184,7 @@ pub fn isKeptIfUncached(name: []const u8) bool {
 /// Whether a request that uses the cache loses this header, even if a trusted proxy has sent it.
 pub fn isInternal(name: []const u8) bool {
     const plain = PlainName.of(name);
-    if (internal.has(plain.text()) or http.startsWithAny(plain.text(), internal_prefixes)) {
+    if (internal.has(plain.text()) or http_headers.startsWithAny(plain.text(), internal_prefixes)) {
         return true;
     }
     return isKeptIfUncached(plain.text()) and !isProxyHeader(name);
@@ -195,7 +195,7 @@ pub fn isProxyHeader(name: []const u8) bool {
     const plain = PlainName.of(name);
     const text = plain.text();
     if (isOverwritten(text) or other_proxy_headers.has(text) or isIdentity(text)) return true;
-    return http.startsWithAny(text, vendor_prefixes) or http.startsWithAny(text, proxy_prefixes);
+    return http_headers.startsWithAny(text, vendor_prefixes) or http_headers.startsWithAny(text, proxy_prefixes);
 }
 
 /// Whether a header gives the origin the public URL or path prefix at which it is mounted.
@@ -203,8 +203,8 @@ pub fn isMountHeader(name: []const u8) bool {
     const plain = PlainName.of(name);
     for ([_][]const u8{ "x-forwarded-", "x-original-", "x-envoy-original-" }) |prefix| {
         const rest = std.mem.cutPrefix(u8, plain.text(), prefix) orelse continue;
-        if (http.indexOf(&.{ "authority", "prefix", "root", "uri", "url" }, rest) != null) return true;
-        return http.startsWithAny(rest, &.{ "base", "context", "host", "path", "script" }) and !std.mem.eql(u8, rest, "host");
+        if (http_headers.indexOf(&.{ "authority", "prefix", "root", "uri", "url" }, rest) != null) return true;
+        return http_headers.startsWithAny(rest, &.{ "base", "context", "host", "path", "script" }) and !std.mem.eql(u8, rest, "host");
     }
     return std.mem.eql(u8, plain.text(), "x-forward-port");
 }
@@ -221,15 +221,15 @@ pub fn identifiesClient(name: []const u8) bool {
 /// paths such as X-Forwarded-Prefix: many proxies relay the client's value, which would let a client
 /// control every link in the page.
 pub fn isIgnored(name: []const u8) bool {
-    if (ignored.has(name) or isOverwritten(name) or http.startsWithAny(name, ignored_prefixes)) return true;
-    return !isIdentity(name) and http.startsWithAny(name, vendor_prefixes);
+    if (ignored.has(name) or isOverwritten(name) or http_headers.startsWithAny(name, ignored_prefixes)) return true;
+    return !isIdentity(name) and http_headers.startsWithAny(name, vendor_prefixes);
 }
 
 /// Whether a header might affect the response to `request`.
 ///
 /// Some headers are ignored only together with the one that selects the kind of response. Legitimate
 /// clients never send them alone, and an origin might then return a page fragment.
-pub fn mayAffectResponse(name: []const u8, request: http.Headers) bool {
+pub fn mayAffectResponse(name: []const u8, request: http_headers.Headers) bool {
     if (isCommon(name) or isIgnored(name)) return false;
     return !request.has(companion_of.get(name) orelse return true);
 }
@@ -252,7 +252,7 @@ fn isOverwritten(name: []const u8) bool {
 }
 
 fn isIdentity(name: []const u8) bool {
-    return identities.has(name) or http.startsWithAny(name, identity_prefixes);
+    return identities.has(name) or http_headers.startsWithAny(name, identity_prefixes);
 }
 
 /// A name as CGI-like origins read it: lowercase, with hyphens for underscores. It is truncated at a
@@ -263,7 +263,7 @@ const PlainName = struct {
 
     fn of(name: []const u8) PlainName {
         var self = PlainName{ .length = @min(name.len, 64) };
-        for (name[0..self.length], self.bytes[0..self.length]) |byte, *out| out.* = if (byte == '_') '-' else scan.lower(byte);
+        for (name[0..self.length], self.bytes[0..self.length]) |byte, *out| out.* = if (byte == '_') '-' else char_scan.lower(byte);
         return self;
     }
 
@@ -272,8 +272,8 @@ const PlainName = struct {
     }
 };
 
-fn nameSet(comptime text: []const u8) @TypeOf(http.staticNames(&.{})) {
-    return http.staticNames(words(text));
+fn nameSet(comptime text: []const u8) @TypeOf(http_headers.staticNames(&.{})) {
+    return http_headers.staticNames(words(text));
 }
 
 fn starred(comptime prefixes: []const []const u8) []const []const u8 {

@@ -5,12 +5,12 @@
 //! turned back.
 
 const std = @import("std");
-const http = @import("../headers.zig");
+const http_headers = @import("../headers.zig");
 const uri_reference = @import("../uri_reference.zig");
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 
-pub const rewritten = http.staticNames(&.{ "location", "content-location", "refresh" });
+pub const rewritten = http_headers.staticNames(&.{ "location", "content-location", "refresh" });
 
 /// A scheme, host and port (RFC 6454).
 const Origin = struct {
@@ -47,7 +47,7 @@ pub fn apply(scratch: *Scratch, response: Headers, origin_url: []const u8, origi
     if (own.port != uri_reference.defaultPort(own.scheme)) if (Origin.parse(public_url)) |public| {
         aliases[2] = .{ .scheme = own.scheme, .host = public.host, .port = own.port };
     };
-    const lines = try scratch.alloc(http.Header, response.lines.len);
+    const lines = try scratch.alloc(http_headers.Header, response.lines.len);
     for (response.lines, lines) |line, *out| {
         out.* = line;
         if (rewritten.has(line.name)) out.value = try rewrite(scratch, line.value, &aliases, public_url);
@@ -74,7 +74,7 @@ fn rewrite(scratch: *Scratch, value: []const u8, aliases: []const ?Origin, publi
 /// Return the response headers without a route's `base_path` in URLs that have no host or that of
 /// `public_url`. Call `apply` first.
 pub fn removeBasePath(scratch: *Scratch, response: Headers, base_path: []const u8, public_url: []const u8) Scratch.Error!Headers {
-    const lines = try scratch.alloc(http.Header, response.lines.len);
+    const lines = try scratch.alloc(http_headers.Header, response.lines.len);
     for (response.lines, lines) |line, *out| {
         out.* = line;
         if (rewritten.has(line.name)) out.value = try removeFrom(scratch, line.value, base_path, public_url);
@@ -89,7 +89,7 @@ fn removeFrom(scratch: *Scratch, value: []const u8, base_path: []const u8, publi
     if (base_path.len == 0 or (rest.len > 0 and std.mem.indexOfScalar(u8, "/?#\"'", rest[0]) == null)) return value;
     if (start.len > 0 and !std.ascii.eqlIgnoreCase(authorityOf(start), authorityOf(public_url))) return value;
     // A browser would take the next segment for a host.
-    if (start.len == 0 and http.startsWithAny(rest, &.{ "//", "/\\", "/\t" })) start = public_url;
+    if (start.len == 0 and http_headers.startsWithAny(rest, &.{ "//", "/\\", "/\t" })) start = public_url;
     return try scratch.concat(&.{ value[0 .. value.len - url.len], start, if (std.mem.startsWith(u8, rest, "/")) "" else "/", rest });
 }
 
@@ -114,7 +114,7 @@ fn skipRefreshDelay(value: []const u8) []const u8 {
     if (after_delay.len == value.len) return value;
     var rest = skipOneOf(after_delay, ";,") orelse return value;
     if (std.ascii.startsWithIgnoreCase(rest, "url")) rest = skipOneOf(rest["url".len..], "=") orelse return value;
-    return if (http.startsWithAny(rest, &.{ "\"", "'" })) rest[1..] else rest;
+    return if (http_headers.startsWithAny(rest, &.{ "\"", "'" })) rest[1..] else rest;
 }
 
 /// Skip one of `bytes` and the whitespace around it.

@@ -5,23 +5,23 @@
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
-const http = @import("../../http/headers.zig");
-const scan = @import("../../http/char_scan.zig");
+const http_headers = @import("../../http/headers.zig");
+const char_scan = @import("../../http/char_scan.zig");
 const vary = @import("../../http/caching/vary.zig");
 const wildcard = @import("../wildcard.zig");
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Site = @import("../site_table.zig").Site;
 
 /// Headers that describe the exact bytes of a body.
-pub const byte_headers = http.staticNames(&.{ "accept-ranges", "content-digest", "content-length", "content-md5", "digest", "repr-digest" });
+pub const byte_headers = http_headers.staticNames(&.{ "accept-ranges", "content-digest", "content-length", "content-md5", "digest", "repr-digest" });
 
 /// Return the one of `codings` with the highest weight in Accept-Encoding, or null for identity (RFC
 /// 9110 section 12.5.3). Their order breaks ties.
 pub fn choose(scratch: *Scratch, request: Headers, codings: []const []const u8) Scratch.Error!?[]const u8 {
     // RFC 9111 section 5.2.1.6.
     if ((try cache_control.ofRequest(scratch, request)).has(.no_transform)) return null;
-    const members = try http.collect(scratch, request.members(vary.accept_encoding));
+    const members = try http_headers.collect(scratch, request.members(vary.accept_encoding));
     // If a coding is repeated, its last weight counts.
     std.mem.reverse([]const u8, members);
     const accepted = try vary.WeightedList.parseLeniently(scratch, members, .codings);
@@ -38,7 +38,7 @@ pub fn choose(scratch: *Scratch, request: Headers, codings: []const []const u8) 
 /// Return the request with only the chosen coding in Accept-Encoding, or without that header.
 pub fn negotiate(scratch: *Scratch, request: Headers, codings: []const []const u8) Scratch.Error!Headers {
     if (codings.len == 0) return request;
-    const others = try request.without(scratch, .{http.staticNames(&.{vary.accept_encoding})});
+    const others = try request.without(scratch, .{http_headers.staticNames(&.{vary.accept_encoding})});
     const coding = try choose(scratch, request, codings) orelse return others;
     return others.extend(scratch, &.{.{ .name = "Accept-Encoding", .value = coding }});
 }
@@ -47,7 +47,7 @@ pub fn negotiate(scratch: *Scratch, request: Headers, codings: []const []const u
 pub fn isCompressible(scratch: *Scratch, site: *const Site, status: u16, response: Headers, body_length: ?u64) Scratch.Error!bool {
     if (site.codings.len == 0 or status != 200 or response.has("content-encoding")) return false;
     if (body_length != null and body_length.? < site.origin.compressed_bytes_min) return false;
-    const media_type = scan.trim(std.mem.sliceTo(response.first("content-type") orelse "", ';'));
+    const media_type = char_scan.trim(std.mem.sliceTo(response.first("content-type") orelse "", ';'));
     if (!wildcard.matchesAny(site.origin.compressed_types, .ignored, media_type)) return false;
     return !(try cache_control.ofResponse(scratch, response, &.{})).has(.no_transform);
 }
@@ -62,8 +62,8 @@ pub fn encodedHeaders(scratch: *Scratch, response: Headers, coding: []const u8) 
 pub fn notModifiedHeaders(scratch: *Scratch, response: Headers, request: Headers) Scratch.Error!Headers {
     if (!request.has(vary.accept_encoding)) return response;
     const weak = try weakEntityTag(scratch, response) orelse return response;
-    const held = try http.collect(scratch, request.members("if-none-match"));
-    if (http.indexOf(held, response.first("etag").?) != null or http.indexOf(held, weak.value) == null) return response;
+    const held = try http_headers.collect(scratch, request.members("if-none-match"));
+    if (http_headers.indexOf(held, response.first("etag").?) != null or http_headers.indexOf(held, weak.value) == null) return response;
     return addVary(scratch, try response.replace(scratch, weak));
 }
 
@@ -82,7 +82,7 @@ pub fn addVary(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
 }
 
 /// Return the ETag line for other bytes with the same meaning (RFC 9110 section 8.8.1).
-pub fn weakEntityTag(scratch: *Scratch, response: Headers) Scratch.Error!?http.Header {
+pub fn weakEntityTag(scratch: *Scratch, response: Headers) Scratch.Error!?http_headers.Header {
     const tag = response.single("etag") orelse return null;
     return .{ .name = "ETag", .value = if (std.mem.startsWith(u8, tag, "W/")) tag else try scratch.concat(&.{ "W/", tag }) };
 }

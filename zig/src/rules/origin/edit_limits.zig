@@ -7,12 +7,12 @@
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const date = @import("../../http/date.zig");
-const http = @import("../../http/headers.zig");
-const statuses = @import("../../http/methods_and_statuses.zig");
+const http_headers = @import("../../http/headers.zig");
+const classification = @import("../../http/classification.zig");
 const vary = @import("../../http/caching/vary.zig");
-const CacheRequest = @import("request.zig").CacheRequest;
+const CacheRequest = @import("request_rules.zig").CacheRequest;
 const Directives = cache_control.Directives;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 pub const caching_headers = [_][]const u8{ "cache-control", "cdn-cache-control", "expires", "last-modified", "pragma", "surrogate-control" };
@@ -25,13 +25,13 @@ pub const Scope = enum { shared, browser, none };
 /// Return `.none` for errors and uncacheable methods, and `.browser` if the origin's response may be
 /// personal. Set-Cookie is not considered. `keyed` are the request headers in the site's cache key.
 pub fn classify(scratch: *Scratch, request: CacheRequest, status: u16, response: Headers, keyed: vary.Names) Scratch.Error!Scope {
-    if (!statuses.isCacheable(request.method) or !statuses.isHeuristicallyCacheable(status) or !statuses.isNonError(status)) return .none;
+    if (!classification.isCacheable(request.method) or !classification.isHeuristicallyCacheable(status) or !classification.isNonError(status)) return .none;
     const directives = try directivesOf(scratch, response);
     if (directives.has(.no_store) or directives.isUnqualified(.private)) return .browser;
     if (request.message.headers.has("authorization") and !directives.allowsAuthorized()) return .browser;
     if (longestUseS(&directives) > 0) return .shared;
     // An unknown header, such as X-Api-Key, may identify the client as a session cookie does.
-    const selecting = try http.NameSet.init(scratch, &.{ keyed, try vary.parse(scratch, response) orelse &.{} });
+    const selecting = try http_headers.NameSet.init(scratch, &.{ keyed, try vary.parse(scratch, response) orelse &.{} });
     for (request.unkeyed) |name| if (!selecting.has(name)) return .browser;
     return if (request.message.has_session_cookie) .browser else .shared;
 }
@@ -44,7 +44,7 @@ pub fn enforce(scratch: *Scratch, original: Headers, edited: Headers, scope: Sco
     for (caching_headers) |name| {
         const value = try edited.combined(scratch, name);
         if (vary.areEqual(value, try original.combined(scratch, name)) or try isAllowed(scratch, name, value, original, scope)) continue;
-        const named = http.NameSet{ .names = &.{name} };
+        const named = http_headers.NameSet{ .names = &.{name} };
         limited = try (try limited.without(scratch, .{named})).extend(scratch, (try original.only(scratch, .{named})).lines);
     }
     return limited;
@@ -60,7 +60,7 @@ fn isAllowed(scratch: *Scratch, name: []const u8, value: ?[]const u8, original: 
         const new = try directivesOf(scratch, .{ .lines = &.{.{ .name = name, .value = text }} });
         return isWithin(&new, &try directivesOf(scratch, original), scope);
     }
-    const removed = try directivesOf(scratch, try original.only(scratch, .{http.NameSet{ .names = &.{name} }}));
+    const removed = try directivesOf(scratch, try original.only(scratch, .{http_headers.NameSet{ .names = &.{name} }}));
     return longestUseS(&removed) > 0 and !removed.has(.private);
 }
 

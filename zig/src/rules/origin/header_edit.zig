@@ -3,14 +3,14 @@
 //! rules/response_headers.zig applies the rules for responses that are being sent.
 
 const std = @import("std");
-const http = @import("../../http/headers.zig");
-const scan = @import("../../http/char_scan.zig");
+const http_headers = @import("../../http/headers.zig");
+const char_scan = @import("../../http/char_scan.zig");
 const wildcard = @import("../wildcard.zig");
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Request headers that address this cache, whatever the origin receives.
-const for_this_cache = http.staticNames(&.{
+const for_this_cache = http_headers.staticNames(&.{
     "cache-control", "if-match", "if-modified-since", "if-none-match", "if-range", "if-unmodified-since", "pragma", "range",
 });
 
@@ -18,7 +18,7 @@ const for_this_cache = http.staticNames(&.{
 pub const Edit = struct {
     removed: Removed,
     removed_cookies: []const wildcard.Pattern,
-    lines: []const struct { header: http.Header, is_client_address: bool },
+    lines: []const struct { header: http_headers.Header, is_client_address: bool },
 
     pub fn apply(self: *const Edit, scratch: *Scratch, headers: Headers, client_address: []const u8) Scratch.Error!Headers {
         var edited = try self.removeCookies(scratch, try headers.without(scratch, .{self.removed}));
@@ -30,7 +30,7 @@ pub const Edit = struct {
 
     /// Return request headers without those that the rule removes or replaces, which cannot select a
     /// variant. Those in `keyed` stay. So does one that is set to the client's address, with that value.
-    pub fn hide(self: *const Edit, scratch: *Scratch, headers: Headers, client_address: []const u8, keyed: http.NameSet) Scratch.Error!Headers {
+    pub fn hide(self: *const Edit, scratch: *Scratch, headers: Headers, client_address: []const u8, keyed: http_headers.NameSet) Scratch.Error!Headers {
         var visible = try self.removeCookies(scratch, try headers.without(scratch, .{Hidden{ .edit = self, .keyed = keyed }}));
         for (self.lines) |line| {
             if (line.is_client_address) visible = try visible.replace(scratch, .{ .name = line.header.name, .value = client_address });
@@ -50,11 +50,11 @@ pub const Edit = struct {
         while (lines.next()) |line| {
             var parts = std.mem.splitScalar(u8, line, ';');
             while (parts.next()) |part| {
-                const cookie = scan.trim(part);
+                const cookie = char_scan.trim(part);
                 if (cookie.len > 0 and !wildcard.matchesAny(self.removed_cookies, .exact, std.mem.sliceTo(cookie, '='))) try scratch.append(&kept, cookie);
             }
         }
-        if (kept.items.len == 0) return headers.without(scratch, .{http.staticNames(&.{"cookie"})});
+        if (kept.items.len == 0) return headers.without(scratch, .{http_headers.staticNames(&.{"cookie"})});
         return headers.replace(scratch, .{ .name = "Cookie", .value = try scratch.join("; ", kept.items) });
     }
 };
@@ -64,7 +64,7 @@ const Removed = struct {
     /// Lowercase.
     patterns: []const wildcard.Pattern,
     /// Names that no pattern removes, such as Host.
-    protected: http.NameSet,
+    protected: http_headers.NameSet,
 
     pub fn has(self: Removed, name: []const u8) bool {
         return wildcard.matchesAny(self.patterns, .ignored, name) and !self.protected.has(name);
@@ -74,7 +74,7 @@ const Removed = struct {
 /// The set of header names that `Edit.hide` removes.
 const Hidden = struct {
     edit: *const Edit,
-    keyed: http.NameSet,
+    keyed: http_headers.NameSet,
 
     pub fn has(self: Hidden, name: []const u8) bool {
         if (for_this_cache.has(name) or self.keyed.has(name)) return false;

@@ -10,11 +10,11 @@ const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const content_type = @import("../../http/caching/content_type.zig");
 const freshness = @import("../../http/caching/freshness.zig");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const any_cookie = @import("../../http/caching/sharing.zig").any_cookie_directive;
 const Decision = @import("../rule_table.zig").Decision;
 const Directives = cache_control.Directives;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const rule_header = cache_control.rule_header;
 
@@ -30,8 +30,8 @@ pub const Rule = struct {
     /// Return `headers` with the rule's internal headers. `complete` are the same headers or, if they
     /// are those of a 304, the stored ones after the update.
     pub fn apply(self: *const Rule, scratch: *Scratch, headers: Headers, complete: Headers, now_s: i64) Scratch.Error!Headers {
-        var storage: [2]http.Header = undefined;
-        var added = std.ArrayList(http.Header).initBuffer(&storage);
+        var storage: [2]http_headers.Header = undefined;
+        var added = std.ArrayList(http_headers.Header).initBuffer(&storage);
         if (self.grace.len > 0) added.appendAssumeCapacity(.{ .name = cache_control.grace_header, .value = self.grace });
         if (try self.directivesFor(scratch, complete, now_s)) |value| added.appendAssumeCapacity(.{ .name = rule_header, .value = value });
         return headers.extend(scratch, added.items);
@@ -88,7 +88,7 @@ fn format(scratch: *Scratch, directive: []const u8, ttl_s: u64, origin: *const D
         .{ .must_understand, "must-understand" },
     }) |flag| if (origin.has(flag[0])) try scratch.append(&members, flag[1]);
     inline for (.{ .{ origin.no_cache_names.items, "no-cache" }, .{ origin.private_names.items, "private" } }) |list| {
-        const names = (try http.NameSet.init(scratch, &.{list[0]})).names;
+        const names = (try http_headers.NameSet.init(scratch, &.{list[0]})).names;
         if (names.len > 0) try scratch.append(&members, try scratch.concat(&.{ list[1], "=\"", try scratch.join(", ", names), "\"" }));
     }
     inline for (.{ .{ .stale_while_revalidate, "stale-while-revalidate" }, .{ .stale_if_error, "stale-if-error" } }) |window| {

@@ -3,7 +3,7 @@
 //! A miss adds at most 3 entries, so the limit on requests in flight bounds the table.
 
 const std = @import("std");
-const Mutex = @import("../../thread_spawn_and_mutex.zig").Mutex;
+const Mutex = @import("../../threads.zig").Mutex;
 
 const allocator = std.heap.c_allocator;
 

@@ -10,7 +10,7 @@
 const std = @import("std");
 const Address = @import("../../net/remote_address.zig").Address;
 const List = std.DoublyLinkedList;
-const Mutex = @import("../../thread_spawn_and_mutex.zig").Mutex;
+const Mutex = @import("../../threads.zig").Mutex;
 
 const allocator = std.heap.c_allocator;
 

@@ -4,9 +4,9 @@
 //! They are divided like request slots, so one client gets at most 4/5 of either.
 
 const std = @import("std");
-const types = @import("../abi_types.zig");
-const request_quota = @import("in_flight_request_limit.zig");
-const RequestQuota = request_quota.RequestQuota;
+const abi_types = @import("../abi_types.zig");
+const in_flight_request_limit = @import("in_flight_request_limit.zig");
+const RequestQuota = in_flight_request_limit.RequestQuota;
 const ThreadPool = @import("../thread_pool.zig").ThreadPool;
 
 /// The unit in which space is reserved and freed.
@@ -24,7 +24,7 @@ pub const SpillSpace = struct {
     readers: ThreadPool = .{ .thread_count = 2 },
     writers: ThreadPool = .{ .thread_count = 2 },
 
-    pub fn configure(self: *SpillSpace, options: *const types.Options) error{Invalid}!void {
+    pub fn configure(self: *SpillSpace, options: *const abi_types.Options) error{Invalid}!void {
         _ = std.fmt.bufPrint(&self.template, "{s}/.spill-XXXXXX", .{options.spill_directory orelse return}) catch return error.Invalid;
         self.blocks.count_max = std.math.cast(u24, options.spill_bytes_max / block_bytes) orelse return error.Invalid;
         self.files.count_max = @min(options.spill_files_max, self.blocks.count_max);
@@ -40,7 +40,7 @@ pub const SpillSpace = struct {
     }
 
     pub fn release(self: *SpillSpace, resource: Resource, client_hash: u64) void {
-        var slot: request_quota.Slot = .{ .quota = self.quotaOf(resource), .keys = keysOf(client_hash) };
+        var slot: in_flight_request_limit.Slot = .{ .quota = self.quotaOf(resource), .keys = keysOf(client_hash) };
         slot.release();
     }
 
@@ -52,7 +52,7 @@ pub const SpillSpace = struct {
         return if (resource == .file) &self.files else &self.blocks;
     }
 
-    fn keysOf(client_hash: u64) request_quota.QuotaKeys {
+    fn keysOf(client_hash: u64) in_flight_request_limit.QuotaKeys {
         // The key 0 would be exempt from the quota.
         return .{ @max(client_hash, 1), 0, 0 };
     }

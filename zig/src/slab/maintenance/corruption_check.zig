@@ -4,12 +4,12 @@
 //! of corrupt objects are not reused until the next restart, because faulty memory or disk may fail
 //! again.
 
-const bodies = @import("../body_disk_reads.zig");
-const catalog = @import("../object_registration.zig");
-const object_module = @import("../../arena/object_layout.zig");
+const body_disk_reads = @import("../body_disk_reads.zig");
+const object_registration = @import("../object_registration.zig");
+const object_layout = @import("../../arena/object_layout.zig");
 const checksum = @import("../checksum.zig");
 const Slab = @import("../slab.zig").Slab;
-const Object = object_module.Object;
+const Object = object_layout.Object;
 
 /// Bodies up to this size are verified entirely on request. Longer ones are verified granule by
 /// granule as they are read from disk, and entirely by the maintenance thread.
@@ -41,11 +41,11 @@ pub const Decision = enum {
 pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     const length = object.bodyLength();
     const marks = object.marks.load(.monotonic);
-    if (marks & object_module.mark_damaged != 0) return .rejected;
-    const is_unverified = marks & object_module.mark_unverified != 0;
+    if (marks & object_layout.mark_damaged != 0) return .rejected;
+    const is_unverified = marks & object_layout.mark_unverified != 0;
     if (!isShort(object)) return if (is_unverified) .rejected else .servable;
     if (!is_unverified and length > always_bytes_max and hit_count % spot_check_interval != 0) return .servable;
-    if (object.hasExtents() and !bodies.isResident(slab, object)) return if (is_unverified) .needs_load else .servable;
+    if (object.hasExtents() and !body_disk_reads.isResident(slab, object)) return if (is_unverified) .needs_load else .servable;
     if (!checksum.isBodyIntact(slab, object, if (is_unverified) .granules else .body)) {
         object.markDamaged();
         return .rejected;
@@ -80,8 +80,8 @@ pub fn verify(slab: *Slab, object: *Object) bool {
 fn markVerified(slab: *Slab, object: *Object) void {
     // While the disk accepts no writes, the body is verified again on every hit.
     if (!slab.arena.probe.isWritable()) return;
-    const marks = object.marks.fetchAnd(~object_module.mark_unverified, .release);
-    if (marks & object_module.mark_unverified != 0) slab.counters.objects_verified.add(1);
+    const marks = object.marks.fetchAnd(~object_layout.mark_unverified, .release);
+    if (marks & object_layout.mark_unverified != 0) slab.counters.objects_verified.add(1);
 }
 
 /// Verify the header and body of a pinned object. Used by the scrubber.
@@ -104,9 +104,9 @@ pub fn removeCorruptBody(slab: *Slab, object: *Object) void {
     const length = object.bodyLength() + object.headLength();
     if (slab.counters.bytes_withheld.get() + length <= withheld_bytes_max) {
         slab.counters.bytes_withheld.add(length);
-        _ = object.marks.fetchOr(object_module.mark_quarantined, .monotonic);
+        _ = object.marks.fetchOr(object_layout.mark_quarantined, .monotonic);
     }
-    catalog.unlink(slab, object);
+    object_registration.unlink(slab, object);
 }
 
 /// Remove an object with a corrupt header. Its links cannot be trusted, so it is only dropped from
@@ -114,8 +114,8 @@ pub fn removeCorruptBody(slab: *Slab, object: *Object) void {
 pub fn removeCorruptHeader(slab: *Slab, object: *Object) void {
     if (!object.isIndexed()) return;
     slab.counters.objects_corrupt.add(1);
-    _ = object.marks.fetchAnd(~object_module.mark_indexed, .monotonic);
-    _ = object.marks.fetchOr(object_module.mark_quarantined, .monotonic);
+    _ = object.marks.fetchAnd(~object_layout.mark_indexed, .monotonic);
+    _ = object.marks.fetchOr(object_layout.mark_quarantined, .monotonic);
     slab.pin(object);
     slab.index.forget(slab.refOf(object));
 }

@@ -9,10 +9,10 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../../anonymous_mappings.zig");
+const anonymous_mappings = @import("../../anonymous_mappings.zig");
 const size_class = @import("../../size_class.zig");
-const pages_module = @import("../../arena/slot_allocator.zig");
-const lists = @import("../../eviction/list.zig");
+const slot_allocator = @import("../../arena/slot_allocator.zig");
+const eviction_list = @import("../../eviction/list.zig");
 const policy = @import("../../eviction/policy.zig");
 const eviction_settings = @import("../../eviction/settings.zig");
 const Tuner = @import("../../eviction/adaptive_gdsf_tuner.zig").Tuner;
@@ -42,7 +42,7 @@ const retained_grace_s = 86_400;
 pub const Store = struct {
     slab: *Slab,
 
-    pub inline fn node(self: Store, ref: u32) *lists.Node {
+    pub inline fn node(self: Store, ref: u32) *eviction_list.Node {
         return self.slab.pages.object(ref).evictionNode();
     }
     pub inline fn hits(self: Store, ref: u32) *Atomic(u8) {
@@ -74,9 +74,9 @@ pub const Eviction = struct {
     hits_max: u8 = 1,
     sample_mask: u64 = std.math.maxInt(u64),
     settings: Settings = .{},
-    policies: memory.Table(policy.Policy) = .{},
+    policies: anonymous_mappings.Table(policy.Policy) = .{},
     tuner: ?*Tuner = null,
-    samples: memory.Table(Sample) = .{},
+    samples: anonymous_mappings.Table(Sample) = .{},
     sample_end: Atomic(u64) = .init(0),
     sample_first: u64 = 0,
     /// Wall-clock seconds at the engine's last tick. While it is 0, nothing expires.
@@ -86,11 +86,11 @@ pub const Eviction = struct {
     /// CLOCK hand of `leastHit` for each head class.
     hands: [size_class.head_count]struct { page: u32 = 0, slot: u32 = 0 } = @splat(.{}),
 
-    pub fn init(failpoint: *memory.Failpoint, settings: Settings, arena_bytes: u64) memory.Error!Eviction {
+    pub fn init(failpoint: *anonymous_mappings.Failpoint, settings: Settings, arena_bytes: u64) anonymous_mappings.Error!Eviction {
         var self: Eviction = .{ .settings = settings };
-        self.policies = try memory.Table(policy.Policy).init(failpoint, size_class.count);
+        self.policies = try anonymous_mappings.Table(policy.Policy).init(failpoint, size_class.count);
         errdefer self.policies.deinit();
-        self.samples = try memory.Table(Sample).init(failpoint, sample_count);
+        self.samples = try anonymous_mappings.Table(Sample).init(failpoint, sample_count);
         errdefer self.samples.deinit();
         const remembered = std.math.clamp(arena_bytes / remembered_bytes, remembered_min, remembered_max);
         var made: usize = 0;
@@ -110,7 +110,7 @@ pub const Eviction = struct {
         return own;
     }
 
-    fn updateTuner(self: *Eviction, failpoint: *memory.Failpoint, arena_bytes: u64) memory.Error!void {
+    fn updateTuner(self: *Eviction, failpoint: *anonymous_mappings.Failpoint, arena_bytes: u64) anonymous_mappings.Error!void {
         const is_adaptive = self.settings.kind == @backingInt(eviction_settings.Kind.adaptive);
         if (is_adaptive and self.tuner == null) {
             self.tuner = try Tuner.create(failpoint, self.settings, arena_bytes, arena_bytes / assumed_object_bytes);
@@ -130,7 +130,7 @@ pub const Eviction = struct {
     }
 
     /// Apply new settings. Objects migrate to a new policy incrementally.
-    pub fn change(self: *Eviction, slab: *Slab, settings: Settings) memory.Error!void {
+    pub fn change(self: *Eviction, slab: *Slab, settings: Settings) anonymous_mappings.Error!void {
         const before = self.settings;
         self.assign(settings);
         errdefer self.assign(before);
@@ -226,7 +226,7 @@ pub const Eviction = struct {
                 turned += 1;
                 continue;
             }
-            const object = slab.pages.object(pages_module.refOf(hand.page, class, hand.slot));
+            const object = slab.pages.object(slot_allocator.refOf(hand.page, class, hand.slot));
             hand.slot += 1;
             if (object.generation.load(.acquire) == 0 or !object.isIndexed() or slab.pinsOf(object).count() != 0) continue;
             const hits = slab.hitsOf(object).load(.monotonic);
@@ -276,7 +276,7 @@ pub const Eviction = struct {
                 self.expiry_page = (self.expiry_page + 1) % slab.arena.pageCount();
                 continue;
             }
-            const object = slab.pages.object(pages_module.refOf(self.expiry_page, class, self.expiry_slot));
+            const object = slab.pages.object(slot_allocator.refOf(self.expiry_page, class, self.expiry_slot));
             self.expiry_slot += 1;
             if (object.generation.load(.acquire) == 0 or !object.isIndexed()) continue;
             if (object.state() == .live and slab.pinsOf(object).count() == 0 and now >= uselessFrom(object)) return object;

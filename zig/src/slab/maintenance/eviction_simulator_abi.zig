@@ -1,19 +1,19 @@
 //! C ABI of the cache simulator and the eviction settings; see include/neurocache.h.
 
 const std = @import("std");
-const memory = @import("../../anonymous_mappings.zig");
-const eviction = @import("../../eviction/settings.zig");
+const anonymous_mappings = @import("../../anonymous_mappings.zig");
+const eviction_settings = @import("../../eviction/settings.zig");
 const simulator = @import("../../eviction/simulator.zig");
 const Status = @import("../slab_abi.zig").Status;
 const Slab = @import("../slab.zig").Slab;
 const Simulator = simulator.Simulator;
-const Settings = eviction.Settings;
+const Settings = eviction_settings.Settings;
 
 /// Maximum number of distinct objects. The tables consume memory only where they are used.
 const objects_max = 1 << 28;
 
 export fn nc_policy_defaults(kind: u32, out: *Settings) Status {
-    if (std.enums.fromInt(eviction.Kind, kind) == null) return .invalid;
+    if (std.enums.fromInt(eviction_settings.Kind, kind) == null) return .invalid;
     out.* = Settings.of(@fromBackingInt(kind));
     return .ok;
 }
@@ -50,7 +50,7 @@ export fn nc_simulator_create(
     for (settings[0..cache_count], capacities[0..cache_count]) |*setting, capacity| {
         if (!setting.isValid() or capacity == 0 or capacity >= 1 << 48) return .invalid;
     }
-    var failpoint: memory.Failpoint = .{};
+    var failpoint: anonymous_mappings.Failpoint = .{};
     const self = Simulator.create(&failpoint, object_count) catch return .no_memory;
     for (settings[0..cache_count], capacities[0..cache_count]) |setting, capacity| {
         self.addCache(&failpoint, setting, capacity, object_count) catch {

@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const size_class = @import("../../size_class.zig");
-const pages_module = @import("../../arena/slot_allocator.zig");
+const slot_allocator = @import("../../arena/slot_allocator.zig");
 const relocation = @import("relocation.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object_layout.zig").Object;
@@ -121,13 +121,13 @@ fn countMove(slab: *Slab) bool {
 /// Try to empty a page that holds one of the donor's next eviction victims.
 fn emptyColdPage(slab: *Slab, donor: u8) bool {
     var ref = slab.eviction.policies.items[donor].candidate();
-    var last_page = pages_module.none;
+    var last_page = slot_allocator.none;
     for (0..candidates_max) |_| {
         if (ref == 0) return false;
         const object = slab.pages.object(ref);
         const newer = object.prev();
         const page = pageOfClass(slab, object, donor);
-        if (page != pages_module.none and page != last_page) {
+        if (page != slot_allocator.none and page != last_page) {
             if (relocation.begin(slab, page)) return true;
             last_page = page;
         }
@@ -137,9 +137,9 @@ fn emptyColdPage(slab: *Slab, donor: u8) bool {
 }
 
 fn pageOfClass(slab: *Slab, object: *Object, class: u8) u32 {
-    if (size_class.isHead(class)) return pages_module.pageOf(slab.refOf(object));
+    if (size_class.isHead(class)) return slot_allocator.pageOf(slab.refOf(object));
     for (slab.extents(object)) |extent| {
-        if (slab.pages.classOf(extent.ref) == class) return pages_module.pageOf(extent.ref);
+        if (slab.pages.classOf(extent.ref) == class) return slot_allocator.pageOf(extent.ref);
     }
-    return pages_module.none;
+    return slot_allocator.none;
 }

@@ -10,9 +10,9 @@
 
 const std = @import("std");
 const size_class = @import("../../size_class.zig");
-const pages_module = @import("../../arena/slot_allocator.zig");
-const catalog = @import("../object_registration.zig");
-const page_move = @import("page_rebalance.zig");
+const slot_allocator = @import("../../arena/slot_allocator.zig");
+const object_registration = @import("../object_registration.zig");
+const page_rebalance = @import("page_rebalance.zig");
 const relocation = @import("relocation.zig");
 const Slab = @import("../slab.zig").Slab;
 const Object = @import("../../arena/object_layout.zig").Object;
@@ -219,7 +219,7 @@ fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
     if (!is_held) return error.NoSpace;
     slab.pages.returnToPool(page);
     const ref = slab.pages.allocate(class);
-    if (ref == null or pages_module.pageOf(ref.?) != page) slab.arena.residency.releaseHold(bytes);
+    if (ref == null or slot_allocator.pageOf(ref.?) != page) slab.arena.residency.releaseHold(bytes);
     return ref;
 }
 
@@ -242,14 +242,14 @@ fn freeSpace(slab: *Slab, class: u8) bool {
     if (slab.pages.emptyMagazines()) return true;
     if (slab.pages.retireIdle(slab.epochs.now())) return true;
     const owned = slab.pages.page_counts[class].load(.monotonic);
-    if (owned == 0 or page_move.isStarved(slab, class)) {
-        if (page_move.movePage(slab, class, owned == 0)) return true;
+    if (owned == 0 or page_rebalance.isStarved(slab, class)) {
+        if (page_rebalance.movePage(slab, class, owned == 0)) return true;
     }
     var reclaimed = false;
     while (slab.eviction.nextExpired(slab)) |object| {
-        reclaimed = reclaimed or catalog.queueClass(slab, object) == class;
+        reclaimed = reclaimed or object_registration.queueClass(slab, object) == class;
         slab.counters.expirations.add(1);
-        catalog.unlink(slab, object);
+        object_registration.unlink(slab, object);
         if (reclaimed) return true;
     }
     // A head class's queue omits objects with extents, which may be all of its objects.
@@ -262,20 +262,20 @@ fn freeSpace(slab: *Slab, class: u8) bool {
     while (evicted < wanted) : (evicted += 1) {
         evict(slab, slab.eviction.victim(slab, class) orelse break);
     }
-    return evicted != 0 or page_move.movePage(slab, class, true);
+    return evicted != 0 or page_rebalance.movePage(slab, class, true);
 }
 
 /// Evict an object and update the counters. Requires the slab lock.
 pub fn evict(slab: *Slab, object: *Object) void {
-    slab.counters.classes[catalog.queueClass(slab, object)].evictions.add(1);
+    slab.counters.classes[object_registration.queueClass(slab, object)].evictions.add(1);
     slab.counters.evictions.add(1);
     slab.counters.evicted_bytes.add(object.bodyLength());
-    catalog.evict(slab, object);
+    object_registration.evict(slab, object);
 }
 
 /// Return the object that owns an allocated slot, or null if it has no owner yet.
 pub fn occupant(slab: *Slab, page: u32, class: u8, slot: u32) ?*Object {
-    const ref = pages_module.refOf(page, class, slot);
+    const ref = slot_allocator.refOf(page, class, slot);
     if (size_class.isHead(class)) return slab.pages.object(ref);
     const owner = ownerOf(slab, ref).load(.acquire);
     return if (owner == 0) null else slab.pages.object(owner);
@@ -288,7 +288,7 @@ pub fn anyPinned(slab: *Slab) bool {
         if (class >= size_class.head_count) continue;
         for (0..size_class.slotCount(class)) |slot| {
             if (!slab.pages.isTaken(@intCast(index), @intCast(slot))) continue;
-            const object = slab.pages.object(pages_module.refOf(@intCast(index), class, @intCast(slot)));
+            const object = slab.pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
             if (object.isQuarantined()) continue;
             if (object.state() != .free and slab.pinsOf(object).count() != 0) return true;
         }

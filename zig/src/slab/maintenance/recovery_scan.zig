@@ -10,22 +10,22 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const memory = @import("../../anonymous_mappings.zig");
+const anonymous_mappings = @import("../../anonymous_mappings.zig");
 const size_class = @import("../../size_class.zig");
-const object_module = @import("../../arena/object_layout.zig");
-const pages_module = @import("../../arena/slot_allocator.zig");
-const quarantine = @import("corruption_check.zig");
-const catalog = @import("../object_registration.zig");
-const reopen = @import("../../arena/page_recovery.zig");
+const object_layout = @import("../../arena/object_layout.zig");
+const slot_allocator = @import("../../arena/slot_allocator.zig");
+const corruption_check = @import("corruption_check.zig");
+const object_registration = @import("../object_registration.zig");
+const page_recovery = @import("../../arena/page_recovery.zig");
 const checksum = @import("../checksum.zig");
-const deferred = @import("../deferred_removals.zig");
-const space = @import("reclaim.zig");
+const deferred_removals = @import("../deferred_removals.zig");
+const reclaim = @import("reclaim.zig");
 const sys = @import("../../sys.zig");
-const threads = @import("../../thread_spawn_and_mutex.zig");
+const threads = @import("../../threads.zig");
 const Arena = @import("../../arena/arena.zig").Arena;
 const Slab = @import("../slab.zig").Slab;
-const Object = object_module.Object;
-const TableHeader = object_module.TableHeader;
+const Object = object_layout.Object;
+const TableHeader = object_layout.TableHeader;
 
 const helpers_max = 3;
 const slots_max = size_class.page_bytes / 256;
@@ -38,9 +38,9 @@ const entries_ahead = 8;
 
 pub const RecoveryScan = struct {
     /// Per extent page, the bitmap of slots claimed by recovered objects (at most 64 per page).
-    claimed: memory.Table(u64) = .{},
+    claimed: anonymous_mappings.Table(u64) = .{},
     /// The class of every page at open, so that pages assigned by new fills are not scanned.
-    classes: memory.Table(u8) = .{},
+    classes: anonymous_mappings.Table(u8) = .{},
     next_page: Atomic(u32) = .init(1),
     /// Number of threads still scanning.
     readers: Atomic(u32) = .init(0),
@@ -66,17 +66,17 @@ pub const RecoveryScan = struct {
 };
 
 /// Set up the scan. Call before any other use of the slab.
-pub fn prepare(slab: *Slab, failpoint: *memory.Failpoint) memory.Error!void {
+pub fn prepare(slab: *Slab, failpoint: *anonymous_mappings.Failpoint) anonymous_mappings.Error!void {
     const self = &slab.recovery;
-    self.claimed = try memory.Table(u64).init(failpoint, slab.arena.pageCount());
-    self.classes = try memory.Table(u8).init(failpoint, slab.arena.pageCount());
+    self.claimed = try anonymous_mappings.Table(u64).init(failpoint, slab.arena.pageCount());
+    self.classes = try anonymous_mappings.Table(u8).init(failpoint, slab.arena.pageCount());
     forgetSurplusHeads(&slab.arena);
     for (self.classes.items, 0..) |*class, index| class.* = slab.arena.recordedClass(@intCast(index));
     self.is_suspect = slab.arena.previous == .crashed;
     self.is_scanning = true;
     self.is_done.store(false, .release);
     self.started_us = sys.monotonicMicroseconds();
-    reopen.prepare(&slab.pages);
+    page_recovery.prepare(&slab.pages);
     var slots: u64 = 0;
     for (self.classes.items[1..]) |class| {
         if (class < size_class.head_count) slots += size_class.slotCount(class);
@@ -115,11 +115,11 @@ pub fn run(slab: *Slab) void {
     if (self.stop.load(.acquire)) return;
     slab.lock();
     for (1..pages) |index| {
-        reopen.offerUnclaimed(&slab.pages, @intCast(index), self.classes.items[index], self.claimed.items[index]);
+        page_recovery.offerUnclaimed(&slab.pages, @intCast(index), self.classes.items[index], self.claimed.items[index]);
     }
     self.is_scanning = false;
     // Return unclaimed pages to the pool: one pass retires them, the next ends their grace period.
-    for (0..2) |_| _ = space.reclaim(slab, 0);
+    for (0..2) |_| _ = reclaim.reclaim(slab, 0);
     slab.unlock();
     self.duration_us.store(sys.monotonicMicroseconds() - self.started_us, .release);
     self.is_done.store(true, .release);
@@ -142,9 +142,9 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
     const slots = size_class.slotCount(class);
     var count: u32 = 0;
     for (0..slots) |slot| {
-        if (slot + heads_ahead < slots) prefetchHead(slab, pages_module.refOf(index, class, @intCast(slot + heads_ahead)));
-        const object = slab.pages.object(pages_module.refOf(index, class, @intCast(slot)));
-        if (object.state_word.load(.monotonic) == @backingInt(object_module.State.live) and object.isIndexed()) {
+        if (slot + heads_ahead < slots) prefetchHead(slab, slot_allocator.refOf(index, class, @intCast(slot + heads_ahead)));
+        const object = slab.pages.object(slot_allocator.refOf(index, class, @intCast(slot)));
+        if (object.state_word.load(.monotonic) == @backingInt(object_layout.State.live) and object.isIndexed()) {
             if (checksum.isHeaderIntact(slab, object, class)) {
                 intact[slot / 64] |= @as(u64, 1) << @intCast(slot % 64);
                 count += 1;
@@ -155,32 +155,32 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
         if (!object.isClosed()) object.close();
     }
     slab.arena.probe.awaitThaw();
-    deferred.apply(slab);
+    deferred_removals.apply(slab);
     slab.lock();
     defer slab.unlock();
-    if (count == 0) return reopen.adoptEmpty(&slab.pages, index);
-    for (0..slots) |slot| slab.pages.counters.pinsAt(pages_module.refOf(index, class, @intCast(slot))).reset(false);
-    reopen.adopt(&slab.pages, index, class, &intact);
+    if (count == 0) return page_recovery.adoptEmpty(&slab.pages, index);
+    for (0..slots) |slot| slab.pages.counters.pinsAt(slot_allocator.refOf(index, class, @intCast(slot))).reset(false);
+    page_recovery.adopt(&slab.pages, index, class, &intact);
     for (0..slots) |slot| {
         if (slot + entries_ahead < slots) {
-            const later = slab.pages.object(pages_module.refOf(index, class, @intCast(slot + entries_ahead)));
+            const later = slab.pages.object(slot_allocator.refOf(index, class, @intCast(slot + entries_ahead)));
             slab.index.prefetch(later.hash);
         }
         if (intact[slot / 64] >> @intCast(slot % 64) & 1 == 0) continue;
-        const ref = pages_module.refOf(index, class, @intCast(slot));
+        const ref = slot_allocator.refOf(index, class, @intCast(slot));
         const object = slab.pages.object(ref);
         if (restore(slab, object)) continue;
         object.close();
         slab.pages.freeSlot(ref);
     }
     // This also unmaps an old index table, which lets the index grow again.
-    _ = space.reclaim(slab, 0);
+    _ = reclaim.reclaim(slab, 0);
 }
 
 /// Prefetch a head while earlier ones are being checked.
 fn prefetchHead(slab: *Slab, ref: u32) void {
     const bytes: [*]const u8 = @ptrCast(slab.pages.object(ref));
-    for (0..lines_ahead) |line| @prefetch(bytes + line * object_module.unit_bytes, .{});
+    for (0..lines_ahead) |line| @prefetch(bytes + line * object_layout.unit_bytes, .{});
 }
 
 /// Index a recovered object. Returns false if it was removed or replaced, or if another object owns
@@ -206,14 +206,14 @@ fn restore(slab: *Slab, object: *Object) bool {
     if (!claimAll(slab, object)) return supersede(self);
     slab.pinsOf(object).reset(true);
     slab.hitsOf(object).store(object.saved_hits, .monotonic);
-    const lasting = object_module.mark_extents | object_module.mark_unverified | object_module.mark_any_cookie | object_module.mark_retained;
+    const lasting = object_layout.mark_extents | object_layout.mark_unverified | object_layout.mark_any_cookie | object_layout.mark_retained;
     object.marks.store(object.marks.load(.monotonic) & lasting, .monotonic);
-    if (self.is_suspect or quarantine.isShort(object)) _ = object.marks.fetchOr(object_module.mark_unverified, .monotonic);
+    if (self.is_suspect or corruption_check.isShort(object)) _ = object.marks.fetchOr(object_layout.mark_unverified, .monotonic);
     if (is_stale and object.expires() > object.born()) {
         object.setExpires(object.born());
         checksum.update(slab, object);
     }
-    _ = catalog.put(slab, object);
+    _ = object_registration.put(slab, object);
     _ = self.restored.fetchAdd(1, .monotonic);
     _ = self.restored_bytes.fetchAdd(object.bodyLength(), .monotonic);
     return true;
@@ -245,7 +245,7 @@ fn claimAll(slab: *Slab, object: *Object) bool {
         return false;
     }
     table = first;
-    while (table != 0) : (table = previousOf(slab, table)) slab.arena.residency.markHeld(space.bytesOf(slab, table));
+    while (table != 0) : (table = previousOf(slab, table)) slab.arena.residency.markHeld(reclaim.bytesOf(slab, table));
     return true;
 }
 
@@ -257,8 +257,8 @@ fn previousOf(slab: *Slab, table: u32) u32 {
 const Place = struct { word: *u64, mask: u64 };
 
 fn placeOf(slab: *Slab, ref: u32) Place {
-    const slot = pages_module.slotOf(ref, slab.pages.classOf(ref)).?;
-    const word = &slab.recovery.claimed.items[pages_module.pageOf(ref)];
+    const slot = slot_allocator.slotOf(ref, slab.pages.classOf(ref)).?;
+    const word = &slab.recovery.claimed.items[slot_allocator.pageOf(ref)];
     return .{ .word = word, .mask = @as(u64, 1) << @intCast(slot) };
 }
 
@@ -266,14 +266,14 @@ fn claim(slab: *Slab, ref: u32, owner: u32) bool {
     const place = placeOf(slab, ref);
     if (place.word.* & place.mask != 0) return false;
     place.word.* |= place.mask;
-    space.ownerOf(slab, ref).store(owner, .release);
+    reclaim.ownerOf(slab, ref).store(owner, .release);
     return true;
 }
 
 fn unclaim(slab: *Slab, ref: u32) void {
     const place = placeOf(slab, ref);
     place.word.* &= ~place.mask;
-    space.ownerOf(slab, ref).store(0, .release);
+    reclaim.ownerOf(slab, ref).store(0, .release);
 }
 
 comptime {

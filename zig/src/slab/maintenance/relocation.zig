@@ -15,21 +15,21 @@
 //! Only extents on the page are copied. The new head takes over the other extents, and stays pinned
 //! until the old head has no readers.
 
-const bodies = @import("../body_disk_reads.zig");
-const catalog = @import("../object_registration.zig");
-const changes = @import("../change_feed.zig");
-const object_module = @import("../../arena/object_layout.zig");
-const pages_module = @import("../../arena/slot_allocator.zig");
-const quarantine = @import("corruption_check.zig");
+const body_disk_reads = @import("../body_disk_reads.zig");
+const object_registration = @import("../object_registration.zig");
+const change_feed = @import("../change_feed.zig");
+const object_layout = @import("../../arena/object_layout.zig");
+const slot_allocator = @import("../../arena/slot_allocator.zig");
+const corruption_check = @import("corruption_check.zig");
 const checksum = @import("../checksum.zig");
 const size_class = @import("../../size_class.zig");
-const space = @import("reclaim.zig");
+const reclaim = @import("reclaim.zig");
 const Index = @import("../index.zig").Index;
 const revalidation_rounds = @import("../revalidation_rounds.zig");
 const Slab = @import("../slab.zig").Slab;
-const Object = object_module.Object;
-const TableHeader = object_module.TableHeader;
-const none = pages_module.none;
+const Object = object_layout.Object;
+const TableHeader = object_layout.TableHeader;
+const none = slot_allocator.none;
 
 /// Maximum extents of one object on one page, since the smallest extent is a granule.
 const replaced_max = size_class.granules_per_page;
@@ -63,7 +63,7 @@ pub fn begin(slab: *Slab, index: u32) bool {
     slab.pages.beginDrain(index);
     for (0..size_class.slotCount(class)) |slot| {
         if (!slab.pages.isTaken(index, @intCast(slot))) continue;
-        const object = space.occupant(slab, index, class, @intCast(slot));
+        const object = reclaim.occupant(slab, index, class, @intCast(slot));
         if (object != null and mayLeave(slab, object.?)) continue;
         slab.pages.cancelDrain(index);
         return false;
@@ -100,7 +100,7 @@ fn evictForRelocation(slab: *Slab) void {
         const here = slotsOnPage(slab, victim, slab.mover.page);
         free_slots += slotsOfClass(slab, victim, class) - here;
         staying.slots -|= here;
-        space.evict(slab, victim);
+        reclaim.evict(slab, victim);
     }
     if (size_class.isHead(class)) return;
     // Relocating an extent also needs a new head slot, whose class may be full.
@@ -108,7 +108,7 @@ fn evictForRelocation(slab: *Slab) void {
     for (staying.heads, 0..) |wanted, head_class| {
         var spare = spareSlots(slab, @intCast(head_class));
         while (spare < wanted) : (spare += 1) {
-            space.evict(slab, slab.eviction.victim(slab, @intCast(head_class)) orelse break);
+            reclaim.evict(slab, slab.eviction.victim(slab, @intCast(head_class)) orelse break);
         }
     }
 }
@@ -135,7 +135,7 @@ const Tally = struct {
 fn indexedOwner(slab: *Slab, slot: u32) ?*Object {
     const self = &slab.mover;
     if (!slab.pages.isTaken(self.page, slot)) return null;
-    const object = space.occupant(slab, self.page, self.class, slot) orelse return null;
+    const object = reclaim.occupant(slab, self.page, self.class, slot) orelse return null;
     return if (object.isIndexed()) object else null;
 }
 
@@ -149,9 +149,9 @@ fn spareSlots(slab: *Slab, class: u8) u64 {
 }
 
 fn slotsOnPage(slab: *Slab, object: *Object, page: u32) u64 {
-    var count: u64 = @intFromBool(pages_module.pageOf(slab.refOf(object)) == page);
+    var count: u64 = @intFromBool(slot_allocator.pageOf(slab.refOf(object)) == page);
     if (!object.hasExtents()) return count;
-    for (slab.extents(object)) |extent| count += @intFromBool(pages_module.pageOf(extent.ref) == page);
+    for (slab.extents(object)) |extent| count += @intFromBool(slot_allocator.pageOf(extent.ref) == page);
     return count;
 }
 
@@ -172,7 +172,7 @@ pub fn advance(slab: *Slab) void {
         const slot: u32 = @intCast(at);
         const object = indexedOwner(slab, slot) orelse continue;
         const outcome = if (slab.pinsOf(object).count() != 0) .pinned else relocate(slab, object);
-        if (outcome == .impossible) space.evict(slab, object);
+        if (outcome == .impossible) reclaim.evict(slab, object);
         if (outcome == .pinned or outcome == .no_space) left = left orelse slot;
         // Free slots arrive one at a time, so the rest of the page has to wait too.
         if (outcome == .no_space) break;
@@ -186,7 +186,7 @@ pub fn advance(slab: *Slab) void {
 pub fn abandon(slab: *Slab) void {
     const self = &slab.mover;
     for (0..size_class.slotCount(self.class)) |slot| {
-        if (indexedOwner(slab, @intCast(slot))) |object| space.evict(slab, object);
+        if (indexedOwner(slab, @intCast(slot))) |object| reclaim.evict(slab, object);
     }
     self.page = none;
 }
@@ -207,7 +207,7 @@ const Slots = struct {
         const table = slab.extentHeader(object).table.load(.monotonic);
         if (table != 0) self.table = takeElsewhere(slab, slab.pages.classOf(table)) orelse return self.release(slab);
         for (slab.extents(object)) |extent| {
-            if (pages_module.pageOf(extent.ref) != slab.mover.page) continue;
+            if (slot_allocator.pageOf(extent.ref) != slab.mover.page) continue;
             const ref = takeElsewhere(slab, slab.mover.class) orelse return self.release(slab);
             self.extents[self.extent_count] = ref;
             self.extent_count += 1;
@@ -219,7 +219,7 @@ const Slots = struct {
     /// freeing them returns them to that page.
     fn takeElsewhere(slab: *Slab, class: u8) ?u32 {
         while (slab.pages.tryAllocate(class)) |ref| {
-            if (pages_module.pageOf(ref) != slab.mover.page) return ref;
+            if (slot_allocator.pageOf(ref) != slab.mover.page) return ref;
             slab.pages.freeSlot(ref);
         }
         return null;
@@ -229,10 +229,10 @@ const Slots = struct {
     fn areInMemory(self: *const Slots, slab: *Slab, object: *Object) bool {
         const residency = &slab.arena.residency;
         for (self.extents[0..self.extent_count]) |ref| {
-            if (!residency.isResident(space.bytesOf(slab, ref))) return false;
+            if (!residency.isResident(reclaim.bytesOf(slab, ref))) return false;
         }
-        if (self.extent_count != 0 and !bodies.isInMemory(slab, object)) return false;
-        return self.table == 0 or residency.tryHold(space.bytesOf(slab, self.table));
+        if (self.extent_count != 0 and !body_disk_reads.isInMemory(slab, object)) return false;
+        return self.table == 0 or residency.tryHold(reclaim.bytesOf(slab, self.table));
     }
 
     fn release(self: *const Slots, slab: *Slab) ?Slots {
@@ -249,7 +249,7 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     if (object.isUnverified()) return .impossible;
     // Verify first, so that the new checksum cannot hide existing corruption.
     if (!checksum.isHeaderIntact(slab, object, slab.pages.classOf(slab.refOf(object)))) {
-        quarantine.removeCorruptHeader(slab, object);
+        corruption_check.removeCorruptHeader(slab, object);
         return .done;
     }
     const word = slab.index.findRef(object.hash, slab.refOf(object)) orelse return .impossible;
@@ -261,11 +261,11 @@ fn relocate(slab: *Slab, object: *Object) Outcome {
     const copy = copyHead(slab, object, slots.head);
     if (object.hasExtents()) copyExtents(slab, object, copy, &slots);
     slab.pinsOf(copy).openPinned();
-    copy.state_word.store(@backingInt(object_module.State.live), .release);
+    copy.state_word.store(@backingInt(object_layout.State.live), .release);
     copy.generation.store(object.generation.load(.monotonic), .release);
     checksum.update(slab, copy);
     slab.mover.notifyWatcher(slab);
-    _ = copy.marks.fetchOr(object_module.mark_indexed, .release);
+    _ = copy.marks.fetchOr(object_layout.mark_indexed, .release);
     slab.mover.notifyWatcher(slab);
     journalCopy(slab, copy);
     slab.mover.notifyWatcher(slab);
@@ -287,21 +287,21 @@ fn journalCopy(slab: *Slab, copy: *Object) void {
 
 /// Retire the old head, and give its position in the eviction queue to the copy.
 fn retireOriginal(slab: *Slab, object: *Object, copy: *Object) void {
-    const class = catalog.queueClass(slab, object);
-    _ = object.marks.fetchAnd(~object_module.mark_indexed, .release);
+    const class = object_registration.queueClass(slab, object);
+    _ = object.marks.fetchAnd(~object_layout.mark_indexed, .release);
     checksum.invalidate(object);
     slab.eviction.replace(slab, object, copy, class);
     // The handle changes, so the change feed reports a replacement.
-    changes.record(slab, object, .removed);
-    changes.record(slab, copy, .stored);
+    change_feed.record(slab, object, .removed);
+    change_feed.record(slab, copy, .stored);
     slab.counters.objects_relocated.add(1);
     slab.counters.relocated_bytes.add(copy.headLength() + if (copy.hasExtents()) 0 else copy.filled());
     if (object.hasExtents()) {
         object.inline_filled.store(slab.refOf(copy), .monotonic);
-        _ = object.marks.fetchOr(object_module.mark_moved, .release);
+        _ = object.marks.fetchOr(object_layout.mark_moved, .release);
     } else slab.unpin(copy);
     slab.mover.notifyWatcher(slab);
-    space.retire(slab, object);
+    reclaim.retire(slab, object);
 }
 
 /// Drop the copy's pin once the old head has no readers, after which the copy alone owns the shared
@@ -318,7 +318,7 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     revalidation_rounds.copyMark(slab, from, to);
     to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
-    const lasting = object_module.mark_extents | object_module.mark_any_cookie | object_module.mark_retained;
+    const lasting = object_layout.mark_extents | object_layout.mark_any_cookie | object_layout.mark_retained;
     to.marks.store(from.marks.load(.monotonic) & lasting, .monotonic);
     to.body_crc32c = from.body_crc32c;
     to.hash = from.hash;
@@ -342,7 +342,7 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     const bytes = head + if (from.hasExtents()) 0 else @as(usize, @intCast(from.filled()));
     const source: [*]const u8 = @ptrCast(from);
     const target: [*]u8 = @ptrCast(to);
-    @memcpy(target[object_module.header_bytes..bytes], source[object_module.header_bytes..bytes]);
+    @memcpy(target[object_layout.header_bytes..bytes], source[object_layout.header_bytes..bytes]);
     return to;
 }
 
@@ -361,18 +361,18 @@ fn copyExtents(slab: *Slab, from: *Object, to: *Object, slots: *const Slots) voi
         const before: *const TableHeader = @ptrCast(slab.pages.object(old.table.load(.monotonic)));
         const table: *TableHeader = @ptrCast(slab.pages.object(slots.table));
         table.* = .{ .previous = 0, .capacity = before.capacity };
-        space.ownerOf(slab, slots.table).store(owner, .release);
+        reclaim.ownerOf(slab, slots.table).store(owner, .release);
     }
     const entries = slab.extentTable(new);
     var used: u32 = 0;
     for (slab.extents(from), 0..) |extent, at| {
         entries[at] = extent;
-        if (pages_module.pageOf(extent.ref) == slab.mover.page) {
+        if (slot_allocator.pageOf(extent.ref) == slab.mover.page) {
             entries[at].ref = slots.extents[used];
             used += 1;
             copyExtent(slab, extent.ref, entries[at].ref);
         }
-        space.ownerOf(slab, entries[at].ref).store(owner, .release);
+        reclaim.ownerOf(slab, entries[at].ref).store(owner, .release);
     }
 }
 
@@ -384,7 +384,7 @@ fn copyExtent(slab: *Slab, from: u32, to: u32) void {
     const checksums = &slab.arena.checksums;
     var at: u64 = 0;
     while (at < bytes) : (at += size_class.granule_bytes) {
-        checksums.set(@as(u64, to) * object_module.unit_bytes + at, checksums.get(@as(u64, from) * object_module.unit_bytes + at));
+        checksums.set(@as(u64, to) * object_layout.unit_bytes + at, checksums.get(@as(u64, from) * object_layout.unit_bytes + at));
     }
     slab.arena.residency.markVerified(target[0..bytes]);
 }

@@ -6,14 +6,14 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const recovery = @import("recovery_scan.zig");
-const catalog = @import("../object_registration.zig");
-const deferred = @import("../deferred_removals.zig");
-const quarantine = @import("corruption_check.zig");
+const recovery_scan = @import("recovery_scan.zig");
+const object_registration = @import("../object_registration.zig");
+const deferred_removals = @import("../deferred_removals.zig");
+const corruption_check = @import("corruption_check.zig");
 const size_class = @import("../../size_class.zig");
-const space = @import("reclaim.zig");
-const threads = @import("../../thread_spawn_and_mutex.zig");
-const monotonic_clock = @import("../../wall_clock_offset.zig");
+const reclaim = @import("reclaim.zig");
+const threads = @import("../../threads.zig");
+const wall_clock_offset = @import("../../wall_clock_offset.zig");
 const sys = @import("../../sys.zig");
 const Slab = @import("../slab.zig").Slab;
 
@@ -87,14 +87,14 @@ pub fn stop(slab: *Slab) void {
 fn run(slab: *Slab) void {
     threads.begin("nc-keeper");
     const self = &slab.maintenance;
-    if (!slab.recovery.is_done.load(.acquire)) recovery.run(slab);
+    if (!slab.recovery.is_done.load(.acquire)) recovery_scan.run(slab);
     if (self.stop.load(.acquire)) return;
     if (slab.arena.isFile()) finishRecovery(slab);
     self.last_us = sys.monotonicMicroseconds();
     while (!self.stop.load(.acquire)) {
         const now_us = sys.monotonicMicroseconds();
         if (slab.arena.isFile()) maintainFile(slab, now_us);
-        space.freeSpaceAhead(slab);
+        reclaim.freeSpaceAhead(slab);
         if (slab.arena.probe.peek() == .writable) scrub(slab, now_us, now_us - self.last_us);
         self.last_us = now_us;
         const nap: std.c.timespec = .{ .sec = 0, .nsec = tick_ns };
@@ -113,13 +113,13 @@ fn finishRecovery(slab: *Slab) void {
 
 fn maintainFile(slab: *Slab, now_us: u64) void {
     const self = &slab.maintenance;
-    monotonic_clock.record(sys.wallMicroseconds(), sys.bootMicroseconds());
+    wall_clock_offset.record(sys.wallMicroseconds(), sys.bootMicroseconds());
     if (!self.skip_residency_audit and now_us - self.audited_us >= audit_interval_us) {
         slab.arena.residency.audit();
         self.audited_us = now_us;
     }
     if (!slab.arena.probe.isWritable()) return;
-    deferred.apply(slab);
+    deferred_removals.apply(slab);
     if (slab.arena.residency.has_failed.load(.acquire)) slab.journal.has_failed.store(true, .release);
     if (slab.journal.has_failed.load(.acquire) and now_us - self.recovered_us >= recovery_interval_us) {
         recover(slab);
@@ -134,12 +134,12 @@ fn maintainFile(slab: *Slab, now_us: u64) void {
     const can_sync = !slab.journal.has_failed.load(.acquire);
     if (can_sync and slab.journal.is_checkpoint_due.load(.acquire)) checkpoint(slab);
     const generation = slab.generation.load(.monotonic);
-    const is_idle = generation == self.beat_generation and self.beat_shift == monotonic_clock.current();
+    const is_idle = generation == self.beat_generation and self.beat_shift == wall_clock_offset.current();
     const interval: u64 = if (is_idle) heartbeat_idle_us else heartbeat_interval_us;
     if (now_us - self.beat_us >= interval and slab.arena.probe.isWritable()) {
         slab.arena.heartbeat(generation);
         self.beat_us = now_us;
-        self.beat_shift = monotonic_clock.current();
+        self.beat_shift = wall_clock_offset.current();
         self.beat_generation = generation;
     }
 }
@@ -185,7 +185,7 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
     const refill: i64 = @intCast(@min(rate * @min(elapsed_us, 1_000_000) / 1_000_000, @as(u64, 1) << 40));
     self.allowance = @min(self.allowance + refill, burst);
     while (self.allowance > 0 and !self.stop.load(.acquire)) {
-        const object = catalog.scan(slab, &self.cursor) orelse {
+        const object = object_registration.scan(slab, &self.cursor) orelse {
             self.cursor = 0;
             self.is_sweeping = false;
             self.rest_until_us = now_us + pass_interval_us;
@@ -195,7 +195,7 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
         defer slab.unpin(object);
         // Reading all of a large disk at startup would compete with clients for an hour. Short
         // bodies are verified on request, and the regular scrub covers the rest.
-        const is_urgent = object.isUnverified() and !quarantine.isShort(object);
+        const is_urgent = object.isUnverified() and !corruption_check.isShort(object);
         if (self.is_sweeping and slab.arena.residency.is_memory_limited and !is_urgent) {
             self.allowance -= @intCast(object.headLength());
             continue;
@@ -203,6 +203,6 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
         const length = object.bodyLength() + object.headLength();
         slab.counters.bytes_scrubbed.add(length);
         self.allowance -= @intCast(@min(length, slab.arena.bytes.len));
-        _ = quarantine.verifyObject(slab, object);
+        _ = corruption_check.verifyObject(slab, object);
     }
 }

@@ -1,16 +1,7 @@
-//! Wrappers for `getrandom` and `timerfd`.
+//! Wrappers for `timerfd`.
 
 const std = @import("std");
 const linux = std.os.linux;
-
-/// Fill `to` with random bytes from the kernel. Reads of up to 256 bytes are never short.
-pub fn fillRandom(to: []u8) void {
-    var rest = to;
-    while (rest.len > 0) {
-        const count = std.c.getrandom(rest.ptr, @min(rest.len, 256), 0);
-        if (count > 0) rest = rest[@intCast(count)..];
-    }
-}
 
 pub fn createTimer() c_int {
     const flags = linux.TFD{ .CLOEXEC = true, .NONBLOCK = true };

@@ -1,4 +1,4 @@
-//! Applies a site's rules to a request on its way to an origin. response.zig handles the way back.
+//! Applies a site's rules to a request on its way to an origin. response_rules.zig handles the way back.
 //!
 //! `prepare` turns a client's request into the one that the caching rules see. After they have added or
 //! removed preconditions and ranges, `target` and `headers` give the request for the origin.
@@ -8,11 +8,11 @@
 
 const std = @import("std");
 const cache_key = @import("../cache_key.zig");
-const classes = @import("../../http/proxying/header_classes.zig");
+const header_classes = @import("../../http/proxying/header_classes.zig");
 const condition = @import("../condition.zig");
 const content_coding = @import("content_coding.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const implicit_vary = @import("../implicit_vary.zig");
 const reuse = @import("../../http/caching/reuse.zig");
 const signed_url = @import("../signed_url.zig");
@@ -20,7 +20,7 @@ const types = @import("../../http/caching/types.zig");
 const vary = @import("../../http/caching/vary.zig");
 const wildcard = @import("../wildcard.zig");
 const Decision = @import("../rule_table.zig").Decision;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Names = vary.Names;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Site = @import("../site_table.zig").Site;
@@ -53,7 +53,7 @@ pub fn prepare(scratch: *Scratch, site: *const Site, decision: *const Decision, 
     }
     // Range is defined only for GET (RFC 9110 section 14.2), but many origins also apply it to HEAD.
     if (!own.is_uncached and std.mem.eql(u8, method, "HEAD")) {
-        visible = try visible.without(scratch, .{http.staticNames(&.{ "range", "if-range" })});
+        visible = try visible.without(scratch, .{http_headers.staticNames(&.{ "range", "if-range" })});
     }
     if (!own.is_uncached and hasImplicitVary(key)) {
         const sent = try vary.normalize(scratch, "accept", visible) orelse "";
@@ -95,11 +95,11 @@ pub fn select(scratch: *Scratch, site: *const Site, request: Headers) Scratch.Er
 pub fn findUnkeyed(scratch: *Scratch, site: *const Site, decision: *const Decision, key: []const u8, request: Headers) Scratch.Error!Names {
     var found: std.ArrayList([]const u8) = .empty;
     for (request.lines) |line| {
-        if (!classes.mayAffectResponse(line.name, request)) continue;
+        if (!header_classes.mayAffectResponse(line.name, request)) continue;
         const name = try scratch.lower(line.name);
         if (!isIgnoredBySite(site, decision, key, name)) try scratch.append(&found, name);
     }
-    return (try http.NameSet.init(scratch, &.{found.items})).names;
+    return (try http_headers.NameSet.init(scratch, &.{found.items})).names;
 }
 
 fn isIgnoredBySite(site: *const Site, decision: *const Decision, key: []const u8, name: []const u8) bool {
@@ -125,7 +125,7 @@ pub fn collapseKey(scratch: *Scratch, request: CacheRequest) Scratch.Error![]con
     var names: std.ArrayList([]const u8) = .empty;
     var values: std.ArrayList(?[]const u8) = .empty;
     const implicit: Names = if (message.has_implicit_vary) &implicit_vary.header_names else &.{};
-    const selecting = try http.NameSet.init(scratch, &.{ request.unkeyed, implicit });
+    const selecting = try http_headers.NameSet.init(scratch, &.{ request.unkeyed, implicit });
     for (selecting.names, try message.headers.groupBy(scratch, selecting)) |name, lines| {
         try scratch.append(&names, name);
         try scratch.append(&values, try vary.normalize(scratch, name, .{ .lines = lines.items }));
@@ -154,13 +154,13 @@ pub fn variantCollapseKey(scratch: *Scratch, primary: []const u8, names: Names, 
 // -- Background requests.
 
 /// Headers that describe the client software or this node, and not the user.
-const impersonal = http.staticNames(&.{
+const impersonal = http_headers.staticNames(&.{
     "accept", "accept-encoding", "accept-language", "user-agent", "host", "via", "cdn-loop", "x-forwarded-host", "x-forwarded-proto",
 });
 
 /// Strip a client's request down to an anonymous one for the variant that the `selecting` headers select.
 pub fn anonymize(scratch: *Scratch, request: CacheRequest, selecting: Names) Scratch.Error!CacheRequest {
-    const selects = try http.NameSet.init(scratch, &.{selecting});
+    const selects = try http_headers.NameSet.init(scratch, &.{selecting});
     var kept = try request.message.headers.only(scratch, .{ impersonal, selects });
     if (try keyedCookies(scratch, request.message.headers, selecting)) |cookies| kept = try kept.replace(scratch, .{ .name = "Cookie", .value = cookies });
     if (!selects.has("x-forwarded-for")) kept = try kept.extend(scratch, &.{.{ .name = "X-Forwarded-For", .value = anonymous_address }});
@@ -204,7 +204,7 @@ pub fn target(scratch: *Scratch, site: *const Site, decision: *const Decision, r
     if (!removes_signature and decision.base_path.len + decision.rewritten.len == 0) return requested;
     // `OPTIONS *` has no path to put a base path in front of.
     if (std.mem.eql(u8, requested, "*")) return requested;
-    const path, var query = http.partition(requested, '?');
+    const path, var query = http_headers.partition(requested, '?');
     if (removes_signature) if (query) |signed| {
         const unsigned = signed_url.withoutSignature(signed, try scratch.alloc(u8, signed.len));
         query = if (unsigned.len > 0) unsigned else null;
@@ -234,7 +234,7 @@ pub fn headers(scratch: *Scratch, site: *const Site, decision: *const Decision, 
     if (options.is_behind_proxies and std.mem.eql(u8, options.client_address, anonymous_address)) result = try addAnonymousAddresses(scratch, result);
     // Many applications return a page fragment whenever this header is present.
     if (options.is_cached and site.origin.shares_apps and !hasImplicitVary(options.key)) {
-        result = try result.without(scratch, .{http.staticNames(&.{"x-requested-with"})});
+        result = try result.without(scratch, .{http_headers.staticNames(&.{"x-requested-with"})});
     }
     var edits = decision.actions(.request_headers, null);
     while (edits.next()) |edit| result = try edit.apply(scratch, result, options.client_address);
@@ -248,7 +248,7 @@ pub fn headers(scratch: *Scratch, site: *const Site, decision: *const Decision, 
 /// The origin may read the client's address from any header of the proxies in front of this node. If
 /// that is missing, it would use the address of this node, which may be privileged.
 fn addAnonymousAddresses(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
-    var missing = std.ArrayList(http.Header).initBuffer(try scratch.alloc(http.Header, classes.addresses.keys().len));
-    for (classes.addresses.keys()) |name| if (!request.has(name)) missing.appendAssumeCapacity(.{ .name = name, .value = anonymous_address });
+    var missing = std.ArrayList(http_headers.Header).initBuffer(try scratch.alloc(http_headers.Header, header_classes.addresses.keys().len));
+    for (header_classes.addresses.keys()) |name| if (!request.has(name)) missing.appendAssumeCapacity(.{ .name = name, .value = anonymous_address });
     return request.extend(scratch, missing.items);
 }

@@ -6,25 +6,25 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 const sys = @import("../sys.zig");
-const types = @import("../shared/abi_types.zig");
-const queue_of = @import("../shared/queue.zig");
+const abi_types = @import("../shared/abi_types.zig");
+const queue = @import("../shared/queue.zig");
 const request_parser = @import("../http/request_parser.zig");
-const events = @import("../proxy/request_events.zig");
-const exchange_of = @import("../proxy/exchange.zig");
+const request_events = @import("../proxy/request_events.zig");
+const proxy_exchange = @import("../proxy/exchange.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Object = @import("../slab/slab.zig").Object;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Thread = @import("event_loop.zig").Thread;
-const buffer_census = @import("buffer_budget_enforcement.zig");
+const buffer_budget_enforcement = @import("buffer_budget_enforcement.zig");
 const rate_limit = @import("../rules/rate_limit.zig");
-const sites_of = @import("../rules/site_table.zig");
+const site_table = @import("../rules/site_table.zig");
 const origin_tls = @import("../tls/origin_tls.zig");
-const credentials_of = @import("../tls/certificate_table.zig");
-const channel_of = @import("../tls/server_connection.zig");
+const certificate_table = @import("../tls/certificate_table.zig");
+const server_connection = @import("../tls/server_connection.zig");
 const http2_callbacks = @import("../http2/callbacks.zig");
 const datagrams = @import("../http3/datagrams.zig");
-const cluster_of = @import("../shared/cluster.zig");
+const shared_cluster = @import("../shared/cluster.zig");
 const Listener = @import("../disk/io_threads.zig").Listener;
 const Pools = @import("../upstream/pool.zig").Pools;
 const Published = @import("../shared/rcu.zig").Published;
@@ -47,10 +47,10 @@ pub const Engine = struct {
     port: u16 = 0,
     state: State = .created,
     threads: []*Thread = &.{},
-    sites: Published(sites_of.Table),
-    credentials: Published(credentials_of.Table),
+    sites: Published(site_table.Table),
+    credentials: Published(certificate_table.Table),
     peer_credentials: origin_tls.Client = .{},
-    cluster: Published(cluster_of.Table),
+    cluster: Published(shared_cluster.Table),
     pools: Pools = .{},
     loads: Listener = .{ .notify = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
@@ -59,7 +59,7 @@ pub const Engine = struct {
     /// Whether commands are queued without waking threads until the caller invokes `wake`.
     defers_wakes: bool align(64) = false,
 
-    pub fn create(slab: *Slab, options: *const types.Options, errno: *i32) CreateError!*Engine {
+    pub fn create(slab: *Slab, options: *const abi_types.Options, errno: *i32) CreateError!*Engine {
         if (!areValid(options)) return error.Invalid;
         const self = std.heap.c_allocator.create(Engine) catch return error.NoMemory;
         errdefer std.heap.c_allocator.destroy(self);
@@ -88,13 +88,13 @@ pub const Engine = struct {
             return err;
         };
         errdefer self.shared.events.deinit();
-        self.sites = .init(sites_of.Table.create("") catch return error.NoMemory);
+        self.sites = .init(site_table.Table.create("") catch return error.NoMemory);
         errdefer self.sites.deinit();
-        self.credentials = .init(credentials_of.Table.create("", null) catch return error.NoMemory);
+        self.credentials = .init(certificate_table.Table.create("", null) catch return error.NoMemory);
         errdefer self.credentials.deinit();
-        self.cluster = .init(cluster_of.Table.create("") catch return error.NoMemory);
+        self.cluster = .init(shared_cluster.Table.create("") catch return error.NoMemory);
         errdefer self.cluster.deinit();
-        if (!channel_of.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
+        if (!server_connection.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
         const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch return error.NoMemory;
         self.threads = threads[0..0];
         errdefer std.heap.c_allocator.free(threads);
@@ -124,11 +124,11 @@ pub const Engine = struct {
         std.heap.c_allocator.destroy(thread);
     }
 
-    fn areValid(options: *const types.Options) bool {
-        return options.thread_count >= 1 and options.thread_count <= types.thread_count_max and
-            options.connections_max >= 1 and options.connections_max <= types.connections_limit and
+    fn areValid(options: *const abi_types.Options) bool {
+        return options.thread_count >= 1 and options.thread_count <= abi_types.thread_count_max and
+            options.connections_max >= 1 and options.connections_max <= abi_types.connections_limit and
             options.requests_in_flight_max >= 1 and
-            options.requests_in_flight_max <= types.requests_in_flight_limit and
+            options.requests_in_flight_max <= abi_types.requests_in_flight_limit and
             options.request_line_bytes_max >= 16 and options.request_line_bytes_max <= header_bytes_ceiling and
             options.header_bytes_max >= 16 and options.header_bytes_max <= header_bytes_ceiling and
             options.field_count_max >= 1 and options.field_count_max <= request_parser.header_count_ceiling and
@@ -266,7 +266,7 @@ pub const Engine = struct {
             thread.deinit();
             std.heap.c_allocator.destroy(thread);
         }
-        while (self.shared.events.pop()) |node| @as(*events.Blob, @fieldParentPtr("node", node)).destroy();
+        while (self.shared.events.pop()) |node| @as(*request_events.Blob, @fieldParentPtr("node", node)).destroy();
         self.pools.deinit();
         self.shared.events.deinit();
         self.shared.cache_groups.deinit();
@@ -283,14 +283,14 @@ pub const Engine = struct {
 
     // ------------------------------------------------------------ events
 
-    pub fn poll(self: *Engine, out: []*types.Event) usize {
+    pub fn poll(self: *Engine, out: []*abi_types.Event) usize {
         var count: usize = 0;
         while (count < out.len) {
             const node = self.shared.events.pop() orelse node: {
                 self.shared.events.unsignal();
                 break :node self.shared.events.pop() orelse break;
             };
-            const blob: *events.Blob = @fieldParentPtr("node", node);
+            const blob: *request_events.Blob = @fieldParentPtr("node", node);
             out[count] = &blob.event;
             count += 1;
         }
@@ -299,14 +299,14 @@ pub const Engine = struct {
         return count;
     }
 
-    pub fn freeEvent(self: *Engine, event: *types.Event) void {
-        const blob: *events.Blob = @fieldParentPtr("event", event);
+    pub fn freeEvent(self: *Engine, event: *abi_types.Event) void {
+        const blob: *request_events.Blob = @fieldParentPtr("event", event);
         switch (event.kind) {
-            types.EventKind.closed => blob.slot.release(),
-            types.EventKind.report => _ = self.shared.unread_events.fetchSub(1, .monotonic),
-            types.EventKind.body => if (blob.exchange) |exchange| {
+            abi_types.EventKind.closed => blob.slot.release(),
+            abi_types.EventKind.report => _ = self.shared.unread_events.fetchSub(1, .monotonic),
+            abi_types.EventKind.body => if (blob.exchange) |exchange| {
                 const before = exchange.seen.bodies_out.fetchSub(1, .seq_cst);
-                if (before == exchange_of.bodies_out_max) self.resumeBody(event.request);
+                if (before == proxy_exchange.bodies_out_max) self.resumeBody(event.request);
             },
             else => {},
         }
@@ -330,11 +330,11 @@ pub const Engine = struct {
     fn exchangeOf(self: *const Engine, request: u64) ?*Exchange {
         if (request == 0) return null;
         const thread = self.threadOf(request) orelse return null;
-        const exchange = thread.worker.exchanges.find(events.indexOf(request)) orelse return null;
+        const exchange = thread.worker.exchanges.find(request_events.indexOf(request)) orelse return null;
         return if (exchange.seen.current.load(.acquire) == request) exchange else null;
     }
 
-    pub fn post(self: *Engine, thread: *Thread, node: *queue_of.Node) void {
+    pub fn post(self: *Engine, thread: *Thread, node: *queue.Node) void {
         if (self.defers_wakes) {
             thread.commands.pushQuietly(node);
             thread.owes_wake = true;
@@ -353,91 +353,91 @@ pub const Engine = struct {
         }
     }
 
-    fn send(self: *Engine, kind: CommandKind, request: u64, count: u64, bytes: []const u8) types.Status {
-        const command = Command.create(kind, request, bytes) orelse return types.no_memory;
+    fn send(self: *Engine, kind: CommandKind, request: u64, count: u64, bytes: []const u8) abi_types.Status {
+        const command = Command.create(kind, request, bytes) orelse return abi_types.no_memory;
         command.count = count;
         self.post(self.threadOf(request).?, &command.node);
-        return types.ok;
+        return abi_types.ok;
     }
 
-    pub fn read(self: *Engine, request: u64, count: u64) types.Status {
-        _ = self.exchangeOf(request) orelse return types.not_found;
+    pub fn read(self: *Engine, request: u64, count: u64) abi_types.Status {
+        _ = self.exchangeOf(request) orelse return abi_types.not_found;
         return self.send(.read, request, count, "");
     }
 
-    pub fn respond(self: *Engine, request: u64, spec: *const types.Response) types.Status {
-        if (spec.status < 200 or spec.status > 599 or spec.outcome >= types.Outcome.count) return types.invalid;
-        if (spec.headers_length > types.response_headers_bytes_max) return types.invalid;
-        const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.responded_request == request) return types.wrong_state;
+    pub fn respond(self: *Engine, request: u64, spec: *const abi_types.Response) abi_types.Status {
+        if (spec.status < 200 or spec.status > 599 or spec.outcome >= abi_types.Outcome.count) return abi_types.invalid;
+        if (spec.headers_length > abi_types.response_headers_bytes_max) return abi_types.invalid;
+        const exchange = self.exchangeOf(request) orelse return abi_types.not_found;
+        if (exchange.seen.responded_request == request) return abi_types.wrong_state;
         const headers: []const u8 = if (spec.headers) |pointer| pointer[0..spec.headers_length] else "";
-        const command = Command.create(.respond, request, headers) orelse return types.no_memory;
+        const command = Command.create(.respond, request, headers) orelse return abi_types.no_memory;
         command.response = spec.*;
         if (spec.object != 0) {
             const object = self.slab.pinHandle(spec.object) orelse {
                 command.destroy();
-                return types.invalid;
+                return abi_types.invalid;
             };
-            if (!isInside(object, spec.offset, if (spec.length == types.length_unknown) 0 else spec.length)) {
+            if (!isInside(object, spec.offset, if (spec.length == abi_types.length_unknown) 0 else spec.length)) {
                 self.slab.unpin(object);
                 command.destroy();
-                return types.invalid;
+                return abi_types.invalid;
             }
             command.object = object;
         }
         exchange.seen.responded_request = request;
         const thread = self.threadOf(request).?;
-        if (spec.flags & types.ResponseFlag.more != 0) {
+        if (spec.flags & abi_types.ResponseFlag.more != 0) {
             thread.commands.pushQuietly(&command.node);
         } else {
             self.post(thread, &command.node);
         }
-        return types.ok;
+        return abi_types.ok;
     }
 
-    pub fn write(self: *Engine, request: u64, bytes: []const u8) types.Status {
-        const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.responded_request != request) return types.wrong_state;
+    pub fn write(self: *Engine, request: u64, bytes: []const u8) abi_types.Status {
+        const exchange = self.exchangeOf(request) orelse return abi_types.not_found;
+        if (exchange.seen.responded_request != request) return abi_types.wrong_state;
         // An empty chunk would terminate a chunked body.
-        if (bytes.len == 0) return types.ok;
+        if (bytes.len == 0) return abi_types.ok;
         return self.send(.write, request, 0, bytes);
     }
 
-    pub fn writeObject(self: *Engine, request: u64, handle: u64, offset: u64, length: u64) types.Status {
-        const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.responded_request != request) return types.wrong_state;
-        if (length == 0) return types.ok;
-        const object = self.slab.pinHandle(handle) orelse return types.invalid;
+    pub fn writeObject(self: *Engine, request: u64, handle: u64, offset: u64, length: u64) abi_types.Status {
+        const exchange = self.exchangeOf(request) orelse return abi_types.not_found;
+        if (exchange.seen.responded_request != request) return abi_types.wrong_state;
+        if (length == 0) return abi_types.ok;
+        const object = self.slab.pinHandle(handle) orelse return abi_types.invalid;
         const command = if (isInside(object, offset, length)) Command.create(.write, request, "") else {
             self.slab.unpin(object);
-            return types.invalid;
+            return abi_types.invalid;
         };
         const made = command orelse {
             self.slab.unpin(object);
-            return types.no_memory;
+            return abi_types.no_memory;
         };
         made.object = object;
         made.handle = handle;
         made.offset = offset;
         made.length = @intCast(length);
         self.post(self.threadOf(request).?, &made.node);
-        return types.ok;
+        return abi_types.ok;
     }
 
     fn isInside(object: *const Object, offset: u64, length: u64) bool {
         const end = std.math.add(u64, offset, length) catch return false;
         const present = object.bodyLength();
-        return present == types.length_unknown or end <= present;
+        return present == abi_types.length_unknown or end <= present;
     }
 
-    pub fn finish(self: *Engine, request: u64) types.Status {
-        const exchange = self.exchangeOf(request) orelse return types.not_found;
-        if (exchange.seen.responded_request != request) return types.wrong_state;
+    pub fn finish(self: *Engine, request: u64) abi_types.Status {
+        const exchange = self.exchangeOf(request) orelse return abi_types.not_found;
+        if (exchange.seen.responded_request != request) return abi_types.wrong_state;
         return self.send(.finish, request, 0, "");
     }
 
-    pub fn abort(self: *Engine, request: u64) types.Status {
-        _ = self.exchangeOf(request) orelse return types.not_found;
+    pub fn abort(self: *Engine, request: u64) abi_types.Status {
+        _ = self.exchangeOf(request) orelse return abi_types.not_found;
         return self.send(.abort, request, 0, "");
     }
 
@@ -464,7 +464,7 @@ pub const Engine = struct {
 
     // ------------------------------------------------------------ access log and statistics
 
-    pub fn pollAccess(self: *Engine, out: []types.Access) usize {
+    pub fn pollAccess(self: *Engine, out: []abi_types.Access) usize {
         var count: usize = 0;
         for (self.threads) |thread| count += thread.worker.loop.access_ring.take(out[count..]);
         return count;
@@ -476,11 +476,11 @@ pub const Engine = struct {
         return count;
     }
 
-    pub fn readStats(self: *const Engine, out: *types.Stats) void {
+    pub fn readStats(self: *const Engine, out: *abi_types.Stats) void {
         out.* = .{};
-        for (self.threads) |thread| types.addCounters(types.Stats, out, &thread.worker.loop.stats);
+        for (self.threads) |thread| abi_types.addCounters(abi_types.Stats, out, &thread.worker.loop.stats);
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
-        out.buffer_bytes = buffer_census.usedBytes(self.threads);
+        out.buffer_bytes = buffer_budget_enforcement.usedBytes(self.threads);
         out.tunnels_open = self.shared.tunnels.count.load(.monotonic);
         out.spill_bytes = self.shared.spill_space.reservedBytes();
         out.buffer_pressure = @intFromBool(self.shared.buffer_budget.isUnderPressure());

@@ -4,12 +4,12 @@
 //! If-Match and If-Unmodified-Since bypass the cache, because RFC 9111 section 4.3.2 leaves them to the origin.
 
 const std = @import("std");
-const scan = @import("char_scan.zig");
+const char_scan = @import("char_scan.zig");
 const date = @import("date.zig");
-const byte_range = @import("caching/range.zig");
-const semantics = @import("request_semantics.zig");
+const caching_range = @import("caching/range.zig");
+const request_semantics = @import("request_semantics.zig");
 const validation = @import("caching/validation.zig");
-const Request = semantics.Request;
+const Request = request_semantics.Request;
 
 pub const Stored = struct {
     status: u16 = 200,
@@ -63,10 +63,10 @@ pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
 const IndexedHeaders = struct {
     request: *const Request,
 
-    fn known(comptime name: []const u8) semantics.Known {
+    fn known(comptime name: []const u8) request_semantics.Known {
         comptime var tag = name[0..name.len].*;
         comptime std.mem.replaceScalar(u8, &tag, '-', '_');
-        return @field(semantics.Known, &tag);
+        return @field(request_semantics.Known, &tag);
     }
 
     pub fn has(self: IndexedHeaders, comptime name: []const u8) bool {
@@ -77,7 +77,7 @@ const IndexedHeaders = struct {
         return if (self.has(name) and !self.request.isRepeated(known(name))) self.request.value(known(name)) else null;
     }
 
-    pub fn values(self: IndexedHeaders, comptime name: []const u8) semantics.ValueIterator {
+    pub fn values(self: IndexedHeaders, comptime name: []const u8) request_semantics.ValueIterator {
         return self.request.values(known(name));
     }
 };
@@ -88,17 +88,17 @@ fn dateOf(stored: Stored, now_s: i64) ?i64 {
     var lines = std.mem.splitSequence(u8, stored.headers, "\r\n");
     var found: ?[]const u8 = null;
     while (lines.next()) |line| {
-        if (line.len < name.len or !scan.equalsIgnoringCase(line[0..name.len], name)) continue;
+        if (line.len < name.len or !char_scan.equalsIgnoringCase(line[0..name.len], name)) continue;
         if (found != null) return null;
-        found = scan.trim(line[name.len..]);
+        found = char_scan.trim(line[name.len..]);
     }
     return date.parseSigned(found orelse return null, now_s);
 }
 
 /// Evaluate Range. Several parts, which only caching/reply.zig builds, yield `full`.
 fn decideRange(value: []const u8, length: u64) Decision {
-    var buffer: [byte_range.ranges_max]byte_range.Span = undefined;
-    return switch (byte_range.select(value, length, &buffer)) {
+    var buffer: [caching_range.ranges_max]caching_range.Span = undefined;
+    return switch (caching_range.select(value, length, &buffer)) {
         .complete => .full,
         .unsatisfiable => .unsatisfiable,
         .spans => |spans| if (spans.len == 1) .{ .partial = .{ .first = spans[0].offset, .last = spans[0].end() - 1 } } else .full,

@@ -9,26 +9,26 @@ const content_coding = @import("content_coding.zig");
 const edit_limits = @import("edit_limits.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
 const freshness = @import("../../http/caching/freshness.zig");
-const http = @import("../../http/headers.zig");
+const http_headers = @import("../../http/headers.zig");
 const location_rewrite = @import("../../http/proxying/location_rewrite.zig");
-const statuses = @import("../../http/methods_and_statuses.zig");
+const classification = @import("../../http/classification.zig");
 const tags = @import("../../http/caching/tags.zig");
 const ttl = @import("ttl.zig");
 const vary = @import("../../http/caching/vary.zig");
 const ApplicationTags = @import("settings.zig").ApplicationTags;
-const CacheRequest = @import("request.zig").CacheRequest;
+const CacheRequest = @import("request_rules.zig").CacheRequest;
 const Decision = @import("../rule_table.zig").Decision;
-const Headers = http.Headers;
+const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Site = @import("../site_table.zig").Site;
 
 const set_cookie_names = [_][]const u8{ "set-cookie", "set-cookie2" };
-const set_cookie_headers = http.staticNames(&set_cookie_names);
-const unstripped_headers = http.staticNames(&(set_cookie_names ++ edit_limits.caching_headers));
-const lifetime_headers = http.staticNames(&.{ "cache-control", "cdn-cache-control", "expires", "last-modified", "surrogate-control" });
-const cors_headers = http.staticNames(&.{ "access-control-allow-credentials", "access-control-allow-origin", "access-control-expose-headers" });
+const set_cookie_headers = http_headers.staticNames(&set_cookie_names);
+const unstripped_headers = http_headers.staticNames(&(set_cookie_names ++ edit_limits.caching_headers));
+const lifetime_headers = http_headers.staticNames(&.{ "cache-control", "cdn-cache-control", "expires", "last-modified", "surrogate-control" });
+const cors_headers = http_headers.staticNames(&.{ "access-control-allow-credentials", "access-control-allow-origin", "access-control-expose-headers" });
 /// With `content_coding.byte_headers`, the headers that describe the body which an error page replaces.
-const representation_headers = http.staticNames(&.{
+const representation_headers = http_headers.staticNames(&.{
     "content-disposition", "content-encoding", "content-language", "content-location", "content-type", "etag", "last-modified",
 });
 
@@ -68,7 +68,7 @@ fn translateTags(scratch: *Scratch, response: Headers, application: ApplicationT
     for (names) |name| for (response.lines) |line| if (line.is(name)) try scratch.append(&parts, line.value);
     var value = try scratch.join(" ", parts.items);
     if (!try tags.areAllStored(scratch, value)) value = try scratch.concat(&.{ application.overflow, " ", value });
-    const others = try response.without(scratch, .{try http.NameSet.init(scratch, &.{&names})});
+    const others = try response.without(scratch, .{try http_headers.NameSet.init(scratch, &.{&names})});
     return others.extend(scratch, &.{.{ .name = "Surrogate-Key", .value = value }});
 }
 
@@ -129,19 +129,19 @@ pub const Transformed = struct {
 
     /// Return `headers` without those that address this cache.
     pub fn forClient(self: Transformed, scratch: *Scratch) Scratch.Error!Headers {
-        return self.headers.without(scratch, .{http.staticNames(&.{ cache_control.surrogate_control, tags.surrogate_key, tags.cache_tag })});
+        return self.headers.without(scratch, .{http_headers.staticNames(&.{ cache_control.surrogate_control, tags.surrogate_key, tags.cache_tag })});
     }
 };
 
 pub fn transform(scratch: *Scratch, site: *const Site, decision: *const Decision, request: CacheRequest, response: Response) Scratch.Error!Transformed {
     // An origin must not forge the headers of TTL rules.
-    const original = try response.headers.without(scratch, .{http.staticNames(&.{ cache_control.rule_header, cache_control.grace_header })});
+    const original = try response.headers.without(scratch, .{http_headers.staticNames(&.{ cache_control.rule_header, cache_control.grace_header })});
     var headers, const scope = try applyHeaderRules(scratch, site, decision, request, response, original);
 
     var unstripped: ?Headers = null;
     if (site.origin.set_cookie != .store and headers.hasAny(set_cookie_headers)) {
         const personal = if (scope == .shared) try edit_limits.enforce(scratch, original, headers, .browser) else headers;
-        if (site.origin.set_cookie == .strip and statuses.isCacheable(response.method)) {
+        if (site.origin.set_cookie == .strip and classification.isCacheable(response.method)) {
             unstripped = try personal.only(scratch, .{unstripped_headers});
             headers = try headers.without(scratch, .{set_cookie_headers});
         } else headers = personal;
@@ -206,7 +206,7 @@ fn chooseBody(scratch: *Scratch, site: *const Site, decision: *const Decision, r
 
     if (!try content_coding.isCompressible(scratch, site, response.status, headers, response.body_length)) return .{ headers, .unchanged };
     const negotiated = try content_coding.addVary(scratch, headers);
-    const index = http.indexOf(site.codings, request.first(vary.accept_encoding) orelse "") orelse return .{ negotiated, .unchanged };
+    const index = http_headers.indexOf(site.codings, request.first(vary.accept_encoding) orelse "") orelse return .{ negotiated, .unchanged };
     return .{ try content_coding.encodedHeaders(scratch, negotiated, site.codings[index]), .{ .encoded = site.codings[index] } };
 }
 

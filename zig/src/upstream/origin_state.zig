@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const types = @import("../shared/abi_types.zig");
+const abi_types = @import("../shared/abi_types.zig");
 const Addresses = @import("dial.zig").Addresses;
 const BucketSettings = @import("bucket_gateway.zig").Settings;
 const ConnectionSlots = @import("connection_slots.zig").ConnectionSlots;
@@ -57,9 +57,9 @@ pub const Stats = extern struct {
     first_byte: [first_byte_buckets]u64 = @splat(0),
 
     pub fn recordHead(self: *Stats, status: u16, duration_us: u64) void {
-        types.bump(&self.status_class[status / 100], 1);
-        types.bump(&self.first_byte[@min(64 - @as(usize, @clz(duration_us)), first_byte_buckets - 1)], 1);
-        types.bump(&self.first_byte_sum_us, duration_us);
+        abi_types.bump(&self.status_class[status / 100], 1);
+        abi_types.bump(&self.first_byte[@min(64 - @as(usize, @clz(duration_us)), first_byte_buckets - 1)], 1);
+        abi_types.bump(&self.first_byte_sum_us, duration_us);
     }
 };
 
@@ -133,8 +133,8 @@ pub const Origin = struct {
 
     pub fn readStats(self: *const Origin, out: *Stats) void {
         out.* = .{ .connections_open = self.open_count.load(.monotonic), .connections_idle = self.idle_count.load(.monotonic) };
-        types.addCounters(Stats, out, &self.shared_stats);
-        for (self.per_thread) |*thread| types.addCounters(Stats, out, &thread.stats);
+        abi_types.addCounters(Stats, out, &self.shared_stats);
+        for (self.per_thread) |*thread| abi_types.addCounters(Stats, out, &thread.stats);
     }
 };
 
