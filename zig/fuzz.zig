@@ -24,7 +24,9 @@ pub const panic = std.debug.FullPanic(reportFailure);
 
 fn reportFailure(message: []const u8, _: ?usize) noreturn {
     _ = c.dprintf(2, "%.*s\ninput: ", @as(c_int, @intCast(message.len)), message.ptr);
-    for (current) |byte| _ = c.dprintf(2, if (std.ascii.isPrint(byte) and byte != '\\') "%c" else "\\x%02x", @as(c_int, byte));
+    for (current) |byte| {
+        _ = c.dprintf(2, if (std.ascii.isPrint(byte) and byte != '\\') "%c" else "\\x%02x", @as(c_int, byte));
+    }
     _ = c.dprintf(2, "\n");
     std.c._exit(1);
 }
@@ -41,17 +43,24 @@ const Coverage = struct {
         @memset(@volatileCast(self.counters), 0);
         target.run(input) catch |err| @panic(@errorName(err));
         var is_new = false;
-        for (self.counters, self.seen) |count, *seen| if (count != 0) {
-            const bit = @as(u8, 0x80) >> @intCast(@clz(count));
-            is_new = is_new or seen.* & bit == 0;
-            seen.* |= bit;
-        };
+        for (self.counters, self.seen) |count, *seen| {
+            if (count != 0) {
+                const bit = @as(u8, 0x80) >> @intCast(@clz(count));
+                is_new = is_new or seen.* & bit == 0;
+                seen.* |= bit;
+            }
+        }
         return is_new;
     }
 };
 
 /// Make one random change to `input`, unless it would become too long.
-fn mutate(random: std.Random, input: *std.ArrayList(u8), other: []const u8, dictionary: []const []const u8) void {
+fn mutate(
+    random: std.Random,
+    input: *std.ArrayList(u8),
+    other: []const u8,
+    dictionary: []const []const u8,
+) void {
     const at = random.uintAtMost(usize, input.items.len);
     const rest = input.items.len - at;
     const start = random.uintAtMost(usize, other.len);
@@ -72,7 +81,10 @@ fn mutate(random: std.Random, input: *std.ArrayList(u8), other: []const u8, dict
 fn fuzz(target: rules_fuzz.Target, run_count: u64, seed: u64, is_guided: bool) !void {
     const edge_count = @intFromPtr(&__stop___sancov_cntrs) - @intFromPtr(&__start___sancov_cntrs);
     const counters: [*]u8 = @ptrCast(&__start___sancov_cntrs);
-    const coverage = Coverage{ .counters = counters[0..edge_count], .seen = try memory.alloc(u8, edge_count) };
+    const coverage = Coverage{
+        .counters = counters[0..edge_count],
+        .seen = try memory.alloc(u8, edge_count),
+    };
     @memset(coverage.seen, 0);
     var corpus: std.ArrayList([]const u8) = .empty;
     try corpus.appendSlice(memory, target.seeds);
@@ -85,7 +97,9 @@ fn fuzz(target: rules_fuzz.Target, run_count: u64, seed: u64, is_guided: bool) !
         const known = corpus.items;
         input.clearRetainingCapacity();
         try input.appendSliceBounded(known[random.uintLessThan(usize, known.len)]);
-        for (0..1 + random.uintLessThan(u8, 4)) |_| mutate(random, &input, known[random.uintLessThan(usize, known.len)], target.dictionary);
+        for (0..1 + random.uintLessThan(u8, 4)) |_| {
+            mutate(random, &input, known[random.uintLessThan(usize, known.len)], target.dictionary);
+        }
         if (coverage.run(target, input.items) and is_guided and known.len < corpus_count_max) {
             try corpus.append(memory, try memory.dupe(u8, input.items));
         }
@@ -96,7 +110,13 @@ fn fuzz(target: rules_fuzz.Target, run_count: u64, seed: u64, is_guided: bool) !
         edges += @intFromBool(bits != 0);
         features += @popCount(bits);
     }
-    _ = c.dprintf(1, "{\"edges\": %zu, \"features\": %zu, \"corpus\": %zu}\n", edges, features, corpus.items.len);
+    _ = c.dprintf(
+        1,
+        "{\"edges\": %zu, \"features\": %zu, \"corpus\": %zu}\n",
+        edges,
+        features,
+        corpus.items.len,
+    );
 }
 
 fn runCommand(arguments: []const [*:0]const u8) !void {

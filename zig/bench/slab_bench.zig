@@ -71,12 +71,28 @@ pub fn main(init: std.process.Init.Minimal) void {
     const command = std.mem.span(arguments[1]);
     if (std.mem.eql(u8, command, "pairs")) {
         const is_slab = std.mem.eql(u8, std.mem.span(arguments[2]), "slab");
-        slab_bench_pairs.run(is_slab, @intCast(number(arguments, 3)), number(arguments, 4), number(arguments, 5), number(arguments, 6));
+        slab_bench_pairs.run(
+            is_slab,
+            @intCast(number(arguments, 3)),
+            number(arguments, 4),
+            number(arguments, 5),
+            number(arguments, 6),
+        );
     } else if (std.mem.eql(u8, command, "lookups")) {
-        const only = if (arguments.len < 6) null else std.meta.stringToEnum(slab_bench_lookups.Pattern, std.mem.span(arguments[5])) orelse
+        const only = if (arguments.len < 6) null else std.meta.stringToEnum(
+            slab_bench_lookups.Pattern,
+            std.mem.span(arguments[5]),
+        ) orelse
             fail("unknown pattern");
-        slab_bench_lookups.run(@intCast(number(arguments, 2)), @intCast(number(arguments, 3)), number(arguments, 4), only);
+        slab_bench_lookups.run(
+            @intCast(number(arguments, 2)),
+            @intCast(number(arguments, 3)),
+            number(arguments, 4),
+            only,
+        );
     } else if (std.mem.eql(u8, command, "fills")) {
         slab_bench_lookups.runFills(@intCast(number(arguments, 2)), number(arguments, 3));
-    } else fail("unknown bench");
+    } else {
+        fail("unknown bench");
+    }
 }

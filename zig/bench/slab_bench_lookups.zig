@@ -30,7 +30,11 @@ const Key = struct {
 };
 
 fn store(slab: *Slab, key: *const Key, body: []const u8) !void {
-    const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = body.len, .expires = 1 }, .waits);
+    const object = try fill.begin(
+        slab,
+        &.{ .key = &key.text, .body_length = body.len, .expires = 1 },
+        .waits,
+    );
     const target = try fill.buffer(slab, object, .waits);
     @memcpy(target[0..body.len], body);
     try fill.advance(slab, object, body.len);
@@ -42,7 +46,8 @@ fn store(slab: *Slab, key: *const Key, body: []const u8) !void {
 fn memoryLatencyNs() f64 {
     var failpoint: slab_api.anonymous_mappings.Failpoint = .{};
     const Line = extern struct { next: u32 align(64) };
-    var lines = slab_api.anonymous_mappings.Table(Line).init(&failpoint, chase_bytes / 64) catch slab_bench.fail("memory");
+    var lines = slab_api.anonymous_mappings.Table(Line).init(&failpoint, chase_bytes / 64) catch
+        slab_bench.fail("memory");
     defer lines.deinit();
     var generator = std.Random.Xoroshiro128.init(5);
     // Sattolo's algorithm yields a single cycle through all lines.
@@ -123,7 +128,11 @@ const Reader = struct {
         var generator = std.Random.Xoroshiro128.init(self.seed);
         for (0..count) |batch| {
             self.slab.enter(reader);
-            if (self.pattern == .batched) self.oneBatch(batch * batch_size) else self.lookUpEach(&generator, batch * batch_size);
+            if (self.pattern == .batched) {
+                self.oneBatch(batch * batch_size);
+            } else {
+                self.lookUpEach(&generator, batch * batch_size);
+            }
             self.slab.leave(reader);
         }
     }
@@ -143,7 +152,8 @@ const Reader = struct {
 
     fn makeKeys(self: *Reader) void {
         var generator = std.Random.Xoroshiro128.init(self.seed);
-        self.keys = std.heap.page_allocator.alloc(Key, self.lookups) catch slab_bench.fail("memory");
+        self.keys = std.heap.page_allocator.alloc(Key, self.lookups) catch
+            slab_bench.fail("memory");
         for (self.keys) |*key| {
             key.* = .{};
             key.set(self.number(generator.next(), 0));
@@ -152,17 +162,22 @@ const Reader = struct {
 
     fn oneBatch(self: *Reader, first: u64) void {
         var wanted: [batch_size]slab_api.Lookup = undefined;
-        for (self.keys[first..][0..batch_size], &wanted) |*key, *want| want.* = .{ .key = &key.text };
+        for (self.keys[first..][0..batch_size], &wanted) |*key, *want| {
+            want.* = .{ .key = &key.text };
+        }
         self.slab.findMany(&wanted);
         for (&wanted) |*want| self.found += @intFromBool(want.object != null);
     }
 };
 
 fn fillZipf(object_count: u32) []u32 {
-    const table = std.heap.page_allocator.alloc(u32, zipf_table_count) catch slab_bench.fail("memory");
+    const table = std.heap.page_allocator.alloc(u32, zipf_table_count) catch
+        slab_bench.fail("memory");
     // Gray et al., "Quickly generating billion-record synthetic databases", SIGMOD 1994.
     var zeta: f64 = 0;
-    for (1..object_count + 1) |rank| zeta += 1 / std.math.pow(f64, @floatFromInt(rank), zipf_exponent);
+    for (1..object_count + 1) |rank| {
+        zeta += 1 / std.math.pow(f64, @floatFromInt(rank), zipf_exponent);
+    }
     const n: f64 = @floatFromInt(object_count);
     const alpha = 1.0 / (1.0 - zipf_exponent);
     const eta = (1 - std.math.pow(f64, 2 / n, 1 - zipf_exponent)) / (1 - (1 + std.math.pow(f64, 0.5, zipf_exponent)) / zeta);
@@ -177,7 +192,14 @@ fn fillZipf(object_count: u32) []u32 {
     return table;
 }
 
-fn measure(slab: *Slab, pattern: Pattern, object_count: u32, thread_count: u32, lookups: u64, zipf: []const u32) void {
+fn measure(
+    slab: *Slab,
+    pattern: Pattern,
+    object_count: u32,
+    thread_count: u32,
+    lookups: u64,
+    zipf: []const u32,
+) void {
     var gate: slab_bench.Gate = .{};
     var readers: [slab_bench.threads_max]Reader = undefined;
     var threads: [slab_bench.threads_max]std.Thread = undefined;
@@ -224,9 +246,16 @@ pub fn run(object_count: u32, thread_count: u32, lookups: u64, only: ?Pattern) v
     var stats: slab_api.stats.SlabStats = undefined;
     slab_api.stats.read(slab, &stats);
     const n: f64 = @floatFromInt(object_count);
-    slab_bench.print("{{\"objects\": {d}, \"threads\": {d}, \"memory_latency_ns\": {d:.1}, \"fill_cpu_ns\": {d:.1}", .{
-        stats.objects_live, thread_count, memoryLatencyNs(), @as(f64, @floatFromInt(fill_ns)) / n,
-    });
+    slab_bench.print(
+        "{{\"objects\": {d}, \"threads\": {d}, \"memory_latency_ns\": {d:.1}, \"fill_cpu_ns\": " ++
+            "{d:.1}",
+        .{
+            stats.objects_live,
+            thread_count,
+            memoryLatencyNs(),
+            @as(f64, @floatFromInt(fill_ns)) / n,
+        },
+    );
     slab_bench.print(", \"bare_loads_ns\": {d:.1}", .{bareLoadsNs(slab)});
     slab_bench.print(", \"header_bytes\": {d}, \"index_bytes\": {d:.2}, \"side_bytes\": {d:.2}", .{
         slab_api.object_layout.header_bytes,
@@ -234,7 +263,9 @@ pub fn run(object_count: u32, thread_count: u32, lookups: u64, only: ?Pattern) v
         @as(f64, @floatFromInt(slab.sideBytes() - slab.index.byteCount())) / n,
     });
     for (std.enums.values(Pattern)) |pattern| {
-        if (only == null or only == pattern) measure(slab, pattern, object_count, thread_count, lookups, zipf);
+        if (only == null or only == pattern) {
+            measure(slab, pattern, object_count, thread_count, lookups, zipf);
+        }
     }
     slab_bench.print("}}\n", .{});
 }
@@ -276,7 +307,12 @@ pub fn runFills(thread_count: u32, count: u64) void {
     var cpu_ns: u64 = 0;
     for (fillers[0..thread_count]) |*filler| cpu_ns += filler.cpu_ns;
     const all: f64 = @floatFromInt(count * thread_count);
-    slab_bench.print("{{\"threads\": {d}, \"wall_ns_per_fill\": {d:.1}, \"cpu_ns_per_fill\": {d:.1}}}\n", .{
-        thread_count, @as(f64, @floatFromInt(wall_ns)) / all, @as(f64, @floatFromInt(cpu_ns)) / all,
-    });
+    slab_bench.print(
+        "{{\"threads\": {d}, \"wall_ns_per_fill\": {d:.1}, \"cpu_ns_per_fill\": {d:.1}}}\n",
+        .{
+            thread_count,
+            @as(f64, @floatFromInt(wall_ns)) / all,
+            @as(f64, @floatFromInt(cpu_ns)) / all,
+        },
+    );
 }

@@ -116,7 +116,9 @@ const Worker = struct {
         const first: usize = @truncate(self.seed *% 7919);
         var count: usize = 0;
         var bytes: u64 = 0;
-        while (bytes < self.share_bytes) : (count += 1) bytes += sizes[(first + count) % size_table_count];
+        while (bytes < self.share_bytes) : (count += 1) {
+            bytes += sizes[(first + count) % size_table_count];
+        }
         self.entries = std.heap.page_allocator.alloc(Entry, count) catch slab_bench.fail("memory");
         for (self.entries, first..) |*entry, at| self.allocate(entry, sizes[at % size_table_count]);
     }

@@ -28,9 +28,17 @@ pub fn unpack(fd: c_int, offset: u64, size: u64, directory: [:0]const u8) Error!
         const count = c.pread(fd, &buffer.packed_bytes, wanted, @intCast(offset + taken));
         if (count <= 0) return Error.Damaged;
         taken += @intCast(count);
-        var in: c.ZSTD_inBuffer = .{ .src = &buffer.packed_bytes, .size = @intCast(count), .pos = 0 };
+        var in: c.ZSTD_inBuffer = .{
+            .src = &buffer.packed_bytes,
+            .size = @intCast(count),
+            .pos = 0,
+        };
         while (true) {
-            var out: c.ZSTD_outBuffer = .{ .dst = &buffer.plain, .size = buffer.plain.len, .pos = 0 };
+            var out: c.ZSTD_outBuffer = .{
+                .dst = &buffer.plain,
+                .size = buffer.plain.len,
+                .pos = 0,
+            };
             hint = c.ZSTD_decompressStream(context, &out, &in);
             if (c.ZSTD_isError(hint) != 0) return Error.Damaged;
             try reader.feed(buffer.plain[0..out.pos]);
@@ -85,7 +93,12 @@ const Reader = struct {
         if (!isInside(name) or !isInside(prefix)) return Error.Damaged;
         var buffer: libc.Path = undefined;
         const between = if (prefix.len > 0) "/" else "";
-        const path = libc.join(&buffer, "{s}/{s}{s}{s}", .{ self.directory, prefix, between, name });
+        const path = libc.join(&buffer, "{s}/{s}{s}{s}", .{
+            self.directory,
+            prefix,
+            between,
+            name,
+        });
         const mode = try octal(self.header[100..108]);
         const size = try octal(self.header[124..136]);
         const is_done = switch (self.header[156]) {
@@ -126,6 +139,8 @@ fn octal(field: []const u8) Error!u64 {
 
 fn isInside(path: []const u8) bool {
     var parts = std.mem.splitScalar(u8, path, '/');
-    while (parts.next()) |part| if (std.mem.eql(u8, part, "..")) return false;
+    while (parts.next()) |part| {
+        if (std.mem.eql(u8, part, "..")) return false;
+    }
     return path.len == 0 or path[0] != '/';
 }

@@ -38,8 +38,10 @@ pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.
     exportProgramPath();
     var buffer: [2]libc.Path = undefined;
     const root = unpack_dir.chooseRoot(&buffer[0]);
-    if (arguments[1]) |word| if (std.mem.eql(u8, std.mem.span(word), learning_command))
-        return unpackLearning(root, self_fd, part.offset);
+    if (arguments[1]) |word| {
+        if (std.mem.eql(u8, std.mem.span(word), learning_command))
+            return unpackLearning(root, self_fd, part.offset);
+    }
     var path_buffer: libc.Path = undefined;
     const path = libc.join(&path_buffer, "{s}/{s}", .{ root, part.id });
     const program = libc.join(&buffer[1], "{s}/neurocache", .{path});
@@ -53,7 +55,10 @@ pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.
         const code = libc.errno();
         _ = c.close(held);
         if (code == c.ENOENT) continue; // A concurrent cleanup removed it.
-        const cause = if (code == c.EACCES) "programs may not run there (noexec?)" else libc.reason(code);
+        const cause = if (code == c.EACCES)
+            "programs may not run there (noexec?)"
+        else
+            libc.reason(code);
         libc.fail("cannot start {s}: {s}", .{ program, cause }, unpack_dir.directory_hint);
     }
     libc.fail("{s} has no program", .{path}, "Remove that folder, and start again");
@@ -68,7 +73,11 @@ fn findPart(self_fd: c_int, end: u64, magic: []const u8) ?Part {
     const is_intact = count == @sizeOf(Trailer) and std.mem.eql(u8, &trailer.magic, magic) and
         trailer.archive_bytes < at;
     if (!is_intact) return null;
-    return .{ .offset = at - trailer.archive_bytes, .size = trailer.archive_bytes, .id = trailer.id };
+    return .{
+        .offset = at - trailer.archive_bytes,
+        .size = trailer.archive_bytes,
+        .id = trailer.id,
+    };
 }
 
 /// Unpack the machine learning packages if needed, and print their directory.

@@ -9,7 +9,8 @@ const libc = @import("libc.zig");
 const archive = @import("archive.zig");
 const dir_ownership = @import("dir_ownership.zig");
 
-pub const directory_hint = "Name a folder that can be written and executed: NEUROCACHE_CACHE_DIR=/path neurocache ...";
+pub const directory_hint =
+    "Name a folder that can be written and executed: NEUROCACHE_CACHE_DIR=/path neurocache ...";
 
 /// Return the cache directory: the configured one, or else the first private one under
 /// $XDG_CACHE_HOME or $HOME, the user's own home, and /var/tmp. Root may be running with another
@@ -17,17 +18,26 @@ pub const directory_hint = "Name a folder that can be written and executed: NEUR
 pub fn chooseRoot(buffer: *libc.Path) [:0]const u8 {
     var wanted: libc.Path = undefined;
     // This may be a colon-separated list; see systemd.exec(5).
-    const of_systemd = if (libc.getEnv("CACHE_DIRECTORY")) |paths| std.mem.sliceTo(paths, ':') else null;
+    const of_systemd = if (libc.getEnv("CACHE_DIRECTORY")) |paths|
+        std.mem.sliceTo(paths, ':')
+    else
+        null;
     if (libc.getEnv("NEUROCACHE_CACHE_DIR") orelse of_systemd) |path| {
         const named = libc.join(&wanted, "{s}", .{path});
-        if (dir_ownership.ensurePrivate(named, buffer)) |root| return root else |problem| {
+        if (dir_ownership.ensurePrivate(named, buffer)) |root| {
+            return root;
+        } else |problem| {
             if (problem != error.Shared) failRoot(named, problem);
             return createInShared(named, buffer);
         }
     }
     if (libc.getEnv("XDG_CACHE_HOME")) |path| {
-        if (dir_ownership.ensurePrivate(libc.join(&wanted, "{s}/neurocache", .{path}), buffer)) |root| return root else |_| {}
-    } else if (createInHome(libc.getEnv("HOME"), buffer)) |root| return root;
+        if (dir_ownership.ensurePrivate(libc.join(&wanted, "{s}/neurocache", .{path}), buffer)) |root| {
+            return root;
+        } else |_| {}
+    } else if (createInHome(libc.getEnv("HOME"), buffer)) |root| {
+        return root;
+    }
     if (createInHome(dir_ownership.findHome(), buffer)) |root| return root;
     return createInShared("/var/tmp", buffer);
 }
@@ -43,13 +53,20 @@ fn createInHome(home: ?[]const u8, buffer: *libc.Path) ?[:0]const u8 {
     var wanted: libc.Path = undefined;
     const path = libc.join(&wanted, "{s}", .{home orelse return null});
     if (c.access(path, c.X_OK) != 0) return null; // Never create a home directory.
-    return dir_ownership.ensurePrivate(libc.join(&wanted, "{s}/.cache/neurocache", .{home.?}), buffer) catch null;
+    return dir_ownership.ensurePrivate(
+        libc.join(&wanted, "{s}/.cache/neurocache", .{home.?}),
+        buffer,
+    ) catch null;
 }
 
 fn failRoot(root: [:0]const u8, problem: dir_ownership.Error) noreturn {
     switch (problem) {
         error.Unusable => failUnpack(root, libc.errno()),
-        error.Shared => libc.fail("{s} is not this user's alone: others may write there or above it", .{root}, directory_hint),
+        error.Shared => libc.fail(
+            "{s} is not this user's alone: others may write there or above it",
+            .{root},
+            directory_hint,
+        ),
     }
 }
 
@@ -153,6 +170,11 @@ fn removeTree(path: [:0]const u8) void {
     _ = c.nftw(path, removeOne, 16, c.FTW_DEPTH | c.FTW_PHYS);
 }
 
-fn removeOne(path: [*c]const u8, _: ?*const c.struct_stat, _: c_int, _: ?*c.struct_FTW) callconv(.c) c_int {
+fn removeOne(
+    path: [*c]const u8,
+    _: ?*const c.struct_stat,
+    _: c_int,
+    _: ?*c.struct_FTW,
+) callconv(.c) c_int {
     return c.remove(path);
 }

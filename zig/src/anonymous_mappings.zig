@@ -23,7 +23,9 @@ pub const Failpoint = struct {
 /// Map zeroed memory, with huge pages if it is large, which speeds up random access.
 pub fn map(failpoint: *Failpoint, bytes: usize) Error!Region {
     const region = try mapSparse(failpoint, bytes);
-    if (region.len >= 4 << 20) _ = std.c.madvise(@ptrCast(region.ptr), region.len, std.c.MADV.HUGEPAGE);
+    if (region.len >= 4 << 20) {
+        _ = std.c.madvise(@ptrCast(region.ptr), region.len, std.c.MADV.HUGEPAGE);
+    }
     return region;
 }
 

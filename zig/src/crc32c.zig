@@ -39,7 +39,9 @@ const skip_table = blk: {
     }
     var rows: [4][256]u32 = @splat(@splat(0));
     for (&rows, 0..) |*row, byte| {
-        for (row[1..], 1..) |*entry, value| entry.* = row[value & (value - 1)] ^ bits[byte * 8 + @ctz(value)];
+        for (row[1..], 1..) |*entry, value| {
+            entry.* = row[value & (value - 1)] ^ bits[byte * 8 + @ctz(value)];
+        }
     }
     break :blk rows;
 };
@@ -138,9 +140,14 @@ pub fn ofFour(comptime block_bytes: usize, bytes: *const [4 * block_bytes]u8) [4
     }
     var states: [4]u64 = @splat(0xffff_ffff);
     for (0..@divExact(block_bytes, 64)) |line| {
-        inline for (0..8) |word| inline for (0..4) |block| {
-            states[block] = updateWord(states[block], bytes[block * block_bytes + line * 64 + word * 8 ..][0..8]);
-        };
+        inline for (0..8) |word| {
+            inline for (0..4) |block| {
+                states[block] = updateWord(
+                    states[block],
+                    bytes[block * block_bytes + line * 64 + word * 8 ..][0..8],
+                );
+            }
+        }
     }
     for (&sums, states) |*sum, state| sum.* = ~@as(u32, @truncate(state));
     return sums;

@@ -32,7 +32,8 @@ pub const Reader = struct {
 
     pub fn boolean(self: *Reader) Error!bool {
         const tag = try self.bigEndian(1);
-        return if (tag == boolean_false or tag == boolean_true) tag == boolean_true else error.Invalid;
+        if (tag == boolean_false or tag == boolean_true) return tag == boolean_true;
+        return error.Invalid;
     }
 
     pub fn string(self: *Reader) Error![]const u8 {
@@ -110,11 +111,17 @@ pub const Writer = struct {
     /// Write binary data, or nil for null.
     pub fn binary(self: Writer, value: ?[]const u8) WriteError!void {
         const bytes = value orelse return self.out.writeByte(nil);
-        try if (bytes.len < 256) self.tagged(0xc4, u8, bytes.len) else self.tagged(0xc5, u16, bytes.len);
+        try if (bytes.len < 256)
+            self.tagged(0xc4, u8, bytes.len)
+        else
+            self.tagged(0xc5, u16, bytes.len);
         try self.out.writeAll(bytes);
     }
 
     pub fn arrayLength(self: Writer, count: usize) WriteError!void {
-        try if (count < 16) self.out.writeByte(@intCast(0x90 + count)) else self.tagged(0xdc, u16, count);
+        try if (count < 16)
+            self.out.writeByte(@intCast(0x90 + count))
+        else
+            self.tagged(0xdc, u16, count);
     }
 };

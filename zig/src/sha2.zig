@@ -1,10 +1,11 @@
 //! SHA-256 and SHA-512 for bodies, computed by OpenSSL.
 //!
 //! The engine is compiled for the baseline CPU, so `std.crypto` cannot use the SHA or AVX2
-//! instructions. OpenSSL selects them at run time. `std.crypto` is fast enough for keys and headers.
+//! instructions. OpenSSL selects them at run time. `std.crypto` is fast enough for keys and
+//! headers.
 //!
-//! OpenSSL 3 deprecates these functions in favor of EVP. They are used because they cannot fail, and
-//! because their state is a plain value that can be copied and need not be freed.
+//! OpenSSL 3 deprecates these functions in favor of EVP. They are used because they cannot fail,
+//! and because their state is a plain value that can be copied and need not be freed.
 const std = @import("std");
 const c = @import("c");
 
@@ -44,7 +45,10 @@ fn Hasher(comptime name: []const u8) type {
 test "SHA-2 digests match the standard library after every update" {
     var bytes: [300]u8 = undefined;
     for (&bytes, 0..) |*byte, at| byte.* = @truncate(at * 31);
-    inline for (.{ Sha256, Sha512 }, .{ std.crypto.hash.sha2.Sha256, std.crypto.hash.sha2.Sha512 }) |Tested, Reference| {
+    inline for (.{ Sha256, Sha512 }, .{
+        std.crypto.hash.sha2.Sha256,
+        std.crypto.hash.sha2.Sha512,
+    }) |Tested, Reference| {
         var tested = Tested.init();
         var reference = Reference.init(.{});
         for (0..bytes.len) |length| {

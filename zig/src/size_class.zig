@@ -99,7 +99,9 @@ pub const Grain = struct {
     /// Return the smallest extent class that holds `bytes`, or else the full-page class.
     pub fn extentAtLeast(self: Grain, bytes: u64) u8 {
         var class: u8 = page_class;
-        while (class >= head_count + self.step and sizes[class - self.step] >= bytes) class -= self.step;
+        while (class >= head_count + self.step and sizes[class - self.step] >= bytes) {
+            class -= self.step;
+        }
         return class;
     }
 };

@@ -9,5 +9,7 @@ const builtin = @import("builtin");
 var nowhere: ?*anyopaque = null;
 
 comptime {
-    if (builtin.output_mode == .Obj) @export(&nowhere, .{ .name = "stderr", .visibility = .hidden });
+    if (builtin.output_mode == .Obj) {
+        @export(&nowhere, .{ .name = "stderr", .visibility = .hidden });
+    }
 }

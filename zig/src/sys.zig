@@ -49,9 +49,14 @@ pub const QueuedMemory = struct {
 /// that is unsupported.
 pub fn queuedMemory(fd: c_int) QueuedMemory {
     var info: [c.SK_MEMINFO_VARS]u32 = undefined;
-    if (!getOption(fd, linux.SOL.SOCKET, linux.SO.MEMINFO, &info)) return .{ .receive_bytes = unreadBytes(fd), .send_bytes = unacknowledgedBytes(fd) };
+    if (!getOption(fd, linux.SOL.SOCKET, linux.SO.MEMINFO, &info)) {
+        return .{ .receive_bytes = unreadBytes(fd), .send_bytes = unacknowledgedBytes(fd) };
+    }
     // TCP counts its send queue in wmem_queued, a Unix socket in wmem_alloc.
-    return .{ .receive_bytes = info[c.SK_MEMINFO_RMEM_ALLOC], .send_bytes = @max(info[c.SK_MEMINFO_WMEM_QUEUED], info[c.SK_MEMINFO_WMEM_ALLOC]) };
+    return .{
+        .receive_bytes = info[c.SK_MEMINFO_RMEM_ALLOC],
+        .send_bytes = @max(info[c.SK_MEMINFO_WMEM_QUEUED], info[c.SK_MEMINFO_WMEM_ALLOC]),
+    };
 }
 
 /// Largest send queue with which a socket is closed. The kernel keeps it outside the buffer budget.
@@ -76,7 +81,8 @@ pub fn fillRandom(out: []u8) bool {
     return std.c.getrandom(out.ptr, out.len, 0) == out.len;
 }
 
-/// Fill `to` with random bytes from the kernel, and retry after an error. Reads of up to 256 bytes are never short.
+/// Fill `to` with random bytes from the kernel, and retry after an error. Reads of up to 256 bytes
+/// are never short.
 pub fn fillRandomRetrying(to: []u8) void {
     var rest = to;
     while (rest.len > 0) {
@@ -142,11 +148,27 @@ pub fn unwatch(epoll: c_int, fd: c_int) void {
 // which cost two atomic operations per call.
 
 fn recv(fd: isize, to: [*]u8, count: usize, flags: isize) isize {
-    return c.syscall(@backingInt(linux.SYS.recvfrom), fd, to, count, flags, @as(usize, 0), @as(usize, 0));
+    return c.syscall(
+        @backingInt(linux.SYS.recvfrom),
+        fd,
+        to,
+        count,
+        flags,
+        @as(usize, 0),
+        @as(usize, 0),
+    );
 }
 
 fn send(fd: isize, from: [*]const u8, count: usize, flags: isize) isize {
-    return c.syscall(@backingInt(linux.SYS.sendto), fd, from, count, flags, @as(usize, 0), @as(usize, 0));
+    return c.syscall(
+        @backingInt(linux.SYS.sendto),
+        fd,
+        from,
+        count,
+        flags,
+        @as(usize, 0),
+        @as(usize, 0),
+    );
 }
 
 fn sendmsg(fd: isize, message: *const linux.msghdr_const, flags: isize) isize {
@@ -175,7 +197,15 @@ pub fn hasBytes(fd: c_int) bool {
 pub fn sendVectors(fd: c_int, vectors: []const Vector) isize {
     const flags = linux.MSG.DONTWAIT | linux.MSG.NOSIGNAL;
     if (vectors.len == 1) return send(fd, vectors[0].base, vectors[0].len, flags);
-    const message = linux.msghdr_const{ .name = null, .namelen = 0, .iov = vectors.ptr, .iovlen = vectors.len, .control = null, .controllen = 0, .flags = 0 };
+    const message = linux.msghdr_const{
+        .name = null,
+        .namelen = 0,
+        .iov = vectors.ptr,
+        .iovlen = vectors.len,
+        .control = null,
+        .controllen = 0,
+        .flags = 0,
+    };
     return sendmsg(fd, &message, flags);
 }
 
@@ -207,7 +237,9 @@ pub const Address = extern struct {
             address.length = @sizeOf(linux.sockaddr.in);
         } else if (c.inet_pton(linux.AF.INET6, host, &address.bytes[8]) == 1) {
             std.mem.writeInt(u16, address.bytes[0..2], linux.AF.INET6, .native);
-        } else return null;
+        } else {
+            return null;
+        }
         return address;
     }
 
@@ -253,10 +285,12 @@ pub fn writeAddress(family: u8, address: *const [16]u8, out: *[address_text_byte
     if (family == 6) return std.mem.span(c.inet_ntop(linux.AF.INET6, address, out, out.len));
     var at: usize = 0;
     for (address[0..4]) |part| {
-        for ([_]u8{ 100, 10, 1 }) |unit| if (part >= unit or unit == 1) {
-            out[at] = '0' + part / unit % 10;
-            at += 1;
-        };
+        for ([_]u8{ 100, 10, 1 }) |unit| {
+            if (part >= unit or unit == 1) {
+                out[at] = '0' + part / unit % 10;
+                at += 1;
+            }
+        }
         out[at] = '.';
         at += 1;
     }
@@ -300,7 +334,14 @@ pub fn tryConnect(fd: c_int, address: []const u8) linux.E {
 }
 
 /// The start of `struct tcp_info`, which translate-c cannot translate because it has bit fields.
-const TcpInfo = extern struct { state: u8, ca_state: u8, retransmits: u8, probes: u8, unused: [224]u8, snd_wnd: u32 };
+const TcpInfo = extern struct {
+    state: u8,
+    ca_state: u8,
+    retransmits: u8,
+    probes: u8,
+    unused: [224]u8,
+    snd_wnd: u32,
+};
 
 /// Whether TCP has retransmitted data after a timeout, and still has no acknowledgment for it.
 ///

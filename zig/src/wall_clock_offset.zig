@@ -27,7 +27,12 @@ pub fn record(wall_us: u64, boot_us: u64) void {
     const distance = @as(i64, @intCast(wall_us)) - @as(i64, @intCast(boot_us));
     const known = origin.load(.monotonic);
     if (known == unknown) {
-        _ = origin.cmpxchgStrong(unknown, distance - shift.load(.monotonic) * us_per_s, .monotonic, .monotonic);
+        _ = origin.cmpxchgStrong(
+            unknown,
+            distance - shift.load(.monotonic) * us_per_s,
+            .monotonic,
+            .monotonic,
+        );
         return;
     }
     const now = @divFloor(distance - known + us_per_s / 2, us_per_s);

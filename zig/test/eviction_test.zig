@@ -91,15 +91,24 @@ test "relocation does not change the eviction order" {
                 name += 1;
                 for (&policies, &stores) |*policy, *store| store.put(policy, name);
             } else {
-                try expectEqual(stores[0].evictNext(&policies[0]), stores[1].evictNext(&policies[1]));
+                try expectEqual(
+                    stores[0].evictNext(&policies[0]),
+                    stores[1].evictNext(&policies[1]),
+                );
             }
             const chosen = name -| random.uintLessThan(u64, 300);
-            if (std.mem.indexOfScalar(u64, &stores[0].names, chosen) == null or chosen == 0) continue;
-            if (random.boolean()) for (&stores) |*store| {
-                store.counts[store.placeOf(chosen)].raw = 1;
-            };
+            if (std.mem.indexOfScalar(u64, &stores[0].names, chosen) == null or chosen == 0) {
+                continue;
+            }
+            if (random.boolean()) {
+                for (&stores) |*store| {
+                    store.counts[store.placeOf(chosen)].raw = 1;
+                }
+            }
             const to = 1 + random.uintLessThan(u32, place_count - 1);
-            if (stores[1].names[to] == 0) stores[1].relocate(&policies[1], stores[1].placeOf(chosen), to);
+            if (stores[1].names[to] == 0) {
+                stores[1].relocate(&policies[1], stores[1].placeOf(chosen), to);
+            }
         }
     }
 }

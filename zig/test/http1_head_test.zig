@@ -16,12 +16,20 @@ const limits = http1.request_parser.Limits{
     .field_count_max = 4,
 };
 
-fn parse(bytes: []const u8, head: *http1.request_parser.Head, table: []http1.request_parser.Header) http1.request_parser.Result {
+fn parse(
+    bytes: []const u8,
+    head: *http1.request_parser.Head,
+    table: []http1.request_parser.Header,
+) http1.request_parser.Result {
     return http1.request_parser.parse(bytes, limits, table, head);
 }
 
 /// Feed the input one byte at a time, and return the first final result.
-fn parseByByte(bytes: []const u8, head: *http1.request_parser.Head, table: []http1.request_parser.Header) http1.request_parser.Result {
+fn parseByByte(
+    bytes: []const u8,
+    head: *http1.request_parser.Head,
+    table: []http1.request_parser.Header,
+) http1.request_parser.Result {
     for (1..bytes.len + 1) |length| {
         const result = parse(bytes[0..length], head, table);
         if (result != .incomplete) return result;

@@ -79,7 +79,9 @@ test "no reader misses an entry while the table grows and entries move" {
         }
         const before = shared.index.capacity();
         var threads: [reader_count]std.Thread = undefined;
-        for (&threads, 0..) |*thread, at| thread.* = try std.Thread.spawn(.{}, read, .{ shared, at });
+        for (&threads, 0..) |*thread, at| {
+            thread.* = try std.Thread.spawn(.{}, read, .{ shared, at });
+        }
         for (0..churn_count) |at| {
             const hash = random.int(u64);
             const ref: u32 = @intCast(stable_count + 1 + at);

@@ -56,7 +56,9 @@ fn work(shared: *Shared, seed: u64) void {
             // Use a few classes with large slots, so that pages often empty and change class.
             const class = size_class.count - 1 - random.uintLessThan(u8, 12);
             const ref = takeOne(shared, class) orelse continue;
-            if (shared.owners[ref].swap(@intCast(seed + 1), .acq_rel) != 0) _ = shared.faults.fetchAdd(1, .monotonic);
+            if (shared.owners[ref].swap(@intCast(seed + 1), .acq_rel) != 0) {
+                _ = shared.faults.fetchAdd(1, .monotonic);
+            }
             held[count] = ref;
             count += 1;
             _ = shared.taken.fetchAdd(1, .monotonic);
@@ -83,7 +85,11 @@ fn drain(shared: *Shared) void {
         const index = random.intRangeLessThan(u32, 1, page_count);
         const page = &shared.pages.table.items[index];
         if (page.class.load(.monotonic) != size_class.none) {
-            if (!page.draining.load(.monotonic)) shared.pages.beginDrain(index) else shared.pages.cancelDrain(index);
+            if (!page.draining.load(.monotonic)) {
+                shared.pages.beginDrain(index);
+            } else {
+                shared.pages.cancelDrain(index);
+            }
         }
         shared.epoch += 1;
         shared.pages.reclaim(shared.epoch);
@@ -113,7 +119,9 @@ test "slots have one owner and no page is lost while pages change their class" {
     shared.pages.shard_mask = 3;
     @memset(&shared.pages.magazine_capacity, 3);
     var threads: [worker_count]std.Thread = undefined;
-    for (&threads, 0..) |*thread, seed| thread.* = try std.Thread.spawn(.{}, work, .{ shared, seed });
+    for (&threads, 0..) |*thread, seed| {
+        thread.* = try std.Thread.spawn(.{}, work, .{ shared, seed });
+    }
     drain(shared);
     for (&threads) |*thread| thread.join();
     try testing.expectEqual(0, shared.faults.raw);

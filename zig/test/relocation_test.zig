@@ -27,7 +27,8 @@ const Key = struct {
 
 /// Return an object's body length. One object in `large_every` needs extents.
 fn lengthOf(number: u32) u64 {
-    return if (number % large_every == 0) 270_000 + 16_000 * @as(u64, number % 7) else 400 + number % 300;
+    if (number % large_every == 0) return 270_000 + 16_000 * @as(u64, number % 7);
+    return 400 + number % 300;
 }
 
 /// Give every other object `flag_any_cookie`, which is stored apart from the other flags.
@@ -42,7 +43,17 @@ fn byteAt(number: u32, version: u8, offset: u64) u8 {
 fn store(slab: *Slab, number: u32, version: u8) !void {
     const key = Key.of(number);
     const length = lengthOf(number);
-    const object = try fill.begin(slab, &.{ .key = &key.text, .body_length = length, .born = version, .expires = 9000, .flags = flagsOf(number) }, .waits);
+    const object = try fill.begin(
+        slab,
+        &.{
+            .key = &key.text,
+            .body_length = length,
+            .born = version,
+            .expires = 9000,
+            .flags = flagsOf(number),
+        },
+        .waits,
+    );
     var offset: u64 = 0;
     while (offset < length) {
         const target = try fill.buffer(slab, object, .waits);
@@ -59,7 +70,9 @@ fn isIntact(slab: *Slab, object: *Object, number: u32) bool {
     var offset: u64 = 0;
     while (offset < lengthOf(number)) {
         const chunk = slab.chunkAt(object, offset);
-        for (chunk, 0..) |byte, at| if (byte != byteAt(number, version, offset + at)) return false;
+        for (chunk, 0..) |byte, at| {
+            if (byte != byteAt(number, version, offset + at)) return false;
+        }
         if (chunk.len == 0) return false;
         offset += chunk.len;
     }
@@ -106,17 +119,30 @@ const Images = struct {
         steps += 1;
         // A copy has four steps. An odd interval samples all of them, far apart.
         if (steps % 53 != 0 or count == images_max) return;
-        for (&present[count], 0..) |*is_there, number| is_there.* = peek(slab, @intCast(number)) != null;
-        const file = std.c.open(pathOf(count).ptr, .{ .ACCMODE = .WRONLY, .CREAT = true, .TRUNC = true }, @as(std.c.mode_t, 0o600));
+        for (&present[count], 0..) |*is_there, number| {
+            is_there.* = peek(slab, @intCast(number)) != null;
+        }
+        const file = std.c.open(
+            pathOf(count).ptr,
+            .{ .ACCMODE = .WRONLY, .CREAT = true, .TRUNC = true },
+            @as(std.c.mode_t, 0o600),
+        );
         defer _ = std.c.close(file);
         var at: usize = 0;
-        while (at < arena_bytes) at += @intCast(std.c.write(file, slab.arena.bytes[at..].ptr, arena_bytes - at));
+        while (at < arena_bytes) {
+            at += @intCast(std.c.write(file, slab.arena.bytes[at..].ptr, arena_bytes - at));
+        }
         count += 1;
     }
 
     var path_buffer: [64]u8 = undefined;
     fn pathOf(at: u32) [:0]const u8 {
-        return std.fmt.bufPrintSentinel(&path_buffer, "/dev/shm/nc-relocation-{d}-{d}", .{ std.c.getpid(), at }, 0) catch unreachable;
+        return std.fmt.bufPrintSentinel(
+            &path_buffer,
+            "/dev/shm/nc-relocation-{d}-{d}",
+            .{ std.c.getpid(), at },
+            0,
+        ) catch unreachable;
     }
 };
 
@@ -135,7 +161,9 @@ fn checkImage(at: u32) !void {
     try testing.expectEqual(0, counted(slab).objects_torn);
     // Only one copy may own the slots, so everything can be moved again and deleted.
     moveAll(slab);
-    for (0..key_count) |number| object_registration.delete(slab, &Key.of(@intCast(number)).text) catch {};
+    for (0..key_count) |number| {
+        object_registration.delete(slab, &Key.of(@intCast(number)).text) catch {};
+    }
     try slab.close();
 }
 
@@ -146,7 +174,9 @@ test "a crash during a copy leaves one valid object and resurrects none" {
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
     // Replace and delete some objects, so that the journal has records for them.
     for (0..key_count / 5) |number| try store(slab, @intCast(5 * number), 2);
-    for (0..key_count / 7) |number| object_registration.delete(slab, &Key.of(@intCast(7 * number)).text) catch {};
+    for (0..key_count / 7) |number| {
+        object_registration.delete(slab, &Key.of(@intCast(7 * number)).text) catch {};
+    }
     slab.mover.watch = Images.take;
     moveAll(slab);
     try testing.expectEqual(images_max, Images.count);
@@ -154,7 +184,9 @@ test "a crash during a copy leaves one valid object and resurrects none" {
     try testing.expect(stats.objects_relocated > 300);
     try testing.expectEqual(stats.objects_live, stats.index_used);
     for (0..key_count) |number| {
-        if (peek(slab, @intCast(number))) |object| try testing.expect(isIntact(slab, object, @intCast(number)));
+        if (peek(slab, @intCast(number))) |object| {
+            try testing.expect(isIntact(slab, object, @intCast(number)));
+        }
     }
     slab.mover.watch = null;
     try slab.close();
@@ -200,7 +232,9 @@ test "a pinned object keeps its page, and one pinned during the switch keeps its
         moveAll(slab);
         try testing.expectEqual(pinned, peek(slab, number).?);
         slab.unpin(pinned);
-        for (0..key_count) |at| if (at != number) try store(slab, @intCast(at), 1);
+        for (0..key_count) |at| {
+            if (at != number) try store(slab, @intCast(at), 1);
+        }
         try store(slab, number, 1);
         // Like a reader inside an epoch, find the object before the switch and pin it after.
         slab.enter(reader);

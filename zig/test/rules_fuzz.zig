@@ -24,9 +24,14 @@ pub const Target = struct {
 };
 
 const request_dictionary = [_][]const u8{
-    "/",   "//",  ".",   "..",   "/../", "\\",  ";",   "*",    "%",      "%25",       "%2e",    "%2E",      "%2f",
-    "%5c", "%00", "%20", "%3b",  "%3f",  "%61", "%7E", "%d1",  "25",     "a",         "A",      "?",        "&",
-    "=",   ",",   ": ",  "\r\n", " ",    "://", "304", "Vary", "Origin", "nc_prefix", "nc_key", "Cookie: ", "X-Secret: 1\r\n",
+    "/",         "//",     ".",        "..",              "/../",
+    "\\",        ";",      "*",        "%",               "%25",
+    "%2e",       "%2E",    "%2f",      "%5c",             "%00",
+    "%20",       "%3b",    "%3f",      "%61",             "%7E",
+    "%d1",       "25",     "a",        "A",               "?",
+    "&",         "=",      ",",        ": ",              "\r\n",
+    " ",         "://",    "304",      "Vary",            "Origin",
+    "nc_prefix", "nc_key", "Cookie: ", "X-Secret: 1\r\n",
 };
 
 var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
@@ -45,8 +50,16 @@ pub fn init(name: []const u8, table: []const u8) !Target {
         .path => .{ .run = matchPath, .seeds = &.{ "/a/*?/a/b", "*.css?/a.css" } },
         .template => .{ .run = expandTemplates, .seeds = &.{ "/img/a/b", "/img" } },
         .signature => .{ .run = verifySignature, .seeds = &signed_targets },
-        .response => .{ .run = origin_fuzz.readResponse, .seeds = &origin_fuzz.responses, .dictionary = &origin_fuzz.dictionary },
-        .miss => .{ .run = handleMiss, .seeds = &origin_fuzz.exchanges, .dictionary = &origin_fuzz.dictionary },
+        .response => .{
+            .run = origin_fuzz.readResponse,
+            .seeds = &origin_fuzz.responses,
+            .dictionary = &origin_fuzz.dictionary,
+        },
+        .miss => .{
+            .run = handleMiss,
+            .seeds = &origin_fuzz.exchanges,
+            .dictionary = &origin_fuzz.dictionary,
+        },
         .request => .{ .run = handleRequest, .seeds = &exchanges },
         .table => .{ .run = decodeTable, .seeds = &table_seeds },
     };
@@ -68,17 +81,29 @@ fn matchPath(input: []const u8) !void {
     const path = &scratch.path;
     path.normalize(raw);
     for (path.readings[1..]) |reading| {
-        try check(reading[0] == '/' and !contains(reading, "//") and !contains(reading, "/../"), error.ReadingIsNotResolved);
+        try check(
+            reading[0] == '/' and !contains(reading, "//") and !contains(reading, "/../"),
+            error.ReadingIsNotResolved,
+        );
     }
-    try check(pattern.written.matches(.exact, raw) == matchesByBacktracking(text, raw), error.WildcardDiffersFromReference);
-    try check((pattern.capture(path) != null) == pattern.matches(.literal, path), error.CaptureDiffersFromMatch);
+    try check(
+        pattern.written.matches(.exact, raw) == matchesByBacktracking(text, raw),
+        error.WildcardDiffersFromReference,
+    );
+    try check(
+        (pattern.capture(path) != null) == pattern.matches(.literal, path),
+        error.CaptureDiffersFromMatch,
+    );
     const is_denied = pattern.matches(.broad, path);
     try check(is_denied or !pattern.matches(.decoded, path), error.DecodedIsNotBroad);
     if (!pattern.matches(.strict, path)) return;
     try check(!path.has_parent or contains(raw, ".."), error.StrictHidesParent);
     // A `*` can match part of an escape, which then has no equivalent in the other modes.
     if (contains(raw, "%") or contains(text, "%") or raw[0] != '/') return;
-    try check(is_denied and pattern.matches(.decoded, path) and pattern.matches(.literal, path), error.StrictIsNotNarrowest);
+    try check(
+        is_denied and pattern.matches(.decoded, path) and pattern.matches(.literal, path),
+        error.StrictIsNotNarrowest,
+    );
 
     // No other spelling of the path avoids a rule that denies it.
     if (raw.len > 1024) return;
@@ -115,8 +140,12 @@ fn expandTemplates(input: []const u8) !void {
     _ = arena.reset(.retain_capacity);
     scratch.path.normalize(mem.sliceTo(input[0..@min(input.len, 4096)], '?'));
     for ([_][2][]const u8{
-        .{ "/img/*", "/public/$1" },    .{ "/img*", "/public/$1" }, .{ "/img/*/*", "/public/$2$1/x" },
-        .{ "/img/*", "/public/.$1.a" }, .{ "/img*", "/$1" },        .{ "/img/*", "/public/get?a=$1&b=1" },
+        .{ "/img/*", "/public/$1" },
+        .{ "/img*", "/public/$1" },
+        .{ "/img/*/*", "/public/$2$1/x" },
+        .{ "/img/*", "/public/.$1.a" },
+        .{ "/img*", "/$1" },
+        .{ "/img/*", "/public/get?a=$1&b=1" },
     }) |rule| {
         const from, const to = rule;
         const captures = (try PathPattern.init(arena.allocator(), from)).capture(&scratch.path) orelse continue;
@@ -124,9 +153,15 @@ fn expandTemplates(input: []const u8) !void {
         var out = Writer.fixed(&buffers[0]);
         try url_template.expand(&out, to, &captures);
         const result = out.buffered();
-        try check(!mem.startsWith(u8, result, "//") and !mem.startsWith(u8, result, "/\\"), error.PathBecomesHost);
+        try check(
+            !mem.startsWith(u8, result, "//") and !mem.startsWith(u8, result, "/\\"),
+            error.PathBecomesHost,
+        );
         const path, const query = mem.cutScalar(u8, result, '?') orelse .{ result, "a=&b=" };
-        try check(mem.countScalar(u8, query, '&') == 1 and mem.countScalar(u8, query, '=') == 2, error.CaptureAddsParameter);
+        try check(
+            mem.countScalar(u8, query, '&') == 1 and mem.countScalar(u8, query, '=') == 2,
+            error.CaptureAddsParameter,
+        );
         if (!mem.startsWith(u8, to, "/public/")) continue;
         try checkStaysBelow("/public", path);
     }
@@ -135,13 +170,17 @@ fn expandTemplates(input: []const u8) !void {
 fn checkStaysBelow(comptime directory: []const u8, raw: []const u8) !void {
     scratch.signed_prefix.normalize(raw);
     for (scratch.signed_prefix.readings) |reading| {
-        try check(mem.eql(u8, reading, directory) or mem.startsWith(u8, reading, directory ++ "/"), error.PathLeavesDirectory);
+        try check(
+            mem.eql(u8, reading, directory) or mem.startsWith(u8, reading, directory ++ "/"),
+            error.PathLeavesDirectory,
+        );
     }
 }
 
 const signed_targets = [_][]const u8{
     "/paid/a?x=1&nc_expires=2000&nc_key=k&nc_signature=83M32nc3FozhyAKmbTUqUKrs2QcRmS0fDjztw_geyck",
-    "/paid/b?nc_expires=2000&nc_key=k&nc_prefix=/paid/&nc_signature=mOaXdCWgknyspgzifknyYe-Lbs6GpqCPfwwKUjOZjEg",
+    "/paid/b?nc_expires=2000&nc_key=k&nc_prefix=/paid/&" ++
+        "nc_signature=mOaXdCWgknyspgzifknyYe-Lbs6GpqCPfwwKUjOZjEg",
 };
 
 /// The input is a request target.
@@ -151,43 +190,81 @@ fn verifySignature(input: []const u8) !void {
     const url = signed_url.Url{ .authority = "site.test", .path = &scratch.path, .query = query };
     const keys = [_]signed_url.Key{.{ .id = "k", .secret = "secret" }};
     const unsigned = signed_url.withoutSignature(query, &buffers[0]);
-    try check(!mem.startsWith(u8, unsigned, "nc_signature=") and !contains(unsigned, "&nc_signature="), error.SignatureIsKept);
+    try check(
+        !mem.startsWith(u8, unsigned, "nc_signature=") and !contains(unsigned, "&nc_signature="),
+        error.SignatureIsKept,
+    );
     if (signed_url.verify(&keys, url, 2000, &scratch.temporary, &scratch.signed_prefix) != null) {
-        for (signed_targets) |target| try check(!mem.eql(u8, input, target), error.ValidUrlIsRejected);
+        for (signed_targets) |target| {
+            try check(!mem.eql(u8, input, target), error.ValidUrlIsRejected);
+        }
         return;
     }
-    try check(signed_url.verify(&keys, url, 2001, &scratch.temporary, &scratch.signed_prefix) == .expired, error.UrlDoesNotExpire);
+    try check(
+        signed_url.verify(&keys, url, 2001, &scratch.temporary, &scratch.signed_prefix) == .expired,
+        error.UrlDoesNotExpire,
+    );
     if (contains(query, "nc_prefix=/paid/")) return checkStaysBelow("/paid", raw);
-    try check(mem.eql(u8, raw, "/paid/a") and mem.eql(u8, unsigned, "x=1"), error.OtherUrlIsAccepted);
+    try check(
+        mem.eql(u8, raw, "/paid/a") and mem.eql(u8, unsigned, "x=1"),
+        error.OtherUrlIsAccepted,
+    );
 }
 
 const response_seed = "\r\n\r\n200\r\nContent-Type: text/html\r\nVary: Accept\r\nX-Secret: 1\r\n";
 const exchanges = [_][]const u8{
-    "GET /old/a?b=1&utm_a=2 HTTP/1.1\r\nHost: site.test\r\nOrigin: https://a.example.org" ++ response_seed,
-    "GET /img/a?debug=1 HTTP/1.1\r\nHost: site.test\r\nCookie: lang=de; wp_a=1\r\nUser-Agent: Android bot" ++ response_seed,
-    "POST /admin/a HTTP/1.1\r\nHost: site.test\r\nAuthorization: Basic dGVhbTpvcGVuLXNlc2FtZQ==\r\nContent-Length: 9" ++ response_seed,
-    "OPTIONS /a HTTP/1.1\r\nHost: site.test\r\nOrigin: https://a.example.org\r\nAccess-Control-Request-Method: PUT\r\n" ++
+    "GET /old/a?b=1&utm_a=2 HTTP/1.1\r\nHost: site.test\r\nOrigin: https://a.example.org" ++
+        response_seed,
+    "GET /img/a?debug=1 HTTP/1.1\r\nHost: site.test\r\nCookie: lang=de; wp_a=1\r\n" ++
+        "User-Agent: Android bot" ++
+        response_seed,
+    "POST /admin/a HTTP/1.1\r\nHost: site.test\r\n" ++
+        "Authorization: Basic dGVhbTpvcGVuLXNlc2FtZQ==\r\nContent-Length: 9" ++
+        response_seed,
+    "OPTIONS /a HTTP/1.1\r\nHost: site.test\r\nOrigin: https://a.example.org\r\n" ++
+        "Access-Control-Request-Method: PUT\r\n" ++
         "Access-Control-Request-Headers: x-a, b" ++ response_seed,
     "GET " ++ signed_targets[1] ++ " HTTP/1.1\r\nHost: site.test" ++ response_seed,
 };
 
-/// Parse the request at the start of `input`, and evaluate its rules. Returns null if it is rejected.
-fn evaluate(table: *const Table, input: []const u8, request: *request_semantics.Request) ?rule_table.Decision {
+/// Parse the request at the start of `input`, and evaluate its rules. Returns null if it is
+/// rejected.
+fn evaluate(
+    table: *const Table,
+    input: []const u8,
+    request: *request_semantics.Request,
+) ?rule_table.Decision {
     const storage = struct {
         var headers: [2][128]request_semantics.Header = undefined;
         var derived: request_semantics.Request = undefined;
     };
-    if (request_parser.parse(input, .{}, &storage.headers[0], &request.head) != .complete) return null;
+    if (request_parser.parse(input, .{}, &storage.headers[0], &request.head) != .complete) {
+        return null;
+    }
     if (request_semantics.interpret(request) != 0) return null;
     request.target = dot_segments.remove(request.target, &buffers[0]) orelse return null;
     const site = table.find(request.authority.slice());
     request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
     const key = site.writeKey(request, &buffers[1]) orelse return null;
-    site.key.addDerivedHeaders(request, &storage.derived, &scratch.temporary, &storage.headers[1]) catch {};
+    site.key.addDerivedHeaders(
+        request,
+        &storage.derived,
+        &scratch.temporary,
+        &storage.headers[1],
+    ) catch {};
     const address = Address.parse(if (input.len % 2 == 0) "192.0.2.1" else "2001:db8::1").?;
-    const limiter = rate_limit.Limiter{ .buckets = &buckets, .site_id = input.len % 64, .address = &address, .now_ns = 0 };
+    const limiter = rate_limit.Limiter{
+        .buckets = &buckets,
+        .site_id = input.len % 64,
+        .address = &address,
+        .now_ns = 0,
+    };
     var evaluation = rule_table.Evaluation{};
-    evaluation.evaluate(site.rules, .{ .request = request, .key = key, .address = &address, .limiter = &limiter, .now_s = 0 }, &scratch) catch return null;
+    evaluation.evaluate(
+        site.rules,
+        .{ .request = request, .key = key, .address = &address, .limiter = &limiter, .now_s = 0 },
+        &scratch,
+    ) catch return null;
     evaluation.evaluateMiss() catch return null;
     if (evaluation.decision.response != null) _ = evaluation.decision.responseContent();
     return evaluation.decision;
@@ -195,8 +272,14 @@ fn evaluate(table: *const Table, input: []const u8, request: *request_semantics.
 
 fn checkLines(lines: []const u8) !void {
     const count = mem.count(u8, lines, "\r\n");
-    try check(mem.countScalar(u8, lines, '\r') == count and mem.countScalar(u8, lines, '\n') == count, error.StrayLineBreak);
-    try check(!contains(lines, "\r\n\r\n") and (lines.len == 0 or mem.endsWith(u8, lines, "\r\n")), error.HeadEndsEarly);
+    try check(
+        mem.countScalar(u8, lines, '\r') == count and mem.countScalar(u8, lines, '\n') == count,
+        error.StrayLineBreak,
+    );
+    try check(
+        !contains(lines, "\r\n\r\n") and (lines.len == 0 or mem.endsWith(u8, lines, "\r\n")),
+        error.HeadEndsEarly,
+    );
 }
 
 /// The input is a request head, followed by the status and the header lines of a response.
@@ -210,7 +293,9 @@ fn handleRequest(input: []const u8) !void {
     var out = Writer.fixed(&buffers[2]);
     const status = std.fmt.parseInt(u9, lines.next() orelse return, 10) catch return;
     try out.print("HTTP/1.1 {d:0>3} \r\nContent-Length: 7\r\n", .{status});
-    while (lines.next()) |line| if (contains(line, ": ")) try out.print("{s}\r\n", .{line});
+    while (lines.next()) |line| {
+        if (contains(line, ": ")) try out.print("{s}\r\n", .{line});
+    }
     const head = out.buffer[0..response_headers.apply(&decision, out.buffer[0 .. out.end + response_headers.added_bytes_max], out.end, null)];
     try checkLines(head);
     try check(contains(head, " \r\nContent-Length: 7\r\n"), error.FramingIsChanged);
@@ -219,7 +304,11 @@ fn handleRequest(input: []const u8) !void {
     try check(mem.count(u8, head, "\nX-Frame-Options:") == 1, error.HeaderIsNotSetOnce);
     if (mem.cut(u8, head, "\nAccess-Control-Allow-Origin:")) |parts| {
         const origin = mem.sliceTo(parts[1], '\r');
-        try check(mem.endsWith(u8, origin, ".example.org") and mem.indexOfAny(u8, origin, "@?#\\") == null, error.OtherOriginIsAllowed);
+        try check(
+            mem.endsWith(u8, origin, ".example.org") and
+                mem.indexOfAny(u8, origin, "@?#\\") == null,
+            error.OtherOriginIsAllowed,
+        );
     }
 }
 
@@ -228,7 +317,12 @@ fn handleMiss(input: []const u8) !void {
     var request = request_semantics.Request{};
     const decision = evaluate(site_table, input, &request) orelse return;
     if (decision.rules.len == 0 or decision.response != null) return;
-    try origin_fuzz.handleMiss(site_table.find(request.authority.slice()), &decision, &request, input[request.head.bytes.len..]);
+    try origin_fuzz.handleMiss(
+        site_table.find(request.authority.slice()),
+        &decision,
+        &request,
+        input[request.head.bytes.len..],
+    );
 }
 
 /// The input is an encoded site table.

@@ -15,13 +15,22 @@ test "checksums match RFC 3720 appendix B.4, and both paths agree at every lengt
     try expectEqual(@as(u32, 0xe3069283), crc32c.of("123456789"));
     var bytes: [1000]u8 = undefined;
     for (&bytes, 0..) |*byte, i| byte.* = @truncate(i *% 31 +% 7);
-    for (crc32c.ofFour(192, bytes[0..768]), 0..) |sum, block| try expectEqual(crc32c.of(bytes[block * 192 ..][0..192]), sum);
+    for (crc32c.ofFour(192, bytes[0..768]), 0..) |sum, block| {
+        try expectEqual(crc32c.of(bytes[block * 192 ..][0..192]), sum);
+    }
     for (0..bytes.len) |length| {
         const whole = crc32c.of(bytes[0..length]);
         try expectEqual(whole, crc32c.extendByTable(0, bytes[0..length]));
         const third = crc32c.of(bytes[0 .. length / 3]);
         try expectEqual(whole, crc32c.extend(third, bytes[length / 3 .. length]));
-        try expectEqual(whole, crc32c.combine(third, crc32c.of(bytes[length / 3 .. length]), @intCast(length - length / 3)));
+        try expectEqual(
+            whole,
+            crc32c.combine(
+                third,
+                crc32c.of(bytes[length / 3 .. length]),
+                @intCast(length - length / 3),
+            ),
+        );
     }
 }
 
@@ -155,7 +164,10 @@ test "extent classes bracket every tail of a body" {
         while (bytes <= classes.page_bytes) : (bytes += 997) {
             try expect(classes.slotBytes(grain.extentAtLeast(bytes)) >= bytes);
             const below = grain.extentFor(bytes);
-            try expect(classes.slotBytes(below) <= bytes or classes.slotBytes(below) == classes.granule_bytes);
+            try expect(
+                classes.slotBytes(below) <= bytes or
+                    classes.slotBytes(below) == classes.granule_bytes,
+            );
             try expect(!classes.isHead(below));
         }
     }

@@ -160,7 +160,11 @@ fn fillOne(shared: *Shared, index: usize, random: std.Random) void {
             _ = shared.rejections.fetchAdd(1, .monotonic);
             return fill.abort(shared.slab, object) catch fault(shared);
         };
-        const count: usize = @intCast(@min(target.len, length - offset, 1 + random.uintLessThan(u64, 200_000)));
+        const count: usize = @intCast(@min(
+            target.len,
+            length - offset,
+            1 + random.uintLessThan(u64, 200_000),
+        ));
         for (target[0..count], 0..) |*byte, at| byte.* = byteAt(number, length, offset + at);
         fill.advance(shared.slab, object, count) catch return fault(shared);
         offset += count;
@@ -207,13 +211,16 @@ fn fillsWanted() u64 {
     return std.fmt.parseInt(u64, std.mem.span(text), 10) catch fills_default;
 }
 
-/// Whether the threads have done enough. The run is extended until the slab has evicted and relocated
-/// objects. A slab that never does so reaches ten times the wanted fills, and fails the test's checks.
+/// Whether the threads have done enough. The run is extended until the slab has evicted and
+/// relocated objects. A slab that never does so reaches ten times the wanted fills, and fails the
+/// test's checks.
 fn isDone(shared: *Shared) bool {
     const fills = shared.fills.load(.monotonic);
     if (fills + shared.rejections.load(.monotonic) >= 10 * fillsWanted()) return true;
     const counters = &shared.slab.counters;
-    return fills >= fillsWanted() and counters.evictions.get() > 100 and counters.objects_relocated.get() > 0;
+    return fills >= fillsWanted() and
+        counters.evictions.get() > 100 and
+        counters.objects_relocated.get() > 0;
 }
 
 test "eight threads never see a byte of another object" {
@@ -221,7 +228,9 @@ test "eight threads never see a byte of another object" {
     const slab = try Slab.open(.{ .arena_bytes = arena_bytes, .hash_key = .{ 1, 2 } }, &errno);
     var shared: Shared = .{ .slab = slab };
     var threads: [thread_count]std.Thread = undefined;
-    for (&threads, 0..) |*thread, index| thread.* = try std.Thread.spawn(.{}, work, .{ &shared, index });
+    for (&threads, 0..) |*thread, index| {
+        thread.* = try std.Thread.spawn(.{}, work, .{ &shared, index });
+    }
     while (!shared.stop.load(.monotonic) and !isDone(&shared)) {
         const nap: std.c.timespec = .{ .sec = 0, .nsec = 20 * std.time.ns_per_ms };
         _ = std.c.nanosleep(&nap, null);
@@ -230,11 +239,15 @@ test "eight threads never see a byte of another object" {
     for (&threads) |*thread| thread.join();
     var stats: slab_api.stats.SlabStats = undefined;
     slab_api.stats.read(slab, &stats);
-    std.debug.print("{d} hits, {d} fills, {d} followed, {d} refused, {d} evictions, {d} pages moved, {d} relocated\n", .{
-        shared.hits.raw,         shared.fills.raw, shared.followed.raw,
-        shared.rejections.raw,   stats.evictions,  stats.pages_moved,
-        stats.objects_relocated,
-    });
+    std.debug.print(
+        "{d} hits, {d} fills, {d} followed, {d} refused, {d} evictions, {d} pages moved, {d} " ++
+            "relocated\n",
+        .{
+            shared.hits.raw,         shared.fills.raw, shared.followed.raw,
+            shared.rejections.raw,   stats.evictions,  stats.pages_moved,
+            stats.objects_relocated,
+        },
+    );
     try testing.expectEqual(0, shared.faults.raw);
     try testing.expect(shared.hits.raw > 100);
     try testing.expect(stats.evictions > 100);

@@ -56,12 +56,22 @@ pub const AccessCounters = struct {
 
     pub const bytes_per_page = entries_per_page * (@sizeOf(Pins) + 1);
 
-    pub fn init(failpoint: *anonymous_mappings.Failpoint, page_count: usize) anonymous_mappings.Error!AccessCounters {
-        var pins = try anonymous_mappings.Table(Pins).initSparse(failpoint, page_count * entries_per_page);
+    pub fn init(
+        failpoint: *anonymous_mappings.Failpoint,
+        page_count: usize,
+    ) anonymous_mappings.Error!AccessCounters {
+        var pins = try anonymous_mappings.Table(Pins).initSparse(
+            failpoint,
+            page_count * entries_per_page,
+        );
         errdefer pins.deinit();
         var hits = try anonymous_mappings.Table(Atomic(u8)).initSparse(failpoint, page_count * entries_per_page);
         errdefer hits.deinit();
-        return .{ .pins = pins, .hits = hits, .revalidated = try .initSparse(failpoint, page_count * entries_per_page) };
+        return .{
+            .pins = pins,
+            .hits = hits,
+            .revalidated = try .initSparse(failpoint, page_count * entries_per_page),
+        };
     }
 
     pub fn deinit(self: *AccessCounters) void {
@@ -89,7 +99,8 @@ pub const AccessCounters = struct {
         // A larger OS page would include the counters of other slab pages.
         if (c.getpagesize() > entries_per_page) return;
         inline for (.{ self.pins.items, self.hits.items, self.revalidated.items }) |items| {
-            const bytes = std.mem.sliceAsBytes(items[page * entries_per_page ..][0..entries_per_page]);
+            const bytes =
+                std.mem.sliceAsBytes(items[page * entries_per_page ..][0..entries_per_page]);
             _ = std.c.madvise(@ptrCast(@alignCast(bytes.ptr)), bytes.len, std.c.MADV.DONTNEED);
         }
     }

@@ -124,13 +124,27 @@ pub const Arena = struct {
 
     /// Start residency tracking and the threads of a file-backed arena, which must not move
     /// afterward. `memory_bytes` limits how much of the file is in memory; 0 means no limit.
-    pub fn manageMemory(self: *Arena, failpoint: *anonymous_mappings.Failpoint, path: [*:0]const u8, memory_bytes: u64, errno: *i32) OpenError!void {
+    pub fn manageMemory(
+        self: *Arena,
+        failpoint: *anonymous_mappings.Failpoint,
+        path: [*:0]const u8,
+        memory_bytes: u64,
+        errno: *i32,
+    ) OpenError!void {
         const descriptor = std.c.open(path, .{ .ACCMODE = .RDWR, .CLOEXEC = true });
         if (descriptor < 0) return fail(errno);
-        try self.residency.init(failpoint, path, .{ .descriptor = descriptor, .bytes = self.bytes }, &self.checksums, memory_bytes);
+        try self.residency.init(
+            failpoint,
+            path,
+            .{ .descriptor = descriptor, .bytes = self.bytes },
+            &self.checksums,
+            memory_bytes,
+        );
         if (!self.residency.hold(self.pageBytes(0))) return fail(errno);
         self.residency.io_threads.start(&self.residency) catch return error.NoMemory;
-        if (self.checksums.descriptor >= 0) self.probe.start(self.checksums.descriptor) catch return error.NoMemory;
+        if (self.checksums.descriptor >= 0) {
+            self.probe.start(self.checksums.descriptor) catch return error.NoMemory;
+        }
     }
 
     pub fn close(self: *Arena) void {
@@ -143,8 +157,13 @@ pub const Arena = struct {
 
     /// Move `region`, which has the arena's length, to the arena's address, and close and unlock
     /// the file. The I/O threads must have stopped.
-    pub fn replaceMapping(self: *Arena, region: anonymous_mappings.Region) anonymous_mappings.Error!void {
-        if (std.c.mremap(region.ptr, region.len, region.len, .{ .MAYMOVE = true, .FIXED = true }, self.bytes.ptr) == std.c.MAP_FAILED) return error.NoMemory;
+    pub fn replaceMapping(
+        self: *Arena,
+        region: anonymous_mappings.Region,
+    ) anonymous_mappings.Error!void {
+        if (std.c.mremap(region.ptr, region.len, region.len, .{ .MAYMOVE = true, .FIXED = true }, self.bytes.ptr) == std.c.MAP_FAILED) {
+            return error.NoMemory;
+        }
         self.residency.detach();
         self.probe.stop();
         self.checksums.close();
@@ -166,7 +185,9 @@ pub const Arena = struct {
     /// Write the superblock and sync it to disk.
     pub fn commit(self: *Arena, errno: *i32) error{System}!void {
         self.heartbeat(self.block.generation);
-        if (std.c.msync(self.bytes.ptr, superblock.area_bytes, std.c.MSF.SYNC) != 0) return fail(errno);
+        if (std.c.msync(self.bytes.ptr, superblock.area_bytes, std.c.MSF.SYNC) != 0) {
+            return fail(errno);
+        }
     }
 
     /// Make all earlier writes durable.
@@ -190,13 +211,19 @@ pub const Arena = struct {
     /// Return the page limit for object heads. Heads are never paged out, so they get at most half
     /// of the memory budget if the file is larger than memory.
     pub fn headPagesMax(self: *const Arena) u32 {
-        return if (self.residency.is_memory_limited) @intCast(self.residency.bytes_max / page_bytes / 2) else self.pageCount();
+        if (self.residency.is_memory_limited) {
+            return @intCast(self.residency.bytes_max / page_bytes / 2);
+        }
+        return self.pageCount();
     }
 
     /// Mark every resident part of the arena dirty. The rest has nothing to write back.
     pub fn markResidentDirty(self: *Arena) void {
         for (0..self.pageCount()) |page| {
-            var present: Span = .{ .page = @intCast(page), .mask = self.residency.file.present(@intCast(page)) };
+            var present: Span = .{
+                .page = @intCast(page),
+                .mask = self.residency.file.present(@intCast(page)),
+            };
             while (present.takeRun()) |run| markDirty(self.bytes[run.offset..][0..run.length]);
         }
     }
@@ -223,7 +250,9 @@ pub const Arena = struct {
 /// The contents do not change, so concurrent writers are safe.
 pub fn markDirty(bytes: []u8) void {
     var at: usize = 0;
-    while (at < bytes.len) : (at += anonymous_mappings.os_page_bytes) _ = @atomicRmw(u8, &bytes[at], .Or, 0, .monotonic);
+    while (at < bytes.len) : (at += anonymous_mappings.os_page_bytes) {
+        _ = @atomicRmw(u8, &bytes[at], .Or, 0, .monotonic);
+    }
 }
 
 /// Sync part of the mapping to disk. `part` must start at an OS page boundary.

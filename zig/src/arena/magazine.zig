@@ -2,8 +2,8 @@
 //!
 //! It saves two atomic operations on the page bitmap, which is usually not in the CPU cache when
 //! objects are freed in random order. A magazine in use by another thread is skipped, never waited
-//! for. Its slots are unavailable to other threads, so slot_allocator.zig limits it to a share of the arena
-//! and empties all magazines before any eviction.
+//! for. Its slots are unavailable to other threads, so slot_allocator.zig limits it to a share of
+//! the arena and empties all magazines before any eviction.
 
 const Atomic = @import("std").atomic.Value;
 

@@ -115,7 +115,10 @@ pub const Object = extern struct {
     }
     /// Return the header lines to send in a 304 response.
     pub fn headers304(self: *const Object) []const u8 {
-        return self.part(@as(usize, self.key_length) + self.headers_length, self.headers_304_length);
+        return self.part(
+            @as(usize, self.key_length) + self.headers_length,
+            self.headers_304_length,
+        );
     }
     pub fn meta(self: *const Object) []const u8 {
         const before = @as(usize, self.key_length) + self.headers_length + self.headers_304_length;
@@ -182,7 +185,8 @@ pub const Object = extern struct {
     pub fn followable(self: *const Object) u64 {
         const is_intact = self.state() == .live;
         const readable = self.filled();
-        return if (!is_intact and readable != 0 and readable == self.bodyLength()) readable - 1 else readable;
+        if (!is_intact and readable != 0 and readable == self.bodyLength()) return readable - 1;
+        return readable;
     }
     /// Publish the number of body bytes written. Only the fill's writer may call this.
     pub fn setFilled(self: *Object, length: u64) void {
@@ -213,7 +217,8 @@ pub const Object = extern struct {
     /// Whether the object never expires. Markers and slices have no freshness of their own; the
     /// response that they belong to expires instead (slab/slice_layout.zig).
     pub fn neverExpires(self: *const Object) bool {
-        return self.flags() & flag_no_direct_hit != 0 and self.expires() >= std.math.maxInt(u32) - 1;
+        return self.flags() & flag_no_direct_hit != 0 and
+            self.expires() >= std.math.maxInt(u32) - 1;
     }
     pub fn staleWhileRevalidate(self: *const Object) u32 {
         return self.stale_while_revalidate_word.load(.monotonic);
@@ -226,7 +231,8 @@ pub const Object = extern struct {
     }
     pub fn flags(self: *const Object) u16 {
         const marks = self.marks.load(.monotonic);
-        return (self.code_word.load(.monotonic) & ~flag_any_cookie & flags_mask) | (marks & mark_any_cookie);
+        return (self.code_word.load(.monotonic) & ~flag_any_cookie & flags_mask) |
+            (marks & mark_any_cookie);
     }
     /// Set NC_OBJECT_PREFETCHED, so that the next hit counts as the first after a refresh-ahead.
     pub fn setPrefetched(self: *Object) void {
@@ -236,11 +242,17 @@ pub const Object = extern struct {
         return self.marks.load(.monotonic) & mark_retained != 0;
     }
     pub fn setRetained(self: *Object, is_retained: bool) void {
-        _ = if (is_retained) self.marks.fetchOr(mark_retained, .monotonic) else self.marks.fetchAnd(~mark_retained, .monotonic);
+        _ = if (is_retained)
+            self.marks.fetchOr(mark_retained, .monotonic)
+        else
+            self.marks.fetchAnd(~mark_retained, .monotonic);
     }
     /// Set the status code and flags. Call after setting `marks` and before exposing the object.
     pub fn setCode(self: *Object, status_code: u16, flag_set: u16) void {
-        self.code_word.store((status_code - 100) << flag_bits | (flag_set & ~flag_any_cookie), .monotonic);
+        self.code_word.store(
+            (status_code - 100) << flag_bits | (flag_set & ~flag_any_cookie),
+            .monotonic,
+        );
         if (flag_set & flag_any_cookie != 0) _ = self.marks.fetchOr(mark_any_cookie, .monotonic);
     }
     /// Whether the body must be verified before it is served.
@@ -270,7 +282,9 @@ pub const Object = extern struct {
 
     /// Whether the slot is already empty, so that `close` would only dirty the page.
     pub fn isClosed(self: *const Object) bool {
-        return self.generation.load(.monotonic) == 0 and self.state_word.load(.monotonic) == @backingInt(State.free) and self.marks.load(.monotonic) == 0;
+        return self.generation.load(.monotonic) == 0 and
+            self.state_word.load(.monotonic) == @backingInt(State.free) and
+            self.marks.load(.monotonic) == 0;
     }
 
     /// Mark the slot as empty, which invalidates its handle. Its pins must be closed.
@@ -302,11 +316,19 @@ pub const TableHeader = extern struct { previous: u32, capacity: u32 };
 
 comptime {
     std.debug.assert(header_bytes == 80);
-    std.debug.assert(@offsetOf(Object, "link_prev") - @offsetOf(Object, "link_next") == @offsetOf(Node, "prev_link"));
-    std.debug.assert(@offsetOf(Object, "rank") - @offsetOf(Object, "link_next") == @offsetOf(Node, "priority"));
-    std.debug.assert(@offsetOf(Object, "code_word") - @offsetOf(Object, "link_next") == @offsetOf(Node, "frequency") + 2);
+    std.debug.assert(
+        @offsetOf(Object, "link_prev") - @offsetOf(Object, "link_next") == @offsetOf(Node, "prev_link"),
+    );
+    std.debug.assert(
+        @offsetOf(Object, "rank") - @offsetOf(Object, "link_next") == @offsetOf(Node, "priority"),
+    );
+    std.debug.assert(
+        @offsetOf(Object, "code_word") - @offsetOf(Object, "link_next") == @offsetOf(Node, "frequency") + 2,
+    );
     // Status codes from 100 to 599 must fit (see slab/fill.zig).
     std.debug.assert(599 - 100 < 1 << (16 - flag_bits));
     std.debug.assert(@sizeOf(Extent) == 8);
-    std.debug.assert(@offsetOf(Object, "hash") == 16 and @offsetOf(Object, "expires_word") < unit_bytes);
+    std.debug.assert(
+        @offsetOf(Object, "hash") == 16 and @offsetOf(Object, "expires_word") < unit_bytes,
+    );
 }

@@ -73,7 +73,10 @@ fn assign(self: *Pages, index: u32, class: u8) void {
     page.class.store(class, .release);
     page.hint.store(0, .monotonic);
     page.draining.store(false, .seq_cst);
-    const placement: Placement = .{ .is_placed = true, .retired_count = page.placed().retired_count };
+    const placement: Placement = .{
+        .is_placed = true,
+        .retired_count = page.placed().retired_count,
+    };
     page.placement.store(@bitCast(placement), .seq_cst);
     _ = self.page_counts[class].fetchAdd(1, .monotonic);
     for (0..geometry[class].words) |at| {
@@ -117,10 +120,15 @@ fn tryRetire(self: *Pages, index: u32, epoch: u64) bool {
         free += @popCount(self.saved[at]);
     }
     if (free != geometry[class].slots or !withdraw(self, index, class)) {
-        for (0..geometry[class].words) |at| _ = self.wordOf(index, at).fetchOr(self.saved[at], .seq_cst);
+        for (0..geometry[class].words) |at| {
+            _ = self.wordOf(index, at).fetchOr(self.saved[at], .seq_cst);
+        }
         return false;
     }
-    const placement: Placement = .{ .is_placed = false, .retired_count = page.placed().retired_count +% 1 };
+    const placement: Placement = .{
+        .is_placed = false,
+        .retired_count = page.placed().retired_count +% 1,
+    };
     page.placement.store(@bitCast(placement), .seq_cst);
     _ = self.page_counts[class].fetchSub(1, .monotonic);
     page.class.store(size_class.none, .release);
@@ -146,7 +154,9 @@ fn withdraw(self: *Pages, index: u32, class: u8) bool {
         return page.placement.cmpxchgStrong(@bitCast(from), @bitCast(to), .seq_cst, .monotonic) == null;
     }
     for (self.bins[0 .. self.shard_mask + 1]) |*row| {
-        if (row[class].current.cmpxchgStrong(index, none, .seq_cst, .monotonic) == null) return true;
+        if (row[class].current.cmpxchgStrong(index, none, .seq_cst, .monotonic) == null) {
+            return true;
+        }
     }
     for (self.bins[0 .. self.shard_mask + 1]) |*row| {
         if (row[class].offered.withdraw(self.table.items, index)) return true;
@@ -195,7 +205,9 @@ pub fn reclaim(self: *Pages, epoch: u64) void {
         const next = page.next_emptied.load(.monotonic);
         page.is_emptied.store(false, .seq_cst);
         const class = page.class.load(.monotonic);
-        if (class != size_class.none and !isCurrent(self, index, class)) _ = retireIfEmpty(self, index, epoch);
+        if (class != size_class.none and !isCurrent(self, index, class)) {
+            _ = retireIfEmpty(self, index, epoch);
+        }
         index = next;
     }
     var link = &self.draining_first;

@@ -57,7 +57,9 @@ pub const Record = extern struct {
 
     /// Whether the record is intact and belongs to `epoch`, not to an earlier use of the half.
     fn isOf(self: *const Record, epoch: u64, at: u32) bool {
-        return self.mark.kind != .none and self.mark.epoch == @as(u30, @truncate(epoch)) and self.crc32c == self.checksum(at);
+        return self.mark.kind != .none and
+            self.mark.epoch == @as(u30, @truncate(epoch)) and
+            self.crc32c == self.checksum(at);
     }
 };
 
@@ -77,7 +79,11 @@ const Head = extern struct {
 };
 
 /// Result of looking up a hash in the journal.
-pub const Decision = union(enum) { nothing, remove, keep: struct { ref: u32, generation: u32, is_stale: bool } };
+pub const Decision = union(enum) {
+    nothing,
+    remove,
+    keep: struct { ref: u32, generation: u32, is_stale: bool },
+};
 
 /// Bloom filter of hashes removed from the index since the last arena sync, whose headers may still
 /// be valid on disk. Written under the slab lock and read without it.
@@ -87,7 +93,10 @@ pub const RemovedFilter = struct {
     const crowd_count = word_count / 2;
     /// `newer` covers removals since the last checkpoint began, and `older` covers earlier ones
     /// until that checkpoint finishes.
-    words: [word_count]struct { newer: Atomic(u64) = .init(0), older: Atomic(u64) = .init(0) } = @splat(.{}),
+    words: [word_count]struct {
+        newer: Atomic(u64) = .init(0),
+        older: Atomic(u64) = .init(0),
+    } = @splat(.{}),
     count: u64 = 0,
 
     /// Whether the filter is full enough to warrant a checkpoint.
@@ -126,7 +135,8 @@ pub const RemovedFilter = struct {
 
     fn bitsOf(hash: u64) u64 {
         const one: u64 = 1;
-        return one << @truncate(hash >> 58) | one << @truncate(hash >> 52) | one << @truncate(hash >> 46);
+        return one << @truncate(hash >> 58) | one << @truncate(hash >> 52) |
+            one << @truncate(hash >> 46);
     }
 };
 
@@ -154,14 +164,18 @@ pub const Journal = struct {
     sync_word: std.c.pthread_mutex_t = .{},
 
     /// Load the journal from `area`. An all-zero area is an empty journal.
-    pub fn open(failpoint: *anonymous_mappings.Failpoint, area: []align(anonymous_mappings.os_page_bytes) u8) anonymous_mappings.Error!Journal {
+    pub fn open(
+        failpoint: *anonymous_mappings.Failpoint,
+        area: []align(anonymous_mappings.os_page_bytes) u8,
+    ) anonymous_mappings.Error!Journal {
         var self: Journal = .{ .area = area };
         self.table = try anonymous_mappings.Table(u32).init(failpoint, table_slots);
         var epochs: [2]u64 = undefined;
         for (0..2) |half| {
             const head = self.headOf(half);
             const is_blank = std.mem.allEqual(u8, std.mem.asBytes(head), 0);
-            const is_intact = head.crc32c == head.checksum() and (head.epoch == 0 or head.epoch % 2 == half);
+            const is_intact = head.crc32c == head.checksum() and
+                (head.epoch == 0 or head.epoch % 2 == half);
             if (!is_blank and !is_intact) self.is_damaged = true;
             epochs[half] = if (is_intact) head.epoch else 0;
             if (is_intact and head.is_overflowed != 0) self.is_overflowed = true;
@@ -227,7 +241,11 @@ pub const Journal = struct {
         const half: usize = @intCast(epoch % 2);
         @memset(self.area[half * half_bytes ..][0..half_bytes], 0);
         const head = self.headOf(half);
-        head.* = .{ .epoch = epoch, .is_overflowed = @intFromBool(self.is_overflowed), .crc32c = 0 };
+        head.* = .{
+            .epoch = epoch,
+            .is_overflowed = @intFromBool(self.is_overflowed),
+            .crc32c = 0,
+        };
         head.updateChecksum();
     }
 

@@ -107,7 +107,8 @@ pub fn refOf(page: u32, class: u8, slot: u32) u32 {
 pub fn slotOf(ref: u32, class: u8) ?u32 {
     const offset = ref % page_units;
     const slot: u32 = @intCast(offset * geometry[class].reciprocal >> 32);
-    return if (slot * geometry[class].units == offset and slot < geometry[class].slots) slot else null;
+    if (slot * geometry[class].units == offset and slot < geometry[class].slots) return slot;
+    return null;
 }
 
 /// Return the value of bitmap word `at` when all of its slots are free.
@@ -137,7 +138,10 @@ pub const Pages = struct {
     /// Scratch copy of the bitmap of the page being retired.
     saved: [word_count_max]u64 = @splat(0),
 
-    pub fn init(arena: *Arena, failpoint: *anonymous_mappings.Failpoint) anonymous_mappings.Error!Pages {
+    pub fn init(
+        arena: *Arena,
+        failpoint: *anonymous_mappings.Failpoint,
+    ) anonymous_mappings.Error!Pages {
         const count = arena.pageCount();
         var table = try anonymous_mappings.Table(Page).init(failpoint, count);
         errdefer table.deinit();
@@ -178,7 +182,9 @@ pub const Pages = struct {
     pub fn byteCount(self: *const Pages) u64 {
         var bytes: u64 = self.table.items.len * (@sizeOf(Page) + @sizeOf(u32));
         for (&self.page_counts, geometry) |*pages, place| {
-            if (place.words > near_word_count) bytes += pages.load(.monotonic) * @as(u64, far_word_count * 8);
+            if (place.words > near_word_count) {
+                bytes += pages.load(.monotonic) * @as(u64, far_word_count * 8);
+            }
         }
         return bytes + self.headPageCount() * @as(u64, AccessCounters.bytes_per_page);
     }
@@ -200,12 +206,16 @@ pub const Pages = struct {
 
     pub fn freeCount(self: *Pages, index: u32, class: u8) u32 {
         var count: u32 = 0;
-        for (0..geometry[class].words) |at| count += @popCount(self.wordOf(index, at).load(.seq_cst));
+        for (0..geometry[class].words) |at| {
+            count += @popCount(self.wordOf(index, at).load(.seq_cst));
+        }
         return count;
     }
 
     pub fn hasFree(self: *Pages, index: u32, class: u8) bool {
-        for (0..geometry[class].words) |at| if (self.wordOf(index, at).load(.seq_cst) != 0) return true;
+        for (0..geometry[class].words) |at| {
+            if (self.wordOf(index, at).load(.seq_cst) != 0) return true;
+        }
         return false;
     }
 
@@ -230,7 +240,9 @@ pub const Pages = struct {
                 }
             }
             index = bin.offered.pop(self.table.items, .next) orelse return null;
-            const other = bin.current.cmpxchgStrong(none, index, .seq_cst, .acquire) orelse continue;
+            const other = bin.current.cmpxchgStrong(none, index, .seq_cst, .acquire) orelse {
+                continue;
+            };
             bin.offered.push(self.table.items, .next, index);
             index = other;
         }
@@ -261,7 +273,8 @@ pub const Pages = struct {
                     return null;
                 }
                 if (page.hint.load(.monotonic) != at) page.hint.store(@intCast(at), .monotonic);
-                return index * page_units + (@as(u32, @intCast(at)) * 64 + @ctz(mask)) * geometry[class].units;
+                return index * page_units +
+                    (@as(u32, @intCast(at)) * 64 + @ctz(mask)) * geometry[class].units;
             }
             at = if (at + 1 == words) 0 else at + 1;
         }
@@ -276,7 +289,9 @@ pub const Pages = struct {
         placement.is_placed = false;
         page.placement.store(@bitCast(placement), .seq_cst);
         // A slot freed before the store above saw the page as still placed.
-        if (!page.draining.load(.seq_cst) and self.hasFree(index, class)) self.offer(index, class, placement);
+        if (!page.draining.load(.seq_cst) and self.hasFree(index, class)) {
+            self.offer(index, class, placement);
+        }
     }
 
     /// Put a page in a bin, unless it is already placed or was retired since `seen`.
@@ -284,7 +299,9 @@ pub const Pages = struct {
         const page = &self.table.items[index];
         const from: Placement = .{ .is_placed = false, .retired_count = seen.retired_count };
         const to: Placement = .{ .is_placed = true, .retired_count = seen.retired_count };
-        if (page.placement.cmpxchgStrong(@bitCast(from), @bitCast(to), .seq_cst, .monotonic) != null) return;
+        if (page.placement.cmpxchgStrong(@bitCast(from), @bitCast(to), .seq_cst, .monotonic) != null) {
+            return;
+        }
         self.bins[threadNumber() & self.shard_mask][class].offered.push(self.table.items, .next, index);
     }
 
@@ -293,7 +310,9 @@ pub const Pages = struct {
         const page = &self.table.items[pageOf(ref)];
         const class = page.class.load(.monotonic);
         const magazine = &self.magazines[threadNumber() % magazine_count][class];
-        if (!page.draining.load(.monotonic) and magazine.push(ref, self.magazine_capacity[class])) return;
+        if (!page.draining.load(.monotonic) and magazine.push(ref, self.magazine_capacity[class])) {
+            return;
+        }
         self.freeToPage(ref);
     }
 
@@ -321,7 +340,9 @@ pub const Pages = struct {
         const mask = @as(u64, 1) << @intCast(slot % 64);
         const before = self.wordOf(index, slot / 64).fetchOr(mask, .seq_cst);
         if (before & mask != 0) @panic("double free of a slot");
-        if (!page.placed().is_placed and !page.draining.load(.seq_cst)) self.offer(index, class, seen);
+        if (!page.placed().is_placed and !page.draining.load(.seq_cst)) {
+            self.offer(index, class, seen);
+        }
         // The page can only be empty if this word just became all free.
         if ((before | mask) != fullWord(class, slot / 64)) return;
         if (self.freeCount(index, class) == geometry[class].slots) self.markEmpty(index);

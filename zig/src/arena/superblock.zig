@@ -109,7 +109,10 @@ pub const Superblock = extern struct {
             if (block.magic != magic or block.crc32c != block.checksum()) continue;
             if (best != null and block.sequence < best.?.sequence) continue;
             best = block;
-            @memcpy(std.mem.asBytes(shift), area[copy * spacing + @sizeOf(Superblock) ..][0..@sizeOf(Shift)]);
+            @memcpy(
+                std.mem.asBytes(shift),
+                area[copy * spacing + @sizeOf(Superblock) ..][0..@sizeOf(Shift)],
+            );
         }
         return best;
     }
@@ -119,11 +122,16 @@ pub const Superblock = extern struct {
         if (self.schema != schema) return .other_schema;
         if (self.layout != layoutChecksum()) return .other_layout;
         if (self.arena_bytes != arena_bytes) return .other_size;
-        if (self.written_s > wallSeconds() + clock_tolerance_s or !wall_clock_offset.adopt(shift.read())) return .clock_back;
+        if (self.written_s > wallSeconds() + clock_tolerance_s or
+            !wall_clock_offset.adopt(shift.read()))
+        {
+            return .clock_back;
+        }
         if (self.attempts >= attempts_max) return .gave_up;
         if (self.is_suspect != 0) return .crashed;
         const boot_id = bootId();
-        const is_same_boot = std.mem.eql(u64, &boot_id, &self.boot_id) and boot_id[0] | boot_id[1] != 0;
+        const is_same_boot = std.mem.eql(u64, &boot_id, &self.boot_id) and
+            boot_id[0] | boot_id[1] != 0;
         if (self.state == @backingInt(State.synced)) return .clean;
         if (!is_same_boot) return .crashed;
         return if (self.state == @backingInt(State.closed)) .clean else .killed;
@@ -134,7 +142,10 @@ pub const Superblock = extern struct {
         self.boot_id = bootId();
         self.state = @backingInt(State.running);
         self.is_suspect = @intFromBool(previous == .crashed);
-        self.generation +%= if (previous == .crashed) generation_step_crashed else generation_step_killed;
+        self.generation +%= if (previous == .crashed)
+            generation_step_crashed
+        else
+            generation_step_killed;
     }
 };
 
@@ -184,7 +195,10 @@ fn layoutChecksum() u32 {
 
 /// Return a hash of the kernel's boot id, or zeros if it is unavailable.
 fn bootId() [2]u64 {
-    const file = std.c.open("/proc/sys/kernel/random/boot_id", .{ .ACCMODE = .RDONLY, .CLOEXEC = true });
+    const file = std.c.open("/proc/sys/kernel/random/boot_id", .{
+        .ACCMODE = .RDONLY,
+        .CLOEXEC = true,
+    });
     if (file < 0) return .{ 0, 0 };
     defer _ = std.c.close(file);
     var text: [36]u8 = @splat(0);

@@ -11,19 +11,29 @@ pub const Brotli = struct {
     state: *c.BrotliEncoderState,
 
     pub fn init(self: *Brotli, parameters: encoder.Parameters) error{OutOfMemory}!void {
-        self.state = c.BrotliEncoderCreateInstance(null, null, null) orelse return error.OutOfMemory;
+        self.state = c.BrotliEncoderCreateInstance(null, null, null) orelse {
+            return error.OutOfMemory;
+        };
         _ = c.BrotliEncoderSetParameter(self.state, c.BROTLI_PARAM_QUALITY, if (parameters.is_compact) compact_quality else quality);
         _ = c.BrotliEncoderSetParameter(self.state, c.BROTLI_PARAM_LGWIN, parameters.window_log);
     }
 
-    /// Compress from `input` into `space`, advancing both. Returns false if it must be called again.
-    pub fn compress(self: *Brotli, input: *[]const u8, mode: encoder.Mode, space: *[]u8) error{OutOfMemory}!bool {
+    /// Compress from `input` into `space`, advancing both. Returns false if it must be called
+    /// again.
+    pub fn compress(
+        self: *Brotli,
+        input: *[]const u8,
+        mode: encoder.Mode,
+        space: *[]u8,
+    ) error{OutOfMemory}!bool {
         const operation: c.BrotliEncoderOperation = switch (mode) {
             .more => c.BROTLI_OPERATION_PROCESS,
             .flush => c.BROTLI_OPERATION_FLUSH,
             .finish => c.BROTLI_OPERATION_FINISH,
         };
-        if (c.BrotliEncoderCompressStream(self.state, operation, &input.len, @ptrCast(&input.ptr), &space.len, @ptrCast(&space.ptr), null) == 0) return error.OutOfMemory;
+        if (c.BrotliEncoderCompressStream(self.state, operation, &input.len, @ptrCast(&input.ptr), &space.len, @ptrCast(&space.ptr), null) == 0) {
+            return error.OutOfMemory;
+        }
         return input.len == 0 and c.BrotliEncoderHasMoreOutput(self.state) == 0;
     }
 

@@ -49,17 +49,34 @@ pub const Encoder = struct {
 
     /// Create an encoder. `coding` must name a `Coding`. `size_hint` is the expected length of the
     /// input; a wrong hint only makes compression worse.
-    pub fn create(coding: []const u8, size_hint: ?u64, budget: *const BufferBudget) error{OutOfMemory}!*Encoder {
+    pub fn create(
+        coding: []const u8,
+        size_hint: ?u64,
+        budget: *const BufferBudget,
+    ) error{OutOfMemory}!*Encoder {
         const known = std.meta.stringToEnum(Coding, coding).?;
-        const window_bytes: u64 = std.math.clamp(size_hint orelse 1 << window_log_max, 1 << window_log_min, 1 << window_log_max);
+        const window_bytes: u64 = std.math.clamp(
+            size_hint orelse 1 << window_log_max,
+            1 << window_log_min,
+            1 << window_log_max,
+        );
         const window_log: u6 = @intCast(std.math.log2_int_ceil(u64, window_bytes));
-        const wanted_bytes: u64 = @min(compact_bytes + bytes_per_window_byte * window_bytes, full_size_bytes);
+        const wanted_bytes: u64 = @min(
+            compact_bytes + bytes_per_window_byte * window_bytes,
+            full_size_bytes,
+        );
         const is_compact = known == .gzip or !budget.hasRoomForEncoder(wanted_bytes);
-        const parameters: Parameters = .{ .window_log = if (is_compact) @min(window_log, compact_window_log) else window_log, .is_compact = is_compact };
+        const parameters: Parameters = .{
+            .window_log = if (is_compact) @min(window_log, compact_window_log) else window_log,
+            .is_compact = is_compact,
+        };
 
         const self = try allocator.create(Encoder);
         errdefer allocator.destroy(self);
-        self.* = .{ .codec = undefined, .charged_bytes = if (is_compact) compact_bytes else wanted_bytes };
+        self.* = .{
+            .codec = undefined,
+            .charged_bytes = if (is_compact) compact_bytes else wanted_bytes,
+        };
         switch (known) {
             inline else => |tag| {
                 self.codec = @unionInit(@TypeOf(self.codec), @tagName(tag), undefined);
@@ -72,7 +89,12 @@ pub const Encoder = struct {
 
     /// Compress all of `input`, and append the output to `out`, which uses the C allocator. After
     /// an error the encoder can only be destroyed.
-    pub fn write(self: *Encoder, input: []const u8, mode: Mode, out: *std.ArrayList(u8)) error{OutOfMemory}!void {
+    pub fn write(
+        self: *Encoder,
+        input: []const u8,
+        mode: Mode,
+        out: *std.ArrayList(u8),
+    ) error{OutOfMemory}!void {
         var unread = input;
         while (true) {
             try out.ensureUnusedCapacity(allocator, output_bytes_min);
@@ -97,12 +119,19 @@ pub const Encoder = struct {
 test "encoders beyond their share of the budget are compact, and all release their charge" {
     const budget: BufferBudget = .{ .bytes_max = 32 << 20 };
     var encoders: [4]*Encoder = undefined;
-    for (&encoders, [_][]const u8{ "br", "zstd", "br", "gzip" }) |*encoder, coding| encoder.* = try .create(coding, null, &budget);
-    try std.testing.expectEqual(full_size_bytes + 3 * compact_bytes, BufferBudget.encoder_bytes.raw);
+    for (&encoders, [_][]const u8{ "br", "zstd", "br", "gzip" }) |*encoder, coding| {
+        encoder.* = try .create(coding, null, &budget);
+    }
+    try std.testing.expectEqual(
+        full_size_bytes + 3 * compact_bytes,
+        BufferBudget.encoder_bytes.raw,
+    );
     for (encoders) |encoder| {
         var out: std.ArrayList(u8) = .empty;
         defer out.deinit(allocator);
-        for ([_]Mode{ .more, .flush, .finish }) |mode| try encoder.write(&@as([1000]u8, @splat('a')), mode, &out);
+        for ([_]Mode{ .more, .flush, .finish }) |mode| {
+            try encoder.write(&@as([1000]u8, @splat('a')), mode, &out);
+        }
         try std.testing.expect(out.items.len > 0 and out.items.len < 100);
         encoder.destroy();
     }

@@ -19,11 +19,19 @@ pub const Gzip = struct {
         const window_log: c_int = @min(parameters.window_log, window_log_max);
         // The hash table shrinks with the window, as in nginx.
         const memory_level = window_log - 7;
-        if (c.deflateInit2_(&self.stream, level, c.Z_DEFLATED, window_log + gzip_wrapper, memory_level, c.Z_DEFAULT_STRATEGY, c.ZLIB_VERSION, @sizeOf(c.z_stream)) != 0) return error.OutOfMemory;
+        if (c.deflateInit2_(&self.stream, level, c.Z_DEFLATED, window_log + gzip_wrapper, memory_level, c.Z_DEFAULT_STRATEGY, c.ZLIB_VERSION, @sizeOf(c.z_stream)) != 0) {
+            return error.OutOfMemory;
+        }
     }
 
-    /// Compress from `input` into `space`, advancing both. Returns false if it must be called again.
-    pub fn compress(self: *Gzip, input: *[]const u8, mode: encoder.Mode, space: *[]u8) error{}!bool {
+    /// Compress from `input` into `space`, advancing both. Returns false if it must be called
+    /// again.
+    pub fn compress(
+        self: *Gzip,
+        input: *[]const u8,
+        mode: encoder.Mode,
+        space: *[]u8,
+    ) error{}!bool {
         const stream = &self.stream;
         stream.next_in = input.ptr;
         stream.avail_in = @intCast(input.len);

@@ -15,11 +15,21 @@ pub const Zstd = struct {
         _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_compressionLevel, if (parameters.is_compact) compact_level else level);
         _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_windowLog, parameters.window_log);
         // Without a hint, the hash tables have their full size however small the window is.
-        _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_srcSizeHint, @as(c_int, 1) << @intCast(parameters.window_log));
+        _ = c.ZSTD_CCtx_setParameter(
+            self.context,
+            c.ZSTD_c_srcSizeHint,
+            @as(c_int, 1) << @intCast(parameters.window_log),
+        );
     }
 
-    /// Compress from `input` into `space`, advancing both. Returns false if it must be called again.
-    pub fn compress(self: *Zstd, input: *[]const u8, mode: encoder.Mode, space: *[]u8) error{OutOfMemory}!bool {
+    /// Compress from `input` into `space`, advancing both. Returns false if it must be called
+    /// again.
+    pub fn compress(
+        self: *Zstd,
+        input: *[]const u8,
+        mode: encoder.Mode,
+        space: *[]u8,
+    ) error{OutOfMemory}!bool {
         var in: c.ZSTD_inBuffer = .{ .src = input.ptr, .size = input.len };
         var out: c.ZSTD_outBuffer = .{ .dst = space.ptr, .size = space.len };
         const unflushed = c.ZSTD_compressStream2(self.context, &out, &in, switch (mode) {

@@ -44,8 +44,17 @@ pub const DirectBufferPool = struct {
     mutex: Mutex = .{},
     free: ?*DirectBuffer = null,
 
-    pub fn init(self: *DirectBufferPool, failpoint: *anonymous_mappings.Failpoint, path: [*:0]const u8, memory_bytes: u64) anonymous_mappings.Error!void {
-        self.descriptor = std.c.open(path, .{ .ACCMODE = .RDONLY, .CLOEXEC = true, .DIRECT = true });
+    pub fn init(
+        self: *DirectBufferPool,
+        failpoint: *anonymous_mappings.Failpoint,
+        path: [*:0]const u8,
+        memory_bytes: u64,
+    ) anonymous_mappings.Error!void {
+        self.descriptor = std.c.open(path, .{
+            .ACCMODE = .RDONLY,
+            .CLOEXEC = true,
+            .DIRECT = true,
+        });
         if (self.descriptor < 0) return;
         const count = @min(memory_bytes / memory_share / buffer_bytes, count_max);
         self.buffers = try .init(failpoint, count);
@@ -81,7 +90,9 @@ pub const DirectBufferPool = struct {
 
     /// Record the outcome of a read. Called by the I/O thread.
     pub fn finish(self: *DirectBufferPool, direct_buffer: *DirectBuffer, is_read: bool) void {
-        if (direct_buffer.state.swap(if (is_read) .ready else .failed, .seq_cst) == .abandoned) self.give(direct_buffer);
+        if (direct_buffer.state.swap(if (is_read) .ready else .failed, .seq_cst) == .abandoned) {
+            self.give(direct_buffer);
+        }
     }
 
     fn give(self: *DirectBufferPool, direct_buffer: *DirectBuffer) void {
@@ -105,13 +116,22 @@ pub const Reader = struct {
     /// Read all parts into the buffer and return whether that succeeded. No I/O is pending
     /// afterward.
     pub fn read(self: *Reader, descriptor: std.c.fd_t, direct_buffer: *DirectBuffer) bool {
-        if (self.context == 0 and linux.syscall2(.io_setup, parts_max, @intFromPtr(&self.context)) != 0) return false;
+        if (self.context == 0 and
+            linux.syscall2(.io_setup, parts_max, @intFromPtr(&self.context)) != 0)
+        {
+            return false;
+        }
         var requests: [parts_max]Request = undefined;
         var pointers: [parts_max]*Request = undefined;
         var length: u64 = 0;
         for (direct_buffer.parts[0..direct_buffer.part_count], 0..) |part, at| {
             const target = direct_buffer.buffer[length..][0..part.length];
-            requests[at] = .{ .descriptor = descriptor, .target = @intFromPtr(target.ptr), .length = part.length, .offset = part.offset };
+            requests[at] = .{
+                .descriptor = descriptor,
+                .target = @intFromPtr(target.ptr),
+                .length = part.length,
+                .offset = part.offset,
+            };
             pointers[at] = &requests[at];
             length += part.length;
         }

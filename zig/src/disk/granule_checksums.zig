@@ -1,4 +1,5 @@
-//! CRC-32C of the body data in each granule, which is verified whenever a granule is read from disk.
+//! CRC-32C of the body data in each granule, which is verified whenever a granule is read from
+//! disk.
 //!
 //! The table is a mapped file next to the cache file, with one word per granule. It is indexed by
 //! position, so an I/O thread needs no object to verify a read, and a range request reads only its
@@ -29,18 +30,30 @@ pub const GranuleChecksums = struct {
     pub fn open(path: [*:0]const u8, arena_bytes: u64, expected: ?u64) GranuleChecksums {
         var name: [std.c.PATH_MAX + suffix.len]u8 = @splat(0);
         _ = std.fmt.bufPrint(name[0 .. name.len - 1], "{s}" ++ suffix, .{path}) catch return .{};
-        const file = std.c.open(@ptrCast(&name), .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true }, @as(std.c.mode_t, 0o600));
+        const file = std.c.open(
+            @ptrCast(&name),
+            .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true },
+            @as(std.c.mode_t, 0o600),
+        );
         var self: GranuleChecksums = .{ .descriptor = file };
         if (file < 0) return self;
         var found: u64 = 0;
-        const is_current = std.c.pread(file, std.mem.asBytes(&found), 8, 0) == 8 and found == expected;
+        const is_current = std.c.pread(file, std.mem.asBytes(&found), 8, 0) == 8 and
+            found == expected;
         if (!is_current and std.c.ftruncate(file, 0) != 0) return self;
         const count = arena_bytes / granule_bytes;
         if (c.posix_fallocate(file, 0, @intCast(count * 8)) != 0) {
             _ = std.c.ftruncate(file, 0);
             return self;
         }
-        const address = std.c.mmap(null, count * 8, .{ .READ = true, .WRITE = true }, .{ .TYPE = .SHARED }, file, 0);
+        const address = std.c.mmap(
+            null,
+            count * 8,
+            .{ .READ = true, .WRITE = true },
+            .{ .TYPE = .SHARED },
+            file,
+            0,
+        );
         if (address == std.c.MAP_FAILED) return self;
         self.words = @as([*]align(std.heap.page_size_min) Atomic(u64), @ptrCast(@alignCast(address)))[0..count];
         return self;
@@ -69,7 +82,9 @@ pub const GranuleChecksums = struct {
     }
 
     pub fn set(self: *GranuleChecksums, offset: u64, entry: Entry) void {
-        if (self.words.len != 0) self.words[offset / granule_bytes].store(@bitCast(entry), .release);
+        if (self.words.len != 0) {
+            self.words[offset / granule_bytes].store(@bitCast(entry), .release);
+        }
     }
 
     /// Record that `data` was appended to a body at `offset`, and return the body's checksum
@@ -82,7 +97,10 @@ pub const GranuleChecksums = struct {
             const before: u32 = @intCast((offset + done) % granule_bytes);
             const length: u32 = @intCast(@min(data.len - done, granule_bytes - before));
             const part = crc32c.of(data[done..][0..length]);
-            const own = if (before == 0) part else crc32c.combine(self.get(offset + done).crc32c, part, length);
+            const own = if (before == 0)
+                part
+            else
+                crc32c.combine(self.get(offset + done).crc32c, part, length);
             self.set(offset + done, .{ .crc32c = own, .length = before + length });
             sum = crc32c.combine(sum, part, length);
             done += length;
@@ -100,9 +118,14 @@ pub const GranuleChecksums = struct {
             const entry = self.get(offset + number * granule_bytes);
             const rest = bytes[number * granule_bytes ..];
             const is_grouped = number < count / 4 * 4;
-            if (is_grouped and number % 4 == 0) sums = crc32c.ofFour(granule_bytes, rest[0 .. 4 * granule_bytes]);
+            if (is_grouped and number % 4 == 0) {
+                sums = crc32c.ofFour(granule_bytes, rest[0 .. 4 * granule_bytes]);
+            }
             const is_full = entry.length >= granule_bytes;
-            const sum = if (is_grouped and is_full) sums[number % 4] else crc32c.of(rest[0..@min(entry.length, granule_bytes)]);
+            const sum = if (is_grouped and is_full)
+                sums[number % 4]
+            else
+                crc32c.of(rest[0..@min(entry.length, granule_bytes)]);
             corrupt |= @as(u64, @intFromBool(sum != entry.crc32c)) << @intCast(number);
         }
         return corrupt;

@@ -15,7 +15,10 @@ const count_min = 2;
 
 /// Callback invoked on an I/O thread when a job ends, successfully or not. `job` is a page number,
 /// or the page count plus the index of a direct I/O buffer.
-pub const Listener = struct { notify: *const fn (*Listener, job: u32) void, next: ?*Listener = null };
+pub const Listener = struct {
+    notify: *const fn (*Listener, job: u32) void,
+    next: ?*Listener = null,
+};
 
 pub const IoThreads = struct {
     mutex: threads.Mutex = .{},
@@ -39,7 +42,9 @@ pub const IoThreads = struct {
         self.is_stopping = true;
         _ = std.c.pthread_cond_broadcast(&self.has_work);
         self.mutex.unlock();
-        for (self.running) |thread| if (thread) |one| one.join();
+        for (self.running) |thread| {
+            if (thread) |one| one.join();
+        }
         self.running = @splat(null);
     }
 
@@ -53,7 +58,11 @@ pub const IoThreads = struct {
 
     /// Request a load of `span`. Thread-safe. A page is queued or being loaded exactly while its
     /// `wanted` mask is nonzero.
-    pub fn request(self: *IoThreads, pages: []residency_bitmap.Page, span: residency_bitmap.Span) void {
+    pub fn request(
+        self: *IoThreads,
+        pages: []residency_bitmap.Page,
+        span: residency_bitmap.Span,
+    ) void {
         if (pages[span.page].wanted.fetchOr(span.mask, .seq_cst) == 0) self.push(span.page);
     }
 
@@ -69,10 +78,12 @@ pub const IoThreads = struct {
         self.listeners_mutex.lock();
         defer self.listeners_mutex.unlock();
         var link = &self.listeners;
-        while (link.*) |one| : (link = &one.next) if (one == listener) {
-            link.* = one.next;
-            return;
-        };
+        while (link.*) |one| : (link = &one.next) {
+            if (one == listener) {
+                link.* = one.next;
+                return;
+            }
+        }
     }
 
     /// Queue a job. Thread-safe.

@@ -21,9 +21,15 @@ pub const File = struct {
         // Start read-ahead, because page faults would read the range piece by piece.
         self.advise(offset, length, c.POSIX_FADV_WILLNEED);
         var at: u64 = advice_bytes;
-        while (at < length) : (at += advice_bytes) self.advise(offset + at, @min(advice_bytes, length - at), c.POSIX_FADV_WILLNEED);
+        while (at < length) : (at += advice_bytes) {
+            self.advise(offset + at, @min(advice_bytes, length - at), c.POSIX_FADV_WILLNEED);
+        }
         if (c.madvise(self.bytes.ptr + offset, length, c.MADV_POPULATE_READ) == 0) return true;
-        if (std.c._errno().* == @backingInt(std.c.E.FAULT) or std.c._errno().* == @backingInt(std.c.E.HWPOISON)) return false;
+        if (std.c._errno().* == @backingInt(std.c.E.FAULT) or
+            std.c._errno().* == @backingInt(std.c.E.HWPOISON))
+        {
+            return false;
+        }
         // Fall back to touching each page: Linux is older than 5.14, or memory is short.
         at = 0;
         while (at < length) : (at += std.heap.page_size_min) {
@@ -43,7 +49,12 @@ pub const File = struct {
     fn writeAll(self: *const File, offset: u64, data: []const u8) bool {
         var done: usize = 0;
         while (done < data.len) {
-            const count = std.c.pwrite(self.descriptor, data.ptr + done, data.len - done, @intCast(offset + done));
+            const count = std.c.pwrite(
+                self.descriptor,
+                data.ptr + done,
+                data.len - done,
+                @intCast(offset + done),
+            );
             if (count <= 0) return false;
             done += @intCast(count);
         }
@@ -52,7 +63,12 @@ pub const File = struct {
 
     /// Start write-back of a range. Blocks only if the disk queue is full.
     pub fn writeBehind(self: *const File, offset: u64, length: u64) void {
-        _ = c.sync_file_range(self.descriptor, @intCast(offset), @intCast(length), c.SYNC_FILE_RANGE_WRITE);
+        _ = c.sync_file_range(
+            self.descriptor,
+            @intCast(offset),
+            @intCast(length),
+            c.SYNC_FILE_RANGE_WRITE,
+        );
     }
 
     /// Unmap a range and start its write-back. This is step 1 of 3 in releasing memory.
@@ -75,7 +91,9 @@ pub const File = struct {
     /// Return the mask of a slab page's granules that are in the page cache.
     pub fn present(self: *const File, page: u32) u64 {
         var states: [size_class.page_bytes / 4096]u8 = undefined;
-        if (c.mincore(self.bytes.ptr + @as(u64, page) * size_class.page_bytes, size_class.page_bytes, &states) != 0) return 0;
+        if (c.mincore(self.bytes.ptr + @as(u64, page) * size_class.page_bytes, size_class.page_bytes, &states) != 0) {
+            return 0;
+        }
         const unit: usize = @intCast(c.getpagesize());
         var found: u64 = 0;
         for (0..size_class.granules_per_page) |granule| {

@@ -64,7 +64,9 @@ pub const Replacement = struct {
             const young = page.young.swap(0, .monotonic);
             self.young_count -= @popCount(young);
             const unused = young & ~page.used.fetchAnd(~young, .monotonic) & ~page.held.load(.monotonic);
-            if (unused != 0) return .{ .span = .{ .page = index, .mask = unused }, .is_young = true };
+            if (unused != 0) {
+                return .{ .span = .{ .page = index, .mask = unused }, .is_young = true };
+            }
         }
         return null;
     }
@@ -77,7 +79,9 @@ pub const Replacement = struct {
             const used = page.used.load(.monotonic);
             if (used & ~young != 0) _ = page.used.fetchAnd(young, .monotonic);
             const unused = page.resident.load(.monotonic) & ~young & ~used & ~page.held.load(.monotonic);
-            if (unused != 0) return .{ .span = .{ .page = self.hand, .mask = unused }, .is_young = false };
+            if (unused != 0) {
+                return .{ .span = .{ .page = self.hand, .mask = unused }, .is_young = false };
+            }
         }
         return null;
     }

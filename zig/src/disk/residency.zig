@@ -74,14 +74,22 @@ pub const Residency = struct {
 
     /// Take ownership of the file's descriptor, even on failure. A `memory_bytes` of 0 means no
     /// limit.
-    pub fn init(self: *Residency, failpoint: *anonymous_mappings.Failpoint, path: [*:0]const u8, file: File, checksums: *const GranuleChecksums, memory_bytes: u64) anonymous_mappings.Error!void {
+    pub fn init(
+        self: *Residency,
+        failpoint: *anonymous_mappings.Failpoint,
+        path: [*:0]const u8,
+        file: File,
+        checksums: *const GranuleChecksums,
+        memory_bytes: u64,
+    ) anonymous_mappings.Error!void {
         const is_memory_limited = memory_bytes != 0 and memory_bytes < file.bytes.len;
         self.* = .{ .file = file, .checksums = checksums, .is_memory_limited = is_memory_limited };
         errdefer self.deinit();
         self.bytes_max = if (is_memory_limited) memory_bytes else file.bytes.len;
         if (is_memory_limited) try self.direct_buffers.init(failpoint, path, memory_bytes);
         const buffer_count = self.direct_buffers.all.items.len;
-        self.count_max = (self.bytes_max - buffer_count * direct_io.buffer_bytes) / residency_bitmap.bytes;
+        self.count_max =
+            (self.bytes_max - buffer_count * direct_io.buffer_bytes) / residency_bitmap.bytes;
         const page_count = file.bytes.len / size_class.page_bytes;
         self.pages = try .init(failpoint, page_count);
         self.replacement.queue.ring = try .init(failpoint, page_count);
@@ -113,7 +121,8 @@ pub const Residency = struct {
     /// Whether a new fill can expect its disk writes to succeed.
     pub fn isWritable(self: *const Residency) bool {
         const until_us = self.backoff_until_us.load(.monotonic);
-        return !self.has_failed.load(.acquire) and (until_us == 0 or sys.monotonicMicroseconds() >= until_us);
+        return !self.has_failed.load(.acquire) and
+            (until_us == 0 or sys.monotonicMicroseconds() >= until_us);
     }
 
     // In the following functions, `bytes` is a nonempty range within one slab page.
@@ -146,7 +155,8 @@ pub const Residency = struct {
         if (!self.hasFile()) return bytes.len;
         const absent = self.unready(self.spanOf(bytes)).mask;
         if (absent == 0) return bytes.len;
-        return @as(usize, @ctz(absent)) * residency_bitmap.bytes -| self.offsetOf(bytes) % size_class.page_bytes;
+        return @as(usize, @ctz(absent)) * residency_bitmap.bytes -|
+            self.offsetOf(bytes) % size_class.page_bytes;
     }
 
     /// Record an access. Set `is_loading` if the caller requested loads, so that young granules,
@@ -165,14 +175,19 @@ pub const Residency = struct {
         if (!self.hasFile()) return;
         const span = self.startingIn(bytes);
         const page = &self.pages.items[span.page];
-        if (page.unreadable.load(.monotonic) & span.mask != 0) _ = page.unreadable.fetchAnd(~span.mask, .release);
-        if (span.mask & ~page.verified.load(.monotonic) != 0) _ = page.verified.fetchOr(span.mask, .seq_cst);
+        if (page.unreadable.load(.monotonic) & span.mask != 0) {
+            _ = page.unreadable.fetchAnd(~span.mask, .release);
+        }
+        if (span.mask & ~page.verified.load(.monotonic) != 0) {
+            _ = page.verified.fetchOr(span.mask, .seq_cst);
+        }
     }
 
     /// Return the granules that start within `bytes`.
     fn startingIn(self: *const Residency, bytes: []const u8) Span {
         const span = self.spanOf(bytes);
-        return if (self.offsetOf(bytes) % residency_bitmap.bytes == 0) span else span.only(span.mask -% 1);
+        if (self.offsetOf(bytes) % residency_bitmap.bytes == 0) return span;
+        return span.only(span.mask -% 1);
     }
 
     /// Queue a read of the part of `bytes` that is not ready. Listeners are notified when it ends.
@@ -223,14 +238,23 @@ pub const Residency = struct {
     }
 
     /// Make the bytes of a `write` ready, blocking. Returns false if `load` would.
-    pub fn admitWritten(self: *Residency, target: []u8, part: struct { ends_slot: bool, is_early: bool }) bool {
+    pub fn admitWritten(
+        self: *Residency,
+        target: []u8,
+        part: struct { ends_slot: bool, is_early: bool },
+    ) bool {
         const span = self.spanOf(target);
         const page = &self.pages.items[span.page];
         // These bits describe the slot's previous object.
         _ = page.used.fetchAnd(~span.mask, .monotonic);
         if (!self.enter(span, self.startingIn(target).mask)) return false;
         // Keep few pages dirty, so that the kernel does not throttle threads that update heads.
-        if (part.ends_slot and self.is_memory_limited) self.file.writeBehind(@as(u64, span.page) * size_class.page_bytes, size_class.page_bytes);
+        if (part.ends_slot and self.is_memory_limited) {
+            self.file.writeBehind(
+                @as(u64, span.page) * size_class.page_bytes,
+                size_class.page_bytes,
+            );
+        }
         if (part.is_early) self.trimTo(self.count_max) else self.trim();
         return true;
     }
@@ -271,7 +295,8 @@ pub const Residency = struct {
 
     /// Whether `span` has had no recent access, and so does not yet deserve memory.
     pub fn isCold(self: *const Residency, span: Span) bool {
-        return !self.isWanted(span) and self.pages.items[span.page].used.load(.monotonic) & span.mask == 0;
+        return !self.isWanted(span) and
+            self.pages.items[span.page].used.load(.monotonic) & span.mask == 0;
     }
 
     /// Whether no part of `bytes` is resident. Only then is the copy on disk known to be current.
@@ -300,7 +325,8 @@ pub const Residency = struct {
         const direct_buffer = &self.direct_buffers.all.items[job - self.pages.items.len];
         const began_us = sys.monotonicMicroseconds();
         // After a failed write, the disk may differ from memory.
-        const is_read = reader.read(self.direct_buffers.descriptor, direct_buffer) and !self.has_failed.load(.acquire);
+        const is_read = reader.read(self.direct_buffers.descriptor, direct_buffer) and
+            !self.has_failed.load(.acquire);
         if (is_read) self.countRead(direct_buffer.length(), began_us);
         // Corrupt data counts as a failed read. The response then loads it, which marks it.
         self.direct_buffers.finish(direct_buffer, is_read and self.isIntact(direct_buffer));
@@ -329,7 +355,9 @@ pub const Residency = struct {
         if (self.unready(span).mask == 0) return true;
         const absent = self.missing(span);
         const began_us = sys.monotonicMicroseconds();
-        defer if (absent.mask != 0) self.countRead(@as(u64, @popCount(absent.mask)) * residency_bitmap.bytes, began_us);
+        defer if (absent.mask != 0) {
+            self.countRead(@as(u64, @popCount(absent.mask)) * residency_bitmap.bytes, began_us);
+        };
         return self.enter(span, 0);
     }
 
@@ -420,7 +448,8 @@ pub const Residency = struct {
 
     /// Clear the resident bits of `span` and return those that were set.
     fn clear(self: *Residency, span: Span) Span {
-        const cleared = span.only(self.pages.items[span.page].resident.fetchAnd(~span.mask, .seq_cst));
+        const cleared =
+            span.only(self.pages.items[span.page].resident.fetchAnd(~span.mask, .seq_cst));
         _ = self.count.fetchSub(@popCount(cleared.mask), .monotonic);
         return cleared;
     }
@@ -460,7 +489,10 @@ pub const Residency = struct {
         if (gone.mask == 0) return false;
         _ = self.pages.items[page].verified.fetchAnd(~gone.mask, .seq_cst);
         self.replacement.remove(self.pages.items, gone, true);
-        add(&self.counters.reclaimed_bytes, @as(u64, @popCount(gone.mask)) * residency_bitmap.bytes);
+        add(
+            &self.counters.reclaimed_bytes,
+            @as(u64, @popCount(gone.mask)) * residency_bitmap.bytes,
+        );
         return true;
     }
 

@@ -37,7 +37,10 @@ pub const Span = struct {
         const within = offset % size_class.page_bytes;
         const first: u6 = @intCast(within / bytes);
         const last: u6 = @intCast((within + length - 1) / bytes);
-        return .{ .page = @intCast(offset / size_class.page_bytes), .mask = (all << first) & (all >> (63 - last)) };
+        return .{
+            .page = @intCast(offset / size_class.page_bytes),
+            .mask = (all << first) & (all >> (63 - last)),
+        };
     }
 
     pub fn only(self: Span, mask: u64) Span {
@@ -87,9 +90,18 @@ test "a span covers every granule that its range overlaps" {
 
 test "takeRun returns runs of adjacent granules" {
     var span: Span = .{ .page = 1, .mask = 0b110 | 1 << 63 };
-    try std.testing.expectEqual(Run{ .offset = (1 << 20) + bytes, .length = 2 * bytes, .mask = 0b110 }, span.takeRun());
-    try std.testing.expectEqual(Run{ .offset = (2 << 20) - bytes, .length = bytes, .mask = 1 << 63 }, span.takeRun());
+    try std.testing.expectEqual(
+        Run{ .offset = (1 << 20) + bytes, .length = 2 * bytes, .mask = 0b110 },
+        span.takeRun(),
+    );
+    try std.testing.expectEqual(
+        Run{ .offset = (2 << 20) - bytes, .length = bytes, .mask = 1 << 63 },
+        span.takeRun(),
+    );
     try std.testing.expectEqual(null, span.takeRun());
     span.mask = all;
-    try std.testing.expectEqual(Run{ .offset = 1 << 20, .length = 1 << 20, .mask = all }, span.takeRun());
+    try std.testing.expectEqual(
+        Run{ .offset = 1 << 20, .length = 1 << 20, .mask = all },
+        span.takeRun(),
+    );
 }

@@ -1,9 +1,10 @@
 //! Checks that the file system accepts writes, before a thread writes to the mapped cache file.
 //!
-//! On a frozen file system (fsfreeze(8)), a write to a shared mapping blocks in the page fault until
-//! the thaw, and cannot be interrupted. A dedicated thread therefore makes an empty `pwrite` first.
-//! That call does no I/O, but it blocks during a freeze and fails on a file system that has turned
-//! read-only. Its result is valid for `lease_us`, so a busy cache probes once per millisecond.
+//! On a frozen file system (fsfreeze(8)), a write to a shared mapping blocks in the page fault
+//! until the thaw, and cannot be interrupted. A dedicated thread therefore makes an empty `pwrite`
+//! first. That call does no I/O, but it blocks during a freeze and fails on a file system that has
+//! turned read-only. Its result is valid for `lease_us`, so a busy cache probes once per
+//! millisecond.
 //!
 //! Linux blocks `write` calls one RCU grace period before it blocks page faults (`freeze_super`),
 //! which normally outlasts the lease. This is not guaranteed: a thread that is descheduled between
@@ -58,7 +59,8 @@ pub const WriteProbe = struct {
     /// Return the last known state, without probing or waiting.
     pub fn peek(self: *const WriteProbe) State {
         const began_us = self.began_us.load(.acquire);
-        return if (began_us != 0 and sys.monotonicMicroseconds() -| began_us > stall_us) .frozen else self.result.load(.acquire);
+        if (began_us != 0 and sys.monotonicMicroseconds() -| began_us > stall_us) return .frozen;
+        return self.result.load(.acquire);
     }
 
     /// Return the current state. Thread-safe. If the last result has expired, this waits for a
@@ -67,7 +69,9 @@ pub const WriteProbe = struct {
         const until_us = self.valid_until_us.load(.acquire);
         if (until_us == std.math.maxInt(u64)) return self.result.load(.acquire);
         const left_us = until_us -| sys.monotonicMicroseconds();
-        if (left_us > lease_us / 2 or (left_us != 0 and self.is_requested.load(.monotonic))) return self.result.load(.acquire);
+        if (left_us > lease_us / 2 or (left_us != 0 and self.is_requested.load(.monotonic))) {
+            return self.result.load(.acquire);
+        }
         self.mutex.lock();
         defer self.mutex.unlock();
         self.is_requested.store(true, .monotonic);
@@ -95,7 +99,10 @@ pub const WriteProbe = struct {
 
     fn awaitResult(self: *WriteProbe) void {
         const due_us = sys.wallMicroseconds() + poll_us;
-        const due: std.c.timespec = .{ .sec = @intCast(due_us / 1_000_000), .nsec = @intCast(due_us % 1_000_000 * 1000) };
+        const due: std.c.timespec = .{
+            .sec = @intCast(due_us / 1_000_000),
+            .nsec = @intCast(due_us % 1_000_000 * 1000),
+        };
         _ = std.c.pthread_cond_timedwait(&self.has_result, &self.mutex.word, &due);
     }
 
@@ -120,7 +127,9 @@ pub const WriteProbe = struct {
     fn awaitRequest(self: *WriteProbe) bool {
         self.mutex.lock();
         defer self.mutex.unlock();
-        while (!self.is_stopping and !self.is_requested.load(.monotonic)) _ = std.c.pthread_cond_wait(&self.has_request, &self.mutex.word);
+        while (!self.is_stopping and !self.is_requested.load(.monotonic)) {
+            _ = std.c.pthread_cond_wait(&self.has_request, &self.mutex.word);
+        }
         return !self.is_stopping;
     }
 };

@@ -29,7 +29,12 @@ pub fn Fairness(comptime Record: type) type {
 
         /// Choose a record for the caller to close so that `newcomer` gets a slot. Returns null if
         /// no client holds too many, or if the newcomer already holds half as many as the heaviest.
-        pub fn pickVictim(self: *Self, loop: *LoopContext, table: *const RecordPool(Record), newcomer: u64) ?*Record {
+        pub fn pickVictim(
+            self: *Self,
+            loop: *LoopContext,
+            table: *const RecordPool(Record),
+            newcomer: u64,
+        ) ?*Record {
             if (loop.now_ms >= self.next_scan_ms) self.scan(loop, table);
             if (self.client == 0 or self.client == newcomer) return null;
             const most = self.countOf(loop, self.client);
@@ -78,7 +83,9 @@ pub fn Fairness(comptime Record: type) type {
                 held += @intFromBool(table.at(index).holder() != null);
                 own += @intFromBool(clientOf(loop, table.at(index)) == self.client);
             }
-            if (own * 2 <= held and own <= @max(exempt_count, held / exempt_divisor)) self.client = 0;
+            if (own * 2 <= held and own <= @max(exempt_count, held / exempt_divisor)) {
+                self.client = 0;
+            }
         }
     };
 }

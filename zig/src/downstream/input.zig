@@ -1,7 +1,7 @@
 //! Receive path for client sockets: input buffering and half-close handling.
 //!
-//! Requests are interpreted in http/request_semantics.zig. Bytes that follow a body always belong to the next
-//! request, and body bytes are never parsed as a request.
+//! Requests are interpreted in http/request_semantics.zig. Bytes that follow a body always belong
+//! to the next request, and body bytes are never parsed as a request.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -47,7 +47,9 @@ pub inline fn take(worker: *Worker, socket: *Socket, received: sys.Received) voi
         // The same line is still incomplete, so parsing again would be wasted.
         if (!isWorthParsing(socket, count)) return saveLeftover(worker, socket);
         _ = pipeline.serveRequests(worker, socket);
-    } else if (exchange.isBodyOpen()) request_body.deliver(worker, exchange);
+    } else if (exchange.isBodyOpen()) {
+        request_body.deliver(worker, exchange);
+    }
     if (socket.isOpen()) output.proceed(worker, socket);
 }
 
@@ -57,7 +59,11 @@ fn saveLeftover(worker: *Worker, socket: *Socket) void {
 
 fn isWorthParsing(socket: *const Socket, count: usize) bool {
     const bytes = socket.link.input.slice();
-    if (bytes.len == count or std.mem.indexOfScalar(u8, bytes[bytes.len - count ..], '\n') != null) return true;
+    if (bytes.len == count or
+        std.mem.indexOfScalar(u8, bytes[bytes.len - count ..], '\n') != null)
+    {
+        return true;
+    }
     return bytes.len >= socket.parsed_length + reparse_bytes;
 }
 
@@ -103,9 +109,15 @@ fn handleEof(worker: *Worker, socket: *Socket) void {
     socket.inflow = .ended;
     const exchange = socket.exchange.?;
     // An incomplete request cannot be served.
-    if (exchange.state == .head or exchange.isBodyOpen()) return teardown.closeSocket(worker, socket);
+    if (exchange.state == .head or exchange.isBodyOpen()) {
+        return teardown.closeSocket(worker, socket);
+    }
     // Once the response has started, a failing send reveals a client that has disconnected.
-    if (exchange.state == .dispatched) output.sendProbe(worker, socket) else output.proceed(worker, socket);
+    if (exchange.state == .dispatched) {
+        output.sendProbe(worker, socket);
+    } else {
+        output.proceed(worker, socket);
+    }
 }
 
 /// Handle a half-close (EPOLLRDHUP) while the socket is not being read. The request is aborted

@@ -1,7 +1,8 @@
 //! Minimum data rate for clients, so that trickling bytes cannot hold a connection open forever.
 //!
-//! A client must transfer enough bytes in each time window; engine/timeout_scan.zig scans for expired
-//! windows. Only acknowledged bytes count as progress, not those in the kernel's send queue.
+//! A client must transfer enough bytes in each time window; engine/timeout_scan.zig scans for
+//! expired windows. Only acknowledged bytes count as progress, not those in the kernel's send
+//! queue.
 
 const abi_types = @import("../shared/abi_types.zig");
 const teardown = @import("teardown.zig");

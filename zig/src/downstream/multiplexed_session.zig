@@ -105,14 +105,17 @@ pub const BaseSession = struct {
         if (!self.is_due) return;
         self.is_due = false;
         var slot = &self.worker.due;
-        while (slot.*) |one| : (slot = &one.next_due) if (one == self) {
-            slot.* = self.next_due;
-            return;
-        };
+        while (slot.*) |one| : (slot = &one.next_due) {
+            if (one == self) {
+                slot.* = self.next_due;
+                return;
+            }
+        }
     }
 };
 
-/// Flush one session that is due, at the end of an event loop iteration. Returns false if none is due.
+/// Flush one session that is due, at the end of an event loop iteration. Returns false if none is
+/// due.
 pub fn flushNext(worker: *Worker) bool {
     const parent = worker.due orelse return false;
     worker.due = parent.next_due;
@@ -164,7 +167,8 @@ pub const Stream = struct {
         self.uncredited -= @intCast(count);
         if (count == 0) return;
         const worker = parent.worker;
-        const may_widen = worker.wide_count < wide_max and !worker.loop.shared.buffer_budget.isUnderPressure();
+        const may_widen = worker.wide_count < wide_max and
+            !worker.loop.shared.buffer_budget.isUnderPressure();
         if (!self.is_wide and self.exchange.isBodyOpen() and may_widen) {
             // The body has a reader, so enlarge the window to keep latency from limiting the
             // upload.

@@ -48,14 +48,21 @@ pub fn flush(worker: *Worker, socket: *Socket) Progress {
         if (!consume(worker, socket, 1)) return .dead;
     }
     if (link.is_broken) return .dead;
-    if (socket.tls) |channel| if (!channel.push()) return .dead;
+    if (socket.tls) |channel| {
+        if (!channel.push()) return .dead;
+    }
     while (true) {
         // Encrypted bytes are still waiting for the kernel, so queue the rest as plaintext.
-        if (socket.hasPendingCiphertext()) return if (consume(worker, socket, 0)) wait(worker, source, .blocked) else .dead;
+        if (socket.hasPendingCiphertext()) {
+            return if (consume(worker, socket, 0)) wait(worker, source, .blocked) else .dead;
+        }
         var vectors = body_source.Vectors{};
         vectors.add(link.pending.slice());
         vectors.add(loop.written());
-        const state = if (source) |from| from.gather(loop.slab, &vectors, send_bytes_max) else .finished;
+        const state = if (source) |from|
+            from.gather(loop.slab, &vectors, send_bytes_max)
+        else
+            .finished;
         if (vectors.count == 0) {
             if (state == .failed) return .dead; // All earlier bytes have been sent.
             return if (state == .starved) wait(worker, source, .starved) else .done;
@@ -124,13 +131,21 @@ pub fn proceed(worker: *Worker, socket: *Socket) void {
                 const is_untimed = worker.options.client_bytes_per_s_min == 0;
                 min_data_rate.block(worker, link, is_untimed and socket.sent_in_iteration > 0);
                 if (link.awaited == .body) link.awaited = .nothing;
-                if (!request_events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
+                if (!request_events.requestBodyBytes(&worker.loop, exchange)) {
+                    return teardown.closeSocket(worker, socket);
+                }
                 break;
             },
             .starved => {
                 link.is_blocked = false;
-                if (!request_events.requestBodyBytes(&worker.loop, exchange)) return teardown.closeSocket(worker, socket);
-                if (exchange.source.isAwaitingData() and !worker.followers.park(worker.loop.slab, exchange)) continue;
+                if (!request_events.requestBodyBytes(&worker.loop, exchange)) {
+                    return teardown.closeSocket(worker, socket);
+                }
+                if (exchange.source.isAwaitingData() and
+                    !worker.followers.park(worker.loop.slab, exchange))
+                {
+                    continue;
+                }
                 break;
             },
             .done => {
@@ -167,7 +182,9 @@ fn endResponse(worker: *Worker, socket: *Socket, exchange: *Exchange) void {
 
 fn endConnection(worker: *Worker, socket: *Socket, exchange: *const Exchange) void {
     // A client that requested the close sends nothing more, so no reset can discard the response.
-    if (exchange.disposition == .close and socket.link.input.length() == 0) return teardown.closeSocket(worker, socket);
+    if (exchange.disposition == .close and socket.link.input.length() == 0) {
+        return teardown.closeSocket(worker, socket);
+    }
     teardown.linger(worker, socket);
 }
 
@@ -180,13 +197,17 @@ fn settle(worker: *Worker, socket: *Socket, exchange: *const Exchange) void {
     const now_ms = worker.loop.now_ms;
     if (socket.inflow == .ended) {
         // The rest of this body can never arrive, and the socket is no longer watched.
-        const is_cut = exchange.state == .dispatched and !exchange.decoder.isDone() and link.input.length() == 0;
+        const is_cut = exchange.state == .dispatched and
+            !exchange.decoder.isDone() and
+            link.input.length() == 0;
         if (exchange.state == .head or is_cut) return teardown.closeSocket(worker, socket);
     }
     if (exchange.state != .head) {
         min_data_rate.awaitBody(worker, exchange);
         // The client may have disconnected, which only the next send would reveal.
-        if (socket.inflow == .ended and exchange.isResponding()) link.deadline_ms = now_ms + options.send_timeout_ms;
+        if (socket.inflow == .ended and exchange.isResponding()) {
+            link.deadline_ms = now_ms + options.send_timeout_ms;
+        }
     } else if (socket.phase == .handshake) {
         // The handshake deadline has been running since the first byte.
     } else if (link.input.length() > 0) {
@@ -204,7 +225,9 @@ pub fn updateInterest(worker: *Worker, socket: *Socket) void {
 }
 
 fn interestOf(socket: *const Socket, exchange: *const Exchange) u32 {
-    if (socket.link.is_blocked) return if (exchange.isBodyWanted()) linux.EPOLL.OUT | linux.EPOLL.IN else linux.EPOLL.OUT;
+    if (socket.link.is_blocked) {
+        return if (exchange.isBodyWanted()) linux.EPOLL.OUT | linux.EPOLL.IN else linux.EPOLL.OUT;
+    }
     if (socket.inflow == .ended) return 0;
     if (exchange.state == .head or keepsReading(exchange)) return linux.EPOLL.IN;
     return if (socket.inflow == .shut) 0 else linux.EPOLL.RDHUP;

@@ -19,7 +19,11 @@ pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
     const exchange = socket.exchange.?;
     const request = &worker.request;
     var is_taken = false;
-    while (exchange.state == .head and !exchange.disposition.isEnd() and link.input.length() > 0 and !loop.isBatchFull()) {
+    while (exchange.state == .head and
+        !exchange.disposition.isEnd() and
+        link.input.length() > 0 and
+        !loop.isBatchFull())
+    {
         const bytes = link.input.slice();
         switch (request_parser.parse(bytes, worker.limits, &worker.headers, &request.head)) {
             .incomplete => {
@@ -32,7 +36,11 @@ pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
                 link.awaited = .nothing;
                 const status = request_semantics.interpret(request);
                 link.input.skip(length);
-                if (status != 0) synthetic.reject(loop, exchange, status) else phases.handleRequest(loop, exchange, request);
+                if (status != 0) {
+                    synthetic.reject(loop, exchange, status);
+                } else {
+                    phases.handleRequest(loop, exchange, request);
+                }
                 // Short bodies are read eagerly and usually arrive together with the headers.
                 if (exchange.isBodyWanted()) request_body.deliver(worker, exchange);
             },

@@ -1,7 +1,8 @@
-//! Streams request bodies to a miss (fetch/upload.zig) or to Python, under credit-based flow control.
+//! Streams request bodies to a miss (fetch/upload.zig) or to Python, under credit-based flow
+//! control.
 //!
-//! Body framing is decoded in http/body_decoder.zig. A response does not end its request: an origin may
-//! respond while it is still reading, so both directions run concurrently, each with its own
+//! Body framing is decoded in http/body_decoder.zig. A response does not end its request: an origin
+//! may respond while it is still reading, so both directions run concurrently, each with its own
 //! backpressure.
 
 const std = @import("std");
@@ -33,13 +34,17 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
     while (exchange.request != 0 and exchange.upload != .delivered) {
         // Always deliver a bare end of body, because nothing would trigger a retry.
         const is_over = exchange.decoder.isDone();
-        if (!is_over and exchange.seen.bodies_out.load(.seq_cst) >= proxy_exchange.bodies_out_max) return;
+        if (!is_over and exchange.seen.bodies_out.load(.seq_cst) >= proxy_exchange.bodies_out_max) {
+            return;
+        }
         const capacity: usize = @intCast(@min(
             exchange.credit,
             exchange.link.input.length(),
             abi_types.body_chunk_bytes_max,
         ));
-        var builder = request_events.BodyBuilder.begin(exchange, capacity) orelse return teardown.close(worker, exchange.link);
+        var builder = request_events.BodyBuilder.begin(exchange, capacity) orelse {
+            return teardown.close(worker, exchange.link);
+        };
         while (exchange.link.input.length() > 0) {
             const space = capacity - builder.length;
             const step = exchange.decoder.next(exchange.link.input.slice(), space) catch {
@@ -75,7 +80,9 @@ fn reject(worker: *Worker, exchange: *Exchange, cause: enum { malformed, too_lar
     if (cause == .malformed) {
         request_events.endRequest(&worker.loop, exchange, -1);
         synthetic.reject(&worker.loop, exchange, 400);
-    } else synthetic.rejectBody(&worker.loop, exchange);
+    } else {
+        synthetic.rejectBody(&worker.loop, exchange);
+    }
     if (Stream.of(exchange.link)) |stream| stream_output.proceed(worker, stream);
 }
 

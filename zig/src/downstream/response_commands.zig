@@ -26,7 +26,9 @@ const head_overhead_bytes_max = 512;
 /// them.
 pub fn execute(worker: *Worker, command: *Command) void {
     if (command.kind == .wake) return command.destroy();
-    const exchange = worker.exchanges.find(request_events.indexOf(command.request)) orelse return discard(worker, command);
+    const exchange = worker.exchanges.find(request_events.indexOf(command.request)) orelse {
+        return discard(worker, command);
+    };
     if (!exchange.isOpen()) return discard(worker, command);
     if (command.kind == .resume_body) {
         // Match on the exchange only, because the freed event may belong to an earlier request.
@@ -59,7 +61,9 @@ pub fn discard(worker: *Worker, command: *Command) void {
 /// Advance an exchange after an event that did not come from its socket or stream: a command, new
 /// bytes of a cache fill, or a deadline.
 pub fn proceed(worker: *Worker, exchange: *Exchange) void {
-    const socket = Socket.of(exchange.link) orelse return stream_output.proceed(worker, Stream.of(exchange.link).?);
+    const socket = Socket.of(exchange.link) orelse {
+        return stream_output.proceed(worker, Stream.of(exchange.link).?);
+    };
     socket.sent_in_iteration = 0;
     output.proceed(worker, socket);
 }
@@ -112,7 +116,9 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
     access.object = response.object;
     if (response.status == 206) access.flags |= abi_types.AccessFlag.partial;
     if (response.status == 304) access.flags |= abi_types.AccessFlag.not_modified;
-    if (response.flags & abi_types.ResponseFlag.close != 0 or worker.loop.is_draining) exchange.closeAfter();
+    if (response.flags & abi_types.ResponseFlag.close != 0 or worker.loop.is_draining) {
+        exchange.closeAfter();
+    }
     // A client waiting for 100 Continue gets the final response instead and sends no body.
     _ = endExpecting(exchange);
     // More of the body may be in flight. Closing on it would reset the connection and discard the
@@ -142,7 +148,9 @@ fn beginResponse(worker: *Worker, exchange: *Exchange, command: *Command) void {
         };
     } else {
         exchange.source = .{ .kind = .stream, .is_chunked = is_chunked, .declared_length = length };
-        if (response.flags & abi_types.ResponseFlag.more != 0) return worker.loop.spill(exchange.link);
+        if (response.flags & abi_types.ResponseFlag.more != 0) {
+            return worker.loop.spill(exchange.link);
+        }
     }
     proceed(worker, exchange);
 }
@@ -173,7 +181,11 @@ fn writeHead(
 ) void {
     const headers = command.data();
     const status = command.response.status;
-    if (command.object) |object| if (peer_requests.writeEntryHead(&worker.loop, exchange, object, status, length, is_chunked)) return;
+    if (command.object) |object| {
+        if (peer_requests.writeEntryHead(&worker.loop, exchange, object, status, length, is_chunked)) {
+            return;
+        }
+    }
     var writer = head_writer.Writer{
         .buffer = worker.loop.reserve(exchange.link, headers.len + head_overhead_bytes_max),
     };
@@ -189,7 +201,10 @@ fn writeHead(
 }
 
 fn write(worker: *Worker, exchange: *Exchange, command: *Command) void {
-    if (!exchange.isResponding() or exchange.source.kind != .stream or exchange.source.is_finished) {
+    if (!exchange.isResponding() or
+        exchange.source.kind != .stream or
+        exchange.source.is_finished)
+    {
         return discard(worker, command);
     }
     // The body exceeds its declared length. The client must not read the excess as the next

@@ -27,7 +27,8 @@ pub const Phase = enum(u8) {
     /// Lingering close: our side is shut down, and input is discarded so that the client receives
     /// the last response.
     lingering,
-    /// Closed for everything but the buffer budget: the kernel still holds a response that the client has not read.
+    /// Closed for everything but the buffer budget: the kernel still holds a response that the
+    /// client has not read.
     closing,
 };
 
@@ -85,7 +86,12 @@ pub const Socket = struct {
 
     /// Read at most `wanted` bytes. TLS ignores that limit and returns as many whole records as
     /// fit.
-    pub inline fn receive(self: *Socket, buffer: []u8, wanted: usize, stats: *abi_types.Stats) sys.Received {
+    pub inline fn receive(
+        self: *Socket,
+        buffer: []u8,
+        wanted: usize,
+        stats: *abi_types.Stats,
+    ) sys.Received {
         if (self.tls) |channel| return channel.receive(buffer);
         return self.descriptor.take(buffer[0..wanted], &stats.bytes_received);
     }

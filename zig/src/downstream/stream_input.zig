@@ -64,7 +64,9 @@ fn reject(worker: *Worker, stream: *Stream, status: u16) void {
 fn dispatch(worker: *Worker, stream: *Stream, is_ended: bool) void {
     phases.handleRequest(&worker.loop, stream.exchange, &worker.request);
     // The end of the stream delimits this body, not a header.
-    if (stream.exchange.state == .dispatched and !is_ended) stream.exchange.decoder = .initLength(abi_types.length_unknown);
+    if (stream.exchange.state == .dispatched and !is_ended) {
+        stream.exchange.decoder = .initLength(abi_types.length_unknown);
+    }
     stream_output.proceed(worker, stream);
 }
 
@@ -80,7 +82,9 @@ fn read(worker: *Worker, text: []const u8, is_ended: bool) u16 {
     if (status != 0) return status;
     // An upgrade request is followed by bytes of another protocol, not by a body.
     if (request.is_upgrade) return 0;
-    if (is_ended) return if (request.content_length != 0) 400 else 0;
+    if (is_ended) {
+        return if (request.content_length != 0) 400 else 0;
+    }
     if (!request.has(.content_length)) {
         request.is_chunked = true;
         request.content_length = request_semantics.length_unknown;
@@ -144,7 +148,9 @@ pub fn takeBody(stream: *Stream, bytes: []const u8) void {
         worker.buffers.clear(in);
         // The bytes are only read, and any leftover is copied below.
         in.* = .{ .buffer = @constCast(bytes), .end = @intCast(bytes.len) };
-    } else if (!appendInput(worker, in, bytes)) return teardown.resetStream(worker, stream);
+    } else if (!appendInput(worker, in, bytes)) {
+        return teardown.resetStream(worker, stream);
+    }
     request_body.deliver(worker, exchange);
     if (stream.isOpen()) stream_output.settle(worker, stream);
 }
@@ -152,7 +158,10 @@ pub fn takeBody(stream: *Stream, bytes: []const u8) void {
 fn appendInput(worker: *Worker, in: *Input, bytes: []const u8) bool {
     const held = in.length();
     if (in.buffer.len - in.end < bytes.len) {
-        const least: usize = if (held + bytes.len <= worker.buffers.large_bytes) 0 else multiplexed_session.reading_window_bytes;
+        const least: usize = if (held + bytes.len <= worker.buffers.large_bytes)
+            0
+        else
+            multiplexed_session.reading_window_bytes;
         const larger = worker.buffers.take(@max(held + bytes.len, least)) orelse return false;
         @memcpy(larger[0..held], in.slice());
         worker.buffers.give(in.buffer);

@@ -35,7 +35,9 @@ pub fn proceed(worker: *Worker, stream: *Stream) void {
             min_data_rate.block(worker, &stream.link, false);
         }
         parent.operations.wake(parent, stream);
-    } else settle(worker, stream);
+    } else {
+        settle(worker, stream);
+    }
 }
 
 /// Submit the buffered response heads to the session. Bytes after the final head start the body.
@@ -43,14 +45,22 @@ fn sendHeads(worker: *Worker, stream: *Stream) bool {
     const parent = stream.parent.?;
     const is_kept = stream.link.pending.slice().len > 0;
     if (is_kept) worker.loop.spill(&stream.link);
-    const text = if (is_kept) stream.link.pending.buffer[stream.link.pending.at..] else worker.loop.written();
+    const text = if (is_kept)
+        stream.link.pending.buffer[stream.link.pending.at..]
+    else
+        worker.loop.written();
     worker.loop.out_length = 0;
     var at: usize = 0;
     while (at < text.len and !stream.has_head) {
-        const head = header_list_conversion.readResponse(text[at..], &worker.pairs) orelse return false;
+        const head = header_list_conversion.readResponse(text[at..], &worker.pairs) orelse {
+            return false;
+        };
         at += head.length;
         stream.has_head = head.status >= 200;
-        const is_end = stream.has_head and stream.exchange.source.kind == .none and stream.exchange.tunnel == null and at == text.len;
+        const is_end = stream.has_head and
+            stream.exchange.source.kind == .none and
+            stream.exchange.tunnel == null and
+            at == text.len;
         parent.operations.respond(parent, stream, head.status, head.pairs, is_end);
         if (is_end) {
             teardown.finishStream(worker, stream);
@@ -72,10 +82,17 @@ pub fn pull(stream: *Stream, out: []u8) multiplexed_session.PullResult {
     const state: body_source.State = while (count < out.len) {
         var vectors = body_source.Vectors{};
         vectors.add(stream.link.pending.slice());
-        const state = if (exchange.source.kind == .none) .finished else exchange.source.gather(worker.loop.slab, &vectors, out.len - count);
+        const state = if (exchange.source.kind == .none)
+            .finished
+        else
+            exchange.source.gather(worker.loop.slab, &vectors, out.len - count);
         if (vectors.count == 0) {
             if (state != .starved) break state;
-            if (exchange.source.isAwaitingData() and !worker.followers.park(worker.loop.slab, exchange)) continue;
+            if (exchange.source.isAwaitingData() and
+                !worker.followers.park(worker.loop.slab, exchange))
+            {
+                continue;
+            }
             break state;
         }
         count += take(worker, stream, &vectors, out[count..]);
@@ -97,7 +114,9 @@ pub fn pull(stream: *Stream, out: []u8) multiplexed_session.PullResult {
         },
         .more => {},
     }
-    if (worker.options.client_bytes_per_s_min == 0) min_data_rate.begin(worker, &stream.link, worker.options.send_timeout_ms);
+    if (worker.options.client_bytes_per_s_min == 0) {
+        min_data_rate.begin(worker, &stream.link, worker.options.send_timeout_ms);
+    }
     return .{ .bytes = count };
 }
 
@@ -133,6 +152,8 @@ fn fail(stream: *Stream) multiplexed_session.PullResult {
 
 /// Prepare a stream to wait: save leftover input and set its deadline.
 pub fn settle(worker: *Worker, stream: *Stream) void {
-    if (!worker.buffers.saveLeftover(&stream.link.input)) return teardown.resetStream(worker, stream);
+    if (!worker.buffers.saveLeftover(&stream.link.input)) {
+        return teardown.resetStream(worker, stream);
+    }
     if (!stream.link.is_blocked) min_data_rate.awaitBody(worker, stream.exchange);
 }

@@ -22,7 +22,9 @@ pub fn RecordPool(comptime Record: type) type {
 
         pub fn init(self: *Self, capacity: u32) error{NoMemory}!void {
             const chunk_count = capacity / chunk_length + 1;
-            const raw = std.c.malloc(chunk_count * @sizeOf(Atomic(?*Chunk))) orelse return error.NoMemory;
+            const raw = std.c.malloc(chunk_count * @sizeOf(Atomic(?*Chunk))) orelse {
+                return error.NoMemory;
+            };
             const chunks: [*]Atomic(?*Chunk) = @ptrCast(@alignCast(raw));
             self.* = .{ .chunks = chunks[0..chunk_count], .capacity = capacity };
             for (self.chunks) |*chunk| chunk.* = .init(null);

@@ -33,7 +33,9 @@ pub fn close(worker: *Worker, link: *Link) void {
 /// complete and has been logged, or else -1.
 fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
     worker.followers.remove(exchange);
-    if (status != 0 and exchange.tunnel == null) request_logging.recordAbort(&worker.loop, exchange);
+    if (status != 0 and exchange.tunnel == null) {
+        request_logging.recordAbort(&worker.loop, exchange);
+    }
     releaseTunnel(worker, exchange);
     request_events.endRequest(&worker.loop, exchange, status);
     exchange.source.release(worker.loop.slab);
@@ -61,15 +63,17 @@ pub fn dropExchange(worker: *Worker, socket: *Socket) void {
 
 /// Close a connection; the client still gets what the kernel has accepted.
 ///
-/// After close() the kernel would keep that data where the buffer budget can neither measure nor free it. So a socket
-/// with a long send queue stays in the phase `closing` until the queue is sent.
+/// After close() the kernel would keep that data where the buffer budget can neither measure nor
+/// free it. So a socket with a long send queue stays in the phase `closing` until the queue is
+/// sent.
 pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     if (isTruncating(socket)) return resetSocket(worker, socket);
     releaseContents(worker, socket);
     if (worker.loop.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
     socket.phase = .closing;
     _ = std.c.shutdown(socket.descriptor.fd, linux.SHUT.WR);
-    // Edge-triggered, because a socket that both ends have shut down reports EPOLLHUP until it is closed.
+    // Edge-triggered, because a socket that both ends have shut down reports EPOLLHUP until it is
+    // closed.
     socket.watch(worker.epoll, linux.EPOLL.ET);
     const timeout_ms = worker.options.send_timeout_ms;
     socket.link = .{
@@ -94,19 +98,23 @@ pub fn releaseIfSent(worker: *Worker, socket: *Socket) void {
 
 fn hasLongSendQueue(socket: *const Socket) bool {
     const descriptor = &socket.descriptor;
-    return descriptor.handed_to_kernel > sys.orphan_bytes_max and sys.hasLongSendQueue(descriptor.fd);
+    return descriptor.handed_to_kernel > sys.orphan_bytes_max and
+        sys.hasLongSendQueue(descriptor.fd);
 }
 
-/// Whether an orderly close would pass a partial body off as complete (RFC 9112 sections 8 and 9.8).
+/// Whether an orderly close would pass a partial body off as complete (RFC 9112 sections 8 and
+/// 9.8).
 fn isTruncating(socket: *const Socket) bool {
     return (socket.exchange orelse return false).isSendingUntilClose();
 }
 
 fn releaseContents(worker: *Worker, socket: *Socket) void {
     if (socket.session) |session| session.operations.destroy.?(session);
-    if (socket.tls) |channel| if (isTruncating(socket)) {
-        channel.is_failed = true; // Suppresses close_notify.
-    };
+    if (socket.tls) |channel| {
+        if (isTruncating(socket)) {
+            channel.is_failed = true; // Suppresses close_notify.
+        }
+    }
     dropExchange(worker, socket);
     socket.link.pending.deinit();
     if (socket.tls) |channel| channel.destroy();
@@ -116,8 +124,8 @@ fn releaseContents(worker: *Worker, socket: *Socket) void {
 
 /// Close the descriptor and free the record of a socket that carries nothing any more.
 pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
-    // A child process shares the socket until it calls exec. Closing alone would leave it in the epoll set,
-    // and its events would reach the next client that gets this record.
+    // A child process shares the socket until it calls exec. Closing alone would leave it in the
+    // epoll set, and its events would reach the next client that gets this record.
     sys.unwatch(worker.epoll, socket.descriptor.fd);
     _ = std.c.close(socket.descriptor.fd);
     _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
@@ -154,7 +162,9 @@ pub fn discard(worker: *Worker, socket: *Socket) void {
 /// Log and free a stream whose last response byte has been passed to the session.
 pub fn finishStream(worker: *Worker, stream: *Stream) void {
     const exchange = stream.exchange;
-    if (exchange.isResponding() and exchange.tunnel == null) request_logging.recordEnd(&worker.loop, exchange, exchange.source.sent);
+    if (exchange.isResponding() and exchange.tunnel == null) {
+        request_logging.recordEnd(&worker.loop, exchange, exchange.source.sent);
+    }
     releaseStream(worker, stream, 0);
 }
 

@@ -57,7 +57,12 @@ pub const Worker = struct {
     tls: server_connection.ThreadState,
 
     /// Initialize the worker in place. It must not be moved afterward.
-    pub fn init(self: *Worker, slab: *Slab, shared: *Shared, number: u32) error{ System, NoMemory }!void {
+    pub fn init(
+        self: *Worker,
+        slab: *Slab,
+        shared: *Shared,
+        number: u32,
+    ) error{ System, NoMemory }!void {
         const options = &shared.options;
         self.* = .{
             .loop = .{ .slab = slab, .shared = shared, .number = number },
@@ -72,11 +77,17 @@ pub const Worker = struct {
         self.epoll = sys.createEpoll();
         if (self.epoll < 0) return error.System;
         errdefer self.deinit();
-        const streams_max = @min(@max(options.connections_max, streams_min), abi_types.connections_limit - options.connections_max);
+        const streams_max = @min(
+            @max(options.connections_max, streams_min),
+            abi_types.connections_limit - options.connections_max,
+        );
         try self.sockets.init(options.connections_max);
         try self.streams.init(streams_max);
         try self.exchanges.init(options.connections_max + streams_max);
-        self.buffers.large_bytes = @max(inbox_bytes, self.limits.headBytesMax() + server_connection.receive_bytes);
+        self.buffers.large_bytes = @max(
+            inbox_bytes,
+            self.limits.headBytesMax() + server_connection.receive_bytes,
+        );
         const raw = std.c.malloc(self.buffers.large_bytes) orelse return error.NoMemory;
         self.inbox = @as([*]u8, @ptrCast(raw))[0..self.buffers.large_bytes];
         try self.loop.makeRings();

@@ -54,7 +54,11 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
         teardown.close(worker, link);
         return false;
     }));
-    tunnel.* = .{ .origin_fd = upgrade.origin.fd, .origin_tls = upgrade.origin.ssl, .idle_ms = upgrade.idle_ms };
+    tunnel.* = .{
+        .origin_fd = upgrade.origin.fd,
+        .origin_tls = upgrade.origin.ssl,
+        .idle_ms = upgrade.idle_ms,
+    };
     exchange.tunnel = tunnel;
     exchange.move(.respond);
     exchange.slot.trade(&worker.loop.shared.responding);
@@ -74,7 +78,8 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
     // Bytes that the client sent after its request are forwarded only now.
     const to_origin = &tunnel.from(.client).pending;
     const is_kept = (is_stream or to_client.append(link.pending.slice())) and
-        to_client.append(line[0..writer.length]) and to_client.append(upgrade.headers) and to_client.append("\r\n") and
+        to_client.append(line[0..writer.length]) and to_client.append(upgrade.headers) and
+        to_client.append("\r\n") and
         to_client.append(upgrade.early_bytes) and to_origin.append(link.input.slice());
     if (!is_stream) link.pending.deinit();
     link.input.skip(link.input.length());
@@ -96,7 +101,10 @@ pub fn serve(worker: *Worker, exchange: *Exchange, ready: u32, side: Side) void 
     const tunnel = exchange.tunnel orelse return;
     const flow = tunnel.from(side);
     if (ready & ~@as(u32, linux.EPOLL.IN) != 0) flush(worker, exchange, side);
-    if (ready & ~@as(u32, linux.EPOLL.OUT) != 0 and !flow.is_ended and flow.pending.slice().len == 0) {
+    if (ready & ~@as(u32, linux.EPOLL.OUT) != 0 and
+        !flow.is_ended and
+        flow.pending.slice().len == 0)
+    {
         receive(worker, exchange, side);
     }
     settle(worker, exchange);
@@ -170,7 +178,10 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
             const piece = worker.inbox[0..count];
             renewDeadline(worker, exchange);
             const is_pulled = side == .origin and exchange.link.carrier == .stream;
-            const taken = if (is_pulled) 0 else send(worker, exchange, side.other(), piece) orelse return;
+            const taken = if (is_pulled)
+                0
+            else
+                send(worker, exchange, side.other(), piece) orelse return;
             if (!flow.pending.append(piece[taken..])) flow.drop();
             return;
         },
@@ -187,9 +198,13 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
 /// Send the bytes that are buffered for `side`.
 fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
     if (side == .client and exchange.link.carrier == .stream) return;
-    if (socketOf(exchange, side)) |socket| if (socket.tls) |channel| if (!channel.push()) {
-        return exchange.tunnel.?.from(.origin).drop();
-    };
+    if (socketOf(exchange, side)) |socket| {
+        if (socket.tls) |channel| {
+            if (!channel.push()) {
+                return exchange.tunnel.?.from(.origin).drop();
+            }
+        }
+    }
     const pending = &exchange.tunnel.?.from(side.other()).pending;
     if (pending.slice().len == 0) return;
     const count = send(worker, exchange, side, pending.slice()) orelse return;
@@ -202,7 +217,10 @@ fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
 fn send(worker: *Worker, exchange: *Exchange, side: Side, bytes: []const u8) ?usize {
     const tunnel = exchange.tunnel.?;
     const vectors = [_]sys.Vector{.{ .base = bytes.ptr, .len = bytes.len }};
-    const sent = if (socketOf(exchange, side)) |socket| socket.send(&vectors, &worker.loop.stats) else UpgradedSocket.of(tunnel).send(bytes);
+    const sent = if (socketOf(exchange, side)) |socket|
+        socket.send(&vectors, &worker.loop.stats)
+    else
+        UpgradedSocket.of(tunnel).send(bytes);
     const count = sent orelse {
         tunnel.from(side.other()).drop();
         return null;
@@ -246,7 +264,8 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
     }
     if (to_origin.is_closed and to_client.is_closed) {
         watch(worker, exchange, .client, linux.EPOLL.IN);
-        return if (client) |socket| teardown.linger(worker, socket) else teardown.close(worker, exchange.link);
+        if (client) |socket| return teardown.linger(worker, socket);
+        return teardown.close(worker, exchange.link);
     }
     inline for (.{ Side.client, Side.origin }) |side| {
         const flow = tunnel.from(side);
@@ -273,6 +292,8 @@ fn watch(worker: *Worker, exchange: *Exchange, side: Side, wanted: u32) void {
         sys.unwatch(worker.epoll, fd);
     } else if (watched.* != 0) {
         sys.rewatch(worker.epoll, fd, wanted, tag);
-    } else _ = sys.watch(worker.epoll, fd, wanted, tag);
+    } else {
+        _ = sys.watch(worker.epoll, fd, wanted, tag);
+    }
     watched.* = wanted;
 }

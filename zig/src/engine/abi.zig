@@ -50,7 +50,14 @@ export fn nc_engine_port(engine: *const Engine) u32 {
     return engine.port;
 }
 
-export fn nc_engine_listen(engine: *Engine, host: [*:0]const u8, port: u32, inherited: ?[*]const i32, count: u32, out_errno: ?*i32) Status {
+export fn nc_engine_listen(
+    engine: *Engine,
+    host: [*:0]const u8,
+    port: u32,
+    inherited: ?[*]const i32,
+    count: u32,
+    out_errno: ?*i32,
+) Status {
     if (out_errno) |target| target.* = 0;
     const sockets: []const i32 = if (inherited) |first| first[0..count] else &.{};
     engine.listen(host, std.math.cast(u16, port) orelse return abi_types.invalid, sockets) catch |err| switch (err) {
@@ -120,7 +127,11 @@ export fn nc_request_read(engine: *Engine, request: u64, count: u64) Status {
     return engine.read(request, count);
 }
 
-export fn nc_request_respond(engine: *Engine, request: u64, spec: *const abi_types.Response) Status {
+export fn nc_request_respond(
+    engine: *Engine,
+    request: u64,
+    spec: *const abi_types.Response,
+) Status {
     return engine.respond(request, spec);
 }
 
@@ -128,7 +139,13 @@ export fn nc_request_write(engine: *Engine, request: u64, data: ?[*]const u8, le
     return engine.write(request, bytesOf(data, length));
 }
 
-export fn nc_request_write_object(engine: *Engine, request: u64, object: u64, offset: u64, length: u64) Status {
+export fn nc_request_write_object(
+    engine: *Engine,
+    request: u64,
+    object: u64,
+    offset: u64,
+    length: u64,
+) Status {
     return engine.writeObject(request, object, offset, length);
 }
 
@@ -157,7 +174,11 @@ export fn nc_engine_read_stats(engine: *Engine, out: *abi_types.Stats) void {
     engine.readStats(out);
 }
 
-export fn nc_engine_read_site_counts(engine: *Engine, out: [*]site_response_counters.Row, count: u32) void {
+export fn nc_engine_read_site_counts(
+    engine: *Engine,
+    out: [*]site_response_counters.Row,
+    count: u32,
+) void {
     @memset(out[0..count], std.mem.zeroes(site_response_counters.Row));
     const known = @min(count, site_response_counters.row_count);
     for (engine.threads) |thread| {

@@ -1,6 +1,8 @@
-//! Calls a Zig function with arguments from an `nc_value` array, and encodes its result the same way.
+//! Calls a Zig function with arguments from an `nc_value` array, and encodes its result the same
+//! way.
 //!
-//! The conversion follows from the function's signature, so binding a function needs no C declaration:
+//! The conversion follows from the function's signature, so binding a function needs no C
+//! declaration:
 //!
 //! | Zig                   | Python                                           |
 //! |-----------------------|--------------------------------------------------|
@@ -21,7 +23,12 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 pub const Value = extern struct {
     kind: enum(u64) { none, boolean, signed, unsigned, float, bytes, text, tuple, headers, _ },
     length: u64 = 0,
-    as: extern union { signed: i64, unsigned: u64, float: f64, bytes: [*]const u8 } = .{ .unsigned = 0 },
+    as: extern union {
+        signed: i64,
+        unsigned: u64,
+        float: f64,
+        bytes: [*]const u8,
+    } = .{ .unsigned = 0 },
 };
 
 comptime {
@@ -31,7 +38,11 @@ comptime {
 pub const Error = Scratch.Error || error{Invalid};
 
 /// Call `function`. A parameter of type `*Scratch` gets `scratch` and takes no argument.
-pub fn call(comptime function: anytype, scratch: *Scratch, arguments: []const Value) Error![]const Value {
+pub fn call(
+    comptime function: anytype,
+    scratch: *Scratch,
+    arguments: []const Value,
+) Error![]const Value {
     var decoder = Decoder{ .scratch = scratch, .rest = arguments };
     var decoded: std.meta.ArgsTuple(@TypeOf(function)) = undefined;
     inline for (&decoded) |*argument| {
@@ -64,16 +75,23 @@ const Decoder = struct {
                 if (self.take(.signed)) |value| return std.math.lossyCast(Bounded, value.as.signed);
                 return std.math.lossyCast(Bounded, (try self.expect(.unsigned)).as.unsigned);
             },
-            .optional => |optional| return if (self.take(.none) != null) null else try self.read(optional.child),
+            .optional => |optional| {
+                return if (self.take(.none) != null) null else try self.read(optional.child);
+            },
             .pointer => |pointer| {
-                const items = try self.scratch.alloc(pointer.child, if (pointer.size == .one) 1 else (try self.expect(.tuple)).length);
+                const items = try self.scratch.alloc(
+                    pointer.child,
+                    if (pointer.size == .one) 1 else (try self.expect(.tuple)).length,
+                );
                 for (items) |*item| item.* = try self.read(pointer.child);
                 return if (pointer.size == .one) &items[0] else items;
             },
             .@"struct" => |info| {
                 if ((try self.expect(.tuple)).length != info.field_names.len) return error.Invalid;
                 var result: T = undefined;
-                inline for (info.field_names, info.field_types) |name, Field| @field(result, name) = try self.read(Field);
+                inline for (info.field_names, info.field_types) |name, Field| {
+                    @field(result, name) = try self.read(Field);
+                }
                 return result;
             },
             else => @compileError("unsupported parameter type " ++ @typeName(T)),
@@ -97,7 +115,13 @@ const Encoder = struct {
 
     fn write(self: *Encoder, value: anytype) Scratch.Error!void {
         const T = @TypeOf(value);
-        if (T == []const u8) return self.put(.{ .kind = .bytes, .length = value.len, .as = .{ .bytes = value.ptr } });
+        if (T == []const u8) {
+            return self.put(.{
+                .kind = .bytes,
+                .length = value.len,
+                .as = .{ .bytes = value.ptr },
+            });
+        }
         if (T == Headers) {
             try self.put(.{ .kind = .headers, .length = value.lines.len });
             for (value.lines) |line| try self.write(line);
@@ -105,7 +129,10 @@ const Encoder = struct {
         }
         switch (@typeInfo(T)) {
             .void => try self.put(.{ .kind = .none }),
-            .bool => try self.put(.{ .kind = .boolean, .as = .{ .unsigned = @intFromBool(value) } }),
+            .bool => try self.put(.{
+                .kind = .boolean,
+                .as = .{ .unsigned = @intFromBool(value) },
+            }),
             .int => try self.put(if (value < 0) .{ .kind = .signed, .as = .{ .signed = @intCast(value) } } else .{ .kind = .unsigned, .as = .{ .unsigned = @intCast(value) } }),
             .float => try self.put(.{ .kind = .float, .as = .{ .float = value } }),
             .optional => if (value) |present| try self.write(present) else try self.write({}),

@@ -39,7 +39,8 @@ const IdleCandidates = struct {
                 self.count -= 1;
                 const item = self.items[self.count];
                 // It may have sent a request since the scan, or have one waiting to be read.
-                const is_same = isIdle(item.socket) and item.socket.link.deadline_ms == item.deadline_ms;
+                const is_same = isIdle(item.socket) and
+                    item.socket.link.deadline_ms == item.deadline_ms;
                 if (!is_same or sys.hasBytes(item.socket.descriptor.fd)) continue;
                 abi_types.bump(&worker.loop.stats.timeouts_idle, 1);
                 teardown.closeSocket(worker, item.socket);
@@ -57,7 +58,9 @@ const IdleCandidates = struct {
     fn find(self: *IdleCandidates, worker: *Worker) void {
         for (0..worker.sockets.used) |index| {
             const socket = worker.sockets.at(index);
-            if (isIdle(socket)) self.insert(.{ .socket = socket, .deadline_ms = socket.link.deadline_ms });
+            if (isIdle(socket)) {
+                self.insert(.{ .socket = socket, .deadline_ms = socket.link.deadline_ms });
+            }
         }
     }
 
@@ -69,7 +72,11 @@ const IdleCandidates = struct {
             std.mem.copyForwards(Item, self.items[0 .. at - 1], self.items[1..at]);
             at -= 1;
         } else {
-            std.mem.copyBackwards(Item, self.items[at + 1 .. self.count + 1], self.items[at..self.count]);
+            std.mem.copyBackwards(
+                Item,
+                self.items[at + 1 .. self.count + 1],
+                self.items[at..self.count],
+            );
             self.count += 1;
         }
         self.items[at] = item;
@@ -97,7 +104,9 @@ pub const Acceptor = struct {
 
     pub fn acceptClients(self: *Acceptor, worker: *Worker) void {
         self.is_due = false;
-        for (0..accepts_per_iteration_max) |_| if (!self.acceptOne(worker)) return;
+        for (0..accepts_per_iteration_max) |_| {
+            if (!self.acceptOne(worker)) return;
+        }
     }
 
     /// Accept the clients that have completed the TCP handshake, and then close the listeners. The
@@ -138,7 +147,8 @@ pub const Acceptor = struct {
             .is_node = self.listeners.was_peer_port,
         };
         const count = &worker.loop.shared.connection_count;
-        const has_slot = count.fetchAdd(1, .monotonic) < worker.options.connections_max or self.freeSlot(worker, &peer);
+        const has_slot = count.fetchAdd(1, .monotonic) < worker.options.connections_max or
+            self.freeSlot(worker, &peer);
         if (has_slot and adopt(worker, fd, &peer)) return true;
         _ = count.fetchSub(1, .monotonic);
         shed(worker, fd);
@@ -148,7 +158,9 @@ pub const Acceptor = struct {
     fn freeSlot(self: *Acceptor, worker: *Worker, peer: *const remote_address.Peer) bool {
         if (self.idle_candidates.close(worker)) return true;
         const newcomer = peer.client.address.network();
-        const socket = self.fairness.pickVictim(&worker.loop, &worker.sockets, newcomer) orelse return false;
+        const socket = self.fairness.pickVictim(&worker.loop, &worker.sockets, newcomer) orelse {
+            return false;
+        };
         teardown.closeSocket(worker, socket);
         if (socket.phase == .closing) teardown.resetSocket(worker, socket);
         return true;

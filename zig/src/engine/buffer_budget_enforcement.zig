@@ -1,12 +1,15 @@
-//! Enforcement of the buffer budget, `Options.buffer_bytes_max`: one limit for all memory that clients make a node hold.
+//! Enforcement of the buffer budget, `Options.buffer_bytes_max`: one limit for all memory that
+//! clients make a node hold.
 //!
-//! Each thread periodically measures its connections and origin fetches, including their kernel socket buffers, for
-//! which a cgroup is charged. Measuring instead of counting each allocation keeps the hit path free of accounting, and
-//! no counter can drift. A census is due after an interval, or earlier if enough bytes have moved to fill the budget.
+//! Each thread periodically measures its connections and origin fetches, including their kernel
+//! socket buffers, for which a cgroup is charged. Measuring instead of counting each allocation
+//! keeps the hit path free of accounting, and no counter can drift. A census is due after an
+//! interval, or earlier if enough bytes have moved to fill the budget.
 //!
-//! Above half of the budget the engine is under pressure and reduces windows and read-ahead. Above the budget it closes
-//! the slowest connections (net/connection_memory_usage.zig). Client addresses play no part, so many addresses do not help an attacker.
-//! Cached objects that unread responses pin are not buffers; slow_reader_pin_limit.zig limits those.
+//! Above half of the budget the engine is under pressure and reduces windows and read-ahead. Above
+//! the budget it closes the slowest connections (net/connection_memory_usage.zig). Client addresses
+//! play no part, so many addresses do not help an attacker. Cached objects that unread responses
+//! pin are not buffers; slow_reader_pin_limit.zig limits those.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -26,10 +29,12 @@ const Usage = @import("../net/connection_memory_usage.zig").Usage;
 
 const allocator = std.heap.c_allocator;
 
-/// The interval grows with the number of connections, so that measuring takes about 1% of a thread at most.
+/// The interval grows with the number of connections, so that measuring takes about 1% of a thread
+/// at most.
 const interval_ms = 100;
 const connections_per_interval = 1024;
-/// The kernel is queried about a silent socket in one of this many rounds: it may hold out-of-order segments.
+/// The kernel is queried about a silent socket in one of this many rounds: it may hold out-of-order
+/// segments.
 const silent_rounds = 16;
 
 // Estimates of memory that the engine cannot measure.
@@ -45,8 +50,9 @@ const request_bytes = 20 << 10;
 const upload_bytes_max = 512 << 10;
 /// HTTP/2 and HTTP/3 library memory beyond this is queued frames or unordered data.
 const library_base_bytes_max = 96 << 10;
-/// Fetches and compressors outlive a closed connection until Python ends them. Their memory is assumed to halve in
-/// this time, and the remaining requests are not charged for it beyond `usual_shared_bytes` each.
+/// Fetches and compressors outlive a closed connection until Python ends them. Their memory is
+/// assumed to halve in this time, and the remaining requests are not charged for it beyond
+/// `usual_shared_bytes` each.
 const release_half_life_ms = 250;
 const usual_shared_bytes = 512 << 10;
 
@@ -119,12 +125,18 @@ pub const BufferCensus = struct {
 
     /// The bytes that this thread's connections and fetches held at its last census.
     pub fn ownBytes(self: *const BufferCensus) u64 {
-        return self.totals.connection_bytes.load(.monotonic) + self.totals.fetch_bytes.load(.monotonic);
+        return self.totals.connection_bytes.load(.monotonic) +
+            self.totals.fetch_bytes.load(.monotonic);
     }
 
-    /// Take a census if one is due. It may close any connection, so call it only between two events.
+    /// Take a census if one is due. It may close any connection, so call it only between two
+    /// events.
     pub inline fn runIfDue(self: *BufferCensus, thread: *Thread) void {
-        if (thread.worker.loop.now_ms >= self.due_ms or trafficBytes(thread) >= self.due_traffic_bytes) self.run(thread);
+        if (thread.worker.loop.now_ms >= self.due_ms or
+            trafficBytes(thread) >= self.due_traffic_bytes)
+        {
+            self.run(thread);
+        }
     }
 
     fn trafficBytes(thread: *const Thread) u64 {
@@ -140,15 +152,20 @@ pub const BufferCensus = struct {
         const used = usedBytes(threads);
         const under_pressure = &loop.shared.buffer_budget.under_pressure;
         if (under_pressure.load(.monotonic)) {
-            // Freed heap memory would otherwise stay charged to the cgroup, and kernel buffers cannot reuse it.
+            // Freed heap memory would otherwise stay charged to the cgroup, and kernel buffers
+            // cannot reuse it.
             if (used < budget / 4 and under_pressure.swap(false, .monotonic)) sys.trimHeap();
-        } else if (used > budget / 2) under_pressure.store(true, .monotonic);
+        } else if (used > budget / 2) {
+            under_pressure.store(true, .monotonic);
+        }
         // Freeing an eighth more than necessary avoids sorting in every census.
         if (used > budget) self.closeSlowest(thread, used, budget - budget / 8);
         limitSendQueues(thread);
         const next_threshold = if (under_pressure.load(.monotonic)) budget else budget / 2;
-        self.due_traffic_bytes = trafficBytes(thread) + @max(next_threshold -| used, budget / 8) / threads.len;
-        self.due_ms = loop.now_ms + interval_ms * (1 + loop.stats.connections_open / connections_per_interval);
+        self.due_traffic_bytes = trafficBytes(thread) +
+            @max(next_threshold -| used, budget / 8) / threads.len;
+        self.due_ms = loop.now_ms +
+            interval_ms * (1 + loop.stats.connections_open / connections_per_interval);
     }
 
     fn measure(self: *BufferCensus, thread: *Thread) void {
@@ -159,7 +176,11 @@ pub const BufferCensus = struct {
         var connections = Connections{ .thread = thread };
         while (connections.next()) |connection| {
             switch (connection) {
-                .tcp => |socket| measureSocket(socket, now_ms, (self.round +% connections.socket_index) % silent_rounds == 0),
+                .tcp => |socket| measureSocket(
+                    socket,
+                    now_ms,
+                    (self.round +% connections.socket_index) % silent_rounds == 0,
+                ),
                 .quic => |session| measureQuic(session, now_ms),
             }
             bytes += connection.usage().sample.bytes();
@@ -170,7 +191,8 @@ pub const BufferCensus = struct {
         self.totals.fetch_bytes.store(thread.fetches.bufferedBytes(), .monotonic);
     }
 
-    /// Close connections until all threads use `target` bytes, or this thread uses no more than its part of that.
+    /// Close connections until all threads use `target` bytes, or this thread uses no more than its
+    /// part of that.
     fn closeSlowest(self: *BufferCensus, thread: *Thread, used: u64, target: u64) void {
         const threads = thread.engine.threads;
         // A fetch by Python is not linked to a client, so all requests are charged equally for
@@ -184,9 +206,13 @@ pub const BufferCensus = struct {
         const half_lives = (thread.worker.loop.now_ms - self.releasing_ms) / release_half_life_ms;
         self.releasing_bytes = std.math.shr(u64, self.releasing_bytes, half_lives);
         self.releasing_ms += half_lives * release_half_life_ms;
-        const chargeable_bytes: u64 = @max(shared_bytes -| self.releasing_bytes * threads.len, @min(shared_bytes, request_count * usual_shared_bytes));
+        const chargeable_bytes: u64 = @max(
+            shared_bytes -| self.releasing_bytes * threads.len,
+            @min(shared_bytes, request_count * usual_shared_bytes),
+        );
         const bytes_per_request = chargeable_bytes / @max(request_count, 1);
-        const own = self.totals.connection_bytes.raw + self.totals.request_count.raw * bytes_per_request;
+        const own = self.totals.connection_bytes.raw +
+            self.totals.request_count.raw * bytes_per_request;
         var excess: u64 = @min(used - target, own -| target / threads.len);
         if (excess == 0) return;
 
@@ -196,7 +222,11 @@ pub const BufferCensus = struct {
         while (connections.next()) |connection| {
             const usage = connection.usage();
             const bytes = usage.sample.bytes() + usage.sample.request_count * bytes_per_request;
-            candidates.append(allocator, .{ .connection = connection, .bytes = bytes, .slowness = usage.slowness(bytes) }) catch break;
+            candidates.append(allocator, .{
+                .connection = connection,
+                .bytes = bytes,
+                .slowness = usage.slowness(bytes),
+            }) catch break;
         }
         std.mem.sortUnstable(Candidate, candidates.items, {}, Candidate.isSlower);
         for (candidates.items) |candidate| {
@@ -213,13 +243,16 @@ pub const BufferCensus = struct {
     }
 };
 
-/// A backlogged socket keeps its limit after the pressure ends, or all of them would fill up again at once.
+/// A backlogged socket keeps its limit after the pressure ends, or all of them would fill up again
+/// at once.
 fn limitSendQueues(thread: *Thread) void {
     const is_under_pressure = thread.engine.shared.buffer_budget.isUnderPressure();
     for (0..thread.worker.sockets.used) |index| {
         const socket = thread.worker.sockets.at(index);
         if (!socket.isOpen()) continue;
-        if (is_under_pressure or !socket.usage.sample.isBacklogged()) socket.descriptor.limitSendQueue(is_under_pressure);
+        if (is_under_pressure or !socket.usage.sample.isBacklogged()) {
+            socket.descriptor.limitSendQueue(is_under_pressure);
+        }
     }
 }
 
@@ -239,7 +272,8 @@ fn measureSocket(socket: *Socket, now_ms: u64, always_queries_kernel: bool) void
     }
     const descriptor = &socket.descriptor;
     var transferred_bytes = descriptor.received + descriptor.handed_to_kernel;
-    const is_idle = sample.buffered_bytes + sample.request_count + socket.usage.sample.buffered_bytes == 0 and !socket.link.is_blocked;
+    const is_idle = sample.buffered_bytes + sample.request_count + socket.usage.sample.buffered_bytes == 0 and
+        !socket.link.is_blocked;
     if (always_queries_kernel or !is_idle or transferred_bytes != socket.usage.transferred_bytes) {
         const queues = sys.queuedMemory(descriptor.fd);
         sample.buffered_bytes += queues.total();
@@ -249,10 +283,16 @@ fn measureSocket(socket: *Socket, now_ms: u64, always_queries_kernel: bool) void
 }
 
 fn measureQuic(session: *Http3Session, now_ms: u64) void {
-    var sample = Sample{ .base_bytes = quic_bytes, .buffered_bytes = session.partial_bytes, .has_partial_head = session.partial_bytes > 0 };
+    var sample = Sample{
+        .base_bytes = quic_bytes,
+        .buffered_bytes = session.partial_bytes,
+        .has_partial_head = session.partial_bytes > 0,
+    };
     addSession(&sample, &session.parent, session.library_memory.used_bytes);
     var next = session.requests;
-    while (next) |request| : (next = request.next) sample.buffered_bytes += request.sent.memoryBytes();
+    while (next) |request| : (next = request.next) {
+        sample.buffered_bytes += request.sent.memoryBytes();
+    }
     session.usage.record(sample, session.parent.moved, now_ms);
 }
 
@@ -268,7 +308,8 @@ fn addSession(sample: *Sample, parent: *const BaseSession, library_bytes: u64) v
 }
 
 fn addLink(sample: *Sample, link: *const Link) void {
-    sample.buffered_bytes += link.pending.buffer.len + if (link.input.is_owned) link.input.buffer.len else 0;
+    sample.buffered_bytes += link.pending.buffer.len +
+        if (link.input.is_owned) link.input.buffer.len else 0;
     sample.has_partial_head = sample.has_partial_head or link.awaited == .head;
 }
 
@@ -286,5 +327,6 @@ fn addExchange(sample: *Sample, exchange: *const Exchange) void {
         return;
     }
     sample.request_count += 1;
-    sample.buffered_bytes += exchange.source.bufferedBytes() + @min(exchange.uploaded_bytes, upload_bytes_max);
+    sample.buffered_bytes += exchange.source.bufferedBytes() +
+        @min(exchange.uploaded_bytes, upload_bytes_max);
 }

@@ -1,7 +1,8 @@
 //! C ABI of the HTTP caching rules: `nc_caching_call` in include/neurocache.h.
 //!
 //! Every public declaration of `rules` and of origin_rules_abi.zig can be called by its name. The
-//! functions that are defined here only adapt arguments and results for Python; they contain no rule.
+//! functions that are defined here only adapt arguments and results for Python; they contain no
+//! rule.
 
 const std = @import("std");
 const abi_values = @import("abi_values.zig");
@@ -62,8 +63,19 @@ const rules = struct {
     pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
     pub const is_deceptive = content_type.isDeceptive;
 
-    pub fn decide_storability(scratch: *Scratch, context: storability.Context, status: u16, headers: Headers, targets: Names) !types.Decision {
-        return storability.decide(context, status, headers, &try cache_control.ofResponse(scratch, headers, targets));
+    pub fn decide_storability(
+        scratch: *Scratch,
+        context: storability.Context,
+        status: u16,
+        headers: Headers,
+        targets: Names,
+    ) !types.Decision {
+        return storability.decide(
+            context,
+            status,
+            headers,
+            &try cache_control.ofResponse(scratch, headers, targets),
+        );
     }
 
     // -- Buckets, for `doctor` and `ctl explain`.
@@ -75,12 +87,32 @@ const rules = struct {
     pub const parse_age = freshness.parseAge;
     pub const with_date = freshness.withDate;
 
-    pub fn compute_freshness(scratch: *Scratch, request: types.Request, response: types.Response, policy: *const types.Policy) !freshness.Freshness {
-        return freshness.compute(scratch, request, response, &try cache_control.ofResponse(scratch, response.headers, policy.targets), policy);
+    pub fn compute_freshness(
+        scratch: *Scratch,
+        request: types.Request,
+        response: types.Response,
+        policy: *const types.Policy,
+    ) !freshness.Freshness {
+        return freshness.compute(
+            scratch,
+            request,
+            response,
+            &try cache_control.ofResponse(scratch, response.headers, policy.targets),
+            policy,
+        );
     }
 
-    pub fn explicit_lifetime(scratch: *Scratch, headers: Headers, targets: Names, now_s: i64) !?u32 {
-        return freshness.explicitLifetimeS(headers, &try cache_control.ofResponse(scratch, headers, targets), now_s);
+    pub fn explicit_lifetime(
+        scratch: *Scratch,
+        headers: Headers,
+        targets: Names,
+        now_s: i64,
+    ) !?u32 {
+        return freshness.explicitLifetimeS(
+            headers,
+            &try cache_control.ofResponse(scratch, headers, targets),
+            now_s,
+        );
     }
 
     // -- Validation and ranges.
@@ -108,10 +140,19 @@ const rules = struct {
     }
 
     pub fn select_ranges(scratch: *Scratch, value: []const u8, total: u64) !range.Selection {
-        return range.select(value, total, (try scratch.alloc(range.Span, range.ranges_max))[0..range.ranges_max]);
+        return range.select(
+            value,
+            total,
+            (try scratch.alloc(range.Span, range.ranges_max))[0..range.ranges_max],
+        );
     }
 
-    pub fn rebase_dates(scratch: *Scratch, head: []const u8, body_length: u64, born_s: u32) ![]const u8 {
+    pub fn rebase_dates(
+        scratch: *Scratch,
+        head: []const u8,
+        body_length: u64,
+        born_s: u32,
+    ) ![]const u8 {
         if (body_length <= date_rebase.moved_body_bytes) return head;
         const copy = try scratch.concat(&.{head});
         date_rebase.move(copy, born_s, born_s);
@@ -130,11 +171,17 @@ const rules = struct {
     pub const preferred_language = vary.preferredLanguage;
 
     pub fn has_implicit_vary(scratch: *Scratch, request: Headers, exemptions: Exemptions) !bool {
-        return implicit_vary.hasImplicitVary(&try toRequest(scratch, request), exemptions.toSiteFlags());
+        return implicit_vary.hasImplicitVary(
+            &try toRequest(scratch, request),
+            exemptions.toSiteFlags(),
+        );
     }
 
     pub fn is_browser_prefetch(scratch: *Scratch, request: Headers, exemptions: Exemptions) !bool {
-        return implicit_vary.isBrowserPrefetch(&try toRequest(scratch, request), exemptions.toSiteFlags());
+        return implicit_vary.isBrowserPrefetch(
+            &try toRequest(scratch, request),
+            exemptions.toSiteFlags(),
+        );
     }
 
     // -- Forwarding.
@@ -175,7 +222,9 @@ const rules = struct {
     }
 
     // -- Constants.
-    pub fn classify_status(status: u16) struct { is_heuristic: bool, is_server_failure: bool, is_gateway_failure: bool } {
+    pub fn classify_status(
+        status: u16,
+    ) struct { is_heuristic: bool, is_server_failure: bool, is_gateway_failure: bool } {
         return .{
             .is_heuristic = classification.isHeuristicallyCacheable(status),
             .is_server_failure = classification.isServerFailure(status),
@@ -209,8 +258,10 @@ const Exemptions = struct {
 
     fn toSiteFlags(self: Exemptions) u32 {
         const flag = implicit_vary.SiteFlag;
-        return flag.any_accept * @intFromBool(self.accept) | flag.any_type * @intFromBool(self.content_type) |
-            flag.any_script * @intFromBool(self.requested_with) | flag.any_purpose * @intFromBool(self.purpose);
+        return flag.any_accept * @intFromBool(self.accept) |
+            flag.any_type * @intFromBool(self.content_type) |
+            flag.any_script * @intFromBool(self.requested_with) |
+            flag.any_purpose * @intFromBool(self.purpose);
     }
 };
 
@@ -218,12 +269,20 @@ const Exemptions = struct {
 fn toRequest(scratch: *Scratch, headers: Headers) !request_semantics.Request {
     var request = request_semantics.Request{};
     // The index has 16 bits per position.
-    const table = try scratch.alloc(request_semantics.Header, @min(headers.lines.len, std.math.maxInt(u16)));
+    const table = try scratch.alloc(
+        request_semantics.Header,
+        @min(headers.lines.len, std.math.maxInt(u16)),
+    );
     const parts = try scratch.alloc([]const u8, 2 * table.len);
     var offset: u32 = 0;
     for (headers.lines[0..table.len], table, 0..) |line, *header, index| {
         const name_length: u32 = @intCast(line.name.len);
-        header.* = .{ .name_offset = offset, .name_length = name_length, .value_offset = offset + name_length, .value_length = @intCast(line.value.len) };
+        header.* = .{
+            .name_offset = offset,
+            .name_length = name_length,
+            .value_offset = offset + name_length,
+            .value_length = @intCast(line.value.len),
+        };
         offset = header.value_offset + header.value_length;
         parts[2 * index ..][0..2].* = .{ line.name, line.value };
         const slot = @backingInt(request_semantics.classify(line.name) orelse continue);
@@ -249,17 +308,25 @@ const DirectiveList = struct {
             .name = name,
             .seconds = directives.seconds(name) orelse continue,
         });
-        return .{ .source = directives.source, .is_empty = directives.is_empty, .members = members.items };
+        return .{
+            .source = directives.source,
+            .is_empty = directives.is_empty,
+            .members = members.items,
+        };
     }
 };
 
 const Caller = *const fn (*Scratch, []const Value) abi_values.Error![]const Value;
 
-const callers = std.StaticStringMap(Caller).initComptime(listCallers(rules) ++ listCallers(@import("origin_rules_abi.zig")));
+const callers = std.StaticStringMap(Caller).initComptime(
+    listCallers(rules) ++ listCallers(@import("origin_rules_abi.zig")),
+);
 
 const NamedCaller = struct { []const u8, Caller };
 
-fn listCallers(comptime functions: type) [@typeInfo(functions).@"struct".decl_names.len]NamedCaller {
+fn listCallers(
+    comptime functions: type,
+) [@typeInfo(functions).@"struct".decl_names.len]NamedCaller {
     const names = @typeInfo(functions).@"struct".decl_names;
     var entries: [names.len]NamedCaller = undefined;
     for (names, &entries) |name, *entry| entry.* = .{ name, struct {
@@ -270,7 +337,14 @@ fn listCallers(comptime functions: type) [@typeInfo(functions).@"struct".decl_na
     return entries;
 }
 
-export fn nc_caching_call(name: [*:0]const u8, arguments: [*]const Value, count: u64, buffer: [*]u8, buffer_length: u64, result: *[*]const Value) Status {
+export fn nc_caching_call(
+    name: [*:0]const u8,
+    arguments: [*]const Value,
+    count: u64,
+    buffer: [*]u8,
+    buffer_length: u64,
+    result: *[*]const Value,
+) Status {
     const caller = callers.get(std.mem.span(name)) orelse return .not_found;
     var scratch = Scratch.init(buffer[0..buffer_length]);
     const values = caller(&scratch, arguments[0..count]) catch |err| return switch (err) {

@@ -1,4 +1,5 @@
-//! Publishes the site, cluster and certificate tables from Python to all engine threads (read-copy-update).
+//! Publishes the site, cluster and certificate tables from Python to all engine threads
+//! (read-copy-update).
 //!
 //! An old table is freed once no thread uses it. The tables are defined in rules/site_table.zig and
 //! tls/certificate_table.zig.
@@ -52,7 +53,9 @@ pub fn openHttp3(engine: *Engine) c_int {
     if (threads[0].worker.options.http3 == 0) return 0;
     if (engine.state == .stopped or engine.is_draining.load(.monotonic)) return 0;
     if (threads[0].quic.load(.monotonic) != null) return 0;
-    const address = datagrams.addressOf(threads[0].acceptor.listeners.first) orelse return sys.errno();
+    const address = datagrams.addressOf(threads[0].acceptor.listeners.first) orelse {
+        return sys.errno();
+    };
     const errno = datagrams.probeAddress(&address);
     if (errno != 0) return errno;
     var buffer: [abi_types.thread_count_max]*Endpoint = undefined;
@@ -80,9 +83,11 @@ fn wakeAll(engine: *Engine) void {
 fn release(engine: *Engine, tables: anytype, comptime seenBy: fn (*const Thread) u64) bool {
     const newest = tables.generation.load(.monotonic);
     var seen = newest;
-    if (engine.state == .running) for (engine.threads) |thread| {
-        seen = @min(seen, seenBy(thread));
-    };
+    if (engine.state == .running) {
+        for (engine.threads) |thread| {
+            seen = @min(seen, seenBy(thread));
+        }
+    }
     tables.release(seen);
     return seen == newest;
 }

@@ -63,7 +63,9 @@ pub const Engine = struct {
         if (!areValid(options)) return error.Invalid;
         const self = std.heap.c_allocator.create(Engine) catch return error.NoMemory;
         errdefer std.heap.c_allocator.destroy(self);
-        const rate_limits = std.c.calloc(1, @sizeOf(rate_limit.Buckets)) orelse return error.NoMemory;
+        const rate_limits = std.c.calloc(1, @sizeOf(rate_limit.Buckets)) orelse {
+            return error.NoMemory;
+        };
         errdefer std.c.free(rate_limits);
         self.* = .{
             .slab = slab,
@@ -90,12 +92,15 @@ pub const Engine = struct {
         errdefer self.shared.events.deinit();
         self.sites = .init(site_table.Table.create("") catch return error.NoMemory);
         errdefer self.sites.deinit();
-        self.credentials = .init(certificate_table.Table.create("", null) catch return error.NoMemory);
+        self.credentials =
+            .init(certificate_table.Table.create("", null) catch return error.NoMemory);
         errdefer self.credentials.deinit();
         self.cluster = .init(shared_cluster.Table.create("") catch return error.NoMemory);
         errdefer self.cluster.deinit();
         if (!server_connection.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
-        const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch return error.NoMemory;
+        const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch {
+            return error.NoMemory;
+        };
         self.threads = threads[0..0];
         errdefer std.heap.c_allocator.free(threads);
         errdefer for (self.threads) |thread| self.dropThread(thread);
@@ -126,14 +131,18 @@ pub const Engine = struct {
 
     fn areValid(options: *const abi_types.Options) bool {
         return options.thread_count >= 1 and options.thread_count <= abi_types.thread_count_max and
-            options.connections_max >= 1 and options.connections_max <= abi_types.connections_limit and
+            options.connections_max >= 1 and
+            options.connections_max <= abi_types.connections_limit and
             options.requests_in_flight_max >= 1 and
             options.requests_in_flight_max <= abi_types.requests_in_flight_limit and
-            options.request_line_bytes_max >= 16 and options.request_line_bytes_max <= header_bytes_ceiling and
+            options.request_line_bytes_max >= 16 and
+            options.request_line_bytes_max <= header_bytes_ceiling and
             options.header_bytes_max >= 16 and options.header_bytes_max <= header_bytes_ceiling and
-            options.field_count_max >= 1 and options.field_count_max <= request_parser.header_count_ceiling and
+            options.field_count_max >= 1 and
+            options.field_count_max <= request_parser.header_count_ceiling and
             options.header_timeout_ms > 0 and options.idle_timeout_ms > 0 and
-            options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and options.buffer_bytes_max > 0 and
+            options.body_timeout_ms > 0 and options.send_timeout_ms > 0 and
+            options.buffer_bytes_max > 0 and
             options.access_ring_count <= 1 << 24 and options.access_text_bytes <= 1 << 30 and
             (options.access_ring_count == 0 or std.math.isPowerOfTwo(options.access_ring_count));
     }
@@ -143,11 +152,20 @@ pub const Engine = struct {
     ///
     /// `inherited` are sockets that already listen there, at most one per thread; the engine uses
     /// duplicates of them. The remaining threads bind their own, or else share the inherited ones.
-    pub fn listen(self: *Engine, host: [*:0]const u8, port: u16, inherited: []const i32) error{ Invalid, WrongState, System }!void {
+    pub fn listen(
+        self: *Engine,
+        host: [*:0]const u8,
+        port: u16,
+        inherited: []const i32,
+    ) error{ Invalid, WrongState, System }!void {
         if (self.state != .created) return error.WrongState;
         var address = sys.Address.parse(host, port) orelse return error.Invalid;
-        if (inherited.len > self.threads.len or self.threads[0].acceptor.listeners.isFull()) return error.Invalid;
-        if (inherited.len > 0) address = datagrams.addressOf(inherited[0]) orelse return error.System;
+        if (inherited.len > self.threads.len or self.threads[0].acceptor.listeners.isFull()) {
+            return error.Invalid;
+        }
+        if (inherited.len > 0) {
+            address = datagrams.addressOf(inherited[0]) orelse return error.System;
+        }
         for (self.threads, 0..) |thread, number| {
             var fd = if (number < inherited.len) -1 else openListener(&address);
             if (fd < 0 and inherited.len > 0) fd = sys.duplicate(inherited[number % inherited.len]);
@@ -160,12 +178,14 @@ pub const Engine = struct {
     /// Like `sys.listenOn`, but for port 0 prefer a number that is also free for HTTP/3.
     fn openListener(address: *sys.Address) c_int {
         const wanted = address.*;
-        if (wanted.port() == 0) for (0..port_attempts_max) |_| {
-            const fd = sys.listenOn(address);
-            if (fd < 0 or datagrams.probeAddress(address) == 0) return fd;
-            _ = std.c.close(fd);
-            address.* = wanted;
-        };
+        if (wanted.port() == 0) {
+            for (0..port_attempts_max) |_| {
+                const fd = sys.listenOn(address);
+                if (fd < 0 or datagrams.probeAddress(address) == 0) return fd;
+                _ = std.c.close(fd);
+                address.* = wanted;
+            }
+        }
         return sys.listenOn(address);
     }
 
@@ -266,7 +286,9 @@ pub const Engine = struct {
             thread.deinit();
             std.heap.c_allocator.destroy(thread);
         }
-        while (self.shared.events.pop()) |node| @as(*request_events.Blob, @fieldParentPtr("node", node)).destroy();
+        while (self.shared.events.pop()) |node| {
+            @as(*request_events.Blob, @fieldParentPtr("node", node)).destroy();
+        }
         self.pools.deinit();
         self.shared.events.deinit();
         self.shared.cache_groups.deinit();
@@ -330,7 +352,9 @@ pub const Engine = struct {
     fn exchangeOf(self: *const Engine, request: u64) ?*Exchange {
         if (request == 0) return null;
         const thread = self.threadOf(request) orelse return null;
-        const exchange = thread.worker.exchanges.find(request_events.indexOf(request)) orelse return null;
+        const exchange = thread.worker.exchanges.find(request_events.indexOf(request)) orelse {
+            return null;
+        };
         return if (exchange.seen.current.load(.acquire) == request) exchange else null;
     }
 
@@ -353,7 +377,13 @@ pub const Engine = struct {
         }
     }
 
-    fn send(self: *Engine, kind: CommandKind, request: u64, count: u64, bytes: []const u8) abi_types.Status {
+    fn send(
+        self: *Engine,
+        kind: CommandKind,
+        request: u64,
+        count: u64,
+        bytes: []const u8,
+    ) abi_types.Status {
         const command = Command.create(kind, request, bytes) orelse return abi_types.no_memory;
         command.count = count;
         self.post(self.threadOf(request).?, &command.node);
@@ -366,12 +396,19 @@ pub const Engine = struct {
     }
 
     pub fn respond(self: *Engine, request: u64, spec: *const abi_types.Response) abi_types.Status {
-        if (spec.status < 200 or spec.status > 599 or spec.outcome >= abi_types.Outcome.count) return abi_types.invalid;
+        if (spec.status < 200 or spec.status > 599 or spec.outcome >= abi_types.Outcome.count) {
+            return abi_types.invalid;
+        }
         if (spec.headers_length > abi_types.response_headers_bytes_max) return abi_types.invalid;
         const exchange = self.exchangeOf(request) orelse return abi_types.not_found;
         if (exchange.seen.responded_request == request) return abi_types.wrong_state;
-        const headers: []const u8 = if (spec.headers) |pointer| pointer[0..spec.headers_length] else "";
-        const command = Command.create(.respond, request, headers) orelse return abi_types.no_memory;
+        const headers: []const u8 = if (spec.headers) |pointer|
+            pointer[0..spec.headers_length]
+        else
+            "";
+        const command = Command.create(.respond, request, headers) orelse {
+            return abi_types.no_memory;
+        };
         command.response = spec.*;
         if (spec.object != 0) {
             const object = self.slab.pinHandle(spec.object) orelse {
@@ -403,12 +440,22 @@ pub const Engine = struct {
         return self.send(.write, request, 0, bytes);
     }
 
-    pub fn writeObject(self: *Engine, request: u64, handle: u64, offset: u64, length: u64) abi_types.Status {
+    pub fn writeObject(
+        self: *Engine,
+        request: u64,
+        handle: u64,
+        offset: u64,
+        length: u64,
+    ) abi_types.Status {
         const exchange = self.exchangeOf(request) orelse return abi_types.not_found;
         if (exchange.seen.responded_request != request) return abi_types.wrong_state;
         if (length == 0) return abi_types.ok;
         const object = self.slab.pinHandle(handle) orelse return abi_types.invalid;
-        const command = if (isInside(object, offset, length)) Command.create(.write, request, "") else {
+        const command = if (isInside(object, offset, length)) Command.create(
+            .write,
+            request,
+            "",
+        ) else {
             self.slab.unpin(object);
             return abi_types.invalid;
         };
@@ -478,7 +525,9 @@ pub const Engine = struct {
 
     pub fn readStats(self: *const Engine, out: *abi_types.Stats) void {
         out.* = .{};
-        for (self.threads) |thread| abi_types.addCounters(abi_types.Stats, out, &thread.worker.loop.stats);
+        for (self.threads) |thread| {
+            abi_types.addCounters(abi_types.Stats, out, &thread.worker.loop.stats);
+        }
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
         out.buffer_bytes = buffer_budget_enforcement.usedBytes(self.threads);
         out.tunnels_open = self.shared.tunnels.count.load(.monotonic);

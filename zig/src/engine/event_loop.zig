@@ -99,7 +99,9 @@ pub const Thread = struct {
                 self.serve(event.events, event.data.u64);
                 self.census.runIfDue(self);
             }
-            if (self.cluster_checked != self.cluster_seen.raw) peer_connections.recheck(worker, &self.fetches);
+            if (self.cluster_checked != self.cluster_seen.raw) {
+                peer_connections.recheck(worker, &self.fetches);
+            }
             self.cluster_checked = self.cluster_seen.raw;
             // Clients were served first to keep hits fast. Now do a bounded amount of origin work.
             fetch_phases.processEvents(&self.misses);
@@ -125,7 +127,9 @@ pub const Thread = struct {
                 self.flushSessions();
             }
             loop.slab.leave(self.reader);
-            if (count < event_count_few and self.fetches.isBurst()) _ = std.c.nanosleep(&coalescing_sleep, null);
+            if (count < event_count_few and self.fetches.isBurst()) {
+                _ = std.c.nanosleep(&coalescing_sleep, null);
+            }
         }
         self.shutDown();
     }
@@ -144,16 +148,21 @@ pub const Thread = struct {
         tls.credentials = self.engine.credentials.take(&tls.credentials_seen);
         tls.peer_credentials = &self.engine.peer_credentials;
         loop.requires_certificate = tls.credentials.clients.mode == .required;
-        if (self.quic.load(.acquire)) |endpoint| if (!endpoint.is_watched) {
-            endpoint.watch(tag_datagrams, tag_alarm);
-            loop.alt_svc = endpoint.altSvc();
-        };
+        if (self.quic.load(.acquire)) |endpoint| {
+            if (!endpoint.is_watched) {
+                endpoint.watch(tag_datagrams, tag_alarm);
+                loop.alt_svc = endpoint.altSvc();
+            }
+        }
     }
 
     fn timeoutMs(self: *Thread) c_int {
         const own: ?u64 = if (self.acceptor.resumes_ms != 0)
             scan_interval_ms_min
-        else if (self.worker.loop.stats.connections_open == 0 and self.census.ownBytes() == 0) null else self.scan_interval_ms;
+        else if (self.worker.loop.stats.connections_open == 0 and self.census.ownBytes() == 0)
+            null
+        else
+            self.scan_interval_ms;
         const never = std.math.maxInt(c_int);
         const sleep_ms = @min(never, own orelse never, self.fetches.sleepMs() orelse never, fetch_phases.sleepMs(&self.misses) orelse never);
         return if (sleep_ms == never) -1 else sleep_ms;
@@ -184,7 +193,10 @@ pub const Thread = struct {
             switch (command.kind) {
                 .fetch => python_fetch.execute(&self.fetches, command),
                 .background => background.execute(&self.misses, command.request, command.data()),
-                .listen_for_peers => self.acceptor.listeners.addPeerPort(self.worker.epoll, @intCast(command.count)),
+                .listen_for_peers => self.acceptor.listeners.addPeerPort(
+                    self.worker.epoll,
+                    @intCast(command.count),
+                ),
                 .reply => fetch_phases.onReply(&self.misses, command.request, command.data()),
                 else => {
                     response_commands.execute(&self.worker, command);
@@ -269,7 +281,12 @@ pub const Thread = struct {
     /// Initialize the thread in place, without listeners.
     pub fn init(self: *Thread, engine: *Engine, number: u32, reader: u32) !void {
         const options = &engine.shared.options;
-        const shortest = @min(options.header_timeout_ms, options.idle_timeout_ms, options.body_timeout_ms, options.send_timeout_ms);
+        const shortest = @min(
+            options.header_timeout_ms,
+            options.idle_timeout_ms,
+            options.body_timeout_ms,
+            options.send_timeout_ms,
+        );
         self.* = .{
             .engine = engine,
             .reader = reader,
@@ -277,7 +294,11 @@ pub const Thread = struct {
             .worker = undefined,
             .fetches = undefined,
             .misses = undefined,
-            .scan_interval_ms = std.math.clamp(shortest / 4, scan_interval_ms_min, scan_interval_ms_max),
+            .scan_interval_ms = std.math.clamp(
+                shortest / 4,
+                scan_interval_ms_min,
+                scan_interval_ms_max,
+            ),
         };
         try self.commands.init();
         errdefer self.commands.deinit();
@@ -286,8 +307,17 @@ pub const Thread = struct {
         const completions = &self.worker.loop.completions.queue;
         try completions.init();
         errdefer completions.deinit();
-        if (!sys.watch(self.worker.epoll, completions.event_fd, linux.EPOLL.IN, tag_completions)) return error.System;
-        self.fetches = .{ .loop = &self.worker.loop, .pool = .{ .all = &engine.pools, .number = @intCast(number), .epoll = self.worker.epoll } };
+        if (!sys.watch(self.worker.epoll, completions.event_fd, linux.EPOLL.IN, tag_completions)) {
+            return error.System;
+        }
+        self.fetches = .{
+            .loop = &self.worker.loop,
+            .pool = .{
+                .all = &engine.pools,
+                .number = @intCast(number),
+                .epoll = self.worker.epoll,
+            },
+        };
         engine.pools.each[number] = &self.fetches.pool;
         var random: u64 = undefined;
         if (!sys.fillRandom(std.mem.asBytes(&random))) return error.System;
@@ -295,8 +325,15 @@ pub const Thread = struct {
         const scratch = try anonymous_mappings.mapSparse(&failpoint, miss_scratch_bytes);
         errdefer anonymous_mappings.unmap(scratch);
         // A random start keeps the nonces of different threads and process runs far apart.
-        self.misses = .{ .worker = &self.worker, .fetches = &self.fetches, .nonce = random >> 2, .scratch_buffer = scratch };
-        if (!sys.watch(self.worker.epoll, self.commands.event_fd, linux.EPOLL.IN, tag_commands)) return error.System;
+        self.misses = .{
+            .worker = &self.worker,
+            .fetches = &self.fetches,
+            .nonce = random >> 2,
+            .scratch_buffer = scratch,
+        };
+        if (!sys.watch(self.worker.epoll, self.commands.event_fd, linux.EPOLL.IN, tag_commands)) {
+            return error.System;
+        }
     }
 
     /// Free the thread's resources. It must have exited or never started.
@@ -344,10 +381,15 @@ fn serveSocket(worker: *Worker, socket: *Socket, ready: u32) void {
     if (exchange.tunnel != null) return tunnel.serve(worker, exchange, ready, .client);
     socket.sent_in_iteration = 0;
     const is_readable = ready & linux.EPOLL.IN != 0;
-    if (ready & (linux.EPOLL.ERR | linux.EPOLL.HUP) != 0 and !is_readable) return teardown.closeSocket(worker, socket);
+    if (ready & (linux.EPOLL.ERR | linux.EPOLL.HUP) != 0 and !is_readable) {
+        return teardown.closeSocket(worker, socket);
+    }
     if (ready & linux.EPOLL.OUT != 0) output.proceed(worker, socket);
     // The last response was just sent.
     if (socket.exchange == null) return;
-    if (is_readable) return if (socket.phase == .http1) input.receive(worker, socket) else protocol_detect.receive(worker, socket);
+    if (is_readable) {
+        if (socket.phase == .http1) return input.receive(worker, socket);
+        return protocol_detect.receive(worker, socket);
+    }
     if (ready & linux.EPOLL.RDHUP != 0) input.handleHalfClose(worker, socket);
 }

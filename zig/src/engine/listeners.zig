@@ -43,7 +43,11 @@ pub const Listeners = struct {
 
     /// Take ownership of the peer port's socket. It is closed if the other listeners are.
     pub fn addPeerPort(self: *Listeners, epoll: i32, fd: i32) void {
-        if (self.first >= 0 and self.peer_port < 0 and sys.watch(epoll, fd, linux.EPOLL.IN, tag)) self.peer_port = fd else _ = std.c.close(fd);
+        if (self.first >= 0 and self.peer_port < 0 and sys.watch(epoll, fd, linux.EPOLL.IN, tag)) {
+            self.peer_port = fd;
+        } else {
+            _ = std.c.close(fd);
+        }
     }
 
     /// Accept the next client, and return its descriptor, or -1 with errno set.
@@ -62,7 +66,9 @@ pub const Listeners = struct {
     }
 
     pub fn rewatch(self: *const Listeners, epoll: i32, events: u32) void {
-        for ([_]i32{ self.first, self.peer_port }) |fd| if (fd >= 0) sys.rewatch(epoll, fd, events, tag);
+        for ([_]i32{ self.first, self.peer_port }) |fd| {
+            if (fd >= 0) sys.rewatch(epoll, fd, events, tag);
+        }
         for (self.extra[0..self.count]) |fd| sys.rewatch(epoll, fd, events, tag);
     }
 

@@ -1,6 +1,8 @@
-//! The functions of rules/origin that Python calls by name through `nc_caching_call` (caching_abi.zig).
+//! The functions of rules/origin that Python calls by name through `nc_caching_call`
+//! (caching_abi.zig).
 //!
-//! They only adapt arguments and results. `Decision.call` in neuro/rules/rule_table.py passes `Evaluated`.
+//! They only adapt arguments and results. `Decision.call` in neuro/rules/rule_table.py passes
+//! `Evaluated`.
 
 const forwarding = @import("../http/proxying/forwarding.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
@@ -30,13 +32,24 @@ const Evaluated = struct {
     fn decision(self: Evaluated) error{Invalid}!rule_table.Decision {
         const rules = siteAt(self.site).rules;
         const matches: []const rule_table.Match = @ptrCast(self.matches);
-        for (matches) |match| if (match.index >= rules.len) return error.Invalid;
-        return .{ .rules = rules, .matches = matches, .base_path = self.base_path, .rewritten = self.rewritten };
+        for (matches) |match| {
+            if (match.index >= rules.len) return error.Invalid;
+        }
+        return .{
+            .rules = rules,
+            .matches = matches,
+            .base_path = self.base_path,
+            .rewritten = self.rewritten,
+        };
     }
 };
 
 pub fn matches_wildcard(scratch: *Scratch, text: []const u8, patterns: []const []const u8) !bool {
-    for (patterns) |pattern| if ((try wildcard.Pattern.init(scratch.fixed.allocator(), pattern)).matches(.exact, text)) return true;
+    for (patterns) |pattern| {
+        if ((try wildcard.Pattern.init(scratch.fixed.allocator(), pattern)).matches(.exact, text)) {
+            return true;
+        }
+    }
     return false;
 }
 
@@ -44,7 +57,11 @@ pub fn matches_wildcard(scratch: *Scratch, text: []const u8, patterns: []const [
 
 pub const collapse_key = request_rules.collapseKey;
 
-pub fn are_cookies_ignored(scratch: *Scratch, patterns: []const []const u8, request: Headers) !bool {
+pub fn are_cookies_ignored(
+    scratch: *Scratch,
+    patterns: []const []const u8,
+    request: Headers,
+) !bool {
     return (try IgnoredCookies.init(scratch.fixed.allocator(), patterns)).areAllAmong(request);
 }
 
@@ -56,28 +73,77 @@ pub fn select_headers(scratch: *Scratch, site: usize, request: Headers) !Headers
     return request_rules.select(scratch, siteAt(site), request);
 }
 
-pub fn prepare_request(scratch: *Scratch, rules: Evaluated, method: []const u8, key: []const u8, headers: Headers, hop: forwarding.Hop) !CacheRequest {
-    return request_rules.prepare(scratch, siteAt(rules.site), &try rules.decision(), method, key, headers, hop);
+pub fn prepare_request(
+    scratch: *Scratch,
+    rules: Evaluated,
+    method: []const u8,
+    key: []const u8,
+    headers: Headers,
+    hop: forwarding.Hop,
+) !CacheRequest {
+    return request_rules.prepare(
+        scratch,
+        siteAt(rules.site),
+        &try rules.decision(),
+        method,
+        key,
+        headers,
+        hop,
+    );
 }
 
 pub fn route_index(rules: Evaluated) !usize {
     return request_rules.routeIndex(&try rules.decision());
 }
 
-pub fn origin_target(scratch: *Scratch, rules: Evaluated, target: []const u8, key: []const u8, authority: []const u8, is_cached: bool) ![]const u8 {
-    return request_rules.target(scratch, siteAt(rules.site), &try rules.decision(), target, key, authority, is_cached);
+pub fn origin_target(
+    scratch: *Scratch,
+    rules: Evaluated,
+    target: []const u8,
+    key: []const u8,
+    authority: []const u8,
+    is_cached: bool,
+) ![]const u8 {
+    return request_rules.target(
+        scratch,
+        siteAt(rules.site),
+        &try rules.decision(),
+        target,
+        key,
+        authority,
+        is_cached,
+    );
 }
 
-pub fn origin_headers(scratch: *Scratch, rules: Evaluated, planned: Headers, options: request_rules.HeaderOptions) !Headers {
-    return request_rules.headers(scratch, siteAt(rules.site), &try rules.decision(), planned, options);
+pub fn origin_headers(
+    scratch: *Scratch,
+    rules: Evaluated,
+    planned: Headers,
+    options: request_rules.HeaderOptions,
+) !Headers {
+    return request_rules.headers(
+        scratch,
+        siteAt(rules.site),
+        &try rules.decision(),
+        planned,
+        options,
+    );
 }
 
 // -- Responses.
 
 /// Return the position in the rule table of the TTL rule that applies to a response.
-pub fn find_ttl_row(scratch: *Scratch, rules: Evaluated, path: []const u8, status: u16, headers: Headers) !?usize {
+pub fn find_ttl_row(
+    scratch: *Scratch,
+    rules: Evaluated,
+    path: []const u8,
+    status: u16,
+    headers: Headers,
+) !?usize {
     const decision = try rules.decision();
     const found = try ttl.find(scratch, &decision, path, status, headers) orelse return null;
-    for (decision.rules, 0..) |*rule, index| if (rule.action == .ttl and &rule.action.ttl == found) return index;
+    for (decision.rules, 0..) |*rule, index| {
+        if (rule.action == .ttl and &rule.action.ttl == found) return index;
+    }
     unreachable;
 }

@@ -30,12 +30,26 @@ pub export fn nc_origin_create(engine: *Engine, options: *const origin_state.Opt
     return origin;
 }
 
-pub export fn nc_origin_secure(origin: *Origin, authorities: Text, certificate: Text, key: Text, name: Text) Status {
-    origin.tls.load(.{ .authorities = authorities, .certificate = certificate, .key = key }, std.mem.span(name)) catch return abi_types.invalid;
+pub export fn nc_origin_secure(
+    origin: *Origin,
+    authorities: Text,
+    certificate: Text,
+    key: Text,
+    name: Text,
+) Status {
+    origin.tls.load(
+        .{ .authorities = authorities, .certificate = certificate, .key = key },
+        std.mem.span(name),
+    ) catch return abi_types.invalid;
     return abi_types.ok;
 }
 
-pub export fn nc_origin_publish(origin: *Origin, addresses: [*]const Address, length: u64, ttl_ms: u64) void {
+pub export fn nc_origin_publish(
+    origin: *Origin,
+    addresses: [*]const Address,
+    length: u64,
+    ttl_ms: u64,
+) void {
     const expires_ms = if (ttl_ms == 0) 0 else sys.monotonicMicroseconds() / 1000 +| ttl_ms;
     origin.addresses.publish(addresses[0..@intCast(length / @sizeOf(Address))], expires_ms);
 }
@@ -60,27 +74,56 @@ pub export fn nc_origin_read_stats(origin: *const Origin, out: *origin_state.Sta
     origin.readStats(out);
 }
 
-pub export fn nc_origin_set_create(engine: *Engine, options: *const origin_set.Options, members: [*]const origin_set.MemberOptions, count: u32) ?*OriginSet {
+pub export fn nc_origin_set_create(
+    engine: *Engine,
+    options: *const origin_set.Options,
+    members: [*]const origin_set.MemberOptions,
+    count: u32,
+) ?*OriginSet {
     const set = OriginSet.create(options, members[0..count]) catch return null;
     set.next = engine.pools.sets;
     engine.pools.sets = set;
     return set;
 }
 
-pub export fn nc_member_set_health(set: *OriginSet, index: u32, health: origin_set.Health, now_ms: u64) void {
+pub export fn nc_member_set_health(
+    set: *OriginSet,
+    index: u32,
+    health: origin_set.Health,
+    now_ms: u64,
+) void {
     set.setHealth(index, health, now_ms);
 }
 
-pub export fn nc_member_read_state(set: *OriginSet, index: u32, now_ms: u64, out: *origin_set.MemberState) void {
+pub export fn nc_member_read_state(
+    set: *OriginSet,
+    index: u32,
+    now_ms: u64,
+    out: *origin_set.MemberState,
+) void {
     out.* = set.readMember(index, now_ms);
 }
 
-pub export fn nc_member_take_unreported(set: *OriginSet, index: u32, outcome: origin_set.Outcome) u32 {
+pub export fn nc_member_take_unreported(
+    set: *OriginSet,
+    index: u32,
+    outcome: origin_set.Outcome,
+) u32 {
     return set.takeUnreported(index, outcome);
 }
 
-pub export fn nc_fetch_command(engine: *Engine, fetch: u64, fetch_command: u32, number: u64, pointer: ?*anyopaque, data: ?[*]const u8, length: u64) Status {
-    const known = std.enums.fromInt(abi_types.FetchCommand, fetch_command) orelse return abi_types.invalid;
+pub export fn nc_fetch_command(
+    engine: *Engine,
+    fetch: u64,
+    fetch_command: u32,
+    number: u64,
+    pointer: ?*anyopaque,
+    data: ?[*]const u8,
+    length: u64,
+) Status {
+    const known = std.enums.fromInt(abi_types.FetchCommand, fetch_command) orelse {
+        return abi_types.invalid;
+    };
     if (pointer == null and known == .begin) return abi_types.invalid;
     const thread = engine.threadOf(fetch) orelse return abi_types.invalid;
     if (engine.state == .stopped) return abi_types.not_found;
@@ -105,17 +148,29 @@ fn beginPurge(engine: *Engine, encoded: []const u8) !u64 {
     return previous;
 }
 
-pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, key_start: [*]const u8, length: u64) i64 {
+pub export fn nc_engine_control(
+    engine: *Engine,
+    operation: u32,
+    number: u64,
+    key_start: [*]const u8,
+    length: u64,
+) i64 {
     const shared = &engine.shared;
     const cache_locks = &shared.cache_locks;
     // The slab may already be closed, and no thread is running.
     if (engine.state == .stopped) return -1;
     const text = key_start[0..@intCast(length)];
-    const key = LockKey{ .collapse = engine.slab.hashKey(text).lo, .url = engine.slab.hashKey(purge.primaryOf(text)).lo };
+    const key = LockKey{
+        .collapse = engine.slab.hashKey(text).lo,
+        .url = engine.slab.hashKey(purge.primaryOf(text)).lo,
+    };
     const now_ms = sys.monotonicMicroseconds() / 1000;
     switch (std.enums.fromInt(abi_types.ControlOperation, operation) orelse return -1) {
-        .reply => (engine.threadOf(number) orelse return -1).commands.push(&(Command.create(.reply, number, text) orelse return -1).node),
-        .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch return -1,
+        .reply => (engine.threadOf(number) orelse return -1).commands.push(
+            &(Command.create(.reply, number, text) orelse return -1).node,
+        ),
+        .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch
+            return -1,
         .set_cluster => config_publish.setCluster(engine, text) catch return -1,
         .set_known_position => shared.cluster.known_position.store(number, .seq_cst),
         .set_applied_position => shared.cluster.applied_position.store(number, .seq_cst),
@@ -124,26 +179,50 @@ pub export fn nc_engine_control(engine: *Engine, operation: u32, number: u64, ke
         .load_peer_credentials => peer_connections.loadCredentials(engine, text) catch return -1,
         .read_peer_counter => return @bitCast(shared.cluster.read(text) orelse return -1),
         .find_fill => {
-            const object = shared.active_fills.find(engine.slab, &shared.purge_history, engine.slab.hashKey(text), text) orelse return -1;
+            const object = shared.active_fills.find(
+                engine.slab,
+                &shared.purge_history,
+                engine.slab.hashKey(text),
+                text,
+            ) orelse return -1;
             defer engine.slab.unpin(object);
             return @bitCast(engine.slab.handleOf(object));
         },
         .count_fills => return shared.active_fills.countFor(engine.slab, text),
-        .open_fill, .close_fill => |which| shared.active_fills.set(engine.slab, number, which == .open_fill),
+        .open_fill, .close_fill => |which| shared.active_fills.set(
+            engine.slab,
+            number,
+            which == .open_fill,
+        ),
         .notify_fill => engine.notifyFill(number),
-        .set_acme_target => shared.learned.acme_targets.set(engine.slab.hashKey(text), if (number == 0) "" else text),
-        .start_background => engine.threads[@intCast(number % engine.threads.len)].commands.push(&(Command.create(.background, number, text) orelse return -1).node),
+        .set_acme_target => shared.learned.acme_targets.set(
+            engine.slab.hashKey(text),
+            if (number == 0) "" else text,
+        ),
+        .start_background => engine.threads[@intCast(number % engine.threads.len)].commands.push(
+            &(Command.create(.background, number, text) orelse return -1).node,
+        ),
         .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
         .set_preload_links, .set_hit_count => |which| {
             if (number > text.len) return -1;
-            const table = if (which == .set_hit_count) &engine.shared.learned.hit_counts else &engine.shared.learned.preload_links;
+            const table = if (which == .set_hit_count)
+                &engine.shared.learned.hit_counts
+            else
+                &engine.shared.learned.preload_links;
             table.set(engine.slab.hashKey(text[0..@intCast(number)]), text[@intCast(number)..]);
         },
-        .count_early_hints => return @intCast(engine.shared.learned.early_hints_sent.load(.monotonic)),
+        .count_early_hints => {
+            return @intCast(engine.shared.learned.early_hints_sent.load(.monotonic));
+        },
         .count_background => return shared.background_count.load(.seq_cst),
-        .begin_purge => return @intCast(beginPurge(engine, text) catch |err| if (err == error.Invalid) return -1 else @panic("out of memory recording a purge")),
+        .begin_purge => {
+            return @intCast(beginPurge(engine, text) catch |err| if (err == error.Invalid) return -1 else @panic("out of memory recording a purge"));
+        },
         .set_pending_purges => shared.purge_history.pending_after.store(number, .seq_cst),
-        .block_rules => shared.purge_history.blocked_rules.store(engine.slab.hashKey(text).lo, .seq_cst),
+        .block_rules => shared.purge_history.blocked_rules.store(
+            engine.slab.hashKey(text).lo,
+            .seq_cst,
+        ),
         .set_directory => shared.directory_counters.store(@ptrFromInt(number), .release),
         .set_routing => shared.routing.store(@bitCast(@as(u8, @truncate(number))), .monotonic),
         .count_waiters => return cache_locks.countWaiters(key) orelse return -1,

@@ -1,8 +1,9 @@
 //! Authentication of the connections between nodes.
 //!
-//! TLS verifies a peer's certificate chain. Python then checks each certificate once for revocation,
-//! membership and role, and lists the result in the cluster table. An inbound connection stays in its
-//! handshake phase until then. Connections in both directions end when their certificate is delisted.
+//! TLS verifies a peer's certificate chain. Python then checks each certificate once for
+//! revocation, membership and role, and lists the result in the cluster table. An inbound
+//! connection stays in its handshake phase until then. Connections in both directions end when
+//! their certificate is delisted.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -35,11 +36,14 @@ pub fn loadCredentials(engine: *Engine, paths: []const u8) error{Invalid}!void {
     var names: [3][*:0]const u8 = undefined;
     var parts = std.mem.splitScalar(u8, paths, 0);
     for (&names) |*name| name.* = @ptrCast(parts.next().?.ptr);
-    try engine.peer_credentials.load(.{ .authorities = names[0], .certificate = names[1], .key = names[2] }, null);
+    try engine.peer_credentials.load(
+        .{ .authorities = names[0], .certificate = names[1], .key = names[2] },
+        null,
+    );
 }
 
-/// Identify the node behind an established TLS connection. If that fails, close the socket or leave it
-/// to `recheck`, and return false.
+/// Identify the node behind an established TLS connection. If that fails, close the socket or leave
+/// it to `recheck`, and return false.
 pub fn authenticate(worker: *Worker, socket: *Socket) bool {
     const ssl = socket.tls.?.ssl;
     if (worker.loop.cluster.identify(origin_tls.fingerprint(ssl))) |node| {
@@ -50,7 +54,10 @@ pub fn authenticate(worker: *Worker, socket: *Socket) bool {
     if (socket.peer.awaits_verification) return false;
     socket.peer.awaits_verification = true;
     var buffer: [origin_tls.certificate_bytes_max]u8 = undefined;
-    request_events.pushFetchEvent(&worker.loop, .{ .fetch_event = .verify, .payload = origin_tls.copyCertificate(ssl, &buffer) }) catch teardown.closeSocket(worker, socket);
+    request_events.pushFetchEvent(&worker.loop, .{
+        .fetch_event = .verify,
+        .payload = origin_tls.copyCertificate(ssl, &buffer),
+    }) catch teardown.closeSocket(worker, socket);
     return false;
 }
 
@@ -60,9 +67,16 @@ pub fn recheck(worker: *Worker, fetches: *Fetches) void {
     if (!cluster.uses_tls) return;
     for (0..worker.sockets.used) |index| {
         const socket = worker.sockets.at(index);
-        if (!socket.isOpen() or !socket.peer.is_node or !(socket.tls orelse continue).is_established) continue;
+        if (!socket.isOpen() or
+            !socket.peer.is_node or
+            !(socket.tls orelse continue).is_established)
+        {
+            continue;
+        }
         if (socket.phase != .handshake) {
-            if (cluster.identify(origin_tls.fingerprint(socket.tls.?.ssl)) != socket.peer.node) teardown.closeSocket(worker, socket);
+            if (cluster.identify(origin_tls.fingerprint(socket.tls.?.ssl)) != socket.peer.node) {
+                teardown.closeSocket(worker, socket);
+            }
         } else if (authenticate(worker, socket)) {
             socket.phase = .http1;
             _ = pipeline.serveRequests(worker, socket);

@@ -22,12 +22,16 @@ pub fn receive(worker: *Worker, socket: *Socket) void {
     const received = input.read(worker, socket);
     if (socket.phase == .handshake) {
         const channel = socket.tls.?;
-        if (received == .failed and channel.hasRejectedClient()) return teardown.linger(worker, socket);
+        if (received == .failed and channel.hasRejectedClient()) {
+            return teardown.linger(worker, socket);
+        }
         if (channel.is_established and (received == .bytes or received == .nothing)) {
             socket.link.awaited = .nothing;
             socket.link.deadline_ms = worker.loop.now_ms + worker.options.idle_timeout_ms;
             if (channel.isHttp2()) return beginHttp2(worker, socket);
-            if (!socket.peer.is_node or peer_connections.authenticate(worker, socket)) socket.phase = .http1;
+            if (!socket.peer.is_node or peer_connections.authenticate(worker, socket)) {
+                socket.phase = .http1;
+            }
             if (!socket.isOpen() or socket.phase == .closing) return;
         }
     } else if (received == .bytes) {
@@ -69,18 +73,25 @@ fn parseProxyHeader(worker: *Worker, socket: *Socket) void {
 /// 5.1), which starts no HTTP method; without a certificate, it is treated as a malformed request.
 /// No HTTP/1.1 request starts with the HTTP/2 connection preface (RFC 9113 section 3.4).
 fn detect(worker: *const Worker, socket: *const Socket) enum { undecided, http1, http2, tls } {
-    if (socket.peer.is_node) return if (worker.loop.cluster.uses_tls) .tls else .http1;
+    if (socket.peer.is_node) {
+        return if (worker.loop.cluster.uses_tls) .tls else .http1;
+    }
     const bytes = socket.link.input.slice();
     if (std.mem.startsWith(u8, bytes, http2_session.preface)) return .http2;
     if (std.mem.startsWith(u8, http2_session.preface, bytes)) return .undecided;
-    return if (bytes[0] == 22 and worker.tls.credentials.findFirstContext() != null) .tls else .http1;
+    if (bytes[0] == 22 and worker.tls.credentials.findFirstContext() != null) return .tls;
+    return .http1;
 }
 
 fn beginTls(worker: *Worker, socket: *Socket) bool {
     const link = &socket.link;
-    const ssl = if (socket.peer.is_node) worker.tls.peer_credentials.accept() else c.SSL_new(worker.tls.credentials.findFirstContext().?);
+    const ssl = if (socket.peer.is_node)
+        worker.tls.peer_credentials.accept()
+    else
+        c.SSL_new(worker.tls.credentials.findFirstContext().?);
     if (socket.peer.is_node) worker.tls.hello_count += 1;
-    const channel = Channel.create(&worker.tls, &socket.descriptor, ssl orelse return false) orelse return false;
+    const channel = Channel.create(&worker.tls, &socket.descriptor, ssl orelse return false) orelse
+        return false;
     socket.tls = channel;
     socket.phase = .handshake;
     socket.peer.scheme = .https;

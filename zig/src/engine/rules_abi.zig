@@ -64,10 +64,17 @@ export fn nc_site_destroy(handle: *Handle) void {
     std.heap.c_allocator.destroy(handle);
 }
 
-export fn nc_site_query(handle: *const Handle, bytes: [*]const u8, length: u64, out: *Bytes) abi_types.Status {
+export fn nc_site_query(
+    handle: *const Handle,
+    bytes: [*]const u8,
+    length: u64,
+    out: *Bytes,
+) abi_types.Status {
     var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
     defer arena.deinit();
-    const result = answer(&handle.site, bytes[0..@intCast(length)], arena.allocator()) catch |err| return statusOf(err);
+    const result = answer(&handle.site, bytes[0..@intCast(length)], arena.allocator()) catch |err| {
+        return statusOf(err);
+    };
     out.* = .{ .data = result.ptr, .length = result.len };
     return abi_types.ok;
 }
@@ -75,10 +82,19 @@ export fn nc_site_query(handle: *const Handle, bytes: [*]const u8, length: u64, 
 fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     var reader = binary_reader.Reader{ .bytes = bytes };
     var request = try readRequest(site, &reader, memory);
-    const key = site.writeKey(&request, try memory.alloc(u8, bytes.len + 16)) orelse return error.Invalid;
+    const key = site.writeKey(&request, try memory.alloc(u8, bytes.len + 16)) orelse {
+        return error.Invalid;
+    };
     const options = switch (try reader.value(Query, memory)) {
         .key => return pack(&.{key}),
-        .image_accept => return pack(&.{site.key.images.normalAccept(&request, try memory.create(image_variant.Buffer)) orelse ""}),
+        .image_accept => {
+            return pack(&.{
+                site.key.images.normalAccept(
+                    &request,
+                    try memory.create(image_variant.Buffer),
+                ) orelse "",
+            });
+        },
         .decision => |options| options,
     };
     // The allocator would fill all of this in a safe build, and little of it is used.
@@ -96,7 +112,9 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     }, scratch);
     if (options.is_miss) try evaluation.evaluateMiss();
     const decision: *const rule_table.Decision = &evaluation.decision;
-    const response = synthetic.allocate(decision, synthetic.describe) orelse return error.OutOfMemory;
+    const response = synthetic.allocate(decision, synthetic.describe) orelse {
+        return error.OutOfMemory;
+    };
     defer std.c.free(response.ptr);
     return pack(&.{
         key,
@@ -110,11 +128,21 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
 
 fn readRequest(site: *const Site, reader: *binary_reader.Reader, memory: Allocator) Error!Request {
     const encoded = try reader.value(EncodedRequest, memory);
-    var request = Request{ .scheme = encoded.scheme, .method = request_semantics.methodOf(encoded.method) };
-    if (encoded.headers.len > header_count_max or encoded.authority.len > request.authority.bytes.len) return error.Invalid;
+    var request = Request{
+        .scheme = encoded.scheme,
+        .method = request_semantics.methodOf(encoded.method),
+    };
+    if (encoded.headers.len > header_count_max or
+        encoded.authority.len > request.authority.bytes.len)
+    {
+        return error.Invalid;
+    }
     @memcpy(request.authority.bytes[0..encoded.authority.len], encoded.authority);
     request.authority.length = @intCast(encoded.authority.len);
-    request.target = dot_segments.remove(encoded.target, try memory.alloc(u8, encoded.target.len)) orelse return error.Invalid;
+    request.target = dot_segments.remove(
+        encoded.target,
+        try memory.alloc(u8, encoded.target.len),
+    ) orelse return error.Invalid;
     const table = try memory.alloc(request_semantics.Header, encoded.headers.len);
     for (encoded.headers, table) |header, *entry| entry.* = .{
         .name_offset = @intCast(header.name.ptr - reader.bytes.ptr),
@@ -122,9 +150,18 @@ fn readRequest(site: *const Site, reader: *binary_reader.Reader, memory: Allocat
         .value_offset = @intCast(header.value.ptr - reader.bytes.ptr),
         .value_length = @intCast(header.value.len),
     };
-    request.head = .{ .bytes = reader.bytes, .method = encoded.method, .target = encoded.target, .is_encoded = true, .minor_version = 1, .headers = table };
+    request.head = .{
+        .bytes = reader.bytes,
+        .method = encoded.method,
+        .target = encoded.target,
+        .is_encoded = true,
+        .minor_version = 1,
+        .headers = table,
+    };
     request.indexHeaders();
-    if (request.has(.content_length)) request.content_length = char_scan.parseDecimal(request.value(.content_length)) orelse 0;
+    if (request.has(.content_length)) {
+        request.content_length = char_scan.parseDecimal(request.value(.content_length)) orelse 0;
+    }
     request.has_session_cookie = !site.cookies.areAllOf(&request);
     return request;
 }
@@ -140,10 +177,19 @@ fn writeTexts(texts: []const []const u8, out: *Writer) Writer.Error!void {
     }
 }
 
-export fn nc_site_rule_applies(handle: *const Handle, match: u32, status: u16, content_type: [*]const u8, length: u64) u8 {
+export fn nc_site_rule_applies(
+    handle: *const Handle,
+    match: u32,
+    status: u16,
+    content_type: [*]const u8,
+    length: u64,
+) u8 {
     const found: rule_table.Match = @bitCast(match);
     if (found.index >= handle.site.rules.len) return 0;
-    return @intFromBool(found.appliesTo(handle.site.rules, .{ .status = status, .content_type = content_type[0..@intCast(length)] }));
+    return @intFromBool(found.appliesTo(handle.site.rules, .{
+        .status = status,
+        .content_type = content_type[0..@intCast(length)],
+    }));
 }
 
 export fn nc_remove_dot_segments(target: [*]const u8, length: u64, out: [*]u8) u64 {

@@ -40,7 +40,8 @@ pub const PinLimit = struct {
 
     pub fn enforce(self: *PinLimit, worker: *Worker, threads: []const *Thread) void {
         if (worker.loop.now_ms < self.next_scan_ms) return;
-        self.next_scan_ms = worker.loop.now_ms + scan_interval_ms * (1 + worker.exchanges.used / exchanges_per_interval);
+        self.next_scan_ms = worker.loop.now_ms +
+            scan_interval_ms * (1 + worker.exchanges.used / exchanges_per_interval);
         const counters = &worker.loop.slab.counters;
         const pressure = counters.evictions.get() +% counters.allocation_failures.get();
         if (pressure == self.pressure) return;
@@ -75,7 +76,9 @@ pub const PinLimit = struct {
         var all: u64 = 0;
         for (threads) |one| {
             // A thread without connections sleeps, so its value is stale.
-            if (@atomicLoad(u64, &one.worker.loop.stats.connections_open, .monotonic) > 0) all += one.pin_limit.bytes.load(.monotonic);
+            if (@atomicLoad(u64, &one.worker.loop.stats.connections_open, .monotonic) > 0) {
+                all += one.pin_limit.bytes.load(.monotonic);
+            }
         }
         return @min(all -| most, own -| most / threads.len);
     }
@@ -126,18 +129,26 @@ const Weight = struct {
     /// not its first stream.
     fn of(worker: *Worker, first: *const Exchange) ?Weight {
         if (!first.isOpen()) return null;
-        if (Stream.of(first.link)) |stream| if (stream.previous != null) return null;
+        if (Stream.of(first.link)) |stream| {
+            if (stream.previous != null) return null;
+        }
         var held: u64 = 0;
         var oldest = first;
         var next: ?*const Exchange = first;
         while (next) |exchange| : (next = siblingAfter(exchange)) {
             const more = heldBy(worker, exchange);
             if (more == 0) continue;
-            if (held == 0 or exchange.link.blocked_since_ms < oldest.link.blocked_since_ms) oldest = exchange;
+            if (held == 0 or exchange.link.blocked_since_ms < oldest.link.blocked_since_ms) {
+                oldest = exchange;
+            }
             held += more;
         }
         if (held == 0) return null;
-        return evaluate(held, worker.loop.now_ms - oldest.link.blocked_since_ms, min_data_rate.moved(oldest.link) -% oldest.link.blocked_start_bytes);
+        return evaluate(
+            held,
+            worker.loop.now_ms - oldest.link.blocked_since_ms,
+            min_data_rate.moved(oldest.link) -% oldest.link.blocked_start_bytes,
+        );
     }
 
     /// Return `bytes`, discounted if the response became blocked only recently.
@@ -166,6 +177,10 @@ test "a reading client is exempt, and a newly blocked one counts half" {
     try expect(Weight.evaluate(40 * mib, 60_000, 100 * 60_000) == null); // 0.8 Mbit/s
     try expect(Weight.evaluate(40 * mib, 50, 0).?.count(2 * mib) == mib);
     try expect(Weight.evaluate(40 * mib, 5000, 60_000).?.count(mib) == mib);
-    try expect(Weight.evaluate(40 * mib, 5000, 0).?.slowness > Weight.evaluate(40 * mib, 50, 0).?.slowness);
-    try expect(Weight.evaluate(40 * mib, 5000, 0).?.slowness > Weight.evaluate(mib, 5000, 0).?.slowness);
+    try expect(
+        Weight.evaluate(40 * mib, 5000, 0).?.slowness > Weight.evaluate(40 * mib, 50, 0).?.slowness,
+    );
+    try expect(
+        Weight.evaluate(40 * mib, 5000, 0).?.slowness > Weight.evaluate(mib, 5000, 0).?.slowness,
+    );
 }

@@ -22,7 +22,11 @@ pub fn scan(worker: *Worker) void {
             .proxy_header, .fresh, .handshake, .http1 => expire(worker, socket.exchange.?),
             .http2 => Session.of(socket).expire(),
             .lingering => teardown.closeSocket(worker, socket),
-            .closing => if (!min_data_rate.renewWindow(worker, &socket.link)) min_data_rate.dropClient(worker, &socket.link),
+            .closing => {
+                if (!min_data_rate.renewWindow(worker, &socket.link)) {
+                    min_data_rate.dropClient(worker, &socket.link);
+                }
+            },
         };
     }
     for (0..worker.streams.used) |index| {
@@ -35,7 +39,9 @@ fn expire(worker: *Worker, exchange: *Exchange) void {
     const link = exchange.link;
     const stats = &worker.loop.stats;
     if (exchange.tunnel != null) return timeOut(worker, exchange, &stats.timeouts_idle);
-    if ((link.is_blocked or exchange.isBodyOpen()) and min_data_rate.renewWindow(worker, link)) return;
+    if ((link.is_blocked or exchange.isBodyOpen()) and min_data_rate.renewWindow(worker, link)) {
+        return;
+    }
     if (link.is_blocked) return min_data_rate.dropClient(worker, link);
     switch (exchange.state) {
         .free => unreachable,

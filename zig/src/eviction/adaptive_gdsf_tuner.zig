@@ -68,7 +68,12 @@ pub const Tuner = struct {
     history: u32,
     region: anonymous_mappings.Region,
 
-    pub fn create(failpoint: *anonymous_mappings.Failpoint, settings: eviction_settings.Settings, capacity_bytes: u64, object_count: u64) anonymous_mappings.Error!*Tuner {
+    pub fn create(
+        failpoint: *anonymous_mappings.Failpoint,
+        settings: eviction_settings.Settings,
+        capacity_bytes: u64,
+        object_count: u64,
+    ) anonymous_mappings.Error!*Tuner {
         const region = try anonymous_mappings.map(failpoint, @sizeOf(Tuner));
         errdefer anonymous_mappings.unmap(region);
         var shift: u6 = 0;
@@ -81,10 +86,17 @@ pub const Tuner = struct {
             expert.kind = @backingInt(eviction_settings.Kind.gdsf);
             expert.object_weight_permille = one.object_weight;
             try simulator.addCache(failpoint, expert, capacity_bytes >> shift, 2 * held);
-            simulator.caches[simulator.cache_count - 1].policy.follow(knobsOf(one, settings.history_permille));
+            simulator.caches[simulator.cache_count - 1].policy.follow(
+                knobsOf(one, settings.history_permille),
+            );
         }
         // S3-FIFO is never followed. It is the baseline for the byte hit ratio.
-        try simulator.addCache(failpoint, eviction_settings.Settings.of(.s3_fifo), capacity_bytes >> shift, held);
+        try simulator.addCache(
+            failpoint,
+            eviction_settings.Settings.of(.s3_fifo),
+            capacity_bytes >> shift,
+            held,
+        );
         const self: *Tuner = @ptrCast(@alignCast(region.ptr));
         self.* = .{
             .simulator = simulator,

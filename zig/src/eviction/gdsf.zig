@@ -46,7 +46,8 @@ pub const Gdsf = struct {
         var density = priority_queues.value_unit / @max(bytes, 1);
         if (self.knobs.object_weight < 1000) {
             const by_bytes = priority_queues.value_unit / self.meanBytes();
-            density = density / 1000 * self.knobs.object_weight + by_bytes / 1000 * (1000 - self.knobs.object_weight);
+            density = density / 1000 * self.knobs.object_weight +
+                by_bytes / 1000 * (1000 - self.knobs.object_weight);
         }
         const value = std.math.mulWide(u64, @max(density, 1), accesses) >> fraction_bits;
         return @intCast(std.math.clamp(value, 1, std.math.maxInt(u60)));
@@ -58,8 +59,10 @@ pub const Gdsf = struct {
         const mean: f64 = @floatFromInt(self.meanBytes());
         const weight = @as(f64, @floatFromInt(self.knobs.object_weight)) / 1000;
         const frequency = @as(f64, @floatFromInt(accesses)) / (1 << fraction_bits);
-        const relative = frequency * (weight * mean / @as(f64, @floatFromInt(@max(bytes, 1))) + 1 - weight);
-        const value = relative * @sqrt(relative) * @as(f64, @floatFromInt(priority_queues.value_unit)) / mean;
+        const relative =
+            frequency * (weight * mean / @as(f64, @floatFromInt(@max(bytes, 1))) + 1 - weight);
+        const value =
+            relative * @sqrt(relative) * @as(f64, @floatFromInt(priority_queues.value_unit)) / mean;
         return @intFromFloat(std.math.clamp(value, 1, 1 << 60));
     }
 
@@ -73,9 +76,11 @@ pub const Gdsf = struct {
 
     pub fn insert(self: *Gdsf, store: anytype, ghost: *Ghost, ref: u32) void {
         const node = store.node(ref);
-        if (self.knobs.history != 0) if (ghost.take(store.hash(ref))) |before| {
-            node.frequency = @max(node.frequency, before) +| 1;
-        };
+        if (self.knobs.history != 0) {
+            if (ghost.take(store.hash(ref))) |before| {
+                node.frequency = @max(node.frequency, before) +| 1;
+            }
+        }
         if (node.frequency > 1) {
             self.ranks.push(store, ref, self.valueOf(store.bytes(ref), accessesOf(node.frequency)));
         } else {
@@ -112,7 +117,10 @@ pub const Gdsf = struct {
     pub fn remember(self: *Gdsf, store: anytype, ghost: *Ghost, ref: u32) void {
         if (self.knobs.history == 0) return;
         // Ghost entries all cost the same memory, so each one counts as one byte.
-        ghost.bytes_max = @max(remembered_min, @as(u64, self.ranks.count) * self.knobs.history / 1000);
+        ghost.bytes_max = @max(
+            remembered_min,
+            @as(u64, self.ranks.count) * self.knobs.history / 1000,
+        );
         ghost.shrink(ghost.bytes_max, std.math.maxInt(u64));
         ghost.push(store.hash(ref), 1, store.node(ref).frequency);
     }

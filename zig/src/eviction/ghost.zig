@@ -23,11 +23,17 @@ pub const Ghost = struct {
     count: u64 = 0,
     bytes_max: u64 = 0,
 
-    pub fn init(failpoint: *anonymous_mappings.Failpoint, count_max: u64) anonymous_mappings.Error!Ghost {
+    pub fn init(
+        failpoint: *anonymous_mappings.Failpoint,
+        count_max: u64,
+    ) anonymous_mappings.Error!Ghost {
         const count = std.math.ceilPowerOfTwoAssert(u64, @max(count_max, 16));
         var ring = try anonymous_mappings.Table(Entry).init(failpoint, count);
         errdefer ring.deinit();
-        return .{ .ring = ring, .table = try anonymous_mappings.Table(u32).init(failpoint, 2 * count) };
+        return .{
+            .ring = ring,
+            .table = try anonymous_mappings.Table(u32).init(failpoint, 2 * count),
+        };
     }
 
     pub fn deinit(self: *Ghost) void {

@@ -96,9 +96,13 @@ pub const Policy = struct {
         state.s3.small_bytes_max = self.share(settings.small_permille);
         // With a small queue of size 0, every new object would be evicted immediately.
         if (!self.has(flag_rigid)) state.s3.small_bytes_max = @max(1, state.s3.small_bytes_max);
-        state.s3.main_bytes_max = self.capacity_bytes - @min(self.capacity_bytes, state.s3.small_bytes_max);
+        state.s3.main_bytes_max = self.capacity_bytes -
+            @min(self.capacity_bytes, state.s3.small_bytes_max);
         state.s3.promote_hits = @intCast(settings.promote_hits);
-        state.gdsf.knobs = .{ .object_weight = settings.object_weight_permille, .history = settings.history_permille };
+        state.gdsf.knobs = .{
+            .object_weight = settings.object_weight_permille,
+            .history = settings.history_permille,
+        };
         state.gdsf.newcomer = settings.newcomer_permille;
         if (state.kind == .s3_fifo) self.ghost.bytes_max = self.share(settings.ghost_permille);
     }
@@ -122,10 +126,12 @@ pub const Policy = struct {
             }
         }
         self.tune(self.current());
-        if (self.kind() != .adaptive) if (self.tuner) |tuner| {
-            tuner.destroy();
-            self.tuner = null;
-        };
+        if (self.kind() != .adaptive) {
+            if (self.tuner) |tuner| {
+                tuner.destroy();
+                self.tuner = null;
+            }
+        }
     }
 
     fn moveSome(self: *Policy, store: anytype) void {
@@ -148,7 +154,9 @@ pub const Policy = struct {
             state.lru.queue.oldest,
             state.gdsf.ranks.lowest(),
         };
-        for (candidates) |ref| if (ref != 0) return ref;
+        for (candidates) |ref| {
+            if (ref != 0) return ref;
+        }
         return null;
     }
 
@@ -260,7 +268,8 @@ pub const Policy = struct {
     pub fn victim(self: *Policy, store: anytype) u32 {
         if (self.moving != 0) self.moveSome(store);
         const ref = victimOf(self.current(), store);
-        return if (ref != 0 or self.moving == 0) ref else victimOf(&self.states[1 - self.side], store);
+        if (ref != 0 or self.moving == 0) return ref;
+        return victimOf(&self.states[1 - self.side], store);
     }
 
     /// Return the coldest known object without changing any state, or 0 if the policy is empty.
@@ -272,7 +281,9 @@ pub const Policy = struct {
             .gdsf, .adaptive => .{ state.gdsf.ranks.lowest(), 0 },
             .lru => .{ state.lru.queue.oldest, 0 },
         };
-        for (refs) |ref| if (ref != 0) return ref;
+        for (refs) |ref| {
+            if (ref != 0) return ref;
+        }
         return 0;
     }
 

@@ -82,7 +82,9 @@ pub const Ranks = struct {
     pub fn lowest(self: *const Ranks) u32 {
         if (self.tree[1] == never) return 0;
         var at: usize = 1;
-        while (at < queue_count) at = if (self.tree[2 * at] <= self.tree[2 * at + 1]) 2 * at else 2 * at + 1;
+        while (at < queue_count) {
+            at = if (self.tree[2 * at] <= self.tree[2 * at + 1]) 2 * at else 2 * at + 1;
+        }
         return self.queues[at - queue_count].oldest;
     }
 

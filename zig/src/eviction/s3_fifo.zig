@@ -31,7 +31,9 @@ pub const S3Fifo = struct {
         const overflows = !self.has_evicted and self.small.bytes >= self.small_bytes_max;
         const before = ghost.take(store.hash(ref));
         const is_main = before != null or overflows or node.frequency > self.promote_hits;
-        if (node.frequency == 0) node.frequency = if (before) |count| count +| 1 else 1;
+        if (node.frequency == 0) {
+            node.frequency = if (before) |count| count +| 1 else 1;
+        }
         node.setQueue(if (is_main) place_main else place_small);
         const list = if (is_main) &self.main else &self.small;
         list.pushNewest(store, ref);
@@ -68,7 +70,9 @@ pub const S3Fifo = struct {
                 self.small.remove(store, ref);
                 store.node(ref).setQueue(place_main);
                 self.main.pushNewest(store, ref);
-            } else return ref;
+            } else {
+                return ref;
+            }
         }
         const ref = eviction_list.firstFree(store, self.small.oldest);
         return if (ref != 0) ref else eviction_list.firstFree(store, self.main.oldest);

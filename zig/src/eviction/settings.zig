@@ -40,8 +40,12 @@ pub const Settings = extern struct {
             self.newcomer_permille, self.admit_permille,
             self.goal_permille,
         };
-        for (shares) |share| if (share > 1000) return false;
-        if (std.enums.fromInt(Kind, self.kind) == null or self.flags > (flag_eager | flag_rigid)) return false;
+        for (shares) |share| {
+            if (share > 1000) return false;
+        }
+        if (std.enums.fromInt(Kind, self.kind) == null or self.flags > (flag_eager | flag_rigid)) {
+            return false;
+        }
         if (self.ghost_permille > 100_000 or self.history_permille > 100_000) return false;
         return self.promote_hits >= 1 and self.promote_hits <= 255;
     }

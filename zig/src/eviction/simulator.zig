@@ -22,11 +22,20 @@ pub const Directory = struct {
 
     const Entry = extern struct { hash: u64, holders: u32, next_free: u32 };
 
-    pub fn init(failpoint: *anonymous_mappings.Failpoint, count_max: u64) anonymous_mappings.Error!Directory {
+    pub fn init(
+        failpoint: *anonymous_mappings.Failpoint,
+        count_max: u64,
+    ) anonymous_mappings.Error!Directory {
         const count = @max(count_max, 16);
-        var table = try anonymous_mappings.Table(u32).init(failpoint, std.math.ceilPowerOfTwoAssert(u64, 2 * count));
+        var table = try anonymous_mappings.Table(u32).init(
+            failpoint,
+            std.math.ceilPowerOfTwoAssert(u64, 2 * count),
+        );
         errdefer table.deinit();
-        return .{ .table = table, .entries = try anonymous_mappings.Table(Entry).init(failpoint, count + 1) };
+        return .{
+            .table = table,
+            .entries = try anonymous_mappings.Table(Entry).init(failpoint, count + 1),
+        };
     }
 
     pub fn deinit(self: *Directory) void {
@@ -64,7 +73,9 @@ pub const Directory = struct {
         const mask = self.table.items.len - 1;
         var slot = self.homeOf(hash);
         while (self.table.items[slot] != 0) : (slot = (slot + 1) & mask) {
-            if (self.entries.items[self.table.items[slot]].hash == hash) return self.table.items[slot];
+            if (self.entries.items[self.table.items[slot]].hash == hash) {
+                return self.table.items[slot];
+            }
         }
         return 0;
     }
@@ -166,7 +177,11 @@ pub const SimulatedCache = struct {
         self.own.deinit();
     }
 
-    pub fn change(self: *SimulatedCache, directory: *const Directory, settings: eviction_settings.Settings) void {
+    pub fn change(
+        self: *SimulatedCache,
+        directory: *const Directory,
+        settings: eviction_settings.Settings,
+    ) void {
         self.policy.change(Store{ .own = self.own.items, .directory = directory }, settings);
         self.hits_max = self.policy.hitsMax();
     }
@@ -192,7 +207,9 @@ pub const SimulatedCache = struct {
         }
         // GDSF inserts first, so a new object with the lowest value is itself the victim.
         const headroom = if (self.policy.ranksNewcomers()) 0 else request.bytes;
-        while (self.stats.used_bytes + headroom > self.policy.capacity_bytes) self.evictOne(store, directory, ref);
+        while (self.stats.used_bytes + headroom > self.policy.capacity_bytes) {
+            self.evictOne(store, directory, ref);
+        }
         own.* = .{
             .node = .{},
             .bytes = request.bytes,
@@ -206,7 +223,9 @@ pub const SimulatedCache = struct {
         const ghosts = self.policy.ghost.count;
         self.policy.insert(store, ref);
         self.stats.ghost_hits += ghosts -| self.policy.ghost.count;
-        while (self.stats.used_bytes > self.policy.capacity_bytes) self.evictOne(store, directory, ref);
+        while (self.stats.used_bytes > self.policy.capacity_bytes) {
+            self.evictOne(store, directory, ref);
+        }
         return false;
     }
 
@@ -228,7 +247,9 @@ pub const SimulatedCache = struct {
         self.stats.evicted_bytes += self.own.items[victim].bytes;
         if (victim == requested) self.stats.rejections += 1;
         self.drop(directory, victim);
-        if (victim != requested and directory.entries.items[victim].holders == 0) directory.release(victim);
+        if (victim != requested and directory.entries.items[victim].holders == 0) {
+            directory.release(victim);
+        }
     }
 
     fn drop(self: *SimulatedCache, directory: *Directory, ref: u32) void {
@@ -248,7 +269,10 @@ pub const Simulator = struct {
     overflowed: u64 = 0,
     region: anonymous_mappings.Region,
 
-    pub fn create(failpoint: *anonymous_mappings.Failpoint, object_count: u64) anonymous_mappings.Error!*Simulator {
+    pub fn create(
+        failpoint: *anonymous_mappings.Failpoint,
+        object_count: u64,
+    ) anonymous_mappings.Error!*Simulator {
         const region = try anonymous_mappings.map(failpoint, @sizeOf(Simulator));
         errdefer anonymous_mappings.unmap(region);
         const self: *Simulator = @ptrCast(@alignCast(region.ptr));
@@ -273,7 +297,13 @@ pub const Simulator = struct {
         remembered_count: u64,
     ) anonymous_mappings.Error!void {
         const objects = self.directory.entries.items.len - 1;
-        self.caches[self.cache_count] = try SimulatedCache.init(failpoint, settings, capacity_bytes, objects, remembered_count);
+        self.caches[self.cache_count] = try SimulatedCache.init(
+            failpoint,
+            settings,
+            capacity_bytes,
+            objects,
+            remembered_count,
+        );
         self.cache_count += 1;
     }
 

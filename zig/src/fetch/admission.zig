@@ -1,10 +1,11 @@
 //! Gets a connection slot for each attempt at an origin.
 //!
 //! Under normal load, a miss takes a slot directly. If the origin is short of connections or is
-//! overloaded, the miss waits in Python's fair queue (neuro/overload/slot_queries.py), which grants a
-//! slot or sheds the request. If Python stalls, only the origin's connection limit applies.
+//! overloaded, the miss waits in Python's fair queue (neuro/overload/slot_queries.py), which grants
+//! a slot or sheds the request. If Python stalls, only the origin's connection limit applies.
 //!
-//! Every request that Python receives is followed by exactly one release message, so no slot can leak.
+//! Every request that Python receives is followed by exactly one release message, so no slot can
+//! leak.
 
 const std = @import("std");
 const http_headers = @import("../http/headers.zig");
@@ -53,7 +54,12 @@ pub const Admission = struct {
 };
 
 /// Mirrors `ShedResponse` in neuro/overload/waiting_page.py.
-const ShedResponse = struct { reason: []const u8, headers: []const http_headers.Header, page: []const u8, page_policy: []const u8 };
+const ShedResponse = struct {
+    reason: []const u8,
+    headers: []const http_headers.Header,
+    page: []const u8,
+    page_policy: []const u8,
+};
 const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse, busy };
 
 /// Call `start` with a slot at the origin, now or in a later step. Without one, respond and finish.
@@ -64,7 +70,9 @@ pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin, start: Start) Er
     self.start = start;
     self.is_granted = false;
     self.is_head_reported = false;
-    if ((origin.slots.hasQuota() or isPythonStalled(miss, origin)) and tryTakeSlot(miss)) return start(miss);
+    if ((origin.slots.hasQuota() or isPythonStalled(miss, origin)) and tryTakeSlot(miss)) {
+        return start(miss);
+    }
     self.waiting_since_ms = miss.loop().now_ms;
     self.query_id = miss.context.nextId();
     try wait(miss, scratch);
@@ -76,23 +84,34 @@ pub fn release(miss: *Miss) void {
     if (self.slot) |kind| {
         self.slot = null;
         self.origin.slots.release(kind);
-        if (kind == .direct and self.origin.is_scarce.load(.seq_cst)) requestSynchronization(miss, self.origin);
+        if (kind == .direct and self.origin.is_scarce.load(.seq_cst)) {
+            requestSynchronization(miss, self.origin);
+        }
     }
     if (self.has_claim) control_plane.notifyAlways(miss, "slot-release", "");
     self.has_claim = false;
 }
 
-/// Report the response headers once they have arrived. Overload protection counts a request until then.
+/// Report the response headers once they have arrived. Overload protection counts a request until
+/// then.
 pub fn recordHead(miss: *Miss) void {
     const self = &miss.admission;
     const fetch = miss.fetch.?;
     if (!self.has_claim or self.is_head_reported or !fetch.hasHead()) return;
     self.is_head_reported = true;
-    control_plane.notifyAlways(miss, "slot-response", &std.mem.toBytes(std.mem.nativeToLittle(u16, fetch.reading.head.status)));
+    control_plane.notifyAlways(
+        miss,
+        "slot-response",
+        &std.mem.toBytes(std.mem.nativeToLittle(u16, fetch.reading.head.status)),
+    );
 }
 
 /// Return the final parameters of Cache-Status. A delay in the queue replaces any other detail.
-pub fn describeDelay(miss: *const Miss, scratch: *Scratch, parameters: []const u8) Scratch.Error![]const u8 {
+pub fn describeDelay(
+    miss: *const Miss,
+    scratch: *Scratch,
+    parameters: []const u8,
+) Scratch.Error![]const u8 {
     if (!miss.admission.was_queued) return parameters;
     const end = std.mem.indexOf(u8, parameters, "; detail=") orelse parameters.len;
     return scratch.concat(&.{ parameters[0..end], "; detail=overload-queued" });
@@ -103,19 +122,23 @@ pub fn donatePriority(miss: *const Miss) void {
     if (miss.is_background or miss.admission.is_from_peer) return;
     const set: *const origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
     for (set.members) |*member| {
-        if (member.origin.slots.load.load(.monotonic) != .normal) return control_plane.notify(miss, "slot-donate", "");
+        if (member.origin.slots.load.load(.monotonic) != .normal) {
+            return control_plane.notify(miss, "slot-donate", "");
+        }
     }
 }
 
 /// Return the origins at which overload protection would queue a request.
 pub fn findFullMembers(miss: *const Miss, set: *const origin_set.OriginSet) origin_set.Mask {
     var full: origin_set.Mask = 0;
-    if (set.members.len > 1) for (set.members, 0..) |*member, index| {
-        if (member.origin.slots.load.load(.monotonic) != .full) continue;
-        full |= @as(origin_set.Mask, 1) << @intCast(index);
-        // Nothing else updates the state of an origin that gets no requests.
-        requestSynchronization(miss, member.origin);
-    };
+    if (set.members.len > 1) {
+        for (set.members, 0..) |*member, index| {
+            if (member.origin.slots.load.load(.monotonic) != .full) continue;
+            full |= @as(origin_set.Mask, 1) << @intCast(index);
+            // Nothing else updates the state of an origin that gets no requests.
+            requestSynchronization(miss, member.origin);
+        }
+    }
     return full;
 }
 
@@ -130,7 +153,9 @@ fn tryTakeSlot(miss: *Miss) bool {
 
 fn wait(miss: *Miss, scratch: *Scratch) Error!void {
     const self = &miss.admission;
-    if (!self.has_claim and control_plane.isResponsive(miss)) self.has_claim = sendRequest(miss, try failure.mayServeStale(miss, scratch));
+    if (!self.has_claim and control_plane.isResponsive(miss)) {
+        self.has_claim = sendRequest(miss, try failure.mayServeStale(miss, scratch));
+    }
     try control_plane.awaitReply(miss, self.query_id, poll_interval_ms, onReply);
 }
 
@@ -161,28 +186,46 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
             .shed => |response| return shed(miss, scratch, &response),
             .busy => return failure.respond(miss, scratch, .busy),
         }
-    } else requestSynchronization(miss, self.origin);
+    } else {
+        requestSynchronization(miss, self.origin);
+    }
 
     // Even a granted slot may be unavailable, if other misses took slots during a stall.
     const may_start = self.is_granted or isPythonStalled(miss, self.origin);
     if (may_start and tryTakeSlot(miss)) return self.start(miss);
     const is_timed_by_python = self.has_claim and !may_start;
-    if (!is_timed_by_python and miss.loop().now_ms - self.waiting_since_ms >= self.origin.options.first_byte_ms) return failure.respond(miss, scratch, .busy);
+    if (!is_timed_by_python and
+        miss.loop().now_ms - self.waiting_since_ms >= self.origin.options.first_byte_ms)
+    {
+        return failure.respond(miss, scratch, .busy);
+    }
     try wait(miss, scratch);
 }
 
-/// Serve stale or send a 503. Collapsed requests do not fail with this one, since each has its own priority.
+/// Serve stale or send a 503. Collapsed requests do not fail with this one, since each has its own
+/// priority.
 fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!void {
     report.recordFailure(miss, response.reason, 0);
     // A peer has a queue of its own, in which its client may rank higher.
     if (!miss.admission.is_from_peer and try failure.tryServeStale(miss, scratch)) return;
     var headers = http_headers.Headers{ .lines = response.headers };
-    var synthetic = failure.Synthetic{ .status = 503, .reason = response.reason, .text = shed_text, .proxy_error = failure.Cause.busy.proxy_error };
-    var custom_pages = miss.snapshot.decision.actions(.error_page, .{ .status = synthetic.status, .content_type = "text/plain" });
+    var synthetic = failure.Synthetic{
+        .status = 503,
+        .reason = response.reason,
+        .text = shed_text,
+        .proxy_error = failure.Cause.busy.proxy_error,
+    };
+    var custom_pages = miss.snapshot.decision.actions(.error_page, .{
+        .status = synthetic.status,
+        .content_type = "text/plain",
+    });
     if (response.page.len > 0 and custom_pages.next() == null) {
         synthetic.text = std.mem.trimEnd(u8, response.page, "\n");
         synthetic.media_type = "text/html; charset=utf-8";
-        headers = try headers.extend(scratch, &.{.{ .name = "Content-Security-Policy", .value = response.page_policy }});
+        headers = try headers.extend(
+            scratch,
+            &.{.{ .name = "Content-Security-Policy", .value = response.page_policy }},
+        );
     }
     synthetic.lines = try headers.serialize(scratch);
     if (!miss.admission.is_from_peer) peers_serving.setResult(miss, .plain);
@@ -191,7 +234,9 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
 
 /// Make Python read the origin's slot counts. At most one such event per origin is pending.
 fn requestSynchronization(miss: *const Miss, origin: *Origin) void {
-    if (origin.slots.requested_ms.cmpxchgStrong(0, miss.loop().now_ms, .seq_cst, .seq_cst) != null) return;
+    if (origin.slots.requested_ms.cmpxchgStrong(0, miss.loop().now_ms, .seq_cst, .seq_cst) != null) {
+        return;
+    }
     miss.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
 }
 

@@ -1,10 +1,12 @@
 //! Fetches for which no client waits: background revalidations, prefetches and cache warming.
 //!
-//! Such a fetch is an ordinary miss without an exchange. Its response will be served to all clients, so
-//! neither this host nor the client that triggered it may influence it: the request is an anonymous GET.
+//! Such a fetch is an ordinary miss without an exchange. Its response will be served to all
+//! clients, so neither this host nor the client that triggered it may influence it: the request is
+//! an anonymous GET.
 //!
-//! A response is accepted only if it is cacheable and has the status that clients got. An origin or its
-//! firewall may reject just the background request; the next client request shows whether the error is real.
+//! A response is accepted only if it is cacheable and has the status that clients got. An origin or
+//! its firewall may reject just the background request; the next client request shows whether the
+//! error is real.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -116,7 +118,13 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
     const table = try scratch.alloc(request_semantics.Header, request_parser.header_count_ceiling);
     const parsed = request_parser.parse(command.head, .{}, table, &request.head);
     if (parsed != .complete or parsed.complete != command.head.len) return error.Invalid;
-    if (request_semantics.interpret(&request) != 0 or request.hasBody() or request.is_upgrade or !request.head.is_encoded) return error.Invalid;
+    if (request_semantics.interpret(&request) != 0 or
+        request.hasBody() or
+        request.is_upgrade or
+        !request.head.is_encoded)
+    {
+        return error.Invalid;
+    }
     if (command.key.len > abi_types.key_bytes_max) return error.Invalid;
 
     const key = purge.primaryOf(command.key);
@@ -127,12 +135,23 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
     const address = anonymousAddress();
     try loop.evaluation.evaluate(
         host.site.rules,
-        .{ .request = &request, .key = key, .address = &address, .limiter = null, .now_s = loop.wall_s, .skipped_tags = command.skipped_tags },
+        .{
+            .request = &request,
+            .key = key,
+            .address = &address,
+            .limiter = null,
+            .now_s = loop.wall_s,
+            .skipped_tags = command.skipped_tags,
+        },
         &loop.rule_scratch,
     );
-    if (loop.evaluation.decision.response != null or loop.evaluation.decision.bypasses_cache) return error.Invalid;
+    if (loop.evaluation.decision.response != null or loop.evaluation.decision.bypasses_cache) {
+        return error.Invalid;
+    }
 
-    const event = request_events.createWithoutClient(&request, key, loop.slab.hashKey(key)) orelse return error.OutOfMemory;
+    const event = request_events.createWithoutClient(&request, key, loop.slab.hashKey(key)) orelse {
+        return error.OutOfMemory;
+    };
     event.event.client_family, event.event.client_address = .{ address.family, address.bytes };
     event.event.peer_family, event.event.peer_address = .{ address.family, address.bytes };
     event.attachSnapshot(loop, &request, host.site, settings) catch |err| {
@@ -158,22 +177,34 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     if (object.state() != .live) return false;
     const expires_s: u64 = object.expires();
     return switch (kind) {
-        .refresh_ahead => loop.wall_s < expires_s and std.mem.eql(u8, object.key(), miss.background.key) and SliceLayout.of(object) == null,
+        .refresh_ahead => loop.wall_s < expires_s and
+            std.mem.eql(u8, object.key(), miss.background.key) and
+            SliceLayout.of(object) == null,
         .revalidation, .fill => loop.wall_s >= expires_s or loop.slab.needsRevalidation(object),
-        .prefetch, .peer_copy => loop.wall_s >= expires_s + object.staleWhileRevalidate() or loop.slab.needsRevalidation(object),
+        .prefetch, .peer_copy => loop.wall_s >= expires_s + object.staleWhileRevalidate() or
+            loop.slab.needsRevalidation(object),
     };
 }
 
-/// Remove what identifies the client from `miss.request`, except the headers that select the variant.
-pub fn anonymize(miss: *Miss, scratch: *Scratch, selecting_names: []const []const u8) Scratch.Error!void {
+/// Remove what identifies the client from `miss.request`, except the headers that select the
+/// variant.
+pub fn anonymize(
+    miss: *Miss,
+    scratch: *Scratch,
+    selecting_names: []const []const u8,
+) Scratch.Error!void {
     miss.request = try request_rules.anonymize(scratch, miss.request, selecting_names);
     if (!miss.background.isPrefetch()) return;
     // Sec-Purpose could make the origin respond differently.
     const headers = &miss.request.message.headers;
-    headers.* = try headers.extend(scratch, &.{.{ .name = "NeuroCache-Purpose", .value = "prefetch" }});
+    headers.* = try headers.extend(
+        scratch,
+        &.{.{ .name = "NeuroCache-Purpose", .value = "prefetch" }},
+    );
 }
 
-/// Count the fetch toward the site's limit on background requests. Returns false if that is reached.
+/// Count the fetch toward the site's limit on background requests. Returns false if that is
+/// reached.
 pub fn tryAcquireSlot(miss: *Miss) bool {
     if (miss.background.has_slot) return true;
     miss.background.has_slot = true;
@@ -188,14 +219,19 @@ pub fn tryAcquireSlot(miss: *Miss) bool {
 pub fn isAnonymous(miss: *const Miss) bool {
     const event = &miss.event.event;
     const address = anonymousAddress();
-    return miss.is_background or (event.client_family == address.family and std.mem.eql(u8, &event.client_address, &address.bytes));
+    return miss.is_background or
+        (event.client_family == address.family and
+            std.mem.eql(u8, &event.client_address, &address.bytes));
 }
 
 /// Whether a response with this status may change the cache.
 pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
     const stored = if (miss.stale) |stale| stale.status() else 200;
-    if (status == (if (stored == 206) 200 else stored) or status == 304 or !isAnonymous(miss)) return true;
-    return status == 206 and response_parser.Lines.find(miss.origin_request.headers, "range") != null;
+    if (status == (if (stored == 206) 200 else stored) or status == 304 or !isAnonymous(miss)) {
+        return true;
+    }
+    return status == 206 and
+        response_parser.Lines.find(miss.origin_request.headers, "range") != null;
 }
 
 /// Whether a status describes the URL, as opposed to a busy or failing origin.
@@ -208,19 +244,36 @@ pub fn reject(miss: *Miss) void {
     const status = miss.fetch.?.reading.head.status;
     report.recordFailure(miss, if (status < 500) rejected_reason else "origin_error", 0);
     // The page may be gone or private now, so the next client must wait for the origin.
-    const ends_stale_window = miss.background.kind == .revalidation and isSpecificToUrl(status) and miss.store_refusal == null;
-    if (ends_stale_window) if (miss.stale) |stale| if (stale.expires() <= miss.loop().wall_s) {
-        _ = object_registration.refreshUnless(miss.loop().slab, stale, cache_fill.noPurgeOfStale(miss), stale.born(), stale.expires(), 0, stale.staleIfError());
-    };
+    const ends_stale_window = miss.background.kind == .revalidation and
+        isSpecificToUrl(status) and
+        miss.store_refusal == null;
+    if (ends_stale_window) {
+        if (miss.stale) |stale| {
+            if (stale.expires() <= miss.loop().wall_s) {
+                _ = object_registration.refreshUnless(
+                    miss.loop().slab,
+                    stale,
+                    cache_fill.noPurgeOfStale(miss),
+                    stale.born(),
+                    stale.expires(),
+                    0,
+                    stale.staleIfError(),
+                );
+            }
+        }
+    }
     miss.finish();
 }
 
-/// Record that the response is stored in `object`, or is being stored. Call before releasing the lock.
+/// Record that the response is stored in `object`, or is being stored. Call before releasing the
+/// lock.
 pub fn recordStored(miss: *Miss, object: *Object) void {
     const state = &miss.background;
     if (!state.isPrefetch()) return;
     const loop = miss.loop();
-    if (loop.slab.arena.probe.isWritable() and SliceLayout.of(object) == null) object.setPrefetched();
+    if (loop.slab.arena.probe.isWritable() and SliceLayout.of(object) == null) {
+        object.setPrefetched();
+    }
     state.key = miss.arena.allocator().dupe(u8, object.key()) catch return;
     state.result.outcome = .stored;
     state.result.was_awaited = collapsing.hasWaiters(miss);
@@ -237,11 +290,15 @@ pub fn finish(miss: *Miss) void {
 
 fn completeResult(miss: *const Miss) Result {
     var result = miss.background.result;
-    if (miss.fetch) |fetch| if (fetch.hasHead()) {
-        const head = &fetch.reading.head;
-        result.status, result.first_byte_us = .{ head.status, fetch.first_byte_us };
-        if (response_parser.Lines.find(head.lines, "retry-after")) |line| result.retry_after_s = cache_control.parseDeltaSeconds(line.value) orelse 0;
-    };
+    if (miss.fetch) |fetch| {
+        if (fetch.hasHead()) {
+            const head = &fetch.reading.head;
+            result.status, result.first_byte_us = .{ head.status, fetch.first_byte_us };
+            if (response_parser.Lines.find(head.lines, "retry-after")) |line| {
+                result.retry_after_s = cache_control.parseDeltaSeconds(line.value) orelse 0;
+            }
+        }
+    }
     if (result.outcome != .stored) return result;
     const slab = miss.loop().slab;
     const key = miss.background.key;
@@ -252,13 +309,28 @@ fn completeResult(miss: *const Miss) Result {
         result.outcome = .revalidated;
     } else if (object != miss.stale) {
         result.outcome = .stored;
-        result.body_bytes = if (SliceLayout.of(object)) |layout| layout.slice_bytes else object.bodyLength();
+        result.body_bytes = if (SliceLayout.of(object)) |layout|
+            layout.slice_bytes
+        else
+            object.bodyLength();
     }
     return result;
 }
 
 fn sendResult(loop: *LoopContext, id: u64, result: Result) void {
-    const numbers = [_]u64{ @backingInt(result.outcome), result.status, result.retry_after_s, result.first_byte_us, @intFromBool(result.was_awaited), result.body_bytes, result.handle };
-    request_events.pushFetchEvent(loop, .{ .fetch_event = .background_ended, .number = id, .payload = std.mem.asBytes(&numbers) }) catch
+    const numbers = [_]u64{
+        @backingInt(result.outcome),
+        result.status,
+        result.retry_after_s,
+        result.first_byte_us,
+        @intFromBool(result.was_awaited),
+        result.body_bytes,
+        result.handle,
+    };
+    request_events.pushFetchEvent(loop, .{
+        .fetch_event = .background_ended,
+        .number = id,
+        .payload = std.mem.asBytes(&numbers),
+    }) catch
         @panic("out of memory queuing an event for Python");
 }

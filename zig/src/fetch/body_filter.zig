@@ -1,5 +1,5 @@
-//! The body of an origin's response as clients get it: unchanged, compressed, or replaced by an error
-//! page.
+//! The body of an origin's response as clients get it: unchanged, compressed, or replaced by an
+//! error page.
 //!
 //! Compression runs in bounded steps, for which the misses of a thread take turns, so that it never
 //! delays cache hits for long.
@@ -45,7 +45,11 @@ pub const BodyFilter = struct {
     }
 
     /// Set up the filter. This consumes nothing, so it can be repeated if a fill cannot start.
-    pub fn open(self: *BodyFilter, miss: *Miss, action: @FieldType(Transformed, "body")) error{OutOfMemory}!void {
+    pub fn open(
+        self: *BodyFilter,
+        miss: *Miss,
+        action: @FieldType(Transformed, "body"),
+    ) error{OutOfMemory}!void {
         self.deinit();
         const fetch = miss.fetch.?;
         const arrived: ?[]const u8 = if (fetch.phase == .done) fetch.reading.body.items else null;
@@ -70,7 +74,11 @@ pub const BodyFilter = struct {
     /// Set `verifier` if the origin states a digest. Call between `open` and `read`.
     pub fn verifyDigest(self: *BodyFilter, miss: *Miss, scratch: *Scratch) Scratch.Error!void {
         const reading = &miss.fetch.?.reading;
-        var digest = try caching_digest.find(scratch, reading.head.status, try .parse(scratch, reading.head.lines)) orelse return;
+        var digest = try caching_digest.find(
+            scratch,
+            reading.head.status,
+            try .parse(scratch, reading.head.lines),
+        ) orelse return;
         digest.value = try miss.keep(digest.value);
         self.verifier = try miss.arena.allocator().create(caching_digest.Verifier);
         self.verifier.?.* = .init(digest);
@@ -102,7 +110,11 @@ pub const BodyFilter = struct {
 
     fn move(self: *BodyFilter, input: *std.ArrayList(u8)) error{OutOfMemory}!bool {
         if (self.verifier) |verifier| verifier.update(input.items);
-        if (self.output.items.len == 0) std.mem.swap(std.ArrayList(u8), &self.output, input) else try self.output.appendSlice(allocator, input.items);
+        if (self.output.items.len == 0) {
+            std.mem.swap(std.ArrayList(u8), &self.output, input);
+        } else {
+            try self.output.appendSlice(allocator, input.items);
+        }
         input.clearAndFree(allocator);
         return true;
     }
@@ -121,8 +133,15 @@ pub const BodyFilter = struct {
             const flushes = is_last and is_flush_due;
             if (self.verifier) |verifier| verifier.update(input.items[0..count]);
             try self.encoder.?.write(input.items[0..count], if (is_last and fetch.phase == .done) .finish else if (flushes) .flush else .more, &self.output);
-            if (is_last) input.clearAndFree(allocator) else input.replaceRangeAssumeCapacity(0, count, &.{});
-            self.flush_at_ms = if (flushes) null else self.flush_at_ms orelse now_ms + flush_after_ms;
+            if (is_last) {
+                input.clearAndFree(allocator);
+            } else {
+                input.replaceRangeAssumeCapacity(0, count, &.{});
+            }
+            self.flush_at_ms = if (flushes)
+                null
+            else
+                self.flush_at_ms orelse now_ms + flush_after_ms;
             if (self.flush_at_ms) |at_ms| fetch.setAlarm(at_ms -| now_ms);
             if (is_last) return true;
         }

@@ -1,7 +1,8 @@
 //! Enforces `site.limits.client_in_flight_max`.
 //!
 //! A request counts until its miss finishes, even if its client has left. A client
-//! therefore gains nothing by cancelling requests. Addresses are grouped as in rules/rate_limit.zig.
+//! therefore gains nothing by cancelling requests. Addresses are grouped as in
+//! rules/rate_limit.zig.
 
 const std = @import("std");
 const rate_limit = @import("../rules/rate_limit.zig");
@@ -33,8 +34,8 @@ pub fn tryEnter(miss: *Miss) error{OutOfMemory}!bool {
     return true;
 }
 
-/// Call this before sending to the client. Once it has the whole response, its next request may reach
-/// another thread before this miss has finished.
+/// Call this before sending to the client. Once it has the whole response, its next request may
+/// reach another thread before this miss has finished.
 pub fn leaveIfFetched(miss: *Miss) void {
     if ((miss.fetch orelse return).phase == .done and miss.slices.transfer == null) leave(miss);
 }

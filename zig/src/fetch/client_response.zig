@@ -45,43 +45,102 @@ pub const Outcome = enum(u8) {
 };
 
 /// Create the command that starts a response. `parameter` ends its Cache-Status.
-pub fn head(miss: *const Miss, scratch: *Scratch, outcome: Outcome, status: u16, headers: Headers, parameter: []const u8) Error!*Command {
-    const cache_status = try scratch.concat(&.{ head_writer.cache_name, try describeSource(miss, scratch, outcome), if (outcome == .STALE) parameter else try admission.describeDelay(miss, scratch, parameter) });
-    var all = try (try headers.without(scratch, .{content_length})).extend(scratch, &.{.{ .name = "Cache-Status", .value = cache_status }});
-    if (miss.snapshot.site.flags & SiteFlag.x_cache != 0) all = try all.replace(scratch, .{ .name = "X-Cache", .value = @tagName(outcome) });
+pub fn head(
+    miss: *const Miss,
+    scratch: *Scratch,
+    outcome: Outcome,
+    status: u16,
+    headers: Headers,
+    parameter: []const u8,
+) Error!*Command {
+    const cache_status = try scratch.concat(&.{
+        head_writer.cache_name,
+        try describeSource(miss, scratch, outcome),
+        if (outcome == .STALE) parameter else try admission.describeDelay(miss, scratch, parameter),
+    });
+    var all = try (try headers.without(scratch, .{content_length})).extend(
+        scratch,
+        &.{.{ .name = "Cache-Status", .value = cache_status }},
+    );
+    if (miss.snapshot.site.flags & SiteFlag.x_cache != 0) {
+        all = try all.replace(scratch, .{ .name = "X-Cache", .value = @tagName(outcome) });
+    }
     const lines = try all.serialize(scratch);
     if (lines.len > head_bytes_max) return error.OutOfMemory;
     const command = try miss.command(.respond, lines);
     peers_serving.recordResponse(miss);
-    command.response = std.mem.zeroInit(abi_types.Response, .{ .length = abi_types.length_unknown, .status = status, .outcome = @backingInt(outcome) });
+    command.response = std.mem.zeroInit(abi_types.Response, .{
+        .length = abi_types.length_unknown,
+        .status = status,
+        .outcome = @backingInt(outcome),
+    });
     return command;
 }
 
 fn describeSource(miss: *const Miss, scratch: *Scratch, outcome: Outcome) Scratch.Error![]const u8 {
     if (outcome == .HIT or outcome == .PREFETCHED or outcome == .STALE) return "; hit";
     const has_status = miss.fetch != null and miss.fetch.?.hasHead();
-    const origin_status = if (has_status) try scratch.print("; fwd-status={d}", .{miss.fetch.?.reading.head.status}) else "";
+    const origin_status = if (has_status)
+        try scratch.print("; fwd-status={d}", .{miss.fetch.?.reading.head.status})
+    else
+        "";
     return scratch.concat(&.{ "; fwd=", @tagName(miss.forward), origin_status });
 }
 
-/// Create the command for a response that is about to be stored. `headers` may have lines that are only
-/// for this client.
-pub fn headOfStored(miss: *Miss, scratch: *Scratch, outcome: Outcome, headers: Headers, spec: *const Spec) Error!*Command {
-    return conditionalHead(miss, scratch, outcome, .{ .status = spec.status, .headers = headers, .born_s = spec.born, .length = if (miss.slices.layout) |layout| layout.total_bytes else knownLength(spec.body_length) }, "; stored");
+/// Create the command for a response that is about to be stored. `headers` may have lines that are
+/// only for this client.
+pub fn headOfStored(
+    miss: *Miss,
+    scratch: *Scratch,
+    outcome: Outcome,
+    headers: Headers,
+    spec: *const Spec,
+) Error!*Command {
+    return conditionalHead(
+        miss,
+        scratch,
+        outcome,
+        .{
+            .status = spec.status,
+            .headers = headers,
+            .born_s = spec.born,
+            .length = if (miss.slices.layout) |layout|
+                layout.total_bytes
+            else
+                knownLength(spec.body_length),
+        },
+        "; stored",
+    );
 }
 
-/// Like `head`, with Age, and after applying the client's preconditions and ranges. The command's offset
-/// and length select the body, unless this sets `miss.multipart`.
-pub fn conditionalHead(miss: *Miss, scratch: *Scratch, outcome: Outcome, stored: caching_reply.Stored, parameter: []const u8) Error!*Command {
+/// Like `head`, with Age, and after applying the client's preconditions and ranges. The command's
+/// offset and length select the body, unless this sets `miss.multipart`.
+pub fn conditionalHead(
+    miss: *Miss,
+    scratch: *Scratch,
+    outcome: Outcome,
+    stored: caching_reply.Stored,
+    parameter: []const u8,
+) Error!*Command {
     const request = &miss.request;
     var random: [boundary_bytes]u8 = @splat(0);
-    const has_ranges = std.mem.indexOfScalar(u8, request.message.headers.first("range") orelse "", ',') != null;
+    const has_ranges =
+        std.mem.indexOfScalar(u8, request.message.headers.first("range") orelse "", ',') != null;
     if (has_ranges and !sys.fillRandom(&random)) return error.OutOfMemory;
-    const reply = try caching_reply.build(scratch, request.method, request.message.headers, stored, miss.loop().wall_s, &std.fmt.bytesToHex(random, .lower));
+    const reply = try caching_reply.build(
+        scratch,
+        request.method,
+        request.message.headers,
+        stored,
+        miss.loop().wall_s,
+        &std.fmt.bytesToHex(random, .lower),
+    );
     const parts = try miss.arena.allocator().dupe(caching_reply.Part, reply.parts);
     for (parts) |*part| part.framing = try miss.keep(part.framing);
     miss.multipart = parts;
-    if (outcome == .MISS or outcome == .REVALIDATED) try peers_serving.keepPrivateHeaders(miss, scratch, stored.headers);
+    if (outcome == .MISS or outcome == .REVALIDATED) {
+        try peers_serving.keepPrivateHeaders(miss, scratch, stored.headers);
+    }
     const command = try head(miss, scratch, outcome, reply.status, reply.headers, parameter);
     command.response.offset = reply.offset;
     command.response.length = reply.length orelse abi_types.length_unknown;
@@ -112,7 +171,12 @@ pub const CachedOptions = struct {
 };
 
 /// Serve a stored object or a fill in progress, and finish. The caller need not pin the object.
-pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: CachedOptions) Error!void {
+pub fn sendCached(
+    miss: *Miss,
+    scratch: *Scratch,
+    object: *Object,
+    options: CachedOptions,
+) Error!void {
     if (!miss.hasClient()) return miss.finish();
     const loop = miss.loop();
     const length = knownLength(slices.completeLength(object));
@@ -121,7 +185,9 @@ pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: Cach
         command.destroy();
         miss.forward = .partial;
         command = try headOfCached(miss, scratch, object, length, .{ .outcome = .MISS });
-    } else abi_types.bump(&loop.stats.hits_native, @intFromBool(!miss.isForPeer()));
+    } else {
+        abi_types.bump(&loop.stats.hits_native, @intFromBool(!miss.isForPeer()));
+    }
     attachBody(miss, command, object);
     if (object.state() == .live) loop.slab.touch(object);
     report.recordLocalResponse(miss, command, options.reason);
@@ -130,19 +196,41 @@ pub fn sendCached(miss: *Miss, scratch: *Scratch, object: *Object, options: Cach
 }
 
 /// Create the command that serves a stored object. `length` is that of the complete representation.
-pub fn headOfCached(miss: *Miss, scratch: *Scratch, object: *Object, length: ?u64, options: CachedOptions) Error!*Command {
-    const is_prefetched = options.outcome == .HIT and object.state() == .live and miss.loop().slab.takePrefetched(object);
-    const is_purged = options.outcome == .STALE and object.flags() & object_layout.flag_soft_purged != 0;
-    const detail = if (is_prefetched) "prefetched" else if (is_purged) "soft-purged" else options.reason;
+pub fn headOfCached(
+    miss: *Miss,
+    scratch: *Scratch,
+    object: *Object,
+    length: ?u64,
+    options: CachedOptions,
+) Error!*Command {
+    const is_prefetched = options.outcome == .HIT and
+        object.state() == .live and
+        miss.loop().slab.takePrefetched(object);
+    const is_purged = options.outcome == .STALE and
+        object.flags() & object_layout.flag_soft_purged != 0;
+    const detail = if (is_prefetched)
+        "prefetched"
+    else if (is_purged)
+        "soft-purged"
+    else
+        options.reason;
     const parameter = switch (options.outcome) {
         .HIT, .PREFETCHED, .STALE => try scratch.print("; ttl={d}{s}", .{
             @as(i64, object.expires()) - @as(i64, @intCast(miss.loop().wall_s)),
-            if (std.mem.eql(u8, detail, "fresh")) "" else try scratch.concat(&.{ "; detail=", detail }),
+            if (std.mem.eql(u8, detail, "fresh"))
+                ""
+            else
+                try scratch.concat(&.{ "; detail=", detail }),
         }),
         .COLLAPSED => "; collapsed",
         else => if (miss.forward == .partial) "; stored; detail=slice" else "; stored",
     };
-    const stored = caching_reply.Stored{ .status = object.status(), .headers = try cache_entry.readHeaders(scratch, object), .born_s = object.born(), .length = length };
+    const stored = caching_reply.Stored{
+        .status = object.status(),
+        .headers = try cache_entry.readHeaders(scratch, object),
+        .born_s = object.born(),
+        .length = length,
+    };
     return conditionalHead(miss, scratch, if (is_prefetched) .PREFETCHED else options.outcome, stored, parameter);
 }
 
@@ -162,7 +250,8 @@ fn sendWithBody(miss: *Miss, command: *Command) void {
     command.object = null;
     command.response.flags |= abi_types.ResponseFlag.more;
     miss.execute(command);
-    sendParts(miss, object) catch miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+    sendParts(miss, object) catch
+        miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
 }
 
 fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
@@ -174,7 +263,12 @@ fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
         if (part.span.length == 0) return;
         const bytes = try miss.command(.write, "");
         slab.pin(object);
-        bytes.object, bytes.handle, bytes.offset, bytes.length = .{ object, slab.handleOf(object), part.span.offset, part.span.length };
+        bytes.object, bytes.handle, bytes.offset, bytes.length = .{
+            object,
+            slab.handleOf(object),
+            part.span.offset,
+            part.span.length,
+        };
         miss.execute(bytes);
     }
 }
@@ -186,8 +280,14 @@ pub fn sendInterim(miss: *Miss, scratch: *Scratch) Error!void {
         const interim = &reading.interims.items[0];
         if (interim.status == 100 or miss.isForPeer()) continue;
         if (interim.lines.len > head_bytes_max) continue;
-        const headers = try forwarding.withoutOriginHop(scratch, try .parse(scratch, interim.lines));
-        const command = try miss.command(.inform, try (try headers.without(scratch, .{content_length})).serialize(scratch));
+        const headers = try forwarding.withoutOriginHop(
+            scratch,
+            try .parse(scratch, interim.lines),
+        );
+        const command = try miss.command(
+            .inform,
+            try (try headers.without(scratch, .{content_length})).serialize(scratch),
+        );
         command.status = interim.status;
         miss.execute(command);
     }

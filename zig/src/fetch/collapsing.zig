@@ -1,8 +1,9 @@
 //! Request collapsing: concurrent misses for one key cause one origin request.
 //!
-//! The first miss takes the key's cache lock (shared/cache_lock.zig) and fetches, even if its client
-//! leaves. The others wait until the response is stored or its fill can be read, and then look up the
-//! cache again. They never get a response in any other way, so the lookup's checks always apply.
+//! The first miss takes the key's cache lock (shared/cache_lock.zig) and fetches, even if its
+//! client leaves. The others wait until the response is stored or its fill can be read, and then
+//! look up the cache again. They never get a response in any other way, so the lookup's checks
+//! always apply.
 
 const abi_types = @import("../shared/abi_types.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
@@ -32,8 +33,13 @@ pub fn setKey(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     const loop = miss.loop();
     const url_hash = miss.event.event.hash[0];
     const key = try request_rules.collapseKey(scratch, miss.request);
-    miss.lock_key = .{ .url = url_hash, .collapse = if (key.len == miss.primaryKey().len) url_hash else loop.slab.hashKey(key).lo };
-    if (loop.shared.cache_locks.uncacheableForMs(miss.lock_key, loop.now_ms) > 0) miss.may_collapse = false;
+    miss.lock_key = .{
+        .url = url_hash,
+        .collapse = if (key.len == miss.primaryKey().len) url_hash else loop.slab.hashKey(key).lo,
+    };
+    if (loop.shared.cache_locks.uncacheableForMs(miss.lock_key, loop.now_ms) > 0) {
+        miss.may_collapse = false;
+    }
 }
 
 /// Take the lock if it is free. Returns true if the miss now waits for another one instead.
@@ -43,7 +49,11 @@ pub fn lockOrWait(miss: *Miss, is_cold: bool) error{OutOfMemory}!bool {
     const loop = miss.loop();
     if (miss.has_lock or self.result == .fetch_separately) return false;
     while (true) {
-        self.lock, miss.has_lock = try loop.shared.cache_locks.join(miss.lock_key, miss.purge_sequence, if (is_cold) loop.now_ms else null);
+        self.lock, miss.has_lock = try loop.shared.cache_locks.join(
+            miss.lock_key,
+            miss.purge_sequence,
+            if (is_cold) loop.now_ms else null,
+        );
         if (miss.has_lock) return false;
         if (!breakIfPurged(miss)) break;
         stopWaiting(miss);
@@ -124,7 +134,11 @@ fn breakIfPurged(miss: *const Miss) bool {
 }
 
 fn isPurgedSince(miss: *const Miss, sequence: u64) bool {
-    return miss.loop().shared.purge_history.matchesKey(miss.loop().slab, miss.primaryKey(), sequence);
+    return miss.loop().shared.purge_history.matchesKey(
+        miss.loop().slab,
+        miss.primaryKey(),
+        sequence,
+    );
 }
 
 pub fn hasWaiters(miss: *const Miss) bool {

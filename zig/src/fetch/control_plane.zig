@@ -17,7 +17,8 @@ const allocator = std.heap.c_allocator;
 /// Limit on the messages that Python has not read yet, in case it stalls.
 const unread_messages_max = 4096;
 
-/// Continues a miss. `reply` is null if Python has not replied in time, and is valid during the call.
+/// Continues a miss. `reply` is null if Python has not replied in time, and is valid during the
+/// call.
 pub const OnReply = *const fn (miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void;
 
 /// The query that a miss waits for.
@@ -28,18 +29,32 @@ pub const Query = struct {
     has_deferred_work: bool = false,
 };
 
-/// Send a query and suspend the miss. `on_reply` runs in a later step, unless the miss finishes first.
-/// The query uses the miss's timer.
-pub fn query(miss: *Miss, topic: []const u8, payload: []const u8, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
+/// Send a query and suspend the miss. `on_reply` runs in a later step, unless the miss finishes
+/// first. The query uses the miss's timer.
+pub fn query(
+    miss: *Miss,
+    topic: []const u8,
+    payload: []const u8,
+    timeout_ms: u64,
+    on_reply: OnReply,
+) error{OutOfMemory}!void {
     _ = takeQuery(miss);
     const id = miss.context.nextId();
     try awaitReply(miss, id, if (isResponsive(miss) and send(miss, topic, id, &.{payload})) timeout_ms else 0, on_reply);
 }
 
-/// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call this again.
-pub fn awaitReply(miss: *Miss, query_id: u64, timeout_ms: u64, on_reply: OnReply) error{OutOfMemory}!void {
+/// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call
+/// this again.
+pub fn awaitReply(
+    miss: *Miss,
+    query_id: u64,
+    timeout_ms: u64,
+    on_reply: OnReply,
+) error{OutOfMemory}!void {
     try miss.context.queries.put(allocator, query_id, miss);
-    if (!miss.is_background and !miss.counted.query) abi_types.bump(&miss.loop().stats.slow_path, 1);
+    if (!miss.is_background and !miss.counted.query) {
+        abi_types.bump(&miss.loop().stats.slow_path, 1);
+    }
     miss.counted.query = true;
     miss.query = .{ .id = query_id, .on_reply = on_reply };
     miss.setTimer(timeout_ms);
@@ -50,8 +65,8 @@ pub fn notify(miss: *const Miss, topic: []const u8, payload: []const u8) void {
     if (isResponsive(miss)) _ = send(miss, topic, 0, &.{payload});
 }
 
-/// Send a notification even if Python is far behind. The caller must bound their number, for example
-/// to one per query that Python has received.
+/// Send a notification even if Python is far behind. The caller must bound their number, for
+/// example to one per query that Python has received.
 pub fn notifyAlways(miss: *const Miss, topic: []const u8, payload: []const u8) void {
     _ = send(miss, topic, 0, &.{payload});
 }
@@ -70,11 +85,13 @@ pub fn takeQuery(miss: *Miss) ?Query {
     return pending;
 }
 
-/// Send a message with a payload in parts, or return false if out of memory. The `query_id` of a notification is 0.
+/// Send a message with a payload in parts, or return false if out of memory. The `query_id` of a
+/// notification is 0.
 pub fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const []const u8) bool {
     var length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len;
     for (payload) |part| length += part.len;
-    const message, const buffer = miss.event.copyRequest(abi_types.EventKind.report, length) orelse return false;
+    const message, const buffer = miss.event.copyRequest(abi_types.EventKind.report, length) orelse
+        return false;
     var text = Text{ .out = buffer };
     for ([_]u64{ miss.id, query_id }) |id| text.putWide(id) catch unreachable;
     text.putText(topic) catch unreachable;

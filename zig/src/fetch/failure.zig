@@ -24,8 +24,8 @@ const SiteFlag = @import("../rules/site_table.zig").Flag;
 
 pub const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 
-/// Serve `miss.stale` if that is allowed, or else the error, and finish. The requests that wait for this
-/// one fail with it, because together they would overwhelm a weak origin.
+/// Serve `miss.stale` if that is allowed, or else the error, and finish. The requests that wait for
+/// this one fail with it, because together they would overwhelm a weak origin.
 pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     report.recordFailure(miss, cause.code, 0);
     const fallback = try findFallback(miss, scratch, miss.stale, null);
@@ -35,7 +35,12 @@ pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     const reason = if (cause.status == 504) "origin-timeout" else "origin-failed";
     try send(miss, scratch, .{
         .status = if (fallback == .must_revalidate and cause.status != 503) 504 else cause.status,
-        .reason = if (fallback == .must_revalidate) "must-revalidate" else if (miss.uses_cache) reason else cause.code,
+        .reason = if (fallback == .must_revalidate)
+            "must-revalidate"
+        else if (miss.uses_cache)
+            reason
+        else
+            cause.code,
         .text = cause.text,
         .cache_status = try scratch.concat(&.{ "fwd=miss; detail=", cause.code }),
         .proxy_error = cause.proxy_error,
@@ -55,16 +60,36 @@ fn share(miss: *Miss, cause: Cause) void {
 const Fallback = union(enum) { none, must_revalidate, serve: client_response.CachedOptions };
 
 /// Decide whether a stored object may replace a response with this status, or a missing response.
-fn findFallback(miss: *const Miss, scratch: *Scratch, object: ?*Object, status: ?u16) Error!Fallback {
+fn findFallback(
+    miss: *const Miss,
+    scratch: *Scratch,
+    object: ?*Object,
+    status: ?u16,
+) Error!Fallback {
     const stale = object orelse return .none;
     const loop = miss.loop();
     const meta = try lookup.readMetadata(scratch, stale);
     // The origin allows this response without revalidation, even with `must-revalidate`.
-    const is_usable = loop.wall_s < @as(u64, stale.expires()) + stale.staleWhileRevalidate() and !meta.must_validate;
-    if (is_usable and (loop.slab.needsRevalidation(stale) or std.mem.eql(u8, miss.reason, "purge-lag"))) return .{ .serve = .{ .outcome = .STALE, .reason = "purge-lag" } };
-    const decision = reuse.decideOnFailure(lookup.freshnessOf(stale, &meta), status, @intCast(loop.wall_s), &miss.snapshot.settings.policy);
-    if (!decision.is_allowed) return if (decision.reason == .must_revalidate) .must_revalidate else .none;
-    return .{ .serve = .{ .outcome = if (decision.reason == .origin_failed) .HIT else .STALE, .reason = decision.reason.code() } };
+    const is_usable = loop.wall_s < @as(u64, stale.expires()) + stale.staleWhileRevalidate() and
+        !meta.must_validate;
+    if (is_usable and
+        (loop.slab.needsRevalidation(stale) or std.mem.eql(u8, miss.reason, "purge-lag")))
+    {
+        return .{ .serve = .{ .outcome = .STALE, .reason = "purge-lag" } };
+    }
+    const decision = reuse.decideOnFailure(
+        lookup.freshnessOf(stale, &meta),
+        status,
+        @intCast(loop.wall_s),
+        &miss.snapshot.settings.policy,
+    );
+    if (!decision.is_allowed) {
+        return if (decision.reason == .must_revalidate) .must_revalidate else .none;
+    }
+    return .{ .serve = .{
+        .outcome = if (decision.reason == .origin_failed) .HIT else .STALE,
+        .reason = decision.reason.code(),
+    } };
 }
 
 fn serve(miss: *Miss, scratch: *Scratch, options: client_response.CachedOptions) Error!void {
@@ -83,12 +108,18 @@ pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Error!bool {
     return fallback == .serve;
 }
 
-/// If the origins hang, serve now what a timeout would serve later, and revalidate in the background.
-/// Returns false if the client must wait for the origin.
+/// If the origins hang, serve now what a timeout would serve later, and revalidate in the
+/// background. Returns false if the client must wait for the origin.
 pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!bool {
     const loop = miss.loop();
     const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
-    if (miss.is_background or miss.forward != .stale or !miss.may_collapse or !origins.isUnresponsive(loop.now_ms)) return false;
+    if (miss.is_background or
+        miss.forward != .stale or
+        !miss.may_collapse or
+        !origins.isUnresponsive(loop.now_ms))
+    {
+        return false;
+    }
     const fallback = try findFallback(miss, scratch, stale, null);
     if (fallback != .serve) return false;
     _ = background.start(miss, .revalidation);
@@ -96,7 +127,8 @@ pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!
     return true;
 }
 
-/// Serve a stale response in place of the origin's server error. Returns false if that is not allowed.
+/// Serve a stale response in place of the origin's server error. Returns false if that is not
+/// allowed.
 pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
     const status = miss.fetch.?.reading.head.status;
     if (!classification.isServerFailure(status) or background.isAnonymous(miss)) return false;
@@ -112,7 +144,10 @@ pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
 
 const retry_soon = "Retry-After: 1\r\n";
 const rejection_texts = std.StaticStringMap([]const u8).initComptime(.{
-    .{ "only-if-cached", "The request has `Cache-Control: only-if-cached`, and no cached response can be used" },
+    .{
+        "only-if-cached",
+        "The request has `Cache-Control: only-if-cached`, and no cached response can be used",
+    },
     .{ "rate-limited", "Too many requests; try again later" },
     .{ "tunnels-full", "Too many WebSocket connections; try again later" },
     .{ "headers-too-large", "The request headers are too large to process" },
@@ -134,34 +169,72 @@ pub const Synthetic = struct {
 
 /// Send an error for a request that the node does not forward, and finish.
 pub fn reject(miss: *Miss, scratch: *Scratch, status: u16, reason: []const u8) Error!void {
-    const text = rejection_texts.get(reason) orelse try scratch.concat(&.{ "Request rejected: ", reason });
-    try send(miss, scratch, .{ .status = status, .reason = reason, .text = text, .lines = if (status == 429) retry_soon else "" });
+    const text = rejection_texts.get(reason) orelse
+        try scratch.concat(&.{ "Request rejected: ", reason });
+    try send(miss, scratch, .{
+        .status = status,
+        .reason = reason,
+        .text = text,
+        .lines = if (status == 429) retry_soon else "",
+    });
 }
 
 /// Send an uncacheable response of the node, and finish.
 pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
-    if (miss.slices.transfer) |transfer| if (transfer.onFailure(response.reason)) return;
+    if (miss.slices.transfer) |transfer| {
+        if (transfer.onFailure(response.reason)) return;
+    }
     if (!miss.hasClient()) return miss.finish();
     if (miss.exchange.?.state != .dispatched) return passthrough.abort(miss);
-    if (miss.fetch) |fetch| if (fetch.sent > 0 and !fetch.flags.is_repeatable) peers_serving.setResult(miss, .failed);
-    var pages = miss.snapshot.decision.actions(.error_page, .{ .status = response.status, .content_type = "text/plain" });
+    if (miss.fetch) |fetch| {
+        if (fetch.sent > 0 and !fetch.flags.is_repeatable) peers_serving.setResult(miss, .failed);
+    }
+    var pages = miss.snapshot.decision.actions(.error_page, .{
+        .status = response.status,
+        .content_type = "text/plain",
+    });
     const page = pages.next();
-    const body = if (page) |found| found.content.body else try scratch.concat(&.{ response.text, "\n" });
+    const body = if (page) |found|
+        found.content.body
+    else
+        try scratch.concat(&.{ response.text, "\n" });
     const is_error = response.status >= 400;
     const has_content = response.status != 204;
     const lines = try scratch.concat(&.{
         try scratch.concat(&.{ "Date: ", miss.loop().dateText(), "\r\n" }),
-        if (has_content) try scratch.concat(&.{ "Content-Type: ", if (page) |found| found.content.media_type else response.media_type, "\r\n" }) else "",
+        if (has_content)
+            try scratch.concat(&.{
+                "Content-Type: ",
+                if (page) |found| found.content.media_type else response.media_type,
+                "\r\n",
+            })
+        else
+            "",
         "Cache-Control: no-store\r\nCache-Status: " ++ head_writer.cache_name ++ "; ",
         response.cache_status orelse try scratch.concat(&.{ "detail=", response.reason }),
         "\r\n",
-        if (response.proxy_error) |name| try scratch.concat(&.{ "Proxy-Status: " ++ head_writer.cache_name ++ "; error=", name, "\r\n" }) else "",
+        if (response.proxy_error) |name|
+            try scratch.concat(&.{
+                "Proxy-Status: " ++ head_writer.cache_name ++ "; error=",
+                name,
+                "\r\n",
+            })
+        else
+            "",
         response.lines,
-        if (miss.snapshot.site.flags & SiteFlag.x_cache == 0) "" else if (is_error) "X-Cache: ERROR\r\n" else "X-Cache: BYPASS\r\n",
+        if (miss.snapshot.site.flags & SiteFlag.x_cache == 0)
+            ""
+        else if (is_error)
+            "X-Cache: ERROR\r\n"
+        else
+            "X-Cache: BYPASS\r\n",
     });
     const head = try miss.command(.respond, lines);
     errdefer head.destroy();
-    const rest = if (has_content and body.len > 0 and !miss.exchange.?.is_head_method) try miss.command(.write, body) else null;
+    const rest = if (has_content and body.len > 0 and !miss.exchange.?.is_head_method)
+        try miss.command(.write, body)
+    else
+        null;
     head.response = std.mem.zeroInit(abi_types.Response, .{ .status = response.status });
     head.response.length = if (has_content) body.len else abi_types.length_unknown;
     head.response.outcome = if (is_error) abi_types.Outcome.err else abi_types.Outcome.bypass;
@@ -173,7 +246,8 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     miss.execute(rest.?);
 }
 
-/// End a miss whose step has failed, usually because the headers do not fit into the working memory.
+/// End a miss whose step has failed, usually because the headers do not fit into the working
+/// memory.
 pub fn abort(miss: *Miss) void {
     control_plane.notify(miss, "step-failed", "");
     var scratch = miss.context.scratch();

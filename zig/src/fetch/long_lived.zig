@@ -1,7 +1,8 @@
 //! Responses that may never end: WebSocket connections and live streams such as server-sent events.
 //!
 //! Both give up their slot at the origin, so that they cannot starve ordinary requests, and count
-//! toward a limit of their own (shared/limits/fair_slots.zig). downstream/tunnel.zig relays WebSocket traffic.
+//! toward a limit of their own (shared/limits/fair_slots.zig). downstream/tunnel.zig relays
+//! WebSocket traffic.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -14,10 +15,14 @@ const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-/// The least time that a live stream may be silent. It equals the default for WebSocket connections.
+/// The least time that a live stream may be silent. It equals the default for WebSocket
+/// connections.
 const stream_silence_ms = 600_000;
 
-pub const upgrade_headers = [_]http_headers.Header{ .{ .name = "Connection", .value = "Upgrade" }, .{ .name = "Upgrade", .value = "websocket" } };
+pub const upgrade_headers = [_]http_headers.Header{
+    .{ .name = "Connection", .value = "Upgrade" },
+    .{ .name = "Upgrade", .value = "websocket" },
+};
 
 /// A slot that a request holds until its client has gone.
 pub const Lease = struct {
@@ -29,7 +34,8 @@ pub const Lease = struct {
     }
 };
 
-/// Whether this is a WebSocket handshake that would get no slot, so that the origin need not see it.
+/// Whether this is a WebSocket handshake that would get no slot, so that the origin need not see
+/// it.
 pub fn exceedsTunnelLimit(miss: *const Miss) bool {
     if (!miss.snapshot.request.is_upgrade) return false;
     var slot = slotFor(miss);
@@ -49,12 +55,30 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers)
     const connection = fetch.connection orelse return failure.respond(miss, scratch, fetch.cause());
     const settings = miss.snapshot.settings;
     const lines = try (try headers.extend(scratch, &upgrade_headers)).serialize(scratch);
-    const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch return rejectTunnel(miss, scratch);
+    const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch {
+        return rejectTunnel(miss, scratch);
+    };
     abi_types.bump(&loop.stats.tunnels_dropped, @intFromBool(has_revoked));
     abi_types.bump(&loop.stats.tunnels_joined, 1);
-    report.recordResponse(miss, &.{ .kind = .respond, .request = miss.request_id, .response = std.mem.zeroInit(abi_types.Response, .{ .status = 101, .outcome = abi_types.Outcome.bypass }) }, miss.reason);
+    report.recordResponse(
+        miss,
+        &.{
+            .kind = .respond,
+            .request = miss.request_id,
+            .response = std.mem.zeroInit(abi_types.Response, .{
+                .status = 101,
+                .outcome = abi_types.Outcome.bypass,
+            }),
+        },
+        miss.reason,
+    );
     const origin = try connection.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
-    response_commands.beginTunnel(miss.context.worker, miss.exchange.?, .{ .origin = origin, .headers = lines, .early_bytes = fetch.reading.body.items, .idle_ms = settings.tunnel_idle_ms });
+    response_commands.beginTunnel(miss.context.worker, miss.exchange.?, .{
+        .origin = origin,
+        .headers = lines,
+        .early_bytes = fetch.reading.body.items,
+        .idle_ms = settings.tunnel_idle_ms,
+    });
     miss.endFetch();
     miss.stage = .tunneling;
 }
@@ -62,7 +86,9 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers)
 /// Move a live stream to the origin's limit for streams. Returns false if that is reached.
 pub fn admitStream(miss: *Miss) bool {
     const fetch = miss.fetch.?;
-    const has_revoked = acquire(miss, &fetch.origin.streams, fetch.origin.streamsMax()) catch return false;
+    const has_revoked = acquire(miss, &fetch.origin.streams, fetch.origin.streamsMax()) catch {
+        return false;
+    };
     abi_types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
     fetch.body_timeout_ms = stream_silence_ms;
     return true;
@@ -74,7 +100,11 @@ fn slotFor(miss: *const Miss) fair_slots.Slot {
 }
 
 /// Acquire a slot, and return whether another request was aborted for it.
-fn acquire(miss: *Miss, pool: *fair_slots.FairSlots, count_max: u32) error{ Full, OutOfMemory }!bool {
+fn acquire(
+    miss: *Miss,
+    pool: *fair_slots.FairSlots,
+    count_max: u32,
+) error{ Full, OutOfMemory }!bool {
     const lease = try miss.arena.allocator().create(Lease);
     lease.* = .{ .pool = pool, .slot = slotFor(miss) };
     const victim = try pool.acquire(&lease.slot, count_max);

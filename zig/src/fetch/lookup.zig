@@ -1,4 +1,5 @@
-//! Looks up the cache for a request that proxy/hit.zig could not serve, and collapses concurrent misses.
+//! Looks up the cache for a request that proxy/hit.zig could not serve, and collapses concurrent
+//! misses.
 //!
 //! The first request for a key takes its cache lock and fetches. The others wait until the lock is
 //! released, which is when the response is stored or its fill can be read, and then look again.
@@ -47,7 +48,9 @@ pub const Plan = enum {
 /// Decide what to do with a request, and record in `miss` what a fetch needs.
 pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
     miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
-    if (bypassesCache(miss)) return if (try peers_serving.declineIfCacheOnly(miss)) .handled else .fetch;
+    if (bypassesCache(miss)) {
+        return if (try peers_serving.declineIfCacheOnly(miss)) .handled else .fetch;
+    }
     for (0..attempts_max) |_| {
         if (try tryPlan(miss, scratch)) |result| {
             if (result == .fetch) planHead(miss);
@@ -86,12 +89,19 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
         return .handled;
     }
 
-    if (stale != null and decision.forward == .stale and try serveByBudget(miss, scratch, &found)) return .handled;
+    if (stale != null and decision.forward == .stale and try serveByBudget(miss, scratch, &found)) {
+        return .handled;
+    }
     if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
-    miss.forward = if (miss.is_background and decision.forward == .request) .stale else decision.forward;
+    miss.forward = if (miss.is_background and decision.forward == .request)
+        .stale
+    else
+        decision.forward;
     miss.reason = decision.reason;
     miss.may_collapse = decision.may_collapse or miss.is_background;
-    if (stale) |object| if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
+    if (stale) |object| {
+        if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
+    }
     return collapse(miss, scratch, &found, stale);
 }
 
@@ -101,7 +111,10 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     const locks = &loop.shared.cache_locks;
     try collapsing.setKey(miss, scratch);
     try slices.plan(miss, scratch, stale, found.meta.vary_names);
-    const shared_failure = if (miss.collapsing.result == .failed) miss.collapsing.result.failed else null;
+    const shared_failure = if (miss.collapsing.result == .failed)
+        miss.collapsing.result.failed
+    else
+        null;
     if (miss.may_collapse and shared_failure == null) {
         const is_cold = found.object == null and found.marker == null and !miss.is_background;
         if (try collapsing.lockOrWait(miss, is_cold)) return .wait;
@@ -116,10 +129,13 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     return .handled;
 }
 
-/// Forward a HEAD that has nothing to revalidate as it is, because a GET could use up a one-time link or
-/// fail a signature. If the response is cacheable, a background GET stores it for the next client.
+/// Forward a HEAD that has nothing to revalidate as it is, because a GET could use up a one-time
+/// link or fail a signature. If the response is cacheable, a background GET stores it for the next
+/// client.
 fn planHead(miss: *Miss) void {
-    if (!miss.may_collapse or miss.stale != null or !std.mem.eql(u8, miss.request.method, "HEAD")) return;
+    if (!miss.may_collapse or miss.stale != null or !std.mem.eql(u8, miss.request.method, "HEAD")) {
+        return;
+    }
     // Only the body yields the type and length of a converted image.
     if (miss.image.is_requested and !miss.request.message.isPersonal()) return;
     miss.releaseLock(.retry_lookup);
@@ -129,7 +145,11 @@ fn planHead(miss: *Miss) void {
 
 fn bypassesCache(miss: *Miss) bool {
     const snapshot = miss.snapshot;
-    const reason = reuse.findBypassReason(miss.request.method, miss.request.message.headers, snapshot.request.hasBody());
+    const reason = reuse.findBypassReason(
+        miss.request.method,
+        miss.request.message.headers,
+        snapshot.request.hasBody(),
+    );
     miss.reason = if (snapshot.request.is_upgrade)
         "upgrade"
     else if (snapshot.decision.bypasses_cache)
@@ -144,33 +164,61 @@ fn bypassesCache(miss: *Miss) bool {
     return true;
 }
 
-fn serve(miss: *Miss, scratch: *Scratch, found: *const Found, decision: request_plan.Plan) Error!void {
-    if (decision.action == .serve_and_revalidate and miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms)) _ = background.start(miss, .revalidation);
+fn serve(
+    miss: *Miss,
+    scratch: *Scratch,
+    found: *const Found,
+    decision: request_plan.Plan,
+) Error!void {
+    if (decision.action == .serve_and_revalidate and
+        miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms))
+    {
+        _ = background.start(miss, .revalidation);
+    }
     // Variants are unreachable without their marker.
     if (found.marker) |marker| miss.loop().slab.touch(marker);
     const is_collapsed = miss.wait_count > 0 or found.isFilling();
-    const outcome: client_response.Outcome = if (is_collapsed) .COLLAPSED else if (decision.action == .serve_fresh) .HIT else .STALE;
-    try client_response.sendCached(miss, scratch, found.object.?, .{ .outcome = outcome, .reason = decision.reason });
+    const outcome: client_response.Outcome = if (is_collapsed)
+        .COLLAPSED
+    else if (decision.action == .serve_fresh)
+        .HIT
+    else
+        .STALE;
+    try client_response.sendCached(miss, scratch, found.object.?, .{
+        .outcome = outcome,
+        .reason = decision.reason,
+    });
 }
 
-/// Whether the site's staleness budget has served the expired response, or is being queried about it.
+/// Whether the site's staleness budget has served the expired response, or is being queried about
+/// it.
 fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const verdict = try staleness_budget.decide(miss, scratch, found.object.?);
     if (verdict != .serve) return verdict == .query;
     _ = background.start(miss, .revalidation);
     if (found.marker) |marker| miss.loop().slab.touch(marker);
-    try client_response.sendCached(miss, scratch, found.object.?, .{ .outcome = .STALE, .reason = staleness_budget.reason });
+    try client_response.sendCached(miss, scratch, found.object.?, .{
+        .outcome = .STALE,
+        .reason = staleness_budget.reason,
+    });
     return true;
 }
 
 /// Find the response for the request, and decide what to do with it.
-fn findAndDecide(miss: *const Miss, scratch: *Scratch) Scratch.Error!struct { Found, request_plan.Plan } {
+fn findAndDecide(
+    miss: *const Miss,
+    scratch: *Scratch,
+) Scratch.Error!struct { Found, request_plan.Plan } {
     const snapshot = miss.snapshot;
     const message = miss.request.message;
     // The variant keys of a long URL are large, so a discarded lookup returns its memory.
     const unused = scratch.*;
     // A browser prefetch may use the response for normal requests; see proxy/browser_prefetch.zig.
-    if (message.has_implicit_vary and !miss.is_background and !miss.isForPeer() and implicit_vary.isBrowserPrefetch(&snapshot.request, snapshot.site.flags)) {
+    if (message.has_implicit_vary and
+        !miss.is_background and
+        !miss.isForPeer() and
+        implicit_vary.isBrowserPrefetch(&snapshot.request, snapshot.site.flags))
+    {
         var normal = message;
         normal.uri.len -= implicit_vary.key_suffix.len;
         normal.has_implicit_vary = false;
@@ -188,11 +236,21 @@ fn findAndDecide(miss: *const Miss, scratch: *Scratch) Scratch.Error!struct { Fo
     return .{ stored, try decide(miss, scratch, message, &stored) };
 }
 
-fn decide(miss: *const Miss, scratch: *Scratch, request: Request, found: *const Found) Scratch.Error!request_plan.Plan {
+fn decide(
+    miss: *const Miss,
+    scratch: *Scratch,
+    request: Request,
+    found: *const Found,
+) Scratch.Error!request_plan.Plan {
     const snapshot = miss.snapshot;
     var message = request;
     // The directives of the client that has caused a background request do not apply to it.
-    if (miss.is_background) message.headers = try message.headers.without(scratch, .{http_headers.staticNames(&.{ "cache-control", "pragma" })});
+    if (miss.is_background) {
+        message.headers = try message.headers.without(
+            scratch,
+            .{http_headers.staticNames(&.{ "cache-control", "pragma" })},
+        );
+    }
     return request_plan.decide(scratch, &.{
         .request = message,
         .is_image = miss.image.is_requested,
@@ -238,12 +296,21 @@ pub const Found = struct {
 
     fn asMarker(self: *const Found) ?Marker {
         if (!self.meta.is_marker) return null;
-        return .{ .nonce = self.meta.nonce, .names = self.meta.vary_names, .variants = self.meta.variants };
+        return .{
+            .nonce = self.meta.nonce,
+            .names = self.meta.vary_names,
+            .variants = self.meta.variants,
+        };
     }
 };
 
 /// Return the response that a request selects (RFC 9111 section 4.1).
-pub fn find(miss: *const Miss, scratch: *Scratch, request: Request, scope: Scope) Scratch.Error!Found {
+pub fn find(
+    miss: *const Miss,
+    scratch: *Scratch,
+    request: Request,
+    scope: Scope,
+) Scratch.Error!Found {
     const primary = try findKey(miss, scratch, request.uri, scope);
     const marker = primary.asMarker() orelse return primary;
     var found = try findVariant(miss, scratch, request, marker, scope);
@@ -257,33 +324,63 @@ pub fn hasChanged(miss: *const Miss, scratch: *Scratch, found: *const Found) Scr
     return (try find(miss, &temporary, miss.request.message, found.scope)).object != found.object;
 }
 
-fn findVariant(miss: *const Miss, scratch: *Scratch, request: Request, marker: Marker, scope: Scope) Scratch.Error!Found {
+fn findVariant(
+    miss: *const Miss,
+    scratch: *Scratch,
+    request: Request,
+    marker: Marker,
+    scope: Scope,
+) Scratch.Error!Found {
     for (try marker.acceptableKeys(scratch, request.uri, request.headers)) |key| {
         const found = try findKey(miss, scratch, key, scope);
         if (found.object != null) return found;
     }
     // A variant that was stored for another Accept-Language may be in the preferred language.
-    const matcher = try vary.LanguageMatcher.init(scratch, marker.names, request.headers) orelse return .{ .scope = scope };
+    const matcher = try vary.LanguageMatcher.init(scratch, marker.names, request.headers) orelse {
+        return .{ .scope = scope };
+    };
     const unused = scratch.*;
     for (marker.variants[0..@min(marker.variants.len, language_candidates_max)]) |suffix| {
-        const found = try findKey(miss, scratch, try marker.keyOf(scratch, request.uri, suffix), .stored_only);
-        if (try isInLanguage(scratch, &found, matcher)) return .{ .scope = scope, .object = found.object, .meta = found.meta };
+        const found = try findKey(
+            miss,
+            scratch,
+            try marker.keyOf(scratch, request.uri, suffix),
+            .stored_only,
+        );
+        if (try isInLanguage(scratch, &found, matcher)) {
+            return .{ .scope = scope, .object = found.object, .meta = found.meta };
+        }
         scratch.* = unused;
     }
     return .{ .scope = scope };
 }
 
-fn isInLanguage(scratch: *Scratch, found: *const Found, matcher: vary.LanguageMatcher) Scratch.Error!bool {
-    const headers = try http_headers.Headers.parse(scratch, (found.object orelse return false).headers());
+fn isInLanguage(
+    scratch: *Scratch,
+    found: *const Found,
+    matcher: vary.LanguageMatcher,
+) Scratch.Error!bool {
+    const headers = try http_headers.Headers.parse(
+        scratch,
+        (found.object orelse return false).headers(),
+    );
     return matcher.matches(found.meta.vary_values, headers.single("content-language") orelse return false);
 }
 
-/// Return the fill or else the object with exactly this key. One with unreadable metadata is removed.
-pub fn findKey(miss: *const Miss, scratch: *Scratch, key: []const u8, scope: Scope) Scratch.Error!Found {
+/// Return the fill or else the object with exactly this key. One with unreadable metadata is
+/// removed.
+pub fn findKey(
+    miss: *const Miss,
+    scratch: *Scratch,
+    key: []const u8,
+    scope: Scope,
+) Scratch.Error!Found {
     const object = findObject(miss, key, scope) orelse return .{ .scope = scope };
     if (!slices.isUsable(miss, object)) return .{ .scope = scope };
     if (object.meta().len == 0) return .{ .scope = scope, .object = object };
-    if (try metadata.decode(scratch, object.meta())) |meta| return .{ .scope = scope, .object = object, .meta = meta };
+    if (try metadata.decode(scratch, object.meta())) |meta| {
+        return .{ .scope = scope, .object = object, .meta = meta };
+    }
     object_registration.delete(miss.loop().slab, key) catch {};
     return .{ .scope = scope };
 }
@@ -292,10 +389,17 @@ pub fn findObject(miss: *const Miss, key: []const u8, scope: Scope) ?*Object {
     const loop = miss.loop();
     const slab = loop.slab;
     const hash = slab.hashKey(key);
-    const fill = if (scope == .with_fills) loop.shared.active_fills.find(slab, &loop.shared.purge_history, hash, key) else null;
+    const fill = if (scope == .with_fills)
+        loop.shared.active_fills.find(slab, &loop.shared.purge_history, hash, key)
+    else
+        null;
     if (fill == null) {
         const object = slab.pages.object((slab.findMatch(hash, key) orelse return null).ref);
-        if (slab.purge.match(object) == .none and corruption_check.classify(slab, object, loop.stats.requests) != .rejected) return object;
+        if (slab.purge.match(object) == .none and
+            corruption_check.classify(slab, object, loop.stats.requests) != .rejected)
+        {
+            return object;
+        }
     }
     // `acquire` applies a soft purge, and removes a corrupt object.
     const pinned = fill orelse object_registration.acquire(slab, key, false) orelse return null;

@@ -76,7 +76,8 @@ pub const Context = struct {
     compressing: List = .{},
     /// Misses whose fill is in the thread pool, oldest first.
     writing: List = .{},
-    /// Misses that hold or await a slice lock, and `SliceLocks.wake_count` when they were last checked.
+    /// Misses that hold or await a slice lock, and `SliceLocks.wake_count` when they were last
+    /// checked.
     slice_waiting: List = .{},
     seen_slice_wake_count: u64 = 0,
     has_warned_of_proxy: bool = false,
@@ -179,7 +180,12 @@ pub const Miss = struct {
     multipart: []const Part = &.{},
 
     /// The origin request without its Host header, which depends on the origin.
-    origin_request: struct { method: []const u8, line: []const u8, headers: []const u8, authenticates_connection: bool = false } = undefined,
+    origin_request: struct {
+        method: []const u8,
+        line: []const u8,
+        headers: []const u8,
+        authenticates_connection: bool = false,
+    } = undefined,
     attempts: ?origin_set.Attempts = null,
     member: *const origin_set.Member = undefined,
     admission: fetch_admission.Admission = .{},
@@ -192,7 +198,8 @@ pub const Miss = struct {
     body: BodyFilter = .{},
     fill: ?*CacheFill = null,
     slices: slices_module.State = .{},
-    /// The reason code if a cacheable response could not be stored, and the number of failed attempts.
+    /// The reason code if a cacheable response could not be stored, and the number of failed
+    /// attempts.
     store_refusal: ?[]const u8 = null,
     store_attempts: u8 = 0,
     invalidation: Invalidation = .{},
@@ -218,7 +225,9 @@ pub const Miss = struct {
     pub fn destroyIfDone(self: *Miss) void {
         if (self.stage != .finished or self.exchange != null) return;
         if (self.is_background) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
-        if (self.collapsing.is_orphaned) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
+        if (self.collapsing.is_orphaned) {
+            _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
+        }
         tracing.end(self);
         self.context.all.remove(&self.in_all);
         self.event.destroy();
@@ -343,7 +352,8 @@ pub const Miss = struct {
 
     /// Return `bytes` in memory that outlives the current step.
     pub fn keep(self: *Miss, bytes: []const u8) error{OutOfMemory}![]const u8 {
-        const is_in_scratch = @intFromPtr(bytes.ptr) -% @intFromPtr(self.context.scratch_buffer.ptr) < scratch_bytes;
+        const is_in_scratch =
+            @intFromPtr(bytes.ptr) -% @intFromPtr(self.context.scratch_buffer.ptr) < scratch_bytes;
         return if (is_in_scratch) try self.arena.allocator().dupe(u8, bytes) else bytes;
     }
 
@@ -353,7 +363,11 @@ pub const Miss = struct {
         return kept;
     }
 
-    pub fn command(self: *const Miss, kind: CommandKind, bytes: []const u8) error{OutOfMemory}!*Command {
+    pub fn command(
+        self: *const Miss,
+        kind: CommandKind,
+        bytes: []const u8,
+    ) error{OutOfMemory}!*Command {
         return Command.create(kind, self.request_id, bytes) orelse error.OutOfMemory;
     }
 
@@ -365,6 +379,7 @@ pub const Miss = struct {
     }
 
     pub fn notifyPython(self: *const Miss, fetch_event: request_events.FetchEvent) void {
-        request_events.pushFetchEvent(self.loop(), fetch_event) catch @panic("out of memory queuing an event for Python");
+        request_events.pushFetchEvent(self.loop(), fetch_event) catch
+            @panic("out of memory queuing an event for Python");
     }
 };

@@ -29,7 +29,8 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// RFC 9110 section 9.2.2.
 const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE" };
-pub const client_conditionals = http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
+pub const client_conditionals =
+    http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
 /// Set `miss.request` to the client's request as the cache and the origin see it.
 pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
@@ -38,23 +39,33 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
     const head = &request.head;
     const headers = try clientHeaders(miss, scratch);
     const is_relayed = miss.event.event.flags & abi_types.EventFlag.relayed != 0;
-    miss.request = try request_rules.prepare(scratch, snapshot.site, snapshot.decision, head.method, miss.primaryKey(), headers, .{
-        .cdn_id = snapshot.settings.cdn_id,
-        .client_address = try clientAddress(miss, scratch),
-        .scheme = @tagName(request.scheme),
-        .authority = request.authority.slice(),
-        .minor_version = head.minor_version,
-        .is_relayed = is_relayed,
-        .trusts_forwarded_host = snapshot.table.trusts_forwarded_host,
-        .is_uncached = request.is_upgrade or request.hasBody(),
-    });
+    miss.request = try request_rules.prepare(
+        scratch,
+        snapshot.site,
+        snapshot.decision,
+        head.method,
+        miss.primaryKey(),
+        headers,
+        .{
+            .cdn_id = snapshot.settings.cdn_id,
+            .client_address = try clientAddress(miss, scratch),
+            .scheme = @tagName(request.scheme),
+            .authority = request.authority.slice(),
+            .minor_version = head.minor_version,
+            .is_relayed = is_relayed,
+            .trusts_forwarded_host = snapshot.table.trusts_forwarded_host,
+            .is_uncached = request.is_upgrade or request.hasBody(),
+        },
+    );
     try image.prepareRequest(miss, scratch);
 }
 
 pub fn clientHeaders(miss: *const Miss, scratch: *Scratch) Scratch.Error!Headers {
     const head = &miss.snapshot.request.head;
     const lines = try scratch.alloc(http_headers.Header, head.headers.len);
-    for (head.headers, lines) |header, *line| line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
+    for (head.headers, lines) |header, *line| {
+        line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
+    }
     return .{ .lines = lines };
 }
 
@@ -81,14 +92,20 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
 /// Whether the origin gave no response, or one whose status counts as a failure.
 pub fn hasFailed(miss: *const Miss) bool {
     const fetch = miss.fetch.?;
-    return if (fetch.hasHead()) miss.attempts.?.is_open and miss.attempts.?.isFailure(fetch.reading.head.status) else fetch.phase == .failed;
+    if (fetch.hasHead()) {
+        return miss.attempts.?.is_open and miss.attempts.?.isFailure(fetch.reading.head.status);
+    }
+    return fetch.phase == .failed;
 }
 
 /// Send a failed request to the next origin. Without one, the failure or the error status stands.
 pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
-        return if (fetch.hasHead()) miss.setTimer(0) else peers_request.fallBack(miss, scratch, fetch.cause());
+        return if (fetch.hasHead())
+            miss.setTimer(0)
+        else
+            peers_request.fallBack(miss, scratch, fetch.cause());
     miss.endFetch();
     try sendTo(miss, scratch, member);
 }
@@ -115,7 +132,8 @@ fn startFetch(miss: *Miss) Error!void {
 }
 
 fn isRetryable(miss: *const Miss, method: []const u8) bool {
-    return !miss.snapshot.request.hasBody() and http_headers.indexOf(&idempotent_methods, method) != null;
+    return !miss.snapshot.request.hasBody() and
+        http_headers.indexOf(&idempotent_methods, method) != null;
 }
 
 /// Start a fetch that has its request, at an origin or a peer, and give it to the miss.
@@ -144,17 +162,33 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var validators = Headers{};
     if (miss.stale) |stale| {
         const meta = try lookup.readMetadata(scratch, stale);
-        if (request_plan.maySendValidators(&meta, miss.snapshot.settings.rules_digest)) validators = try validation.preconditions(scratch, try .parse(scratch, stale.headers()), @intCast(miss.loop().wall_s));
+        if (request_plan.maySendValidators(&meta, miss.snapshot.settings.rules_digest)) {
+            validators = try validation.preconditions(
+                scratch,
+                try .parse(scratch, stale.headers()),
+                @intCast(miss.loop().wall_s),
+            );
+        }
         miss.is_conditional = validators.lines.len > 0;
         headers = try withStoredCoding(scratch, headers, &meta);
     }
-    if (miss.may_collapse or miss.is_conditional) headers = try headers.without(scratch, .{client_conditionals});
+    if (miss.may_collapse or miss.is_conditional) {
+        headers = try headers.without(scratch, .{client_conditionals});
+    }
     return slices.addRange(miss, scratch, try headers.extend(scratch, validators.lines));
 }
 
-/// Request the content coding of a stored response, or the origin would select another representation.
-pub fn withStoredCoding(scratch: *Scratch, headers: Headers, meta: *const Metadata) Scratch.Error!Headers {
-    const index = http_headers.indexOf(meta.vary_names[0..meta.vary_values.len], vary.accept_encoding) orelse return headers;
+/// Request the content coding of a stored response, or the origin would select another
+/// representation.
+pub fn withStoredCoding(
+    scratch: *Scratch,
+    headers: Headers,
+    meta: *const Metadata,
+) Scratch.Error!Headers {
+    const index = http_headers.indexOf(
+        meta.vary_names[0..meta.vary_values.len],
+        vary.accept_encoding,
+    ) orelse return headers;
     // The request may outlive the stored object that `meta` points into.
     const value = try scratch.concat(&.{meta.vary_values[index] orelse return headers});
     return headers.replace(scratch, .{ .name = "Accept-Encoding", .value = value });
@@ -165,18 +199,41 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     // A HEAD revalidates with a GET, so that a changed response is stored.
     const method = if (miss.may_collapse) "GET" else miss.request.method;
     // If-Match refers to a cached response, so the origin must see the request that produced it.
-    const is_cached = miss.uses_cache or miss.slices.transfer != null or std.mem.eql(u8, miss.reason, "origin-precondition");
-    var headers = try request_rules.headers(scratch, snapshot.site, snapshot.decision, try image.requestHeaders(miss, scratch, planned), .{
-        .key = miss.primaryKey(),
-        .client_address = if (miss.is_background) request_rules.anonymous_address else try clientAddress(miss, scratch),
-        .is_cached = is_cached,
-        .is_behind_proxies = snapshot.settings.is_behind_proxies,
-    });
+    const is_cached = miss.uses_cache or
+        miss.slices.transfer != null or
+        std.mem.eql(u8, miss.reason, "origin-precondition");
+    var headers = try request_rules.headers(
+        scratch,
+        snapshot.site,
+        snapshot.decision,
+        try image.requestHeaders(miss, scratch, planned),
+        .{
+            .key = miss.primaryKey(),
+            .client_address = if (miss.is_background)
+                request_rules.anonymous_address
+            else
+                try clientAddress(miss, scratch),
+            .is_cached = is_cached,
+            .is_behind_proxies = snapshot.settings.is_behind_proxies,
+        },
+    );
     headers = try headers.without(scratch, .{http_headers.staticNames(&.{"host"})});
     headers = try upload.addFraming(miss, scratch, method, headers);
-    if (snapshot.request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
-    if (miss.trace != null) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
-    const target = try request_rules.target(scratch, snapshot.site, snapshot.decision, snapshot.request.target, miss.primaryKey(), snapshot.request.authority.slice(), is_cached);
+    if (snapshot.request.is_upgrade) {
+        headers = try headers.extend(scratch, &long_lived.upgrade_headers);
+    }
+    if (miss.trace != null) {
+        headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
+    }
+    const target = try request_rules.target(
+        scratch,
+        snapshot.site,
+        snapshot.decision,
+        snapshot.request.target,
+        miss.primaryKey(),
+        snapshot.request.authority.slice(),
+        is_cached,
+    );
     miss.origin_request = .{
         .method = method,
         // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
@@ -186,25 +243,38 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     };
 }
 
-/// Move `miss.request` out of the working memory, because the response is evaluated in a later step.
+/// Move `miss.request` out of the working memory, because the response is evaluated in a later
+/// step.
 pub fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
     const request = &miss.request;
-    const lines = try miss.arena.allocator().dupe(http_headers.Header, request.message.headers.lines);
-    for (lines) |*line| line.* = .{ .name = try miss.keep(line.name), .value = try miss.keep(line.value) };
+    const lines = try miss.arena.allocator().dupe(
+        http_headers.Header,
+        request.message.headers.lines,
+    );
+    for (lines) |*line| {
+        line.* = .{ .name = try miss.keep(line.name), .value = try miss.keep(line.value) };
+    }
     request.message.headers.lines = lines;
     request.unkeyed = try miss.keepAll(request.unkeyed);
 }
 
 pub fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
     const event = &miss.event.event;
-    return sys.writeAddress(event.client_family, &event.client_address, (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes]);
+    return sys.writeAddress(
+        event.client_family,
+        &event.client_address,
+        (try scratch.alloc(u8, sys.address_text_bytes))[0..sys.address_text_bytes],
+    );
 }
 
 test "slices: the requested coding stays valid after its manifest is freed" {
     var buffer: [256]u8 = undefined;
     var scratch = Scratch.init(&buffer);
     var manifest = "gzip".*;
-    const headers = try withStoredCoding(&scratch, .{}, &.{ .vary_names = &.{vary.accept_encoding}, .vary_values = &.{&manifest} });
+    const headers = try withStoredCoding(&scratch, .{}, &.{
+        .vary_names = &.{vary.accept_encoding},
+        .vary_values = &.{&manifest},
+    });
     @memset(&manifest, 'x');
     try std.testing.expectEqualStrings("gzip", headers.first(vary.accept_encoding).?);
 }

@@ -22,23 +22,39 @@ pub const poll_interval_ms = 500;
 const inline_bytes_max = 16384;
 
 /// Send the response head and start streaming. `reason` says why the response is not stored.
-pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, reason: []const u8) Error!void {
+pub fn begin(
+    miss: *Miss,
+    scratch: *Scratch,
+    transformed: *const Transformed,
+    reason: []const u8,
+) Error!void {
     const fetch = miss.fetch.?;
     const origin_head = &fetch.reading.head;
-    const response = if (transformed.unstripped != null) try transformed.withCookies(scratch) else transformed.*;
+    const response = if (transformed.unstripped != null)
+        try transformed.withCookies(scratch)
+    else
+        transformed.*;
     // A collapsed fetch omits the client's preconditions, so its entity tags are compared here.
     const request = miss.request.message.headers;
-    const is_not_modified = miss.may_collapse and origin_head.status == 200 and request.has("if-none-match") and
+    const is_not_modified = miss.may_collapse and
+        origin_head.status == 200 and
+        request.has("if-none-match") and
         validation.isNotModified(request, .of(response.headers, 0), 0);
     const status = if (is_not_modified) 304 else origin_head.status;
     var headers = try response.forClient(scratch);
     if (is_not_modified) headers = try validation.notModifiedHeaders(scratch, headers);
     const has_content = status != 204 and status != 304;
     const has_body = has_content and miss.snapshot.request.method != .head;
-    const is_live = has_body and fetch.phase == .exchanging and miss.hasClient() and content_type.isLiveStream(response.headers);
+    const is_live = has_body and
+        fetch.phase == .exchanging and
+        miss.hasClient() and
+        content_type.isLiveStream(response.headers);
     if (is_live and !long_lived.admitStream(miss)) return failure.respond(miss, scratch, .busy);
     if (has_body) try miss.body.open(miss, response.body);
-    const detail = if (miss.forward == .method) "" else try scratch.concat(&.{ "; detail=", reason });
+    const detail = if (miss.forward == .method)
+        ""
+    else
+        try scratch.concat(&.{ "; detail=", reason });
     const command = try client_response.head(miss, scratch, if (miss.uses_cache) .MISS else .BYPASS, status, headers, detail);
     const length: ?u64 = switch (response.body) {
         .unchanged => origin_head.content_length,
@@ -53,8 +69,16 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
     const complete = if (has_body) miss.body.complete else "";
     if (complete) |body| {
         defer miss.finish();
-        const is_inline = !has_body or (miss.hasClient() and length != null and body.len <= inline_bytes_max and Socket.of(miss.exchange.?.link) != null);
-        if (is_inline) command.inline_body = body else command.response.flags = abi_types.ResponseFlag.more;
+        const is_inline = !has_body or
+            (miss.hasClient() and
+                length != null and
+                body.len <= inline_bytes_max and
+                Socket.of(miss.exchange.?.link) != null);
+        if (is_inline) {
+            command.inline_body = body;
+        } else {
+            command.response.flags = abi_types.ResponseFlag.more;
+        }
         miss.execute(command);
         return if (!is_inline) write(miss, body, true);
     }
@@ -62,7 +86,9 @@ pub fn begin(miss: *Miss, scratch: *Scratch, transformed: *const Transformed, re
     if (is_live) miss.releaseOriginSlot();
     fetch.openWindow();
     fetch.alarm_ms = upstream_fetch.never;
-    if (miss.body.encoder == null and fetch.reading.body.items.len > 0) command.response.flags = abi_types.ResponseFlag.more;
+    if (miss.body.encoder == null and fetch.reading.body.items.len > 0) {
+        command.response.flags = abi_types.ResponseFlag.more;
+    }
     miss.execute(command);
     advance(miss);
 }
@@ -76,7 +102,9 @@ pub fn advance(miss: *Miss) void {
     if (miss.exchange.?.source.kind != .object) {
         body.read(miss);
         fetch.unforwarded_bytes += body.output.items.len;
-        if (body.output.items.len > 0 or body.state == .ended) write(miss, body.output.items, body.state == .ended);
+        if (body.output.items.len > 0 or body.state == .ended) {
+            write(miss, body.output.items, body.state == .ended);
+        }
         body.clearOutput();
         if (body.state == .ended) return miss.finish();
         if (body.state == .failed) {
@@ -86,13 +114,20 @@ pub fn advance(miss: *Miss) void {
     }
     if (fetch.phase == .draining) return miss.releaseOriginSlot();
     if (!fetch.isHeld() or fetch.hasAlarm()) return;
-    if (tryPreempt(miss, miss.loop().now_ms - fetch.moved_ms)) abort(miss) else fetch.setAlarm(poll_interval_ms);
+    if (tryPreempt(miss, miss.loop().now_ms - fetch.moved_ms)) {
+        abort(miss);
+    } else {
+        fetch.setAlarm(poll_interval_ms);
+    }
 }
 
-/// Decide whether a client that has stalled the origin for this long loses its connection, and count it.
+/// Decide whether a client that has stalled the origin for this long loses its connection, and
+/// count it.
 pub fn tryPreempt(miss: *const Miss, stalled_ms: u64) bool {
     const fetch = miss.fetch.?;
-    if (stalled_ms <= slow_client_ms or miss.lease != null or !fetch.origin.isScarce()) return false;
+    if (stalled_ms <= slow_client_ms or miss.lease != null or !fetch.origin.isScarce()) {
+        return false;
+    }
     abi_types.bump(&fetch.stats().connections_preempted, 1);
     return true;
 }
@@ -107,7 +142,9 @@ pub fn onWritable(miss: *Miss) void {
 }
 
 fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
-    const command = miss.command(if (bytes.len > 0) .write else .finish, bytes) catch return closeClient(miss);
+    const command = miss.command(if (bytes.len > 0) .write else .finish, bytes) catch {
+        return closeClient(miss);
+    };
     command.is_last = is_last;
     miss.execute(command);
 }

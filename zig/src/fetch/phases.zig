@@ -66,7 +66,9 @@ fn lookUpCache(miss: *Miss, scratch: *Scratch) Error!void {
     try origin_request.prepare(miss, scratch);
     if (slices.tryResumeHit(miss)) return;
     const plan = try lookup.plan(miss, scratch);
-    if (plan != .handled and !try client_limit.tryEnter(miss)) return failure.reject(miss, scratch, 429, "rate-limited");
+    if (plan != .handled and !try client_limit.tryEnter(miss)) {
+        return failure.reject(miss, scratch, 429, "rate-limited");
+    }
     switch (plan) {
         .handled, .wait => {},
         .fetch => try startFetch(miss, scratch),
@@ -141,10 +143,12 @@ pub fn processEvents(context: *Context) void {
         };
         const is_present = exchange.request == blob.event.request;
         if (blob.event.kind == abi_types.EventKind.request) {
-            if (is_present) if (Miss.create(context, blob)) |miss| {
-                advance(miss);
-                continue;
-            };
+            if (is_present) {
+                if (Miss.create(context, blob)) |miss| {
+                    advance(miss);
+                    continue;
+                }
+            }
         } else if (if (is_present) exchange.miss else blob.miss) |found| {
             consume(@ptrCast(@alignCast(found)), blob);
             continue;
@@ -157,10 +161,15 @@ pub fn processEvents(context: *Context) void {
 fn consume(miss: *Miss, blob: *request_events.Blob) void {
     switch (blob.event.kind) {
         abi_types.EventKind.body => upload.receive(miss, blob),
-        abi_types.EventKind.writable => if (miss.stage == .passing) passthrough.onWritable(miss) else if (miss.slices.transfer) |transfer| transfer.onWritable(),
+        abi_types.EventKind.writable => if (miss.stage == .passing)
+            passthrough.onWritable(miss)
+        else if (miss.slices.transfer) |transfer|
+            transfer.onWritable(),
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
-            if (!miss.isStoring()) if (miss.has_lock) collapsing.orphan(miss) else miss.finish();
+            if (!miss.isStoring()) {
+                if (miss.has_lock) collapsing.orphan(miss) else miss.finish();
+            }
             miss.exchange = null;
             if (miss.stage == .slicing) advance(miss) else miss.destroyIfDone();
             blob.slot.release();

@@ -1,8 +1,8 @@
-//! Reports the engine's fetches to Python, for `ctl explain`, the access log, overload protection and
-//! learning. neuro/proxy/engine_fetches.py reads the reports; no request waits for that.
+//! Reports the engine's fetches to Python, for `ctl explain`, the access log, overload protection
+//! and learning. neuro/proxy/engine_fetches.py reads the reports; no request waits for that.
 //!
-//! At low rates every fetch is reported. At high rates a sample is, each report weighted by the number
-//! of fetches that it represents.
+//! At low rates every fetch is reported. At high rates a sample is, each report weighted by the
+//! number of fetches that it represents.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -40,7 +40,8 @@ const Sampler = struct {
         const debt_ms = @max(self.debt_ms, now_ms);
         if (debt_ms >= now_ms + rate.burst_count * rate.interval_ms) return 0;
         defer self.unreported = 0;
-        self.debt_ms = debt_ms + std.math.clamp(self.unreported, rate.interval_ms, rate.interval_ms_max);
+        self.debt_ms = debt_ms +
+            std.math.clamp(self.unreported, rate.interval_ms, rate.interval_ms_max);
         return self.unreported;
     }
 };
@@ -58,17 +59,33 @@ pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: []const
     if (miss.isForPeer() or miss.is_background) return;
     tracing.recordResponse(miss, &command.response, reason);
     const weight = miss.context.samplers.local_responses.sample(miss.loop().now_ms);
-    if (weight > 0 or isLogged(miss)) send(miss, "response", &.{ weight, command.response.status, command.response.outcome }, &.{reason});
+    if (weight > 0 or isLogged(miss)) {
+        send(
+            miss,
+            "response",
+            &.{ weight, command.response.status, command.response.outcome },
+            &.{reason},
+        );
+    }
 }
 
-/// Record that there is no usable response. `status` is that of an error that a stale response replaces,
-/// or 0. upstream/origin_set.zig counts the failed attempts.
+/// Record that there is no usable response. `status` is that of an error that a stale response
+/// replaces, or 0. upstream/origin_set.zig counts the failed attempts.
 pub fn recordFailure(miss: *Miss, reason: []const u8, status: u16) void {
     // A request that has only waited for another one has no failure of its own.
     if (miss.attempts == null) return;
-    if (miss.fetch) |fetch| if (fetch.hasHead() and !fetch.isRefused()) miss.attempts.?.succeed(miss.loop().now_ms);
+    if (miss.fetch) |fetch| {
+        if (fetch.hasHead() and !fetch.isRefused()) miss.attempts.?.succeed(miss.loop().now_ms);
+    }
     const weight = miss.context.samplers.failures.sample(miss.loop().now_ms);
-    if (weight > 0) send(miss, "fetch-failed", &.{ weight, @intFromPtr(miss.attempts.?.set), miss.attempts.?.index, status }, &.{reason});
+    if (weight > 0) {
+        send(
+            miss,
+            "fetch-failed",
+            &.{ weight, @intFromPtr(miss.attempts.?.set), miss.attempts.?.index, status },
+            &.{reason},
+        );
+    }
 }
 
 /// Record that the origin has responded. Idempotent.
@@ -91,7 +108,12 @@ fn isLogged(miss: *const Miss) bool {
 }
 
 /// Send a notification that Python reads with a `PackedReader`.
-pub fn send(miss: *const Miss, topic: []const u8, numbers: []const u64, texts: []const []const u8) void {
+pub fn send(
+    miss: *const Miss,
+    topic: []const u8,
+    numbers: []const u64,
+    texts: []const []const u8,
+) void {
     var length = numbers.len * @sizeOf(u64);
     for (texts) |text| length += @sizeOf(u32) + text.len;
     var payload = Text{ .out = allocator.alloc(u8, length) catch return };
@@ -131,5 +153,11 @@ pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
     tracing.endStore(miss, false);
     const fetch = miss.fetch.?;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
-    if (control_plane.isResponsive(miss)) miss.notifyPython(.{ .fetch_event = .body_aborted, .payload = primary_key, .data = failure });
+    if (control_plane.isResponsive(miss)) {
+        miss.notifyPython(.{
+            .fetch_event = .body_aborted,
+            .payload = primary_key,
+            .data = failure,
+        });
+    }
 }

@@ -1,5 +1,5 @@
-//! The first phase of a miss: waits until its site is open, and responds to the requests that must not
-//! reach an origin. neuro/proxy/router.py replies to the queries.
+//! The first phase of a miss: waits until its site is open, and responds to the requests that must
+//! not reach an origin. neuro/proxy/router.py replies to the queries.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -37,21 +37,45 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
 
     if (std.mem.eql(u8, method, "CONNECT") or std.mem.eql(u8, method, "TRACE")) {
         // CONNECT would make this an open proxy, and TRACE would reveal internal headers.
-        try failure.send(miss, scratch, .{ .status = 405, .reason = "method", .text = "Method not allowed", .proxy_error = "http_request_denied", .lines = allow });
+        try failure.send(miss, scratch, .{
+            .status = 405,
+            .reason = "method",
+            .text = "Method not allowed",
+            .proxy_error = "http_request_denied",
+            .lines = allow,
+        });
     } else if (forwarding.isLoop(headers, miss.snapshot.settings.cdn_id)) {
-        const text = "Forwarding loop detected; check that the origin does not point back to this node";
-        try failure.send(miss, scratch, .{ .status = 508, .reason = "loop", .text = text, .proxy_error = "proxy_loop_detected" });
+        const text =
+            "Forwarding loop detected; check that the origin does not point back to this node";
+        try failure.send(miss, scratch, .{
+            .status = 508,
+            .reason = "loop",
+            .text = text,
+            .proxy_error = "proxy_loop_detected",
+        });
     } else if (std.mem.eql(u8, method, "OPTIONS") and forwarding.maxForwards(headers) == 0) {
         // The request is addressed to this node (RFC 9110 section 7.6.2).
-        try failure.send(miss, scratch, .{ .status = 204, .reason = "method", .text = "", .lines = allow });
-    } else return true;
+        try failure.send(miss, scratch, .{
+            .status = 204,
+            .reason = "method",
+            .text = "",
+            .lines = allow,
+        });
+    } else {
+        return true;
+    }
     return false;
 }
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
 fn warnOfUntrustedProxy(miss: *const Miss) void {
     const flags = miss.event.event.flags & (abi_types.EventFlag.peer_loopback | abi_types.EventFlag.relayed);
-    if (flags != abi_types.EventFlag.peer_loopback or miss.context.has_warned_of_proxy or !miss.snapshot.request.hasNamed("x-forwarded-proto")) return;
+    if (flags != abi_types.EventFlag.peer_loopback or
+        miss.context.has_warned_of_proxy or
+        !miss.snapshot.request.hasNamed("x-forwarded-proto"))
+    {
+        return;
+    }
     miss.context.has_warned_of_proxy = true;
     control_plane.notifyAlways(miss, "untrusted-proxy", "");
 }
@@ -62,12 +86,14 @@ fn onSiteOpened(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     if (!tryAdoptSettings(miss)) {
         const is_usable = try moveToCurrentTable(miss);
         const may_retry = reply != null and miss.routing.open_query_count < open_queries_max;
-        if (!is_usable or !(tryAdoptSettings(miss) or may_retry)) return failure.send(miss, scratch, .{
-            .status = 503,
-            .reason = "site-unavailable",
-            .text = "The configuration of this site is being loaded; try again later",
-            .lines = "Retry-After: 1\r\n",
-        });
+        if (!is_usable or !(tryAdoptSettings(miss) or may_retry)) {
+            return failure.send(miss, scratch, .{
+                .status = 503,
+                .reason = "site-unavailable",
+                .text = "The configuration of this site is being loaded; try again later",
+                .lines = "Retry-After: 1\r\n",
+            });
+        }
     }
     // The thread loads the newest table in its next iteration.
     miss.setTimer(if (miss.snapshot.has_settings) 0 else 1);
@@ -80,8 +106,8 @@ fn tryAdoptSettings(miss: *Miss) bool {
     return true;
 }
 
-/// Apply the current rules, because a table that a reload has replaced gets no more settings. Returns
-/// false if they reject the request or give it another cache key.
+/// Apply the current rules, because a table that a reload has replaced gets no more settings.
+/// Returns false if they reject the request or give it another cache key.
 fn moveToCurrentTable(miss: *Miss) error{OutOfMemory}!bool {
     const loop = miss.loop();
     const snapshot = miss.snapshot;
@@ -91,8 +117,22 @@ fn moveToCurrentTable(miss: *Miss) error{OutOfMemory}!bool {
     request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
     const key = miss.primaryKey();
     if (!std.mem.eql(u8, key, site.writeKey(request, &loop.key) orelse return false)) return false;
-    const address = Address{ .family = miss.event.event.client_family, .bytes = miss.event.event.client_address };
-    loop.evaluation.evaluate(site.rules, .{ .request = request, .key = key, .address = &address, .limiter = null, .now_s = loop.wall_s, .skipped_tags = miss.from_peer.skippedTags() }, &loop.rule_scratch) catch return false;
+    const address = Address{
+        .family = miss.event.event.client_family,
+        .bytes = miss.event.event.client_address,
+    };
+    loop.evaluation.evaluate(
+        site.rules,
+        .{
+            .request = request,
+            .key = key,
+            .address = &address,
+            .limiter = null,
+            .now_s = loop.wall_s,
+            .skipped_tags = miss.from_peer.skippedTags(),
+        },
+        &loop.rule_scratch,
+    ) catch return false;
     if (loop.evaluation.decision.response != null) return false;
     const decision = try loop.evaluation.decision.createCopy();
     snapshot.decision.destroyCopy();

@@ -37,7 +37,11 @@ pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
     const parent = trace_context.findParent(headers);
     if (if (parent) |span| !span.is_sampled else every == 0) return;
     var random: extern struct { id: [16]u8, seed: u64, sample: u64 } = undefined;
-    if (!sys.fillRandom(std.mem.asBytes(&random)) or (parent == null and random.sample % every != 0)) return;
+    if (!sys.fillRandom(std.mem.asBytes(&random)) or
+        (parent == null and random.sample % every != 0))
+    {
+        return;
+    }
     const trace = try miss.arena.allocator().create(Trace);
     trace.* = .{
         .id = if (parent) |span| span.trace_id[0..32].* else std.fmt.bytesToHex(random.id, .lower),
@@ -48,11 +52,18 @@ pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
     miss.trace = trace;
 }
 
-/// Start the span of an upstream request, and return its `traceparent` line; empty if it is not traced.
+/// Start the span of an upstream request, and return its `traceparent` line; empty if it is not
+/// traced.
 pub fn beginAttempt(miss: *Miss) error{OutOfMemory}![]const u8 {
     const trace = miss.trace orelse return "";
     trace.attempt = trace.startSpan(miss);
-    return std.mem.concat(miss.arena.allocator(), u8, &.{ "traceparent: 00-", &trace.id, "-", &trace.attempt.?.id, "-01\r\n" });
+    return std.mem.concat(miss.arena.allocator(), u8, &.{
+        "traceparent: 00-",
+        &trace.id,
+        "-",
+        &trace.attempt.?.id,
+        "-01\r\n",
+    });
 }
 
 /// End that span, which lasts until the response headers. Call before the fetch is destroyed.
@@ -62,7 +73,16 @@ pub fn endAttempt(miss: *const Miss) void {
     const span = trace.attempt orelse return;
     trace.attempt = null;
     const origin = @intFromPtr(fetch.origin);
-    if (fetch.hasHead()) return send(miss, "upstream", span, span.started_us + fetch.first_byte_us, .{ origin, fetch.reading.head.status }, "");
+    if (fetch.hasHead()) {
+        return send(
+            miss,
+            "upstream",
+            span,
+            span.started_us + fetch.first_byte_us,
+            .{ origin, fetch.reading.head.status },
+            "",
+        );
+    }
     send(miss, "upstream", span, null, .{ origin, 0 }, if (fetch.phase == .failed) fetch.cause().code else "cancelled");
 }
 
@@ -84,8 +104,23 @@ pub fn end(miss: *const Miss) void {
     send(miss, "request", trace.request, null, .{ trace.outcome, trace.status }, trace.reason);
 }
 
-fn send(miss: *const Miss, kind: []const u8, span: Span, ended_us: ?u64, numbers: [2]u64, text: []const u8) void {
+fn send(
+    miss: *const Miss,
+    kind: []const u8,
+    span: Span,
+    ended_us: ?u64,
+    numbers: [2]u64,
+    text: []const u8,
+) void {
     const trace = miss.trace.?;
-    const parent_id = if (std.mem.eql(u8, &span.id, &trace.request.id)) trace.parent_id else &trace.request.id;
-    report.send(miss, "span", &.{ span.started_us, ended_us orelse miss.loop().wallUs(), numbers[0], numbers[1] }, &.{ kind, &trace.id, parent_id, &span.id, text });
+    const parent_id = if (std.mem.eql(u8, &span.id, &trace.request.id))
+        trace.parent_id
+    else
+        &trace.request.id;
+    report.send(
+        miss,
+        "span",
+        &.{ span.started_us, ended_us orelse miss.loop().wallUs(), numbers[0], numbers[1] },
+        &.{ kind, &trace.id, parent_id, &span.id, text },
+    );
 }

@@ -3,10 +3,12 @@
 //! By default the body is received before the origin is contacted, so that a slow client does not
 //! occupy an application worker (nginx's `proxy_request_buffering`). Its start stays in memory, and
 //! the rest goes to a temporary file. Buffering is best effort: at a limit, or if the disk fails or
-//! hangs, the origin gets what has been buffered and then the rest as it arrives, with backpressure.
+//! hangs, the origin gets what has been buffered and then the rest as it arrives, with
+//! backpressure.
 //!
-//! No byte is consumed until the request head has been sent, so a failed connection attempt can still
-//! fail over. The upload continues during the response, because an origin may respond while it reads.
+//! No byte is consumed until the request head has been sent, so a failed connection attempt can
+//! still fail over. The upload continues during the response, because an origin may respond while
+//! it reads.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -37,7 +39,11 @@ const continue_wait_ms = 1000;
 /// A client is slow if the origin waits more than `passthrough.slow_client_ms` for this many bytes.
 const slow_client_bytes = 128 << 10;
 /// Media types of bodies that clients send completely before they read the response.
-const half_duplex_types = [_][]const u8{ "multipart/form-data", "application/x-www-form-urlencoded", "application/json" };
+const half_duplex_types = [_][]const u8{
+    "multipart/form-data",
+    "application/x-www-form-urlencoded",
+    "application/json",
+};
 
 pub const Upload = struct {
     state: enum {
@@ -87,21 +93,36 @@ pub fn hasContent(method: []const u8) bool {
 }
 
 /// Add the headers that frame the body of the origin request.
-pub fn addFraming(miss: *const Miss, scratch: *Scratch, method: []const u8, headers: http_headers.Headers) Scratch.Error!http_headers.Headers {
+pub fn addFraming(
+    miss: *const Miss,
+    scratch: *Scratch,
+    method: []const u8,
+    headers: http_headers.Headers,
+) Scratch.Error!http_headers.Headers {
     const request = &miss.snapshot.request;
     if (!request.hasBody() and !hasContent(method)) return headers;
     var all = try headers.extend(scratch, &.{if (request.is_chunked)
         .{ .name = "Transfer-Encoding", .value = "chunked" }
     else
-        .{ .name = "Content-Length", .value = try scratch.print("{d}", .{request.content_length}) }});
+        .{
+            .name = "Content-Length",
+            .value = try scratch.print("{d}", .{request.content_length}),
+        }});
     // An origin that ignores this body would parse it as the next request.
-    if (!hasContent(method)) all = try all.extend(scratch, &.{.{ .name = "Connection", .value = "close" }});
-    return if (forwardsExpect(miss)) all.extend(scratch, &.{.{ .name = "Expect", .value = "100-continue" }}) else all;
+    if (!hasContent(method)) {
+        all = try all.extend(scratch, &.{.{ .name = "Connection", .value = "close" }});
+    }
+    if (forwardsExpect(miss)) {
+        return all.extend(scratch, &.{.{ .name = "Expect", .value = "100-continue" }});
+    }
+    return all;
 }
 
 fn forwardsExpect(miss: *const Miss) bool {
     const request = &miss.snapshot.request;
-    return request.hasBody() and request.expects_continue and miss.snapshot.settings.request_buffering != .always;
+    return request.hasBody() and
+        request.expects_continue and
+        miss.snapshot.settings.request_buffering != .always;
 }
 
 // ---------------------------------------------------------------- receiving
@@ -109,10 +130,17 @@ fn forwardsExpect(miss: *const Miss) bool {
 /// Take the bytes of a BODY event. The miss may be freed.
 pub fn receive(miss: *Miss, blob: *const Blob) void {
     const self = &miss.upload;
-    const was_full = blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max;
-    if (was_full) miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
+    const was_full =
+        blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max;
+    if (was_full) {
+        miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
+    }
     if (self.state == .done or self.state == .broken) return;
-    append(miss, blob.event.data.?[0..blob.event.data_length], blob.event.flags & abi_types.EventFlag.last != 0) catch {
+    append(
+        miss,
+        blob.event.data.?[0..blob.event.data_length],
+        blob.event.flags & abi_types.EventFlag.last != 0,
+    ) catch {
         self.state = .broken;
     };
     if (self.state != .connecting) phases.advance(miss);
@@ -122,9 +150,18 @@ fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, Wro
     const self = &miss.upload;
     const request = &miss.snapshot.request;
     const total = self.received_bytes + bytes.len;
-    // In HTTP/2 and HTTP/3 the end of the stream delimits the body, but the origin relies on the header.
-    if (!request.is_chunked and (total > request.content_length or (is_last and total < request.content_length))) return error.WrongLength;
-    if (self.spill) |spill| try spill.append(bytes) else try self.memory.appendSlice(allocator, bytes);
+    // In HTTP/2 and HTTP/3 the end of the stream delimits the body, but the origin relies on the
+    // header.
+    if (!request.is_chunked and
+        (total > request.content_length or (is_last and total < request.content_length)))
+    {
+        return error.WrongLength;
+    }
+    if (self.spill) |spill| {
+        try spill.append(bytes);
+    } else {
+        try self.memory.appendSlice(allocator, bytes);
+    }
     if (self.state == .sending) self.waited_ms += self.wait(miss.loop().now_ms);
     if (total / slow_client_bytes != self.received_bytes / slow_client_bytes) self.waited_ms = 0;
     self.waiting_since_ms = null;
@@ -132,7 +169,8 @@ fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, Wro
     self.is_complete = is_last;
 }
 
-/// Let the client send up to a window of bytes. The first call sends 100 Continue if it expects that.
+/// Let the client send up to a window of bytes. The first call sends 100 Continue if it expects
+/// that.
 fn requestMore(miss: *Miss) error{OutOfMemory}!void {
     const exchange = miss.exchange.?;
     const requested = exchange.credit + (exchange.uploaded_bytes - miss.upload.received_bytes);
@@ -160,7 +198,10 @@ pub fn buffer(miss: *Miss) error{OutOfMemory}!bool {
     miss.cancelTimer();
     if (try continueBuffering(miss)) return false;
     self.waiting_since_ms = null;
-    self.state = if (self.is_complete and self.spill == null and !request.is_chunked) .done else .connecting;
+    self.state = if (self.is_complete and self.spill == null and !request.is_chunked)
+        .done
+    else
+        .connecting;
     return true;
 }
 
@@ -173,16 +214,25 @@ fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
     const is_stream = mode == .auto and request.is_chunked;
     if (is_stream and self.received_bytes > 0) return false;
     if (self.spill == null and self.memory.items.len >= memory_bytes_max) {
-        self.spill = Spill.create(miss.loop(), miss.exchange.?.client.hash, miss, onSpillProgress) orelse return false;
+        self.spill = Spill.create(
+            miss.loop(),
+            miss.exchange.?.client.hash,
+            miss,
+            onSpillProgress,
+        ) orelse return false;
     }
-    if (self.spill) |spill| if (!spill.hasRoom()) {
-        if (!spill.isChanging()) return false;
-        if (waitUpTo(miss, write_ms_max)) return true;
-        abi_types.bump(&miss.loop().stats.spill_errors, 1);
-        return false;
-    };
+    if (self.spill) |spill| {
+        if (!spill.hasRoom()) {
+            if (!spill.isChanging()) return false;
+            if (waitUpTo(miss, write_ms_max)) return true;
+            abi_types.bump(&miss.loop().stats.spill_errors, 1);
+            return false;
+        }
+    }
     try requestMore(miss);
-    return mode == .always or (!is_stream and hasHalfDuplexType(request)) or waitUpTo(miss, pause_ms_max);
+    return mode == .always or
+        (!is_stream and hasHalfDuplexType(request)) or
+        waitUpTo(miss, pause_ms_max);
 }
 
 /// Begin or continue a wait. Returns false once it has lasted for `limit_ms`.
@@ -197,7 +247,9 @@ fn hasHalfDuplexType(request: *const Request) bool {
     for (head.headers) |header| {
         if (!std.ascii.eqlIgnoreCase(header.name(head.bytes), "content-type")) continue;
         const media_type = std.mem.trim(u8, std.mem.sliceTo(header.value(head.bytes), ';'), " \t");
-        for (half_duplex_types) |known| if (std.ascii.eqlIgnoreCase(media_type, known)) return true;
+        for (half_duplex_types) |known| {
+            if (std.ascii.eqlIgnoreCase(media_type, known)) return true;
+        }
     }
     return false;
 }
@@ -212,7 +264,9 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch orelse return;
     if (fetch.phase != .exchanging or !fetch.isSent()) return;
     if (fetch.is_send_aborted or !miss.hasClient()) return end(miss, .incomplete);
-    if (self.state == .connecting) self.state = if (forwardsExpect(miss)) .expecting else .sending;
+    if (self.state == .connecting) {
+        self.state = if (forwardsExpect(miss)) .expecting else .sending;
+    }
     if (self.state == .expecting) {
         if (!fetch.reading.has_continue) {
             // The client gets the final response instead of 100 Continue, and sends no body.
@@ -230,13 +284,19 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
         return end(miss, .complete);
     }
     if (fetch.isSent()) {
-        if (passthrough.tryPreempt(miss, self.waited_ms + self.wait(miss.loop().now_ms))) return fail(miss, scratch, 408);
+        if (passthrough.tryPreempt(miss, self.waited_ms + self.wait(miss.loop().now_ms))) {
+            return fail(miss, scratch, 408);
+        }
         if (miss.deadline_ms == null) miss.setTimer(passthrough.poll_interval_ms);
     }
     try requestMore(miss);
 }
 
-fn writeBuffered(self: *Upload, fetch: *Fetch, is_chunked: bool) error{ OutOfMemory, ReadFailed }!void {
+fn writeBuffered(
+    self: *Upload,
+    fetch: *Fetch,
+    is_chunked: bool,
+) error{ OutOfMemory, ReadFailed }!void {
     if (self.spill) |spill| {
         if (self.memory.items.len == 0 and !spill.isEmpty()) _ = try spill.take(&self.memory);
         if (spill.isEmpty()) {
@@ -247,7 +307,9 @@ fn writeBuffered(self: *Upload, fetch: *Fetch, is_chunked: bool) error{ OutOfMem
     const bytes = self.memory.items;
     if (bytes.len == 0) return;
     var size_line: ["ffffffffffffffff\r\n".len]u8 = undefined;
-    if (is_chunked) try fetch.write(std.fmt.bufPrint(&size_line, "{x}\r\n", .{bytes.len}) catch unreachable);
+    if (is_chunked) {
+        try fetch.write(std.fmt.bufPrint(&size_line, "{x}\r\n", .{bytes.len}) catch unreachable);
+    }
     try fetch.write(bytes);
     if (is_chunked) try fetch.write("\r\n");
     self.memory.clearAndFree(allocator);

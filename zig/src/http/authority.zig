@@ -41,10 +41,12 @@ pub fn normalize(text: []const u8, out: *Authority) bool {
     if (text[0] != '[' and !hasGoodLabels(host)) return false;
     for (host, out.bytes[0..host.len]) |c, *slot| slot.* = char_scan.lower(c);
     out.length = host.len;
-    if (port) |number| if (number != default_port) {
-        out.bytes[out.length] = ':';
-        out.length += 1 + char_scan.writeDecimal(out.bytes[out.length + 1 ..], number);
-    };
+    if (port) |number| {
+        if (number != default_port) {
+            out.bytes[out.length] = ':';
+            out.length += 1 + char_scan.writeDecimal(out.bytes[out.length + 1 ..], number);
+        }
+    }
     return true;
 }
 
@@ -78,7 +80,9 @@ fn hasGoodLabels(host: []const u8) bool {
 fn bracketedLength(text: []const u8) usize {
     const close = std.mem.indexOfScalar(u8, text, ']') orelse return 0;
     const inside = text[1..close];
-    if (inside.len < 2 or inside.len > 45 or std.mem.indexOfScalar(u8, inside, ':') == null) return 0;
+    if (inside.len < 2 or inside.len > 45 or std.mem.indexOfScalar(u8, inside, ':') == null) {
+        return 0;
+    }
     for (inside) |c| switch (c) {
         '0'...'9', 'a'...'f', 'A'...'F', ':', '.' => {},
         else => return 0,
@@ -123,10 +127,14 @@ test "equivalent hosts normalize to the same form" {
         try std.testing.expectEqualStrings(pair[1], out.slice());
     }
     for ([_][]const u8{
-        "",     "user@host", "a b",         "a/b",   "a:b",    "a:65536", "a:1:2", ".",   "..",    "a..b", ".a",
-        "[::1", "[]",        "::1",         "[g::]", "[::1]x", "a\x00b",  "a%41",  "a,b", ":8080", "a:-1", "a:+1",
-        "a?b",  "[1.2.3.4]", "[fe80::1%1]", "a#b",
-    }) |bad| try std.testing.expect(!normalize(bad, &out));
+        "",            "user@host", "a b",   "a/b",    "a:b",    "a:65536",
+        "a:1:2",       ".",         "..",    "a..b",   ".a",     "[::1",
+        "[]",          "::1",       "[g::]", "[::1]x", "a\x00b", "a%41",
+        "a,b",         ":8080",     "a:-1",  "a:+1",   "a?b",    "[1.2.3.4]",
+        "[fe80::1%1]", "a#b",
+    }) |bad| {
+        try std.testing.expect(!normalize(bad, &out));
+    }
 }
 
 test "targets are split or rejected" {
@@ -135,7 +143,16 @@ test "targets are split or rejected" {
     try std.testing.expectEqualStrings("/x?y", absolute.path);
     try std.testing.expectEqualStrings("Host:1", absolute.authority.?);
     try std.testing.expectEqualStrings("", splitTarget("http://h").?.path);
-    for ([_][]const u8{ "a", "/a#b", "https://h/", "ftp://h/", "http://", "*", "h:80", "http://h?q" }) |bad| {
+    for ([_][]const u8{
+        "a",
+        "/a#b",
+        "https://h/",
+        "ftp://h/",
+        "http://",
+        "*",
+        "h:80",
+        "http://h?q",
+    }) |bad| {
         try std.testing.expectEqual(null, splitTarget(bad));
     }
 }

@@ -91,7 +91,9 @@ pub const Decoder = struct {
                     const count: usize = @intCast(@min(self.remaining, data_max, input.len - at));
                     if (count == 0) break;
                     self.remaining -= count;
-                    if (self.remaining == 0) self.state = if (self.state == .data) .data_cr else .done;
+                    if (self.remaining == 0) {
+                        self.state = if (self.state == .data) .data_cr else .done;
+                    }
                     return .{ .consumed = at + count, .data = input[at..][0..count] };
                 },
                 else => {
@@ -115,7 +117,9 @@ pub const Decoder = struct {
             .extension => {
                 if (byte == '\r') {
                     self.state = .size_lf;
-                } else try self.takeText(byte, extension_bytes_max, extension_total_bytes_max);
+                } else {
+                    try self.takeText(byte, extension_bytes_max, extension_total_bytes_max);
+                }
             },
             .size_lf => {
                 if (byte != '\n') return error.Malformed;
@@ -148,9 +152,13 @@ pub const Decoder = struct {
             .trailer_value => {
                 if (byte == '\r') {
                     self.state = .trailer_lf;
-                } else try self.takeText(byte, trailer_bytes_max, trailer_bytes_max);
+                } else {
+                    try self.takeText(byte, trailer_bytes_max, trailer_bytes_max);
+                }
             },
-            .trailer_lf => self.state = if (byte == '\n') .trailer_start else return error.Malformed,
+            .trailer_lf => {
+                self.state = if (byte == '\n') .trailer_start else return error.Malformed;
+            },
             .final_lf => self.state = if (byte == '\n') .done else return error.Malformed,
             .done, .length, .data => unreachable,
         }

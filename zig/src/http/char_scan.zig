@@ -48,7 +48,9 @@ pub const Name = struct {
 pub fn nameAt(bytes: []const u8, start: usize) Name {
     var i = start;
     var classes = in_plain_name;
-    while (i < bytes.len and token_table[bytes[i]] != 0) : (i += 1) classes &= token_table[bytes[i]];
+    while (i < bytes.len and token_table[bytes[i]] != 0) : (i += 1) {
+        classes &= token_table[bytes[i]];
+    }
     return .{ .end = i, .is_plain = classes != 0 };
 }
 
@@ -88,7 +90,9 @@ pub fn visibleEnd(bytes: []const u8, start: usize) usize {
         const bad: Mask = @bitCast(lanes -% @as(Lanes, @splat(0x21)) > @as(Lanes, @splat(0x5d)));
         if (bad != 0) return i + @ctz(bad);
     }
-    while (i < bytes.len) : (i += 1) if (bytes[i] < 0x21 or bytes[i] > 0x7e) return i;
+    while (i < bytes.len) : (i += 1) {
+        if (bytes[i] < 0x21 or bytes[i] > 0x7e) return i;
+    }
     return i;
 }
 
@@ -120,7 +124,9 @@ pub fn lower(byte: u8) u8 {
 /// Whether `bytes` equals `wanted`, ignoring ASCII case. `wanted` must be lowercase.
 pub fn equalsIgnoringCase(bytes: []const u8, wanted: []const u8) bool {
     if (bytes.len != wanted.len) return false;
-    for (bytes, wanted) |a, b| if (lower(a) != b) return false;
+    for (bytes, wanted) |a, b| {
+        if (lower(a) != b) return false;
+    }
     return true;
 }
 
@@ -128,7 +134,9 @@ pub fn equalsIgnoringCase(bytes: []const u8, wanted: []const u8) bool {
 pub fn trim(bytes: []const u8) []const u8 {
     var rest = bytes;
     while (rest.len > 0 and (rest[0] == ' ' or rest[0] == '\t')) rest = rest[1..];
-    while (rest.len > 0 and (rest[rest.len - 1] == ' ' or rest[rest.len - 1] == '\t')) rest.len -= 1;
+    while (rest.len > 0 and (rest[rest.len - 1] == ' ' or rest[rest.len - 1] == '\t')) {
+        rest.len -= 1;
+    }
     return rest;
 }
 

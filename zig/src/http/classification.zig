@@ -34,7 +34,19 @@ pub fn isHeuristicallyCacheable(status: u16) bool {
 /// This excludes 304, which is handled separately, and codes that must never be stored.
 pub fn isUnderstood(status: u16) bool {
     return switch (status) {
-        200...206, 300...303, 305, 307, 308, 401...407, 409...411, 414, 415, 422, 451, 500...505 => true,
+        200...206,
+        300...303,
+        305,
+        307,
+        308,
+        401...407,
+        409...411,
+        414,
+        415,
+        422,
+        451,
+        500...505,
+        => true,
         else => false,
     };
 }

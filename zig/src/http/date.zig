@@ -33,7 +33,11 @@ pub fn format(out: *[imf_length]u8, unix_s: u64) void {
 
 /// Like `format`, but also for times before 1970. They are clamped to the years 1 to 9999.
 pub fn formatSigned(out: *[imf_length]u8, unix_s: i64) void {
-    const clamped_s = std.math.clamp(unix_s, daysFromCivil(1, 1, 1) * 86400, daysFromCivil(10000, 1, 1) * 86400 - 1);
+    const clamped_s = std.math.clamp(
+        unix_s,
+        daysFromCivil(1, 1, 1) * 86400,
+        daysFromCivil(10000, 1, 1) * 86400 - 1,
+    );
     const second: u64 = @intCast(@mod(clamped_s, 86400));
     // Hinnant's `civil_from_days`; see `daysFromCivil`. `z` counts days from Wednesday, 0000-03-01.
     const z: u64 = @intCast(@divFloor(clamped_s, 86400) + 719468);
@@ -76,7 +80,9 @@ const Reader = struct {
     fn literal(self: *Reader, wanted: []const u8) void {
         if (!std.ascii.startsWithIgnoreCase(self.bytes[self.at..], wanted)) {
             self.failed = true;
-        } else self.at += wanted.len;
+        } else {
+            self.at += wanted.len;
+        }
     }
 
     fn digits(self: *Reader, count: usize) i64 {
@@ -122,8 +128,8 @@ pub fn parse(bytes: []const u8, now_s: u64) ?u64 {
 /// Parse an HTTP date into Unix seconds. Returns null if it is invalid.
 ///
 /// `now_s` selects the century of two-digit years: a date more than 50 years ahead is moved to the
-/// past (section 5.6.7). Case is ignored, and any zone but GMT is invalid (RFC 9111 section 4.2). A leap
-/// second counts as second 59. The day name is checked for spelling, not against the calendar.
+/// past (section 5.6.7). Case is ignored, and any zone but GMT is invalid (RFC 9111 section 4.2). A
+/// leap second counts as second 59. The day name is checked for spelling, not against the calendar.
 pub fn parseSigned(bytes: []const u8, now_s: i64) ?i64 {
     var year: i64 = 0;
     var month: i64 = 0;
@@ -149,7 +155,9 @@ pub fn parseSigned(bytes: []const u8, now_s: i64) ?i64 {
         if (reader.at < bytes.len and bytes[reader.at] == ' ') {
             reader.at += 1;
             day = reader.digits(1);
-        } else day = reader.digits(2);
+        } else {
+            day = reader.digits(2);
+        }
         reader.literal(" ");
         second = reader.clock();
         reader.literal(" ");
@@ -179,7 +187,9 @@ pub fn parseSigned(bytes: []const u8, now_s: i64) ?i64 {
 }
 
 fn startsWithDay(bytes: []const u8) bool {
-    for (days) |name| if (std.ascii.startsWithIgnoreCase(bytes, name)) return true;
+    for (days) |name| {
+        if (std.ascii.startsWithIgnoreCase(bytes, name)) return true;
+    }
     return false;
 }
 
@@ -196,12 +206,22 @@ test "the three formats of RFC 9110 section 5.6.7 name one instant" {
         "Sunday, 06-Nov-94 08:49:37 GMT",
         "Sun Nov  6 08:49:37 1994",
         "sun, 06 NOV 1994 08:49:37 gmt",
-    }) |text| try std.testing.expectEqual(784111777, parse(text, now));
+    }) |text| {
+        try std.testing.expectEqual(784111777, parse(text, now));
+    }
     for ([_][]const u8{
-        "",                               "0",                             "Sun, 6 Nov 1994 08:49:37 GMT",
-        "Sun, 06 Nov 1994 08:49:37 UTC",  "Sun, 31 Feb 1994 08:49:37 GMT", "Sun, 06 Nov 1994 24:49:37 GMT",
-        "Sun, 06 Nov 1994 08:49:37 GMT ", "Son, 06 Nov 1994 08:49:37 GMT", "Sun, 06 Nov -994 08:49:37 GMT",
-    }) |text| try std.testing.expectEqual(null, parse(text, now));
+        "",
+        "0",
+        "Sun, 6 Nov 1994 08:49:37 GMT",
+        "Sun, 06 Nov 1994 08:49:37 UTC",
+        "Sun, 31 Feb 1994 08:49:37 GMT",
+        "Sun, 06 Nov 1994 24:49:37 GMT",
+        "Sun, 06 Nov 1994 08:49:37 GMT ",
+        "Son, 06 Nov 1994 08:49:37 GMT",
+        "Sun, 06 Nov -994 08:49:37 GMT",
+    }) |text| {
+        try std.testing.expectEqual(null, parse(text, now));
+    }
 }
 
 test "format and parse are inverse" {

@@ -1,11 +1,12 @@
 //! Removal of `.` and `..` segments from a request target (RFC 3986 section 5.2.4).
 //!
-//! A dot may be written as `%2e`, as in browsers (WHATWG URL). All other bytes stay as the client sent them,
-//! including escapes, empty segments and the query.
+//! A dot may be written as `%2e`, as in browsers (WHATWG URL). All other bytes stay as the client
+//! sent them, including escapes, empty segments and the query.
 
 const std = @import("std");
 
-/// Returns `target` itself if it has no dot segments, else its normal form in `out`; null if `out` is too small.
+/// Returns `target` itself if it has no dot segments, else its normal form in `out`; null if `out`
+/// is too small.
 pub fn remove(target: []const u8, out: []u8) ?[]const u8 {
     if (!mayHaveDotSegment(target)) return target;
     if (target.len > out.len) return null;
@@ -31,7 +32,11 @@ fn mayHaveDotSegment(target: []const u8) bool {
     var previous: u8 = 0;
     for (target, 0..) |byte, index| {
         if (byte == '?') break;
-        if (previous == '/' and (byte == '.' or (byte == '%' and startsWithEncodedDot(target[index..])))) return true;
+        if (previous == '/' and
+            (byte == '.' or (byte == '%' and startsWithEncodedDot(target[index..]))))
+        {
+            return true;
+        }
         previous = byte;
     }
     return false;
@@ -43,7 +48,12 @@ fn countDots(segment: []const u8) usize {
     var count: usize = 0;
     while (rest.len > 0) : (count += 1) {
         if (count == 2) return 0;
-        rest = if (rest[0] == '.') rest[1..] else if (startsWithEncodedDot(rest)) rest[3..] else return 0;
+        rest = if (rest[0] == '.')
+            rest[1..]
+        else if (startsWithEncodedDot(rest))
+            rest[3..]
+        else
+            return 0;
     }
     return count;
 }
@@ -55,10 +65,18 @@ fn startsWithEncodedDot(text: []const u8) bool {
 test "dot segments are removed and all other bytes stay" {
     var out: [32]u8 = undefined;
     for ([_][2][]const u8{
-        .{ "/a/b/c/./../../g", "/a/g" }, .{ "/../../a", "/a" },       .{ "/a/%2E%2e/b?/../c", "/b?/../c" },
-        .{ "/a/b/..", "/a/" },           .{ "/a/.", "/a/" },          .{ "/..", "/" },
-        .{ "/a//../b", "/a/b" },         .{ "/.a//...", "/.a//..." }, .{ "/..%2fa/..;", "/..%2fa/..;" },
+        .{ "/a/b/c/./../../g", "/a/g" },
+        .{ "/../../a", "/a" },
+        .{ "/a/%2E%2e/b?/../c", "/b?/../c" },
+        .{ "/a/b/..", "/a/" },
+        .{ "/a/.", "/a/" },
+        .{ "/..", "/" },
+        .{ "/a//../b", "/a/b" },
+        .{ "/.a//...", "/.a//..." },
+        .{ "/..%2fa/..;", "/..%2fa/..;" },
         .{ "*", "*" },
-    }) |pair| try std.testing.expectEqualStrings(pair[1], remove(pair[0], &out).?);
+    }) |pair| {
+        try std.testing.expectEqualStrings(pair[1], remove(pair[0], &out).?);
+    }
     try std.testing.expectEqual(null, remove("/./a", out[0..2]));
 }

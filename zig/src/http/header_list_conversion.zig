@@ -18,7 +18,12 @@ pub const Pair = extern struct {
     flags: u8 = 0,
 
     pub fn of(name_text: []const u8, value_text: []const u8) Pair {
-        return .{ .name_start = name_text.ptr, .value_start = value_text.ptr, .name_length = name_text.len, .value_length = value_text.len };
+        return .{
+            .name_start = name_text.ptr,
+            .value_start = value_text.ptr,
+            .name_length = name_text.len,
+            .value_length = value_text.len,
+        };
     }
 
     /// Cast `pairs` to nghttp2_nv or nghttp3_nv. The layouts are compared at compile time.
@@ -48,7 +53,13 @@ const method_bytes_max = 32;
 const target_at = method_bytes_max + 1;
 const version = " HTTP/1.1\r\n";
 /// Connection-specific HTTP/1.1 headers, forbidden in later versions (RFC 9113 section 8.2.2).
-const forbidden = [_][]const u8{ "connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection" };
+const forbidden = [_][]const u8{
+    "connection",
+    "transfer-encoding",
+    "upgrade",
+    "keep-alive",
+    "proxy-connection",
+};
 /// Limit on cookie headers that follow other headers, because merging each one moves bytes.
 const scattered_cookies_max = 64;
 
@@ -79,7 +90,9 @@ pub const HeadBuilder = struct {
         if (char_scan.valueEnd(value, 0) != value.len) return self.reject(400);
         if (name.len > 0 and name[0] == ':') return self.addPseudo(name[1..], value);
         if (!char_scan.isToken(name)) return self.reject(400);
-        for (forbidden) |one| if (char_scan.equalsIgnoringCase(name, one)) return self.reject(400);
+        for (forbidden) |one| {
+            if (char_scan.equalsIgnoringCase(name, one)) return self.reject(400);
+        }
         self.endLine();
         if (std.mem.eql(u8, name, "host")) return self.addHost(value);
         if (std.mem.eql(u8, name, "cookie") and self.cookie_end != 0) return self.addCookie(value);
@@ -118,20 +131,26 @@ pub const HeadBuilder = struct {
             @memcpy(self.method[0..value.len], value);
             self.method_length = value.len;
         } else if (std.mem.eql(u8, name, "path")) {
-            if (self.has_target or value.len == 0 or char_scan.targetEnd(value, 0) != value.len) return self.reject(400);
+            if (self.has_target or value.len == 0 or char_scan.targetEnd(value, 0) != value.len) {
+                return self.reject(400);
+            }
             // Allow only origin-form and "*". The scheme and authority have their own
             // pseudo-headers.
             if (value[0] != '/' and !std.mem.eql(u8, value, "*")) return self.reject(400);
             self.has_target = true;
             self.put(&.{value}, 414);
         } else if (std.mem.eql(u8, name, "authority")) {
-            if (self.authority_length != 0 or value.len == 0 or value.len > self.authority.len) return self.reject(400);
+            if (self.authority_length != 0 or value.len == 0 or value.len > self.authority.len) {
+                return self.reject(400);
+            }
             @memcpy(self.authority[0..value.len], value);
             self.authority_length = value.len;
         } else if (std.mem.eql(u8, name, "protocol")) {
             if (!std.mem.eql(u8, value, "websocket")) return self.reject(501);
             self.is_websocket = true;
-        } else if (!std.mem.eql(u8, name, "scheme")) self.reject(400);
+        } else if (!std.mem.eql(u8, name, "scheme")) {
+            self.reject(400);
+        }
     }
 
     /// End the request line, at the first regular header or at the end of the list.
@@ -140,9 +159,13 @@ pub const HeadBuilder = struct {
         self.has_line = true;
         const is_connect = std.mem.eql(u8, self.method[0..self.method_length], "CONNECT");
         if (is_connect and !self.is_websocket) return self.reject(501);
-        if (self.method_length == 0 or !self.has_target or is_connect != self.is_websocket) return self.reject(400);
+        if (self.method_length == 0 or !self.has_target or is_connect != self.is_websocket) {
+            return self.reject(400);
+        }
         self.put(&.{version}, 414);
-        if (self.authority_length > 0) self.put(&.{ "host: ", self.authority[0..self.authority_length], "\r\n" }, 431);
+        if (self.authority_length > 0) {
+            self.put(&.{ "host: ", self.authority[0..self.authority_length], "\r\n" }, 431);
+        }
         if (self.is_websocket) self.addUpgradeHeaders();
     }
 
@@ -155,13 +178,18 @@ pub const HeadBuilder = struct {
         _ = std.base64.standard.Encoder.encode(&key, &nonce);
         @memcpy(self.method[0..3], "GET");
         self.method_length = 3;
-        self.put(&.{ "connection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: ", &key, "\r\n" }, 431);
+        self.put(
+            &.{ "connection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: ", &key, "\r\n" },
+            431,
+        );
     }
 
     /// Add a Host header, which must match any `:authority` (RFC 9113 section 8.3.1).
     fn addHost(self: *HeadBuilder, value: []const u8) void {
         if (self.authority_length == 0) return self.put(&.{ "host: ", value, "\r\n" }, 431);
-        if (!std.ascii.eqlIgnoreCase(value, self.authority[0..self.authority_length])) self.reject(400);
+        if (!std.ascii.eqlIgnoreCase(value, self.authority[0..self.authority_length])) {
+            self.reject(400);
+        }
     }
 
     /// Merge a further cookie header into the first Cookie line (RFC 9113 section 8.2.3).
@@ -223,13 +251,20 @@ fn lineEnd(text: []const u8, start: usize) ?usize {
 }
 
 fn isFraming(name: []const u8) bool {
-    for (forbidden) |one| if (std.mem.eql(u8, name, one)) return true;
+    for (forbidden) |one| {
+        if (std.mem.eql(u8, name, one)) return true;
+    }
     return false;
 }
 
 const testing = std.testing;
 const Line = struct { []const u8, []const u8 };
-const plain = [_]Line{ .{ ":method", "GET" }, .{ ":scheme", "https" }, .{ ":authority", "a.example" }, .{ ":path", "/x?y" } };
+const plain = [_]Line{
+    .{ ":method", "GET" },
+    .{ ":scheme", "https" },
+    .{ ":authority", "a.example" },
+    .{ ":path", "/x?y" },
+};
 
 fn expectHead(lines: []const Line, expected: []const u8) !void {
     var buffer: [512]u8 = undefined;
@@ -248,50 +283,85 @@ fn expectRejected(lines: []const Line, status: u16) !void {
 
 test "a header list converts to an HTTP/1.1 request head" {
     try expectHead(&plain, "GET /x?y HTTP/1.1\r\nhost: a.example\r\n\r\n");
-    try expectHead(&(plain ++ [_]Line{ .{ "host", "A.example" }, .{ "a", "" } }), "GET /x?y HTTP/1.1\r\nhost: a.example\r\na: \r\n\r\n");
+    try expectHead(
+        &(plain ++ [_]Line{ .{ "host", "A.example" }, .{ "a", "" } }),
+        "GET /x?y HTTP/1.1\r\nhost: a.example\r\na: \r\n\r\n",
+    );
     try expectHead(
         &(plain ++ [_]Line{ .{ "cookie", "a=1" }, .{ "cookie", "b=2" }, .{ "x", "y" }, .{ "cookie", "c=3" } }),
         "GET /x?y HTTP/1.1\r\nhost: a.example\r\ncookie: a=1; b=2; c=3\r\nx: y\r\n\r\n",
     );
-    try expectHead(&.{ .{ ":path", "*" }, .{ ":method", "OPTIONS" }, .{ "host", "b" } }, "OPTIONS * HTTP/1.1\r\nhost: b\r\n\r\n");
+    try expectHead(
+        &.{ .{ ":path", "*" }, .{ ":method", "OPTIONS" }, .{ "host", "b" } },
+        "OPTIONS * HTTP/1.1\r\nhost: b\r\n\r\n",
+    );
 }
 
 test "extended CONNECT converts to an HTTP/1.1 WebSocket upgrade" {
     var buffer: [512]u8 = undefined;
     var head = HeadBuilder{ .buffer = &buffer };
-    for ([_]Line{ .{ ":method", "CONNECT" }, .{ ":protocol", "websocket" }, .{ ":path", "/chat" }, .{ ":authority", "a" } }) |line| {
+    for ([_]Line{
+        .{ ":method", "CONNECT" },
+        .{ ":protocol", "websocket" },
+        .{ ":path", "/chat" },
+        .{ ":authority", "a" },
+    }) |line| {
         head.add(line[0], line[1]);
     }
     const text = head.finish().?;
-    const begin = "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: ";
+    const begin = "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: Upgrade\r\n" ++
+        "upgrade: websocket\r\nsec-websocket-key: ";
     try testing.expect(std.mem.startsWith(u8, text, begin));
     try testing.expectEqual(begin.len + "dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n".len, text.len);
     try expectRejected(&(plain ++ [_]Line{.{ ":protocol", "websocket" }}), 400);
-    try expectRejected(&.{ .{ ":method", "CONNECT" }, .{ ":protocol", "h2c" }, .{ ":path", "/" } }, 501);
+    try expectRejected(
+        &.{ .{ ":method", "CONNECT" }, .{ ":protocol", "h2c" }, .{ ":path", "/" } },
+        501,
+    );
 }
 
 test "ambiguous header lists are rejected" {
     for ([_]Line{
-        .{ "a", "b\r\nc: d" },               .{ "a", "b\nc" },       .{ "a\r\nb", "c" },    .{ "a:b", "c" },  .{ "", "a" },
-        .{ "transfer-encoding", "chunked" }, .{ "connection", "x" }, .{ "Upgrade", "h2c" }, .{ "host", "b" }, .{ ":path", "/" },
+        .{ "a", "b\r\nc: d" },
+        .{ "a", "b\nc" },
+        .{ "a\r\nb", "c" },
+        .{ "a:b", "c" },
+        .{ "", "a" },
+        .{ "transfer-encoding", "chunked" },
+        .{ "connection", "x" },
+        .{ "Upgrade", "h2c" },
+        .{ "host", "b" },
+        .{ ":path", "/" },
         .{ "a", "\x00" },
-    }) |line| try expectRejected(&(plain ++ [_]Line{line}), 400);
+    }) |line| {
+        try expectRejected(&(plain ++ [_]Line{line}), 400);
+    }
     try expectRejected(&.{.{ ":method", "GET" }}, 400);
     try expectRejected(&.{ .{ ":method", "GET" }, .{ ":method", "GET" }, .{ ":path", "/" } }, 400);
     try expectRejected(&.{ .{ ":method", "G T" }, .{ ":path", "/" } }, 400);
-    for ([_][]const u8{ "", "/a b", "/a\r\nb", "http://b/", "a" }) |path| try expectRejected(&.{ .{ ":method", "GET" }, .{ ":path", path } }, 400);
+    for ([_][]const u8{ "", "/a b", "/a\r\nb", "http://b/", "a" }) |path| {
+        try expectRejected(&.{ .{ ":method", "GET" }, .{ ":path", path } }, 400);
+    }
     try expectRejected(&.{ .{ ":method", "CONNECT" }, .{ ":authority", "b:443" } }, 501);
-    try expectRejected(&.{ .{ ":method", "GET" }, .{ ":path", "/" ++ @as([600]u8, @splat('a')) } }, 414);
+    try expectRejected(
+        &.{ .{ ":method", "GET" }, .{ ":path", "/" ++ @as([600]u8, @splat('a')) } },
+        414,
+    );
     try expectRejected(&(plain ++ [_]Line{.{ "a", &@as([600]u8, @splat('a')) }}), 431);
 }
 
 test "a response head converts to a header list" {
-    var text = "HTTP/1.1 206 Partial Content\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\nConnection: close\r\nX:y \r\n\r\nbody".*;
+    var text = "HTTP/1.1 206 Partial Content\r\nContent-Length: 5\r\n" ++
+        "Transfer-Encoding: chunked\r\nConnection: close\r\nX:y \r\n\r\nbody".*;
     var pairs: [4]Pair = undefined;
     const head = readResponse(&text, &pairs).?;
     try testing.expectEqual(206, head.status);
     try testing.expectEqualStrings("body", text[head.length..]);
-    for ([_]Line{ .{ ":status", "206" }, .{ "content-length", "5" }, .{ "x", "y" } }, head.pairs) |line, *pair| {
+    for ([_]Line{
+        .{ ":status", "206" },
+        .{ "content-length", "5" },
+        .{ "x", "y" },
+    }, head.pairs) |line, *pair| {
         try testing.expectEqualStrings(line[0], pair.name());
         try testing.expectEqualStrings(line[1], pair.value());
     }

@@ -23,9 +23,13 @@ pub const Headers = struct {
 
     /// Split lines that each end in CRLF, as the response parser and the slab hold them.
     pub fn parse(scratch: *Scratch, text: []const u8) Scratch.Error!Headers {
-        var lines = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, std.mem.countScalar(u8, text, '\n')));
+        var lines = std.ArrayList(Header).initBuffer(
+            try scratch.alloc(Header, std.mem.countScalar(u8, text, '\n')),
+        );
         var rest = Lines{ .rest = text };
-        while (rest.next()) |line| try lines.appendBounded(.{ .name = line.name, .value = line.value });
+        while (rest.next()) |line| {
+            try lines.appendBounded(.{ .name = line.name, .value = line.value });
+        }
         return .{ .lines = lines.items };
     }
 
@@ -34,7 +38,11 @@ pub const Headers = struct {
         var length: usize = 0;
         for (self.lines) |line| length += line.name.len + line.value.len + ": \r\n".len;
         var text = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, length));
-        for (self.lines) |line| inline for (.{ line.name, ": ", line.value, "\r\n" }) |part| text.appendSliceAssumeCapacity(part);
+        for (self.lines) |line| {
+            inline for (.{ line.name, ": ", line.value, "\r\n" }) |part| {
+                text.appendSliceAssumeCapacity(part);
+            }
+        }
         return text.items;
     }
 
@@ -78,13 +86,17 @@ pub const Headers = struct {
     /// Whether a list header has the lowercase `member`, in any case.
     pub fn hasMember(self: Headers, name: []const u8, member: []const u8) bool {
         var all = self.members(name);
-        while (all.next()) |other| if (char_scan.equalsIgnoringCase(other, member)) return true;
+        while (all.next()) |other| {
+            if (char_scan.equalsIgnoringCase(other, member)) return true;
+        }
         return false;
     }
 
     /// Whether the name of any line is in `set`.
     pub fn hasAny(self: Headers, set: anytype) bool {
-        for (self.lines) |line| if (set.has(line.name)) return true;
+        for (self.lines) |line| {
+            if (set.has(line.name)) return true;
+        }
         return false;
     }
 
@@ -99,27 +111,42 @@ pub const Headers = struct {
     }
 
     /// The lines are copied only if one of them is dropped.
-    fn filter(self: Headers, scratch: *Scratch, sets: anytype, keeps_listed: bool) Scratch.Error!Headers {
+    fn filter(
+        self: Headers,
+        scratch: *Scratch,
+        sets: anytype,
+        keeps_listed: bool,
+    ) Scratch.Error!Headers {
         const dropped = for (self.lines, 0..) |line, index| {
             if (isListed(sets, line.name) != keeps_listed) break index;
         } else return self;
         var kept = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, self.lines.len - 1));
         kept.appendSliceAssumeCapacity(self.lines[0..dropped]);
-        for (self.lines[dropped + 1 ..]) |line| if (isListed(sets, line.name) == keeps_listed) kept.appendAssumeCapacity(line);
+        for (self.lines[dropped + 1 ..]) |line| {
+            if (isListed(sets, line.name) == keeps_listed) kept.appendAssumeCapacity(line);
+        }
         return .{ .lines = kept.items };
     }
 
     fn isListed(sets: anytype, name: []const u8) bool {
-        inline for (sets) |set| if (set.has(name)) return true;
+        inline for (sets) |set| {
+            if (set.has(name)) return true;
+        }
         return false;
     }
 
-    /// Return the lines of each name in `set`, in the order of the set. One lookup per name would take
-    /// quadratic time.
-    pub fn groupBy(self: Headers, scratch: *Scratch, set: NameSet) Scratch.Error![]std.ArrayList(Header) {
+    /// Return the lines of each name in `set`, in the order of the set. One lookup per name would
+    /// take quadratic time.
+    pub fn groupBy(
+        self: Headers,
+        scratch: *Scratch,
+        set: NameSet,
+    ) Scratch.Error![]std.ArrayList(Header) {
         const groups = try scratch.alloc(std.ArrayList(Header), set.names.len);
         @memset(groups, .empty);
-        for (self.lines) |line| try scratch.append(&groups[set.find(line.name) orelse continue], line);
+        for (self.lines) |line| {
+            try scratch.append(&groups[set.find(line.name) orelse continue], line);
+        }
         return groups;
     }
 
@@ -131,13 +158,16 @@ pub const Headers = struct {
         return .{ .lines = lines };
     }
 
-    /// Return the list with exactly one line of this name, in place of the first or else at the end.
+    /// Return the list with exactly one line of this name, in place of the first or else at the
+    /// end.
     pub fn replace(self: Headers, scratch: *Scratch, new: Header) Scratch.Error!Headers {
         var lines = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, self.lines.len + 1));
         var is_placed = false;
         for (self.lines) |line| {
             const is_replaced = std.ascii.eqlIgnoreCase(line.name, new.name);
-            if (!is_replaced or !is_placed) lines.appendAssumeCapacity(if (is_replaced) new else line);
+            if (!is_replaced or !is_placed) {
+                lines.appendAssumeCapacity(if (is_replaced) new else line);
+            }
             is_placed = is_placed or is_replaced;
         }
         if (!is_placed) lines.appendAssumeCapacity(new);
@@ -218,7 +248,9 @@ pub const NameSet = struct {
     /// Return the union of lists of names.
     pub fn init(scratch: *Scratch, lists: []const []const []const u8) Scratch.Error!NameSet {
         var all: std.ArrayList([]const u8) = .empty;
-        for (lists) |list| for (list) |name| try scratch.append(&all, try scratch.lower(name));
+        for (lists) |list| {
+            for (list) |name| try scratch.append(&all, try scratch.lower(name));
+        }
         sort(all.items);
         var count: usize = 0;
         for (all.items) |name| {
@@ -241,7 +273,9 @@ pub const NameSet = struct {
 };
 
 /// Return a constant set of names, whose `has` ignores case.
-pub fn staticNames(comptime names: []const []const u8) std.StaticStringMapWithEql(void, std.static_string_map.eqlAsciiIgnoreCase) {
+pub fn staticNames(
+    comptime names: []const []const u8,
+) std.StaticStringMapWithEql(void, std.static_string_map.eqlAsciiIgnoreCase) {
     return comptime set: {
         var entries: [names.len]struct { []const u8 } = undefined;
         for (names, &entries) |name, *entry| entry.* = .{name};
@@ -260,13 +294,17 @@ fn isBefore(_: void, left: []const u8, right: []const u8) bool {
 
 /// Return the position of `text` in `texts`, compared byte for byte.
 pub fn indexOf(texts: []const []const u8, text: []const u8) ?usize {
-    for (texts, 0..) |other, index| if (std.mem.eql(u8, other, text)) return index;
+    for (texts, 0..) |other, index| {
+        if (std.mem.eql(u8, other, text)) return index;
+    }
     return null;
 }
 
 /// Whether every one of `wanted` is in `texts`.
 pub fn containsAll(texts: []const []const u8, wanted: []const []const u8) bool {
-    for (wanted) |text| if (indexOf(texts, text) == null) return false;
+    for (wanted) |text| {
+        if (indexOf(texts, text) == null) return false;
+    }
     return true;
 }
 
@@ -278,7 +316,9 @@ pub fn partition(text: []const u8, separator: u8) struct { []const u8, ?[]const 
 
 /// Whether `text` starts with any of `prefixes`, ignoring case.
 pub fn startsWithAny(text: []const u8, prefixes: []const []const u8) bool {
-    for (prefixes) |prefix| if (std.ascii.startsWithIgnoreCase(text, prefix)) return true;
+    for (prefixes) |prefix| {
+        if (std.ascii.startsWithIgnoreCase(text, prefix)) return true;
+    }
     return false;
 }
 

@@ -1,7 +1,8 @@
 //! Decides whether a hit becomes a 200, 206, 304 or 416, by applying caching/validation.zig and
 //! caching/range.zig to a parsed request and a stored object.
 //!
-//! If-Match and If-Unmodified-Since bypass the cache, because RFC 9111 section 4.3.2 leaves them to the origin.
+//! If-Match and If-Unmodified-Since bypass the cache, because RFC 9111 section 4.3.2 leaves them to
+//! the origin.
 
 const std = @import("std");
 const char_scan = @import("char_scan.zig");
@@ -30,7 +31,8 @@ pub const Decision = union(enum) {
     partial: Range,
     unsatisfiable,
 
-    /// Return the offset of the first selected byte of a body of `length` bytes, and one past the last.
+    /// Return the offset of the first selected byte of a body of `length` bytes, and one past the
+    /// last.
     pub fn bounds(self: Decision, length: u64) [2]u64 {
         return switch (self) {
             .full => .{ 0, length },
@@ -44,10 +46,16 @@ pub const Decision = union(enum) {
 /// 13.2.2. Preconditions apply to any 2xx, and ranges only to 200.
 pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
     if (stored.status < 200 or stored.status > 299) return .full;
-    if (!request.has(.if_none_match) and !request.has(.if_modified_since) and !request.has(.range)) return .full;
+    if (!request.has(.if_none_match) and
+        !request.has(.if_modified_since) and
+        !request.has(.range))
+    {
+        return .full;
+    }
     const headers = IndexedHeaders{ .request = request };
     // Finding Date takes a scan of the stored headers, which most conditional requests do not need.
-    const needs_date = request.has(.if_range) or (request.has(.if_modified_since) and stored.last_modified_s == 0);
+    const needs_date = request.has(.if_range) or
+        (request.has(.if_modified_since) and stored.last_modified_s == 0);
     const validators = validation.Validators{
         .etag = if (stored.etag.len > 0) stored.etag else null,
         .modified_s = if (stored.last_modified_s != 0) @intCast(stored.last_modified_s) else null,
@@ -74,7 +82,10 @@ const IndexedHeaders = struct {
     }
 
     pub fn single(self: IndexedHeaders, comptime name: []const u8) ?[]const u8 {
-        return if (self.has(name) and !self.request.isRepeated(known(name))) self.request.value(known(name)) else null;
+        if (self.has(name) and !self.request.isRepeated(known(name))) {
+            return self.request.value(known(name));
+        }
+        return null;
     }
 
     pub fn values(self: IndexedHeaders, comptime name: []const u8) request_semantics.ValueIterator {
@@ -101,7 +112,10 @@ fn decideRange(value: []const u8, length: u64) Decision {
     return switch (caching_range.select(value, length, &buffer)) {
         .complete => .full,
         .unsatisfiable => .unsatisfiable,
-        .spans => |spans| if (spans.len == 1) .{ .partial = .{ .first = spans[0].offset, .last = spans[0].end() - 1 } } else .full,
+        .spans => |spans| if (spans.len == 1)
+            .{ .partial = .{ .first = spans[0].offset, .last = spans[0].end() - 1 } }
+        else
+            .full,
     };
 }
 
@@ -127,5 +141,7 @@ test "single ranges" {
         .{ "bytes=", 10, ignored },
         .{ "bytes=-", 10, ignored },
         .{ "bytes=1", 10, ignored },
-    }) |case| try std.testing.expectEqualDeep(case[2], decideRange(case[0], case[1]));
+    }) |case| {
+        try std.testing.expectEqualDeep(case[2], decideRange(case[0], case[1]));
+    }
 }

@@ -1,9 +1,11 @@
-//! Limits on the number of items in a message: list members, cookies, query parameters and path segments.
+//! Limits on the number of items in a message: list members, cookies, query parameters and path
+//! segments.
 //!
-//! Parsing costs time per item, not per byte, and HPACK or QPACK can repeat 4 KiB of items with one byte. The byte
-//! limits of request_parser.zig alone would let a request of 26 bytes cost 26 ms. These limits are checked for every protocol,
-//! before anything else reads the items. Delimiters are counted without regard to quoting, so that the count is an upper
-//! bound for every parser. Source: RFC 9110 sections 5.4 and 17.5.
+//! Parsing costs time per item, not per byte, and HPACK or QPACK can repeat 4 KiB of items with one
+//! byte. The byte limits of request_parser.zig alone would let a request of 26 bytes cost 26 ms.
+//! These limits are checked for every protocol, before anything else reads the items. Delimiters
+//! are counted without regard to quoting, so that the count is an upper bound for every parser.
+//! Source: RFC 9110 sections 5.4 and 17.5.
 
 const std = @import("std");
 const Head = @import("request_parser.zig").Head;
@@ -28,16 +30,24 @@ pub const response_delimiters_max = 512;
 /// Members, parameters and escapes in quoted strings.
 const list_delimiters = ",;\\";
 
-/// The headers whose members the proxy interprets. Range is not among them: too many ranges are ignored.
+/// The headers whose members the proxy interprets. Range is not among them: too many ranges are
+/// ignored.
 const parsed_lists = [_][]const u8{
-    "accept",   "accept-encoding", "accept-language", "cache-control", "cdn-loop", "connection",      "forwarded",
-    "if-match", "if-none-match",   "pragma",          "te",            "via",      "x-forwarded-for",
+    "accept",     "accept-encoding", "accept-language", "cache-control", "cdn-loop",
+    "connection", "forwarded",       "if-match",        "if-none-match", "pragma",
+    "te",         "via",             "x-forwarded-for",
 };
 
-/// The response headers whose members are sorted or hashed, apart from Cache-Control and its targeted forms.
-/// Surrogate keys have their own limit; see caching/tags.zig.
+/// The response headers whose members are sorted or hashed, apart from Cache-Control and its
+/// targeted forms. Surrogate keys have their own limit; see caching/tags.zig.
 const parsed_response_lists = [_][]const u8{
-    "cache-group-invalidation", "cache-groups", "connection", "content-digest", "repr-digest", "surrogate-control", "vary",
+    "cache-group-invalidation",
+    "cache-groups",
+    "connection",
+    "content-digest",
+    "repr-digest",
+    "surrogate-control",
+    "vary",
 };
 
 /// Return how much a header line counts toward `response_delimiters_max`.
@@ -48,7 +58,8 @@ pub fn countResponseDelimiters(name: []const u8, value: []const u8) usize {
     return if (is_parsed) countAny(value, list_delimiters) else 0;
 }
 
-/// Returns 0 if the request is within the limits, 414 if its target is not, and 431 if its headers are not.
+/// Returns 0 if the request is within the limits, 414 if its target is not, and 431 if its headers
+/// are not.
 pub fn check(head: *const Head) u16 {
     if (head.target.len > path_segments_max) {
         const path = std.mem.sliceTo(head.target, '?');
@@ -56,7 +67,11 @@ pub fn check(head: *const Head) u16 {
         if (countAny(head.target[path.len..], "&") >= query_parameters_max) return 414;
     }
     // Fast path: in nearly every request, the entire head is within the smallest limit.
-    if (head.bytes.len <= list_bytes_max and countAny(head.bytes, list_delimiters) <= list_delimiters_max) return 0;
+    if (head.bytes.len <= list_bytes_max and
+        countAny(head.bytes, list_delimiters) <= list_delimiters_max)
+    {
+        return 0;
+    }
     return if (areHeadersWithinLimits(head)) 0 else 431;
 }
 
@@ -82,7 +97,9 @@ fn areHeadersWithinLimits(head: *const Head) bool {
 }
 
 fn findParsedList(name: []const u8) ?usize {
-    for (parsed_lists, 0..) |known, index| if (std.ascii.eqlIgnoreCase(name, known)) return index;
+    for (parsed_lists, 0..) |known, index| {
+        if (std.ascii.eqlIgnoreCase(name, known)) return index;
+    }
     return null;
 }
 

@@ -1,8 +1,8 @@
 //! The header that turns an HTTP/1.1 message into one between the nodes of a cluster.
 //!
-//! Each request and each response on the peer port has one `NeuroCache-Peer` header, whose value is a
-//! list of words. A node rejects any message without it, so nodes with different protocols do not share.
-//! See docs/development/decisions/0110-peer-protocol.md.
+//! Each request and each response on the peer port has one `NeuroCache-Peer` header, whose value is
+//! a list of words. A node rejects any message without it, so nodes with different protocols do not
+//! share. See docs/development/decisions/0110-peer-protocol.md.
 
 const std = @import("std");
 const Scheme = @import("request_semantics.zig").Scheme;
@@ -42,8 +42,8 @@ pub const Request = struct {
     /// Whether the client came through a trusted proxy.
     is_relayed: bool,
     client_address: []const u8,
-    /// The time since an unsafe request changed the URL, if one did. An older copy must not be sent,
-    /// unless its ETag has this hash. See fetch/peers/writes.zig.
+    /// The time since an unsafe request changed the URL, if one did. An older copy must not be
+    /// sent, unless its ETag has this hash. See fetch/peers/writes.zig.
     write_age_s: ?u32 = null,
     etag_hash: ?u32 = null,
 };
@@ -95,7 +95,8 @@ pub fn write(value: anytype, out: *std.Io.Writer) std.Io.Writer.Error!void {
     }
 }
 
-/// Parse a `Request` or `Entry`, or return null if it is malformed. Later versions may append words.
+/// Parse a `Request` or `Entry`, or return null if it is malformed. Later versions may append
+/// words.
 pub fn parse(comptime T: type, text: []const u8) ?T {
     var words = std.mem.tokenizeScalar(u8, text, ' ');
     var result: T = undefined;
@@ -105,7 +106,10 @@ pub fn parse(comptime T: type, text: []const u8) ?T {
         @field(result, name) = switch (@typeInfo(Member)) {
             .int => std.fmt.parseUnsigned(Member, word, 10) catch return null,
             .bool => (std.fmt.parseUnsigned(u1, word, 10) catch return null) == 1,
-            .optional => |info| if (std.mem.eql(u8, word, "-")) null else std.fmt.parseUnsigned(info.child, word, 10) catch return null,
+            .optional => |info| if (std.mem.eql(u8, word, "-"))
+                null
+            else
+                std.fmt.parseUnsigned(info.child, word, 10) catch return null,
             .@"enum" => std.meta.stringToEnum(Member, word) orelse return null,
             else => word,
         };
@@ -114,14 +118,28 @@ pub fn parse(comptime T: type, text: []const u8) ?T {
 }
 
 test "the format of the peer header is unchanged" {
-    inline for (.{ .{ Request, " fetch 2 7 99 https 1 2001:db8::1 30 -" }, .{ Entry, " 30 10 70 5 6 4 - lAQ=" } }) |sample| {
+    inline for (.{
+        .{ Request, " fetch 2 7 99 https 1 2001:db8::1 30 -" },
+        .{ Entry, " 30 10 70 5 6 4 - lAQ=" },
+    }) |sample| {
         var buffer: [64]u8 = undefined;
         var out = std.Io.Writer.fixed(&buffer);
         try write(parse(sample[0], sample[1] ++ " later").?, &out);
         try std.testing.expectEqualStrings(sample[1], out.buffered());
     }
     const entry = parse(Entry, "1 2 3 4 5 6 7 -").?;
-    try std.testing.expectEqual([_]u32{ 1, 2, 3, 4, 5, 6 }, [_]u32{ entry.now_s, entry.born_s, entry.expires_s, entry.stale_while_revalidate_s, entry.stale_if_error_s, entry.flags });
-    for ([_][]const u8{ "lookup", "fetch", "fallback", "relay", "object", "control" }) |word| try std.testing.expect(std.meta.stringToEnum(Operation, word) != null);
-    for ([_][]const u8{ "declined", "entry", "plain", "uncacheable", "failed" }) |word| try std.testing.expect(std.meta.stringToEnum(Result, word) != null);
+    try std.testing.expectEqual([_]u32{ 1, 2, 3, 4, 5, 6 }, [_]u32{
+        entry.now_s,
+        entry.born_s,
+        entry.expires_s,
+        entry.stale_while_revalidate_s,
+        entry.stale_if_error_s,
+        entry.flags,
+    });
+    for ([_][]const u8{ "lookup", "fetch", "fallback", "relay", "object", "control" }) |word| {
+        try std.testing.expect(std.meta.stringToEnum(Operation, word) != null);
+    }
+    for ([_][]const u8{ "declined", "entry", "plain", "uncacheable", "failed" }) |word| {
+        try std.testing.expect(std.meta.stringToEnum(Result, word) != null);
+    }
 }

@@ -1,8 +1,8 @@
 //! Strict sans-IO parser for HTTP/1.1 request heads (RFC 9112 sections 2 to 5).
 //!
-//! It checks syntax only and does not allocate; request_semantics.zig interprets the result. Limits are
-//! checked before content, so the result does not depend on how the input was split. Headers whose
-//! names contain anything but letters, digits and hyphens are dropped.
+//! It checks syntax only and does not allocate; request_semantics.zig interprets the result. Limits
+//! are checked before content, so the result does not depend on how the input was split. Headers
+//! whose names contain anything but letters, digits and hyphens are dropped.
 //!
 //! Any leniency could differ from another parser's and enable request smuggling. So lines must end
 //! in CRLF, and obs-fold and space before the colon are rejected.

@@ -126,7 +126,12 @@ pub const Request = struct {
     /// Iterate over all values of a header in the order received.
     pub fn values(self: *const Request, known: Known) ValueIterator {
         const slot = @backingInt(known);
-        return .{ .request = self, .known = known, .at = self.first[slot], .left = self.occurrences[slot] };
+        return .{
+            .request = self,
+            .known = known,
+            .at = self.first[slot],
+            .left = self.occurrences[slot],
+        };
     }
 };
 
@@ -166,10 +171,17 @@ pub fn classify(name: []const u8) ?Known {
         10 => &.{ .{ "connection", .connection }, .{ "user-agent", .user_agent } },
         11 => &.{.{ "sec-purpose", .purpose }},
         12 => &.{.{ "content-type", .content_type }},
-        13 => &.{ .{ "if-none-match", .if_none_match }, .{ "cache-control", .cache_control }, .{ "authorization", .authorization } },
+        13 => &.{
+            .{ "if-none-match", .if_none_match },
+            .{ "cache-control", .cache_control },
+            .{ "authorization", .authorization },
+        },
         14 => &.{.{ "content-length", .content_length }},
         16 => &.{.{ "x-requested-with", .x_requested_with }},
-        17 => &.{ .{ "transfer-encoding", .transfer_encoding }, .{ "if-modified-since", .if_modified_since } },
+        17 => &.{
+            .{ "transfer-encoding", .transfer_encoding },
+            .{ "if-modified-since", .if_modified_since },
+        },
         19 => &.{.{ "if-unmodified-since", .if_unmodified_since }},
         else => return null,
     };
@@ -230,7 +242,9 @@ fn interpretFraming(request: *Request) u16 {
         request.content_length = length_unknown;
     } else if (request.has(.content_length)) {
         if (request.isRepeated(.content_length)) return 400;
-        request.content_length = char_scan.parseDecimal(request.value(.content_length)) orelse return 400;
+        request.content_length = char_scan.parseDecimal(request.value(.content_length)) orelse {
+            return 400;
+        };
     }
     return 0;
 }
@@ -242,7 +256,9 @@ fn interpretTarget(request: *Request) u16 {
     if (request.isRepeated(.host)) return 400;
     if (request.has(.host)) {
         if (!http_authority.normalize(request.value(.host), &request.authority)) return 400;
-    } else if (head.minor_version == 1) return 400;
+    } else if (head.minor_version == 1) {
+        return 400;
+    }
     if (std.mem.eql(u8, head.target, "*")) {
         if (request.method != .options) return 400;
         request.target = head.target;
@@ -261,7 +277,9 @@ fn interpretTarget(request: *Request) u16 {
             header.value_length = @intCast(text.len);
         }
         request.authority = named;
-        if (request.target.len == 0) request.target = if (request.method == .options) "*" else "/";
+        if (request.target.len == 0) {
+            request.target = if (request.method == .options) "*" else "/";
+        }
     }
     return 0;
 }
@@ -281,9 +299,11 @@ fn interpretPersistence(request: *Request) void {
             }
         }
     }
-    request.is_upgrade = has_upgrade and request.method == .get and request.head.minor_version == 1 and
+    request.is_upgrade = has_upgrade and request.method == .get and
+        request.head.minor_version == 1 and
         !request.hasBody() and request.has(.upgrade) and
-        !request.isRepeated(.upgrade) and char_scan.equalsIgnoringCase(request.value(.upgrade), "websocket");
+        !request.isRepeated(.upgrade) and
+        char_scan.equalsIgnoringCase(request.value(.upgrade), "websocket");
     // Bytes after an upgrade request may not be HTTP, so never parse them, whatever the response.
     request.keep_alive = !has_connection_close and !request.is_upgrade and
         (request.head.minor_version == 1 or has_keep_alive);

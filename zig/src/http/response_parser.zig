@@ -48,7 +48,8 @@ pub fn describe(err: ParseError) []const u8 {
         error.HeaderLine => "malformed header line",
         error.HeaderCount => "too many headers",
         error.HeadLength => "headers too large",
-        error.ListLength => "too many list members in headers such as Vary, Connection and Cache-Control",
+        error.ListLength => "too many list members in headers such as Vary, Connection and " ++
+            "Cache-Control",
         error.Length => "invalid Content-Length, expected a single 63-bit integer",
         error.LengthAndCoding => "both Content-Length and Transfer-Encoding",
         error.Coding => "invalid or unsupported Transfer-Encoding",
@@ -95,7 +96,9 @@ pub fn parse(bytes: []const u8, limits: Limits, out: []u8) ParseError!Head {
         // Section 5.2: replace a fold with a space.
         while (reader.rest[0] == ' ' or reader.rest[0] == '\t') {
             const more = char_scan.trim(try reader.line());
-            if (more.len > 0) end += put(out[end..], &.{ if (end > start) " " else "", more });
+            if (more.len > 0) {
+                end += put(out[end..], &.{ if (end > start) " " else "", more });
+            }
         }
         delimiters += item_count_limits.countResponseDelimiters(name, out[start..end]);
         if (delimiters > item_count_limits.response_delimiters_max) return error.ListLength;
@@ -114,13 +117,20 @@ const Codings = struct { is_odd: bool = false, is_known: bool = false };
 
 /// Record a header's effect on framing. Returns how many value bytes to keep, or null to drop the
 /// header.
-fn recordFraming(head: *Head, codings: *Codings, name: []const u8, value: []const u8) ParseError!?usize {
+fn recordFraming(
+    head: *Head,
+    codings: *Codings,
+    name: []const u8,
+    value: []const u8,
+) ParseError!?usize {
     if (char_scan.equalsIgnoringCase(name, "content-length")) {
         const is_first = head.content_length == null;
         var members = std.mem.splitScalar(u8, value, ',');
         const first = char_scan.trim(members.first());
         const length = char_scan.parseDecimal(first) orelse return error.Length;
-        while (members.next()) |member| if (!std.mem.eql(u8, char_scan.trim(member), first)) return error.Length;
+        while (members.next()) |member| {
+            if (!std.mem.eql(u8, char_scan.trim(member), first)) return error.Length;
+        }
         if (length != head.content_length orelse length) return error.Length;
         head.content_length = length;
         return if (is_first) first.len else null;
@@ -131,20 +141,31 @@ fn recordFraming(head: *Head, codings: *Codings, name: []const u8, value: []cons
             return value.len;
         }
         codings.is_odd = true;
-        for (known_codings) |known| codings.is_known = codings.is_known or std.ascii.findIgnoreCase(value, known) != null;
+        for (known_codings) |known| {
+            codings.is_known = codings.is_known or std.ascii.findIgnoreCase(value, known) != null;
+        }
         return null;
     }
     if (char_scan.equalsIgnoringCase(name, "connection")) {
         var options = char_scan.TokenList{ .rest = value };
-        while (options.next()) |option| head.has_connection_close = head.has_connection_close or char_scan.equalsIgnoringCase(option, "close");
+        while (options.next()) |option| {
+            head.has_connection_close = head.has_connection_close or
+                char_scan.equalsIgnoringCase(option, "close");
+        }
     }
-    if (char_scan.equalsIgnoringCase(name, "upgrade")) head.has_websocket_upgrade = char_scan.equalsIgnoringCase(value, "websocket");
+    if (char_scan.equalsIgnoringCase(name, "upgrade")) {
+        head.has_websocket_upgrade = char_scan.equalsIgnoringCase(value, "websocket");
+    }
     return value.len;
 }
 
 fn parseStatusLine(line: []const u8) ParseError!Head {
-    if (line.len < 12 or !std.mem.startsWith(u8, line, "HTTP/1.") or line[8] != ' ') return error.StatusLine;
-    if ((line[7] != '0' and line[7] != '1') or (line.len > 12 and line[12] != ' ')) return error.StatusLine;
+    if (line.len < 12 or !std.mem.startsWith(u8, line, "HTTP/1.") or line[8] != ' ') {
+        return error.StatusLine;
+    }
+    if ((line[7] != '0' and line[7] != '1') or (line.len > 12 and line[12] != ' ')) {
+        return error.StatusLine;
+    }
     const status = char_scan.parseDecimal(line[9..12]) orelse return error.StatusLine;
     if (status < 100 or status > 599) return error.StatusLine;
     return .{ .status = @intCast(status), .minor_version = line[7] - '0' };
@@ -192,13 +213,19 @@ pub const Lines = struct {
         const colon = char_scan.tokenEnd(self.rest, 0);
         if (end + 2 > self.rest.len or colon + 2 > end) return null;
         defer self.rest = self.rest[end + 2 ..];
-        return .{ .name = self.rest[0..colon], .value = self.rest[colon + 2 .. end], .whole = self.rest[0 .. end + 2] };
+        return .{
+            .name = self.rest[0..colon],
+            .value = self.rest[colon + 2 .. end],
+            .whole = self.rest[0 .. end + 2],
+        };
     }
 
     /// Return the first line with the given lowercase name, if any.
     pub fn find(lines: []const u8, name: []const u8) ?Line {
         var walk = Lines{ .rest = lines };
-        while (walk.next()) |line| if (line.is(name)) return line;
+        while (walk.next()) |line| {
+            if (line.is(name)) return line;
+        }
         return null;
     }
 };
@@ -206,7 +233,8 @@ pub const Lines = struct {
 const testing = std.testing;
 
 test "quirks of old servers are normalized" {
-    const text = "HTTP/1.0 200\nA:1\r\nB: x \n\t y\nContent-Length: 3, 3\nContent-Length: 3\nC:\n\nabc";
+    const text =
+        "HTTP/1.0 200\nA:1\r\nB: x \n\t y\nContent-Length: 3, 3\nContent-Length: 3\nC:\n\nabc";
     var out: [2 * text.len]u8 = undefined;
     const end = (try findEnd(text, 0)).?;
     for (0..end) |cut| try testing.expectEqual(null, try findEnd(text[0..cut], 0));
@@ -215,19 +243,27 @@ test "quirks of old servers are normalized" {
     try testing.expectEqualStrings("A: 1\r\nB: x y\r\nContent-Length: 3\r\nC: \r\n", head.lines);
     try testing.expectEqual(3, head.content_length);
     try testing.expectEqualStrings("", Lines.find(head.lines, "c").?.value);
-    try testing.expectError(error.HeaderCount, parse(text[0..end], .{ .field_count_max = 4 }, &out));
+    try testing.expectError(
+        error.HeaderCount,
+        parse(text[0..end], .{ .field_count_max = 4 }, &out),
+    );
 }
 
 test "mutated input never reads out of bounds or yields two lengths" {
-    const text = "HTTP/1.1 200 OK\r\nA:\n b\r\nContent-Length: 10\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
+    const text = "HTTP/1.1 200 OK\r\nA:\n b\r\nContent-Length: 10\r\n" ++
+        "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
     var random = std.Random.DefaultPrng.init(9112);
     const alphabet = "\r\n\r\n \t:,0a\x00\xff";
     for (0..50_000) |_| {
         var bytes = text.*;
-        for (0..3) |_| bytes[random.random().uintLessThan(usize, bytes.len)] = alphabet[random.random().uintLessThan(usize, alphabet.len)];
+        for (0..3) |_| {
+            bytes[random.random().uintLessThan(usize, bytes.len)] = alphabet[random.random().uintLessThan(usize, alphabet.len)];
+        }
         const end = findEnd(&bytes, 0) catch continue orelse continue;
         var out: [2 * text.len]u8 = undefined;
-        const head = parse(bytes[0..end], .{ .field_count_max = 9 }, out[0 .. 2 * end]) catch continue;
+        const head = parse(bytes[0..end], .{ .field_count_max = 9 }, out[0 .. 2 * end]) catch {
+            continue;
+        };
         var lines = Lines{ .rest = head.lines };
         var lengths: usize = 0;
         while (lines.next()) |line| lengths += @intFromBool(line.is("content-length"));

@@ -19,7 +19,11 @@ pub const Scratch = struct {
         return self.fixed.allocator().alloc(T, count);
     }
 
-    pub fn append(self: *Scratch, list: anytype, item: std.meta.Elem(@TypeOf(list.items))) Error!void {
+    pub fn append(
+        self: *Scratch,
+        list: anytype,
+        item: std.meta.Elem(@TypeOf(list.items)),
+    ) Error!void {
         try list.append(self.fixed.allocator(), item);
     }
 
@@ -28,21 +32,34 @@ pub const Scratch = struct {
     }
 
     pub fn join(self: *Scratch, separator: []const u8, parts: []const []const u8) Error![]const u8 {
-        return if (parts.len == 1) parts[0] else try std.mem.join(self.fixed.allocator(), separator, parts);
+        if (parts.len == 1) return parts[0];
+        return try std.mem.join(self.fixed.allocator(), separator, parts);
     }
 
     pub fn print(self: *Scratch, comptime format: []const u8, arguments: anytype) Error![]const u8 {
-        return std.fmt.bufPrint(try self.alloc(u8, std.fmt.count(format, arguments)), format, arguments) catch unreachable;
+        return std.fmt.bufPrint(
+            try self.alloc(u8, std.fmt.count(format, arguments)),
+            format,
+            arguments,
+        ) catch unreachable;
     }
 
     /// Return `text` in lowercase. It is copied only if it has a capital letter.
     pub fn lower(self: *Scratch, text: []const u8) Error![]const u8 {
-        for (text) |byte| if (std.ascii.isUpper(byte)) return std.ascii.lowerString(try self.alloc(u8, text.len), text);
+        for (text) |byte| {
+            if (std.ascii.isUpper(byte)) {
+                return std.ascii.lowerString(try self.alloc(u8, text.len), text);
+            }
+        }
         return text;
     }
 
     /// Add `text` to a set, and return whether it is new.
-    pub fn insert(self: *Scratch, set: *std.StringHashMapUnmanaged(void), text: []const u8) Error!bool {
+    pub fn insert(
+        self: *Scratch,
+        set: *std.StringHashMapUnmanaged(void),
+        text: []const u8,
+    ) Error!bool {
         return !(try set.getOrPut(self.fixed.allocator(), text)).found_existing;
     }
 };

@@ -60,8 +60,17 @@ const Parser = struct {
         while (self.rest.len > 0) {
             const name = if (container == .dictionary) try self.key() else "";
             const has_value = container == .list or self.take('=');
-            const value: Value = if (!has_value) .{ .boolean = true } else if (self.take('(')) try self.innerList() else try self.bareItem();
-            try self.scratch.append(&list, .{ .key = name, .value = value, .parameters = try self.parameters() });
+            const value: Value = if (!has_value)
+                .{ .boolean = true }
+            else if (self.take('('))
+                try self.innerList()
+            else
+                try self.bareItem();
+            try self.scratch.append(&list, .{
+                .key = name,
+                .value = value,
+                .parameters = try self.parameters(),
+            });
             self.skip(" \t");
             if (self.rest.len == 0) break;
             try self.expect(',');
@@ -78,7 +87,10 @@ const Parser = struct {
             self.skip(" ");
             if (self.take(')')) return .{ .inner_list = list.items };
             const value = try self.bareItem();
-            try self.scratch.append(&list, .{ .value = value, .parameters = try self.parameters() });
+            try self.scratch.append(&list, .{
+                .value = value,
+                .parameters = try self.parameters(),
+            });
             if (self.peek() != ' ' and self.peek() != ')') return error.Invalid;
         }
     }
@@ -89,7 +101,10 @@ const Parser = struct {
         while (self.take(';')) {
             self.skip(" ");
             const name = try self.key();
-            try self.scratch.append(&list, .{ .key = name, .value = if (self.take('=')) try self.bareItem() else .{ .boolean = true } });
+            try self.scratch.append(&list, .{
+                .key = name,
+                .value = if (self.take('=')) try self.bareItem() else .{ .boolean = true },
+            });
         }
         return self.keepLast(list.items);
     }
@@ -119,12 +134,23 @@ const Parser = struct {
         if (self.take('"')) return .{ .string = try self.string() };
         if (self.take(':')) return .{ .bytes = try self.byteSequence() };
         if (self.take('%')) return .{ .display_string = try self.displayString() };
-        if (self.take('?')) return .{ .boolean = if (self.take('1')) true else if (self.take('0')) false else return error.Invalid };
+        if (self.take('?')) {
+            return .{
+                .boolean = if (self.take('1'))
+                    true
+                else if (self.take('0'))
+                    false
+                else
+                    return error.Invalid,
+            };
+        }
         if (self.take('@')) return switch (try self.number()) {
             .integer => |seconds| .{ .date = seconds },
             else => error.Invalid,
         };
-        if (std.ascii.isAlphabetic(self.peek()) or self.peek() == '*') return .{ .token = self.takeWhile(isTokenByte) };
+        if (std.ascii.isAlphabetic(self.peek()) or self.peek() == '*') {
+            return .{ .token = self.takeWhile(isTokenByte) };
+        }
         return self.number();
     }
 
@@ -174,7 +200,10 @@ const Parser = struct {
         try self.expect('"');
         var text: std.ArrayList(u8) = .empty;
         while (!self.take('"')) {
-            const byte = if (self.take('%')) try self.hexDigit() * 16 + try self.hexDigit() else try self.printable();
+            const byte = if (self.take('%'))
+                try self.hexDigit() * 16 + try self.hexDigit()
+            else
+                try self.printable();
             try self.scratch.append(&text, byte);
         }
         return if (std.unicode.utf8ValidateSlice(text.items)) text.items else error.Invalid;
@@ -223,7 +252,9 @@ fn parseDigits(digits: []const u8, count_max: usize) error{Invalid}!i64 {
 }
 
 fn isKeyByte(byte: u8) bool {
-    return std.ascii.isLower(byte) or std.ascii.isDigit(byte) or std.mem.indexOfScalar(u8, "_-.*", byte) != null;
+    return std.ascii.isLower(byte) or
+        std.ascii.isDigit(byte) or
+        std.mem.indexOfScalar(u8, "_-.*", byte) != null;
 }
 
 fn isTokenByte(byte: u8) bool {

@@ -26,7 +26,11 @@ pub const Reference = struct {
     }
 
     fn isScheme(text: []const u8) bool {
-        for (text) |byte| if (!std.ascii.isAlphanumeric(byte) and byte != '+' and byte != '-' and byte != '.') return false;
+        for (text) |byte| {
+            if (!std.ascii.isAlphanumeric(byte) and byte != '+' and byte != '-' and byte != '.') {
+                return false;
+            }
+        }
         return text.len > 0 and std.ascii.isAlphabetic(text[0]);
     }
 };
@@ -43,7 +47,13 @@ pub fn splitAuthority(scheme: []const u8, authority: []const u8) ?struct { []con
     const bracket = std.mem.indexOfScalarPos(u8, authority, start, ']') orelse start;
     const end = std.mem.indexOfScalarPos(u8, authority, bracket, ':') orelse authority.len;
     const digits = authority[@min(end + 1, authority.len)..];
-    return .{ authority[start..end], if (digits.len == 0) defaultPort(scheme) else http_headers.parseSaturating(u32, digits) orelse return null };
+    return .{
+        authority[start..end],
+        if (digits.len == 0)
+            defaultPort(scheme)
+        else
+            http_headers.parseSaturating(u32, digits) orelse return null,
+    };
 }
 
 pub fn defaultPort(scheme: []const u8) u32 {

@@ -58,7 +58,10 @@ fn makeOptions() ?*c.nghttp2_option {
     c.nghttp2_option_set_max_outbound_ack(option, acknowledgements_max);
     // The library counts a frame again for each read that contains a part of its header. So
     // flood_limit.zig applies the limit, and this one covers the blocks that the library skips.
-    c.nghttp2_option_set_max_continuations(option, flood_limit.continuations_max * frame_header_bytes);
+    c.nghttp2_option_set_max_continuations(
+        option,
+        flood_limit.continuations_max * frame_header_bytes,
+    );
     // Closed streams are kept only for the obsolete priorities of RFC 7540.
     c.nghttp2_option_set_no_closed_streams(option, 1);
     c.nghttp2_option_set_max_send_header_block_length(option, header_block_bytes_max);
@@ -70,25 +73,48 @@ fn selfOf(user_data: ?*anyopaque) *Session {
     return @ptrCast(@alignCast(user_data.?));
 }
 
-fn onFrameBegin(_: ?*c.nghttp2_session, header: ?*const c.nghttp2_frame_hd, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onFrameBegin(
+    _: ?*c.nghttp2_session,
+    header: ?*const c.nghttp2_frame_hd,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = selfOf(user_data);
-    if (!self.flood_budget.chargeFrame(header.?, self.parent.worker.loop.now_ms)) self.closeForFlood();
+    if (!self.flood_budget.chargeFrame(header.?, self.parent.worker.loop.now_ms)) {
+        self.closeForFlood();
+    }
     return 0;
 }
 
-fn onHeadersBegin(_: ?*c.nghttp2_session, frame: ?*const c.nghttp2_frame, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onHeadersBegin(
+    _: ?*c.nghttp2_session,
+    frame: ?*const c.nghttp2_frame,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = selfOf(user_data);
-    if (frame.?.hd.type != c.NGHTTP2_HEADERS or frame.?.headers.cat != c.NGHTTP2_HCAT_REQUEST) return 0;
+    if (frame.?.hd.type != c.NGHTTP2_HEADERS or frame.?.headers.cat != c.NGHTTP2_HCAT_REQUEST) {
+        return 0;
+    }
     const buffers = &self.parent.worker.buffers;
     // Reuse the buffer left over from a request that the library rejected.
-    const buffer = if (self.head.buffer.len > 0) self.head.buffer else buffers.take(Buffers.small_bytes) orelse
+    const buffer = if (self.head.buffer.len > 0) self.head.buffer else buffers.take(
+        Buffers.small_bytes,
+    ) orelse
         return c.NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
     self.head = .{ .buffer = buffer };
     self.head_stream = frame.?.hd.stream_id;
     return 0;
 }
 
-fn onHeader(_: ?*c.nghttp2_session, frame: ?*const c.nghttp2_frame, name: [*c]const u8, name_length: usize, value: [*c]const u8, value_length: usize, _: u8, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onHeader(
+    _: ?*c.nghttp2_session,
+    frame: ?*const c.nghttp2_frame,
+    name: [*c]const u8,
+    name_length: usize,
+    value: [*c]const u8,
+    value_length: usize,
+    _: u8,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = selfOf(user_data);
     // Start no more requests from this read.
     if (self.flood != .none) return c.NGHTTP2_ERR_PAUSE;
@@ -114,7 +140,11 @@ fn onInvalidHeader(
     return c.NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
 }
 
-fn onFrame(_: ?*c.nghttp2_session, frame: ?*const c.nghttp2_frame, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onFrame(
+    _: ?*c.nghttp2_session,
+    frame: ?*const c.nghttp2_frame,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = selfOf(user_data);
     const header = &frame.?.hd;
     self.has_activity = true;
@@ -122,18 +152,32 @@ fn onFrame(_: ?*c.nghttp2_session, frame: ?*const c.nghttp2_frame, user_data: ?*
     const is_ended = header.flags & c.NGHTTP2_FLAG_END_STREAM != 0;
     if (header.type == c.NGHTTP2_HEADERS and header.stream_id == self.head_stream) {
         self.beginRequest(header.stream_id, is_ended);
-    } else if (is_ended) if (self.streamOf(header.stream_id)) |stream| stream_input.endBody(stream);
+    } else if (is_ended) {
+        if (self.streamOf(header.stream_id)) |stream| stream_input.endBody(stream);
+    }
     return 0;
 }
 
-fn onData(_: ?*c.nghttp2_session, _: u8, id: i32, bytes: [*c]const u8, length: usize, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onData(
+    _: ?*c.nghttp2_session,
+    _: u8,
+    id: i32,
+    bytes: [*c]const u8,
+    length: usize,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = selfOf(user_data);
     _ = c.nghttp2_session_consume_connection(self.library, length);
     if (self.streamOf(id)) |stream| stream_input.takeBody(stream, bytes[0..length]);
     return 0;
 }
 
-fn onStreamClosed(_: ?*c.nghttp2_session, id: i32, _: u32, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onStreamClosed(
+    _: ?*c.nghttp2_session,
+    id: i32,
+    _: u32,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = selfOf(user_data);
     self.has_activity = true;
     if (self.head_stream == id) self.head_stream = 0;
@@ -144,15 +188,23 @@ fn onStreamClosed(_: ?*c.nghttp2_session, id: i32, _: u32, user_data: ?*anyopaqu
     return 0;
 }
 
-fn onFrameSent(library: ?*c.nghttp2_session, frame: ?*const c.nghttp2_frame, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onFrameSent(
+    library: ?*c.nghttp2_session,
+    frame: ?*const c.nghttp2_frame,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = selfOf(user_data);
     const header = &frame.?.hd;
-    if (header.type == c.NGHTTP2_RST_STREAM and frame.?.rst_stream.error_code != c.NGHTTP2_NO_ERROR) {
+    if (header.type == c.NGHTTP2_RST_STREAM and
+        frame.?.rst_stream.error_code != c.NGHTTP2_NO_ERROR)
+    {
         if (!self.flood_budget.chargeReset(self.parent.worker.loop.now_ms)) self.closeForFlood();
     }
     const may_end = header.type == c.NGHTTP2_HEADERS or header.type == c.NGHTTP2_DATA;
     if (!may_end or header.flags & c.NGHTTP2_FLAG_END_STREAM == 0) return 0;
-    if (c.nghttp2_session_get_stream_remote_close(library, header.stream_id) == 0) self.endEarly(header.stream_id);
+    if (c.nghttp2_session_get_stream_remote_close(library, header.stream_id) == 0) {
+        self.endEarly(header.stream_id);
+    }
     return 0;
 }
 
@@ -171,7 +223,15 @@ fn onFrameFailed(
 
 /// Copy response body bytes directly into the thread's output buffer, leaving a gap for the frame
 /// header.
-pub fn readBody(_: ?*c.nghttp2_session, id: i32, _: [*c]u8, length: usize, flags: [*c]u32, _: ?*c.nghttp2_data_source, user_data: ?*anyopaque) callconv(.c) isize {
+pub fn readBody(
+    _: ?*c.nghttp2_session,
+    id: i32,
+    _: [*c]u8,
+    length: usize,
+    flags: [*c]u32,
+    _: ?*c.nghttp2_data_source,
+    user_data: ?*anyopaque,
+) callconv(.c) isize {
     const self = selfOf(user_data);
     const stream = self.streamOf(id) orelse return c.NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
     const worker = self.parent.worker;
@@ -197,7 +257,14 @@ pub fn readBody(_: ?*c.nghttp2_session, id: i32, _: [*c]u8, length: usize, flags
 }
 
 /// Fill in the frame header. The library calls this immediately after `readBody`.
-fn sendBody(_: ?*c.nghttp2_session, _: ?*c.nghttp2_frame, header: [*c]const u8, length: usize, _: ?*c.nghttp2_data_source, user_data: ?*anyopaque) callconv(.c) c_int {
+fn sendBody(
+    _: ?*c.nghttp2_session,
+    _: ?*c.nghttp2_frame,
+    header: [*c]const u8,
+    length: usize,
+    _: ?*c.nghttp2_data_source,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const worker = selfOf(user_data).parent.worker;
     worker.loop.out[worker.loop.out_length..][0..frame_header_bytes].* = header[0..frame_header_bytes].*;
     worker.loop.out_length += frame_header_bytes + length;

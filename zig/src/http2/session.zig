@@ -1,7 +1,7 @@
 //! An HTTP/2 server connection, built on libnghttp2.
 //!
-//! It connects a socket to the streams of downstream/multiplexed_session.zig and manages the connection's
-//! deadlines. The library schedules streams according to RFC 9218.
+//! It connects a socket to the streams of downstream/multiplexed_session.zig and manages the
+//! connection's deadlines. The library schedules streams according to RFC 9218.
 //!
 //! The library's read and write calls are not reentrant. Callbacks therefore only submit frames,
 //! and `flush` sends them at the end of the event loop iteration. Resets and termination change
@@ -109,8 +109,14 @@ pub const Session = struct {
         socket.phase = .http2;
         const settings = [_]c.nghttp2_settings_entry{
             .{ .settings_id = c.NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, .value = streams_max },
-            .{ .settings_id = c.NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, .value = multiplexed_session.window_bytes },
-            .{ .settings_id = c.NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, .value = worker.limits.header_bytes_max },
+            .{
+                .settings_id = c.NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
+                .value = multiplexed_session.window_bytes,
+            },
+            .{
+                .settings_id = c.NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE,
+                .value = worker.limits.header_bytes_max,
+            },
             .{ .settings_id = c.NGHTTP2_SETTINGS_ENABLE_CONNECT_PROTOCOL, .value = 1 },
             .{ .settings_id = c.NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, .value = 1 },
         };
@@ -154,7 +160,9 @@ pub const Session = struct {
     pub fn serve(self: *Session, ready: u32) void {
         const worker = self.parent.worker;
         const socket = self.socket;
-        if (ready & (linux.EPOLL.ERR | linux.EPOLL.HUP) != 0 and ready & linux.EPOLL.IN == 0) return teardown.closeSocket(worker, socket);
+        if (ready & (linux.EPOLL.ERR | linux.EPOLL.HUP) != 0 and ready & linux.EPOLL.IN == 0) {
+            return teardown.closeSocket(worker, socket);
+        }
         self.parent.scheduleFlush();
         if (ready & linux.EPOLL.IN == 0) return;
         switch (socket.receive(worker.inbox, worker.inbox.len, &worker.loop.stats)) {
@@ -199,8 +207,15 @@ pub const Session = struct {
         const worker = self.parent.worker;
         const socket = self.socket;
         const link = &socket.link;
-        if (self.early_count > 0 and worker.loop.now_ms >= self.reset_due_ms) return self.resetEarly();
-        if (link.is_blocked) return if (!min_data_rate.renewWindow(worker, link)) min_data_rate.dropClient(worker, link);
+        if (self.early_count > 0 and worker.loop.now_ms >= self.reset_due_ms) {
+            return self.resetEarly();
+        }
+        if (link.is_blocked) {
+            return if (!min_data_rate.renewWindow(worker, link)) min_data_rate.dropClient(
+                worker,
+                link,
+            );
+        }
         if (link.awaited == .head) return teardown.closeSocket(worker, socket);
         link.deadline_ms = 0;
         if (!self.is_closing) abi_types.bump(&worker.loop.stats.timeouts_idle, 1);
@@ -273,7 +288,8 @@ pub const Session = struct {
     }
 
     fn isOver(self: *Session) bool {
-        return c.nghttp2_session_want_read(self.library) == 0 and c.nghttp2_session_want_write(self.library) == 0;
+        return c.nghttp2_session_want_read(self.library) == 0 and
+            c.nghttp2_session_want_write(self.library) == 0;
     }
 
     /// Update the connection's deadline and epoll interest.
@@ -289,7 +305,9 @@ pub const Session = struct {
             const moves = socket.sent_in_iteration > 0 and options.client_bytes_per_s_min == 0;
             if (moves or !was_blocked) min_data_rate.begin(worker, link, options.send_timeout_ms);
         } else if (is_within_head) {
-            if (link.awaited != .head) link.deadline_ms = worker.loop.now_ms + options.header_timeout_ms;
+            if (link.awaited != .head) {
+                link.deadline_ms = worker.loop.now_ms + options.header_timeout_ms;
+            }
         } else if (self.is_closing) {
             // Unless the socket was blocked, keep the deadline that `drain` set.
             if (was_blocked) link.deadline_ms = worker.loop.now_ms + shutdown_grace_ms;
@@ -298,7 +316,9 @@ pub const Session = struct {
         } else if (self.has_activity or link.deadline_ms == 0 or was_blocked) {
             link.deadline_ms = worker.loop.now_ms + options.idle_timeout_ms;
         }
-        if (self.early_count > 0 and (link.deadline_ms == 0 or link.deadline_ms > self.reset_due_ms)) {
+        if (self.early_count > 0 and
+            (link.deadline_ms == 0 or link.deadline_ms > self.reset_due_ms))
+        {
             self.own_deadline_ms = link.deadline_ms;
             link.deadline_ms = self.reset_due_ms;
         }
@@ -372,17 +392,37 @@ fn destroyByEngine(parent: *BaseSession) void {
     sessionOf(parent).destroy();
 }
 
-fn respond(parent: *BaseSession, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
+fn respond(
+    parent: *BaseSession,
+    stream: *Stream,
+    status: u16,
+    pairs: []const Pair,
+    is_end: bool,
+) void {
     const self = sessionOf(parent);
     const id: i32 = @intCast(stream.id);
     parent.scheduleFlush();
     if (status < 200) {
-        _ = c.nghttp2_submit_headers(self.library, 0, id, null, Pair.toLibrary(c.nghttp2_nv, pairs), pairs.len, null);
+        _ = c.nghttp2_submit_headers(
+            self.library,
+            0,
+            id,
+            null,
+            Pair.toLibrary(c.nghttp2_nv, pairs),
+            pairs.len,
+            null,
+        );
         return;
     }
     if (is_end) self.forget(id);
     const provider = c.nghttp2_data_provider2{ .read_callback = callbacks.readBody };
-    const result = c.nghttp2_submit_response2(self.library, id, Pair.toLibrary(c.nghttp2_nv, pairs), pairs.len, if (is_end) null else &provider);
+    const result = c.nghttp2_submit_response2(
+        self.library,
+        id,
+        Pair.toLibrary(c.nghttp2_nv, pairs),
+        pairs.len,
+        if (is_end) null else &provider,
+    );
     if (result != 0) self.scheduleReset(id, c.NGHTTP2_INTERNAL_ERROR);
 }
 
@@ -408,7 +448,12 @@ fn credit(parent: *BaseSession, stream: *Stream, count: usize) void {
 
 fn widen(parent: *BaseSession, stream: *Stream) void {
     const size = multiplexed_session.reading_window_bytes;
-    _ = c.nghttp2_session_set_local_window_size(sessionOf(parent).library, 0, @intCast(stream.id), size);
+    _ = c.nghttp2_session_set_local_window_size(
+        sessionOf(parent).library,
+        0,
+        @intCast(stream.id),
+        size,
+    );
 }
 
 fn flush(parent: *BaseSession) void {

@@ -54,10 +54,12 @@ pub const AntiReplay = struct {
     /// Enable replay checks and advance the GnuTLS clock. Call this while a ClientHello is
     /// processed, before its ticket is read, and call `restoreClock` afterward.
     pub fn watch(self: *AntiReplay, session: c.gnutls_session_t) void {
-        if (self.generation != generation.load(.monotonic)) if (init()) |next| {
-            self.deinit();
-            self.* = next;
-        };
+        if (self.generation != generation.load(.monotonic)) {
+            if (init()) |next| {
+                self.deinit();
+                self.* = next;
+            }
+        }
         c.gnutls_anti_replay_set_ptr(self.handle, self);
         c.gnutls_anti_replay_enable(session, self.handle);
         clock_offset_s = clock_tolerance_s;
@@ -83,19 +85,30 @@ const setClock = @extern(?*const fn (*const Clock) callconv(.c) void, .{
 
 fn readClock(out: *std.c.timespec) callconv(.c) void {
     const now_us: isize = @intCast(sys.wallMicroseconds());
-    out.* = .{ .sec = @divFloor(now_us, 1_000_000) + clock_offset_s, .nsec = @mod(now_us, 1_000_000) * 1000 };
+    out.* = .{
+        .sec = @divFloor(now_us, 1_000_000) + clock_offset_s,
+        .nsec = @mod(now_us, 1_000_000) * 1000,
+    };
 }
 
 /// Return 0 to accept the early data. The key is a 12-byte timestamp followed by the PSK binder.
-fn checkReplay(user_data: ?*anyopaque, _: c_long, name: ?*const c.gnutls_datum_t, _: ?*const c.gnutls_datum_t) callconv(.c) c_int {
+fn checkReplay(
+    user_data: ?*anyopaque,
+    _: c_long,
+    name: ?*const c.gnutls_datum_t,
+    _: ?*const c.gnutls_datum_t,
+) callconv(.c) c_int {
     const self: *const AntiReplay = @ptrCast(@alignCast(user_data.?));
-    return if (isNew(self.generation, std.mem.readInt(u64, name.?.data[12..20], .little))) 0 else c.GNUTLS_E_DB_ENTRY_EXISTS;
+    if (isNew(self.generation, std.mem.readInt(u64, name.?.data[12..20], .little))) return 0;
+    return c.GNUTLS_E_DB_ENTRY_EXISTS;
 }
 
 fn isNew(now: u64, mac: u64) bool {
     if (now != generation.load(.acquire)) return false;
     if (fingerprint_count.load(.monotonic) >= fingerprint_count_max) {
-        if (generation.cmpxchgStrong(now, now + 1, .release, .monotonic) == null) fingerprint_count.store(0, .monotonic);
+        if (generation.cmpxchgStrong(now, now + 1, .release, .monotonic) == null) {
+            fingerprint_count.store(0, .monotonic);
+        }
         return false;
     }
     const tag = now % 255 + 1;
@@ -103,10 +116,12 @@ fn isNew(now: u64, mac: u64) bool {
     for (0..steps_max) |step| {
         const slot = &slots[(mac / 256 + step) % slot_count];
         var found = slot.load(.monotonic);
-        if (found & 0xff != tag) found = slot.cmpxchgStrong(found, fingerprint, .monotonic, .monotonic) orelse {
-            _ = fingerprint_count.fetchAdd(1, .monotonic);
-            return true;
-        };
+        if (found & 0xff != tag) {
+            found = slot.cmpxchgStrong(found, fingerprint, .monotonic, .monotonic) orelse {
+                _ = fingerprint_count.fetchAdd(1, .monotonic);
+                return true;
+            };
+        }
         if (found == fingerprint) return false;
     }
     return false;

@@ -38,7 +38,9 @@ pub fn open(address: *const sys.Address) c_int {
     const fd = std.c.socket(address.family(), linux.SOCK.DGRAM | sys.socket_flags, 0);
     if (fd < 0) return -1;
     const on: c_int = 1;
-    if (!sys.setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEPORT, &on) or std.c.bind(fd, @ptrCast(&address.bytes), address.length) != 0) {
+    if (!sys.setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEPORT, &on) or
+        std.c.bind(fd, @ptrCast(&address.bytes), address.length) != 0)
+    {
         _ = std.c.close(fd);
         return -1;
     }
@@ -52,14 +54,17 @@ pub fn open(address: *const sys.Address) c_int {
         .{ linux.IPPROTO.IP, linux.IP.MTU_DISCOVER, &probe },
         .{ linux.IPPROTO.IPV6, linux.IPV6.RECVPKTINFO, &on },
         .{ linux.IPPROTO.IPV6, linux.IPV6.MTU_DISCOVER, &probe },
-    }) |option| _ = sys.setOption(fd, option[0], option[1], option[2]);
+    }) |option| {
+        _ = sys.setOption(fd, option[0], option[1], option[2]);
+    }
     return fd;
 }
 
 /// Return the address that a socket is bound to, or null on error.
 pub fn addressOf(fd: c_int) ?sys.Address {
     var address = sys.Address{};
-    return if (std.c.getsockname(fd, @ptrCast(&address.bytes), &address.length) == 0) address else null;
+    if (std.c.getsockname(fd, @ptrCast(&address.bytes), &address.length) == 0) return address;
+    return null;
 }
 
 /// Attach a BPF program that picks the thread: the first connection ID byte modulo `thread_count`.
@@ -103,7 +108,10 @@ pub const Batch = struct {
                 .controllen = control_bytes,
             } };
         }
-        return @intCast(@max(c.recvmmsg(fd, @ptrCast(&self.messages), batch_count, linux.MSG.DONTWAIT, null), 0));
+        return @intCast(@max(
+            c.recvmmsg(fd, @ptrCast(&self.messages), batch_count, linux.MSG.DONTWAIT, null),
+            0,
+        ));
     }
 
     pub const Entry = struct { route: Route, bytes: []const u8, segment_bytes: usize };
@@ -135,10 +143,18 @@ pub const Batch = struct {
         if (head.level == linux.IPPROTO.UDP and head.type == linux.UDP.GRO and data.len >= 4) {
             const size = std.mem.readInt(i32, data[0..4], .native);
             if (size > 0) out.segment_bytes = @intCast(size);
-        } else if (head.level == linux.IPPROTO.IP and head.type == linux.IP.PKTINFO and data.len >= 12) {
+        } else if (head.level == linux.IPPROTO.IP and
+            head.type == linux.IP.PKTINFO and
+            data.len >= 12)
+        {
             // On a dual-stack socket, an IPv4 address also arrives as IPV6_PKTINFO.
-            if (out.route.local.length == @sizeOf(linux.sockaddr.in)) @memcpy(local[4..8], data[4..8]);
-        } else if (head.level == linux.IPPROTO.IPV6 and head.type == linux.IPV6.PKTINFO and data.len >= 20) {
+            if (out.route.local.length == @sizeOf(linux.sockaddr.in)) {
+                @memcpy(local[4..8], data[4..8]);
+            }
+        } else if (head.level == linux.IPPROTO.IPV6 and
+            head.type == linux.IPV6.PKTINFO and
+            data.len >= 20)
+        {
             @memcpy(local[8..24], data[0..16]);
         }
     }
@@ -190,7 +206,11 @@ fn putSource(control: []u8, local: *const sys.Address) usize {
 }
 
 fn put(control: []u8, level: c_int, kind: c_int, data: []const u8) usize {
-    const head = linux.cmsghdr{ .len = @sizeOf(linux.cmsghdr) + data.len, .level = level, .type = kind };
+    const head = linux.cmsghdr{
+        .len = @sizeOf(linux.cmsghdr) + data.len,
+        .level = level,
+        .type = kind,
+    };
     @memcpy(control[0..@sizeOf(linux.cmsghdr)], std.mem.asBytes(&head));
     @memcpy(control[@sizeOf(linux.cmsghdr)..][0..data.len], data);
     return std.mem.alignForward(usize, head.len, 8);

@@ -111,8 +111,10 @@ test "lines are counted wherever the stream is split" {
     const other = "\x40\x21\x03abc";
     // Table index 16, and a value of 129 bytes.
     const long = "\x7f\x01\x7f\x02" ++ @as([129]u8, @splat('v'));
-    const head = "\x00\x00" ++ "\xd1" ++ "\xff\x00" ++ "\x51\x02/a" ++ "\x23foo\x83bar" ++ long ++ "\x10" ++ "\x00\x01x";
-    const stream = other ++ "\x01\x40" ++ [_]u8{head.len} ++ head ++ "\x00\x05hello" ++ "\x01\x03\x00\x00\xd1";
+    const head = "\x00\x00" ++ "\xd1" ++ "\xff\x00" ++ "\x51\x02/a" ++ "\x23foo\x83bar" ++ long ++
+        "\x10" ++ "\x00\x01x";
+    const stream = other ++ "\x01\x40" ++ [_]u8{head.len} ++ head ++ "\x00\x05hello" ++
+        "\x01\x03\x00\x00\xd1";
     for (0..stream.len) |cut| {
         var lines = Lines{};
         lines.read(stream[0..cut]);
@@ -122,7 +124,13 @@ test "lines are counted wherever the stream is split" {
 }
 
 test "each field line representation has the length given in RFC 9204 section 4.5" {
-    const Form = struct { first: u8, count: u8, mask: u8, has_name: bool = false, has_value: bool = false };
+    const Form = struct {
+        first: u8,
+        count: u8,
+        mask: u8,
+        has_name: bool = false,
+        has_value: bool = false,
+    };
     const text: [135]u8 = @splat(0xd1); // Counted if misread as field lines.
     for ([_]Form{
         .{ .first = 0x80, .count = 128, .mask = 0x3f }, // Indexed.
@@ -132,19 +140,21 @@ test "each field line representation has the length given in RFC 9204 section 4.
         .{ .first = 0x10, .count = 16, .mask = 0x0f }, // Post-base index.
         // Post-base name reference.
         .{ .first = 0x00, .count = 16, .mask = 0x07, .has_value = true },
-    }) |form| for (form.first..@as(usize, form.first) + form.count) |first| {
-        const number = first & form.mask;
-        const is_long = number == form.mask;
-        const name = text[0..if (!form.has_name) 0 else if (is_long) number + 128 else number];
-        const value: []const u8 = if (form.has_value) "\x83" ++ text[0..3] else "";
-        var lines = Lines{};
-        lines.read("\x01\x44\x00" ++ "\x00\x00");
-        lines.read(&.{@intCast(first)});
-        if (is_long) lines.read("\x80\x01");
-        lines.read(name);
-        lines.read(value);
-        try std.testing.expectEqual(1, lines.count);
-        lines.read("\xd1\xd1");
-        try std.testing.expectEqual(3, lines.count);
-    };
+    }) |form| {
+        for (form.first..@as(usize, form.first) + form.count) |first| {
+            const number = first & form.mask;
+            const is_long = number == form.mask;
+            const name = text[0..if (!form.has_name) 0 else if (is_long) number + 128 else number];
+            const value: []const u8 = if (form.has_value) "\x83" ++ text[0..3] else "";
+            var lines = Lines{};
+            lines.read("\x01\x44\x00" ++ "\x00\x00");
+            lines.read(&.{@intCast(first)});
+            if (is_long) lines.read("\x80\x01");
+            lines.read(name);
+            lines.read(value);
+            try std.testing.expectEqual(1, lines.count);
+            lines.read("\xd1\xd1");
+            try std.testing.expectEqual(3, lines.count);
+        }
+    }
 }

@@ -21,7 +21,9 @@ const safe = [_][]const u8{ "GET", "HEAD", "OPTIONS" };
 pub fn isSafe(head: *const HeadBuilder) bool {
     // WebSocket messages would be replayed too, although the request looks like a GET.
     if (head.is_websocket) return false;
-    for (safe) |one| if (std.mem.eql(u8, one, head.method[0..head.method_length])) return true;
+    for (safe) |one| {
+        if (std.mem.eql(u8, one, head.method[0..head.method_length])) return true;
+    }
     return false;
 }
 

@@ -92,7 +92,11 @@ pub const Endpoint = struct {
     out: [datagrams.datagram_bytes_max]u8 = undefined,
 
     /// Create an endpoint for the UDP socket `fd`, which it owns on success.
-    pub fn create(worker: *Worker, fd: c_int, thread_count: u32) error{ System, OutOfMemory }!*Endpoint {
+    pub fn create(
+        worker: *Worker,
+        fd: c_int,
+        thread_count: u32,
+    ) error{ System, OutOfMemory }!*Endpoint {
         const address = datagrams.addressOf(fd) orelse return error.System;
         const timer = timerfd.createTimer();
         if (timer < 0) return error.System;
@@ -102,9 +106,14 @@ pub const Endpoint = struct {
         const head_buffer = try memory.alloc(u8, worker.buffers.large_bytes);
         errdefer memory.free(head_buffer);
         const self = try memory.create(Endpoint);
-        // The slab's key outlives the process, and so do clients' tokens and our resets of lost sessions.
+        // The slab's key outlives the process, and so do clients' tokens and our resets of lost
+        // sessions.
         var secret: [32]u8 = undefined;
-        std.crypto.auth.hmac.sha2.HmacSha256.create(&secret, "neurocache quic", &worker.loop.slab.hash_key);
+        std.crypto.auth.hmac.sha2.HmacSha256.create(
+            &secret,
+            "neurocache quic",
+            &worker.loop.slab.hash_key,
+        );
         self.* = .{
             .worker = worker,
             .fd = fd,
@@ -205,7 +214,10 @@ pub const Endpoint = struct {
         var head: c.ngtcp2_pkt_hd = undefined;
         if (c.ngtcp2_accept(&head, bytes.ptr, bytes.len) != 0) return;
         if (self.worker.tls.credentials.findFirstContext() == null) return;
-        self.tls.follow(self.worker.tls.credentials, self.worker.tls.credentials_seen.load(.monotonic));
+        self.tls.follow(
+            self.worker.tls.credentials,
+            self.worker.tls.credentials_seen.load(.monotonic),
+        );
         var first = First{ .head = &head, .original = head.dcid };
         switch (self.readToken(route, &head, &first.original)) {
             .none => {
@@ -221,7 +233,8 @@ pub const Endpoint = struct {
         const shared = self.worker.loop.shared;
         const open = shared.connection_count.fetchAdd(1, .monotonic);
         // At the limit, the client falls back to TCP, where fair eviction applies.
-        const is_full = open >= shared.options.connections_max or self.timers.items.items.len >= self.sessions_max;
+        const is_full = open >= shared.options.connections_max or
+            self.timers.items.items.len >= self.sessions_max;
         if (self.is_draining or is_full) {
             _ = shared.connection_count.fetchSub(1, .monotonic);
             abi_types.bump(&self.worker.loop.stats.connections_refused, 1);
@@ -237,40 +250,107 @@ pub const Endpoint = struct {
     }
 
     /// The values from a client's Initial packet that are needed to create a session.
-    pub const First = struct { head: *const c.ngtcp2_pkt_hd, original: Id, is_retried: bool = false };
+    pub const First = struct {
+        head: *const c.ngtcp2_pkt_hd,
+        original: Id,
+        is_retried: bool = false,
+    };
     const Token = enum { none, wrong, address, retry };
 
-    fn readToken(self: *Endpoint, route: *const datagrams.Route, head: *const c.ngtcp2_pkt_hd, original: *Id) Token {
+    fn readToken(
+        self: *Endpoint,
+        route: *const datagrams.Route,
+        head: *const c.ngtcp2_pkt_hd,
+        original: *Id,
+    ) Token {
         if (head.tokenlen == 0) return .none;
         const token = head.token[0..head.tokenlen];
         const remote = &route.remote;
         if (token[0] == c.NGTCP2_CRYPTO_TOKEN_MAGIC_RETRY2) {
-            const code = c.ngtcp2_crypto_verify_retry_token2(original, token.ptr, token.len, &self.secret, self.secret.len, head.version, @ptrCast(&remote.bytes), remote.length, &head.dcid, retry_valid, self.now());
+            const code = c.ngtcp2_crypto_verify_retry_token2(
+                original,
+                token.ptr,
+                token.len,
+                &self.secret,
+                self.secret.len,
+                head.version,
+                @ptrCast(&remote.bytes),
+                remote.length,
+                &head.dcid,
+                retry_valid,
+                self.now(),
+            );
             return if (code == 0) .retry else .wrong;
         }
         if (token[0] != c.NGTCP2_CRYPTO_TOKEN_MAGIC_REGULAR) return .none;
-        const code = c.ngtcp2_crypto_verify_regular_token(token.ptr, token.len, &self.secret, self.secret.len, @ptrCast(&remote.bytes), remote.length, token_valid, self.now());
+        const code = c.ngtcp2_crypto_verify_regular_token(
+            token.ptr,
+            token.len,
+            &self.secret,
+            self.secret.len,
+            @ptrCast(&remote.bytes),
+            remote.length,
+            token_valid,
+            self.now(),
+        );
         return if (code == 0) .address else .none;
     }
 
     // ------------------------------------------------------------ stateless replies
 
-    fn offerVersions(self: *Endpoint, route: *const datagrams.Route, seen: *const c.ngtcp2_version_cid) void {
+    fn offerVersions(
+        self: *Endpoint,
+        route: *const datagrams.Route,
+        seen: *const c.ngtcp2_version_cid,
+    ) void {
         var to: [small_bytes]u8 = undefined;
         var random: [1]u8 = undefined;
         sys.fillRandomRetrying(&random);
         const source = seen.scid orelse return;
-        const length = c.ngtcp2_pkt_write_version_negotiation(&to, to.len, random[0], source, seen.scidlen, seen.dcid, seen.dcidlen, &[_]u32{c.NGTCP2_PROTO_VER_V1}, 1);
+        const length = c.ngtcp2_pkt_write_version_negotiation(
+            &to,
+            to.len,
+            random[0],
+            source,
+            seen.scidlen,
+            seen.dcid,
+            seen.dcidlen,
+            &[_]u32{c.NGTCP2_PROTO_VER_V1},
+            1,
+        );
         self.sendOne(route, &to, length);
     }
 
-    fn sendRetry(self: *Endpoint, route: *const datagrams.Route, head: *const c.ngtcp2_pkt_hd) void {
+    fn sendRetry(
+        self: *Endpoint,
+        route: *const datagrams.Route,
+        head: *const c.ngtcp2_pkt_hd,
+    ) void {
         var token: [c.NGTCP2_CRYPTO_MAX_RETRY_TOKENLEN2]u8 = undefined;
         const source = self.makeId();
-        const token_length = c.ngtcp2_crypto_generate_retry_token2(&token, &self.secret, self.secret.len, head.version, @ptrCast(&route.remote.bytes), route.remote.length, &source, &head.dcid, self.now());
+        const token_length = c.ngtcp2_crypto_generate_retry_token2(
+            &token,
+            &self.secret,
+            self.secret.len,
+            head.version,
+            @ptrCast(&route.remote.bytes),
+            route.remote.length,
+            &source,
+            &head.dcid,
+            self.now(),
+        );
         if (token_length < 0) return;
         var to: [small_bytes]u8 = undefined;
-        const length = c.ngtcp2_crypto_write_retry(&to, to.len, head.version, &head.scid, &source, &head.dcid, &token, @intCast(token_length));
+        const length = c.ngtcp2_crypto_write_retry(
+            &to,
+            to.len,
+            head.version,
+            &head.scid,
+            &source,
+            &head.dcid,
+            &token,
+            @intCast(token_length),
+        );
         self.sendOne(route, &to, length);
     }
 
@@ -281,15 +361,36 @@ pub const Endpoint = struct {
         if (c.ngtcp2_accept(&head, bytes.ptr, bytes.len) == 0) self.sendRetry(route, &head);
     }
 
-    fn reject(self: *Endpoint, route: *const datagrams.Route, head: *const c.ngtcp2_pkt_hd, code: u64) void {
+    fn reject(
+        self: *Endpoint,
+        route: *const datagrams.Route,
+        head: *const c.ngtcp2_pkt_hd,
+        code: u64,
+    ) void {
         var to: [small_bytes]u8 = undefined;
-        const length = c.ngtcp2_crypto_write_connection_close(&to, to.len, head.version, &head.scid, &head.dcid, code, null, 0);
+        const length = c.ngtcp2_crypto_write_connection_close(
+            &to,
+            to.len,
+            head.version,
+            &head.scid,
+            &head.dcid,
+            code,
+            null,
+            0,
+        );
         self.sendOne(route, &to, length);
     }
 
     /// Send a stateless reset for an unknown connection ID, such as one from before a restart.
-    fn resetUnknown(self: *Endpoint, route: *const datagrams.Route, id: *const Id, length: usize) void {
-        if (length <= reset_bytes_min or self.resets_in_iteration == resets_per_iteration_max) return;
+    fn resetUnknown(
+        self: *Endpoint,
+        route: *const datagrams.Route,
+        id: *const Id,
+        length: usize,
+    ) void {
+        if (length <= reset_bytes_min or self.resets_in_iteration == resets_per_iteration_max) {
+            return;
+        }
         self.resets_in_iteration += 1;
         var token: [c.NGTCP2_STATELESS_RESET_TOKENLEN]u8 = undefined;
         if (!self.makeResetToken(id, &token)) return;
@@ -300,12 +401,22 @@ pub const Endpoint = struct {
         self.sendOne(route, &to, c.ngtcp2_pkt_write_stateless_reset(&to, to.len, &token, &random, random_length));
     }
 
-    fn sendOne(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8, length: isize) void {
+    fn sendOne(
+        self: *Endpoint,
+        route: *const datagrams.Route,
+        bytes: []const u8,
+        length: isize,
+    ) void {
         if (length > 0) self.send(route, bytes[0..@intCast(length)], @intCast(length));
     }
 
     /// Send datagrams. Any that the kernel cannot accept count as lost, and QUIC retransmits them.
-    pub fn send(self: *Endpoint, route: *const datagrams.Route, bytes: []const u8, segment_bytes: usize) void {
+    pub fn send(
+        self: *Endpoint,
+        route: *const datagrams.Route,
+        bytes: []const u8,
+        segment_bytes: usize,
+    ) void {
         abi_types.bump(&self.worker.loop.stats.bytes_sent, bytes.len);
         if (self.can_segment) {
             if (datagrams.send(self.fd, route, bytes, segment_bytes) != .unsegmented) return;
@@ -331,7 +442,11 @@ pub const Endpoint = struct {
         return idOf(&bytes);
     }
 
-    pub fn makeResetToken(self: *const Endpoint, id: *const Id, to: *[c.NGTCP2_STATELESS_RESET_TOKENLEN]u8) bool {
+    pub fn makeResetToken(
+        self: *const Endpoint,
+        id: *const Id,
+        to: *[c.NGTCP2_STATELESS_RESET_TOKENLEN]u8,
+    ) bool {
         return c.ngtcp2_crypto_generate_stateless_reset_token(to, &self.secret, self.secret.len, id) == 0;
     }
 
@@ -356,10 +471,12 @@ pub const Endpoint = struct {
     pub fn unregisterAllIds(self: *Endpoint, session: *Session) void {
         search: while (true) {
             var entries = self.ids.iterator();
-            while (entries.next()) |entry| if (entry.value_ptr.* == session) {
-                self.ids.removeByPtr(entry.key_ptr);
-                continue :search;
-            };
+            while (entries.next()) |entry| {
+                if (entry.value_ptr.* == session) {
+                    self.ids.removeByPtr(entry.key_ptr);
+                    continue :search;
+                }
+            }
             return;
         }
     }

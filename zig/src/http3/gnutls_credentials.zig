@@ -11,7 +11,8 @@ const ClientAuth = @import("../tls/client_auth.zig").ClientAuth;
 
 const memory = std.heap.c_allocator;
 /// RFC 9001 section 4.2 requires TLS 1.3. Hardware-accelerated ciphers come first.
-const priorities_text = "NORMAL:-VERS-ALL:+VERS-TLS1.3:-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM:+CHACHA20-POLY1305:" ++
+const priorities_text = "NORMAL:-VERS-ALL:+VERS-TLS1.3:-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM:" ++
+    "+CHACHA20-POLY1305:" ++
     "-GROUP-ALL:+GROUP-X25519:+GROUP-SECP256R1:+GROUP-SECP384R1:%DISABLE_TLS13_COMPAT_MODE";
 const protocol = datumOf("h3");
 
@@ -24,7 +25,10 @@ pub const Certificate = struct {
     credentials: c.gnutls_certificate_credentials_t,
     user_count: u32 = 1,
 
-    fn create(certificate: *const certificate_table.Certificate, clients: *const ClientAuth) ?*Certificate {
+    fn create(
+        certificate: *const certificate_table.Certificate,
+        clients: *const ClientAuth,
+    ) ?*Certificate {
         var made: c.gnutls_certificate_credentials_t = null;
         if (c.gnutls_certificate_allocate_credentials(&made) != 0) return null;
         const self = memory.create(Certificate) catch {
@@ -37,7 +41,10 @@ pub const Certificate = struct {
         const authorities = datumOf(clients.authorities);
         if (c.gnutls_certificate_set_x509_key_mem(made, &chain, &key, c.GNUTLS_X509_FMT_PEM) >= 0 and
             (clients.mode == .none or
-                c.gnutls_certificate_set_x509_trust_mem(made, &authorities, c.GNUTLS_X509_FMT_PEM) > 0)) return self;
+                c.gnutls_certificate_set_x509_trust_mem(made, &authorities, c.GNUTLS_X509_FMT_PEM) > 0))
+        {
+            return self;
+        }
         self.release();
         return null;
     }
@@ -81,7 +88,11 @@ pub const CertificateCache = struct {
 
     /// Switch to the current certificate table, which must not be empty. A new `generation` clears
     /// the cache.
-    pub fn follow(self: *CertificateCache, table: *const certificate_table.Table, generation: u64) void {
+    pub fn follow(
+        self: *CertificateCache,
+        table: *const certificate_table.Table,
+        generation: u64,
+    ) void {
         if (self.generation == generation) return;
         self.forget();
         self.generation = generation;
@@ -90,7 +101,11 @@ pub const CertificateCache = struct {
 
     /// Return the credentials for a server name, or null on failure. The caller must `release`
     /// them.
-    pub fn find(self: *CertificateCache, table: *const certificate_table.Table, name: []const u8) ?*Certificate {
+    pub fn find(
+        self: *CertificateCache,
+        table: *const certificate_table.Table,
+        name: []const u8,
+    ) ?*Certificate {
         const certificate = (table.find(name) orelse return null).first;
         const identity = self.made.get(certificate) orelse new: {
             const made = Certificate.create(certificate, &table.clients) orelse return null;
@@ -126,7 +141,12 @@ pub const CertificateCache = struct {
             return null;
         }
         c.gnutls_handshake_set_post_client_hello_function(session, choose);
-        c.gnutls_handshake_set_hook_function(session, c.GNUTLS_HANDSHAKE_HELLO_RETRY_REQUEST, c.GNUTLS_HOOK_PRE, check_retry);
+        c.gnutls_handshake_set_hook_function(
+            session,
+            c.GNUTLS_HANDSHAKE_HELLO_RETRY_REQUEST,
+            c.GNUTLS_HOOK_PRE,
+            check_retry,
+        );
         c.gnutls_session_set_ptr(session, reference);
         return session;
     }
@@ -134,7 +154,9 @@ pub const CertificateCache = struct {
 
 /// Request a client certificate during the handshake, if configured. `verify` is called with the
 /// reply.
-pub fn requestClientCertificate(session: c.gnutls_session_t, clients: *const ClientAuth, verify: *const fn (c.gnutls_session_t) callconv(.c) c_int) void {
+pub fn requestClientCertificate(session: c.gnutls_session_t, clients: *const ClientAuth, verify: *const fn (
+    c.gnutls_session_t,
+) callconv(.c) c_int) void {
     if (clients.mode == .none) return;
     const is_required = clients.mode == .required;
     c.gnutls_certificate_server_set_request(session, if (is_required) c.GNUTLS_CERT_REQUIRE else c.GNUTLS_CERT_REQUEST);
@@ -146,18 +168,26 @@ pub fn requestClientCertificate(session: c.gnutls_session_t, clients: *const Cli
 pub fn checkClientCertificate(session: c.gnutls_session_t) ?u8 {
     var count: c_uint = 0;
     if (c.gnutls_certificate_get_peers(session, &count) == null) return null;
-    var purpose = c.gnutls_typed_vdata_st{ .type = c.GNUTLS_DT_KEY_PURPOSE_OID, .data = @constCast(c.GNUTLS_KP_TLS_WWW_CLIENT) };
+    var purpose = c.gnutls_typed_vdata_st{
+        .type = c.GNUTLS_DT_KEY_PURPOSE_OID,
+        .data = @constCast(c.GNUTLS_KP_TLS_WWW_CLIENT),
+    };
     var status: c_uint = 0;
-    if (c.gnutls_certificate_verify_peers(session, &purpose, 1, &status) != 0) return c.GNUTLS_A_BAD_CERTIFICATE;
+    if (c.gnutls_certificate_verify_peers(session, &purpose, 1, &status) != 0) {
+        return c.GNUTLS_A_BAD_CERTIFICATE;
+    }
     if (status == 0) return null;
     if (status & c.GNUTLS_CERT_SIGNER_NOT_FOUND != 0) return c.GNUTLS_A_UNKNOWN_CA;
-    return if (status & c.GNUTLS_CERT_EXPIRED != 0) c.GNUTLS_A_CERTIFICATE_EXPIRED else c.GNUTLS_A_BAD_CERTIFICATE;
+    if (status & c.GNUTLS_CERT_EXPIRED != 0) return c.GNUTLS_A_CERTIFICATE_EXPIRED;
+    return c.GNUTLS_A_BAD_CERTIFICATE;
 }
 
 /// Return the lowercase server name (SNI), or an empty string if the client sent no usable one.
 pub fn nameOf(session: c.gnutls_session_t, buffer: *[256]u8) []const u8 {
     var length: usize = buffer.len;
     var kind: c_uint = 0;
-    if (c.gnutls_server_name_get(session, buffer, &length, &kind, 0) != 0 or length >= buffer.len) return "";
+    if (c.gnutls_server_name_get(session, buffer, &length, &kind, 0) != 0 or length >= buffer.len) {
+        return "";
+    }
     return std.ascii.lowerString(buffer, buffer[0..length]);
 }

@@ -18,7 +18,14 @@ const Session = http3_session.Session;
 /// message of up to 16 MiB, which the buffer budget does not count.
 const crypto_bytes_max = 1 << 16;
 
-pub fn onCryptoData(quic: ?*c.ngtcp2_conn, level: c.ngtcp2_encryption_level, offset: u64, bytes: [*c]const u8, length: usize, user_data: ?*anyopaque) callconv(.c) c_int {
+pub fn onCryptoData(
+    quic: ?*c.ngtcp2_conn,
+    level: c.ngtcp2_encryption_level,
+    offset: u64,
+    bytes: [*c]const u8,
+    length: usize,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = http3_session.sessionOf(user_data);
     // Clients must not send TLS messages after the handshake (RFC 9001 sections 4.4 and 6), but
     // GnuTLS would act on a KeyUpdate.
@@ -42,7 +49,10 @@ pub fn chooseCertificate(tls: c.gnutls_session_t) callconv(.c) c_int {
     if (self.identity != null) return 0;
     const worker = self.endpoint.worker;
     var buffer: [256]u8 = undefined;
-    const identity = self.endpoint.tls.find(worker.tls.credentials, gnutls_credentials.nameOf(tls, &buffer)) orelse return -1;
+    const identity = self.endpoint.tls.find(
+        worker.tls.credentials,
+        gnutls_credentials.nameOf(tls, &buffer),
+    ) orelse return -1;
     self.identity = identity;
     gnutls_credentials.requestClientCertificate(tls, &worker.tls.credentials.clients, verifyClient);
     return c.gnutls_credentials_set(tls, c.GNUTLS_CRD_CERTIFICATE, identity.credentials);
@@ -51,7 +61,13 @@ pub fn chooseCertificate(tls: c.gnutls_session_t) callconv(.c) c_int {
 /// Fail the handshake if GnuTLS is about to send a HelloRetryRequest after accepting early data.
 /// The second ClientHello would abort the process in GnuTLS, and a request before it would do so in
 /// libngtcp2. A client that needs a retry is therefore not issued a ticket.
-pub fn checkRetry(tls: c.gnutls_session_t, _: c_uint, _: c_uint, _: c_uint, _: ?*const c.gnutls_datum_t) callconv(.c) c_int {
+pub fn checkRetry(
+    tls: c.gnutls_session_t,
+    _: c_uint,
+    _: c_uint,
+    _: c_uint,
+    _: ?*const c.gnutls_datum_t,
+) callconv(.c) c_int {
     const self = ofTls(tls);
     self.is_hello_retried = true;
     if (c.gnutls_session_get_flags(tls) & c.GNUTLS_SFLAGS_EARLY_DATA == 0) return 0;
@@ -74,9 +90,15 @@ fn ofTls(tls: c.gnutls_session_t) *Session {
 
 /// Handle new send keys: first the handshake keys, and then the application keys, which start
 /// HTTP/3.
-pub fn onSendKey(quic: ?*c.ngtcp2_conn, level: c.ngtcp2_encryption_level, user_data: ?*anyopaque) callconv(.c) c_int {
+pub fn onSendKey(
+    quic: ?*c.ngtcp2_conn,
+    level: c.ngtcp2_encryption_level,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = http3_session.sessionOf(user_data);
-    if (c.ngtcp2_conn_get_remote_transport_params(quic) == null) return reject(self, c.GNUTLS_A_MISSING_EXTENSION);
+    if (c.ngtcp2_conn_get_remote_transport_params(quic) == null) {
+        return reject(self, c.GNUTLS_A_MISSING_EXTENSION);
+    }
     if (level != c.NGTCP2_ENCRYPTION_LEVEL_1RTT) return 0;
     return if (requests.open(self)) 0 else c.NGTCP2_ERR_CALLBACK_FAILURE;
 }
@@ -90,7 +112,14 @@ pub fn complete(quic: ?*c.ngtcp2_conn, user_data: ?*anyopaque) callconv(.c) c_in
     // This token lets the client skip Retry on a later connection under load.
     const remote = c.ngtcp2_conn_get_path(quic).*.remote;
     var token: [c.NGTCP2_CRYPTO_MAX_RETRY_TOKENLEN2]u8 = undefined;
-    const length = c.ngtcp2_crypto_generate_regular_token(&token, &endpoint.secret, endpoint.secret.len, remote.addr, remote.addrlen, endpoint.now());
+    const length = c.ngtcp2_crypto_generate_regular_token(
+        &token,
+        &endpoint.secret,
+        endpoint.secret.len,
+        remote.addr,
+        remote.addrlen,
+        endpoint.now(),
+    );
     if (length > 0) _ = c.ngtcp2_conn_submit_new_token(quic, &token, @intCast(length));
     return 0;
 }

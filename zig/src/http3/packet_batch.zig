@@ -33,10 +33,16 @@ pub const Run = struct {
 
     pub fn add(self: *Run, length: usize) void {
         copyLengths(&self.next_route, &self.path);
-        if (self.length > 0 and (length > self.segment_bytes or !isSame(&self.route, &self.next_route))) {
+        if (self.length > 0 and
+            (length > self.segment_bytes or !isSame(&self.route, &self.next_route)))
+        {
             const rest = self.length;
             self.flush();
-            std.mem.copyForwards(u8, self.endpoint.out[0..length], self.endpoint.out[rest..][0..length]);
+            std.mem.copyForwards(
+                u8,
+                self.endpoint.out[0..length],
+                self.endpoint.out[rest..][0..length],
+            );
         }
         if (self.length == 0) {
             self.segment_bytes = length;
@@ -45,7 +51,12 @@ pub const Run = struct {
         self.length += length;
         self.segment_count += 1;
         const is_full = self.endpoint.out.len - self.length < c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE;
-        if (length < self.segment_bytes or is_full or self.segment_count == datagrams.segment_count_max) self.flush();
+        if (length < self.segment_bytes or
+            is_full or
+            self.segment_count == datagrams.segment_count_max)
+        {
+            self.flush();
+        }
     }
 
     /// Write as many of a session's packets as pacing allows. Returns 0 or a libngtcp2 error code.
@@ -58,16 +69,19 @@ pub const Run = struct {
             var is_end: c_int = 0;
             var vectors: [vector_count]c.nghttp3_vec = undefined;
             var count: usize = 0;
-            if (session.http) |http| if (c.ngtcp2_conn_get_max_data_left(session.quic) > 0) {
-                const result = session.parent.callLibrary(
-                    c.nghttp3_conn_writev_stream,
-                    .{ http, &stream, &is_end, &vectors, vectors.len },
-                );
-                if (result < 0) return session.failHttp(@intCast(result));
-                count = @intCast(result);
-            };
+            if (session.http) |http| {
+                if (c.ngtcp2_conn_get_max_data_left(session.quic) > 0) {
+                    const result = session.parent.callLibrary(
+                        c.nghttp3_conn_writev_stream,
+                        .{ http, &stream, &is_end, &vectors, vectors.len },
+                    );
+                    if (result < 0) return session.failHttp(@intCast(result));
+                    count = @intCast(result);
+                }
+            }
             session.is_silent = stream < 0;
-            const flags: u32 = c.NGTCP2_WRITE_STREAM_FLAG_MORE | if (is_end != 0) @as(u32, c.NGTCP2_WRITE_STREAM_FLAG_FIN) else 0;
+            const flags: u32 = c.NGTCP2_WRITE_STREAM_FLAG_MORE |
+                if (is_end != 0) @as(u32, c.NGTCP2_WRITE_STREAM_FLAG_FIN) else 0;
             var taken: isize = -1;
             var info = c.ngtcp2_pkt_info{};
             const space = self.nextBuffer();
@@ -87,16 +101,25 @@ pub const Run = struct {
                 time_ns,
             });
             if (taken >= 0 and stream >= 0) {
-                const code = c.nghttp3_conn_add_write_offset(session.http.?, stream, @intCast(taken));
+                const code = c.nghttp3_conn_add_write_offset(
+                    session.http.?,
+                    stream,
+                    @intCast(taken),
+                );
                 if (code != 0) return session.failHttp(code);
             }
-            if (length < 0) switch (length) {
-                c.NGTCP2_ERR_WRITE_MORE => continue,
-                c.NGTCP2_ERR_STREAM_DATA_BLOCKED => c.nghttp3_conn_block_stream(session.http.?, stream),
-                c.NGTCP2_ERR_STREAM_SHUT_WR, c.NGTCP2_ERR_STREAM_NOT_FOUND => {
-                    requests.abandonResponse(session, stream);
-                },
-                else => return @intCast(length),
+            if (length < 0) {
+                switch (length) {
+                    c.NGTCP2_ERR_WRITE_MORE => continue,
+                    c.NGTCP2_ERR_STREAM_DATA_BLOCKED => c.nghttp3_conn_block_stream(
+                        session.http.?,
+                        stream,
+                    ),
+                    c.NGTCP2_ERR_STREAM_SHUT_WR, c.NGTCP2_ERR_STREAM_NOT_FOUND => {
+                        requests.abandonResponse(session, stream);
+                    },
+                    else => return @intCast(length),
+                }
             } else if (length == 0) {
                 return 0;
             } else {
@@ -108,20 +131,29 @@ pub const Run = struct {
     }
 
     pub fn flush(self: *Run) void {
-        if (self.length > 0) self.endpoint.send(&self.route, self.endpoint.out[0..self.length], self.segment_bytes);
+        if (self.length > 0) {
+            self.endpoint.send(&self.route, self.endpoint.out[0..self.length], self.segment_bytes);
+        }
         self.length = 0;
         self.segment_count = 0;
     }
 };
 
 fn isSame(a: *const datagrams.Route, b: *const datagrams.Route) bool {
-    return std.mem.eql(u8, &a.remote.bytes, &b.remote.bytes) and std.mem.eql(u8, &a.local.bytes, &b.local.bytes);
+    return std.mem.eql(u8, &a.remote.bytes, &b.remote.bytes) and
+        std.mem.eql(u8, &a.local.bytes, &b.local.bytes);
 }
 
 pub fn pathOf(route: *const datagrams.Route) c.ngtcp2_path {
     return .{
-        .local = .{ .addr = @ptrCast(@constCast(&route.local.bytes)), .addrlen = route.local.length },
-        .remote = .{ .addr = @ptrCast(@constCast(&route.remote.bytes)), .addrlen = route.remote.length },
+        .local = .{
+            .addr = @ptrCast(@constCast(&route.local.bytes)),
+            .addrlen = route.local.length,
+        },
+        .remote = .{
+            .addr = @ptrCast(@constCast(&route.remote.bytes)),
+            .addrlen = route.remote.length,
+        },
     };
 }
 

@@ -85,7 +85,9 @@ pub const Request = struct {
     fn begin(self: *Request) void {
         const session = self.session;
         session.reading = null;
-        const stream = stream_input.open(&session.parent, self.id) orelse return self.reset(c.NGHTTP3_H3_REQUEST_REJECTED);
+        const stream = stream_input.open(&session.parent, self.id) orelse {
+            return self.reset(c.NGHTTP3_H3_REQUEST_REJECTED);
+        };
         stream.attachment = self;
         self.stream = stream;
         stream_input.begin(stream, &session.endpoint.head, self.is_request_over);
@@ -148,7 +150,9 @@ pub const Request = struct {
         const endpoint = session.endpoint;
         session.reading = null;
         const text = endpoint.head_buffer[0..endpoint.head.length];
-        if (session.partial_bytes + text.len > partial_heads_max * endpoint.head_buffer.len) return false;
+        if (session.partial_bytes + text.len > partial_heads_max * endpoint.head_buffer.len) {
+            return false;
+        }
         self.partial = memory.dupe(u8, text) catch return false;
         self.partial_state = endpoint.head;
         session.partial_bytes += text.len;
@@ -176,11 +180,15 @@ pub fn open(session: *Session) bool {
     // WebSocket (RFC 9220).
     settings.enable_connect_protocol = 1;
     var made: ?*c.nghttp3_conn = null;
-    if (c.nghttp3_conn_server_new_versioned(&made, c.NGHTTP3_CALLBACKS_VERSION, &callbacks, c.NGHTTP3_SETTINGS_VERSION, &settings, session.library_memory.functions(c.nghttp3_mem), session) != 0) return false;
+    if (c.nghttp3_conn_server_new_versioned(&made, c.NGHTTP3_CALLBACKS_VERSION, &callbacks, c.NGHTTP3_SETTINGS_VERSION, &settings, session.library_memory.functions(c.nghttp3_mem), session) != 0) {
+        return false;
+    }
     const http = made.?;
     session.http = http;
     var ids: [3]i64 = undefined;
-    for (&ids) |*id| if (c.ngtcp2_conn_open_uni_stream(session.quic, id, null) != 0) return false;
+    for (&ids) |*id| {
+        if (c.ngtcp2_conn_open_uni_stream(session.quic, id, null) != 0) return false;
+    }
     if (c.nghttp3_conn_bind_control_stream(http, ids[0]) != 0) return false;
     if (c.nghttp3_conn_bind_qpack_streams(http, ids[1], ids[2]) != 0) return false;
     c.nghttp3_conn_set_max_client_streams_bidi(http, http3_session.streams_max);
@@ -216,7 +224,9 @@ pub fn abandonResponse(session: *Session, id: i64) void {
 
 fn find(session: *Session, id: i64) ?*Request {
     var next = session.requests;
-    while (next) |one| : (next = one.next) if (one.id == id) return one;
+    while (next) |one| : (next = one.next) {
+        if (one.id == id) return one;
+    }
     return null;
 }
 
@@ -226,17 +236,21 @@ pub fn stopRequests(session: *Session) void {
     session.parent.assertNotInCallback();
     session.has_stops_due = false;
     var next = session.requests;
-    while (next) |one| : (next = one.next) if (one.is_stop_due) {
-        one.is_stop_due = false;
-        _ = c.ngtcp2_conn_shutdown_stream_read(session.quic, 0, one.id, c.NGHTTP3_H3_NO_ERROR);
-    };
+    while (next) |one| : (next = one.next) {
+        if (one.is_stop_due) {
+            one.is_stop_due = false;
+            _ = c.ngtcp2_conn_shutdown_stream_read(session.quic, 0, one.id, c.NGHTTP3_H3_NO_ERROR);
+        }
+    }
 }
 
 /// Dispatch the waiting 0-RTT requests, now that the handshake has validated the client's address.
 pub fn serveWaiting(session: *Session) void {
     session.is_address_validated = true;
     var next = session.requests;
-    while (next) |one| : (next = one.next) if (one.is_waiting) one.resumeWaiting(0);
+    while (next) |one| : (next = one.next) {
+        if (one.is_waiting) one.resumeWaiting(0);
+    }
 }
 
 pub fn cancelAll(session: *Session) void {
@@ -259,11 +273,24 @@ pub fn requestOf(user_data: Any) ?*Request {
     return @ptrCast(@alignCast(user_data));
 }
 
-pub fn onStreamData(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, _: u64, bytes: [*c]const u8, count: usize, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn onStreamData(
+    quic: ?*c.ngtcp2_conn,
+    flags: u32,
+    id: i64,
+    _: u64,
+    bytes: [*c]const u8,
+    count: usize,
+    user_data: Any,
+    stream_data: Any,
+) callconv(.c) c_int {
     const session = http3_session.sessionOf(user_data);
     const http = session.http orelse return c.NGTCP2_ERR_CALLBACK_FAILURE;
     const is_request = id & 3 == 0;
-    session.fed = requestOf(stream_data) orelse if (is_request) Request.create(session, id) orelse return c.NGTCP2_ERR_CALLBACK_FAILURE else null;
+    session.fed = requestOf(stream_data) orelse
+        if (is_request)
+            Request.create(session, id) orelse return c.NGTCP2_ERR_CALLBACK_FAILURE
+        else
+            null;
     if (session.fed) |one| {
         if (one.reset_code != null) {
             c.ngtcp2_conn_extend_max_offset(quic, count);
@@ -284,13 +311,22 @@ pub fn onStreamData(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, _: u64, bytes: [
         const result = c.nghttp3_conn_read_stream(http, id, null, 0, 1);
         if (result < 0) return session.failHttp(@intCast(result));
     }
-    if (session.reading) |one| if (!one.keepHead()) one.reset(c.NGHTTP3_H3_EXCESSIVE_LOAD);
+    if (session.reading) |one| {
+        if (!one.keepHead()) one.reset(c.NGHTTP3_H3_EXCESSIVE_LOAD);
+    }
     _ = c.ngtcp2_conn_extend_max_stream_offset(quic, id, @intCast(used));
     c.ngtcp2_conn_extend_max_offset(quic, @intCast(used));
     return 0;
 }
 
-pub fn acknowledge(_: ?*c.ngtcp2_conn, id: i64, _: u64, count: u64, user_data: Any, _: Any) callconv(.c) c_int {
+pub fn acknowledge(
+    _: ?*c.ngtcp2_conn,
+    id: i64,
+    _: u64,
+    count: u64,
+    user_data: Any,
+    _: Any,
+) callconv(.c) c_int {
     const session = http3_session.sessionOf(user_data);
     const http = session.http orelse return 0;
     const code = c.nghttp3_conn_add_ack_offset(http, id, count);
@@ -300,7 +336,9 @@ pub fn acknowledge(_: ?*c.ngtcp2_conn, id: i64, _: u64, count: u64, user_data: A
 /// Pass the new stream limit to libnghttp3, since browsers prioritize requests before sending them
 /// (RFC 9218).
 pub fn allowRequests(_: ?*c.ngtcp2_conn, count: u64, user_data: Any) callconv(.c) c_int {
-    if (http3_session.sessionOf(user_data).http) |http| c.nghttp3_conn_set_max_client_streams_bidi(http, count);
+    if (http3_session.sessionOf(user_data).http) |http| {
+        c.nghttp3_conn_set_max_client_streams_bidi(http, count);
+    }
     return 0;
 }
 
@@ -313,7 +351,14 @@ pub fn unblock(_: ?*c.ngtcp2_conn, id: i64, _: u64, user_data: Any, _: Any) call
 
 /// Handle RESET_STREAM, which may arrive before any of the stream's data. QPACK needs no Stream
 /// Cancellation, because there is no dynamic table (RFC 9204 section 2.2.2.2).
-pub fn onStreamReset(_: ?*c.ngtcp2_conn, id: i64, _: u64, _: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn onStreamReset(
+    _: ?*c.ngtcp2_conn,
+    id: i64,
+    _: u64,
+    _: u64,
+    user_data: Any,
+    stream_data: Any,
+) callconv(.c) c_int {
     const session = http3_session.sessionOf(user_data);
     if (session.http == null or id & 3 != 0) return 0;
     const one = requestOf(stream_data) orelse Request.create(session, id) orelse
@@ -326,12 +371,24 @@ pub fn onStreamReset(_: ?*c.ngtcp2_conn, id: i64, _: u64, _: u64, user_data: Any
     return 0;
 }
 
-pub fn endStream(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, code: u64, user_data: Any, stream_data: Any) callconv(.c) c_int {
+pub fn endStream(
+    quic: ?*c.ngtcp2_conn,
+    flags: u32,
+    id: i64,
+    code: u64,
+    user_data: Any,
+    stream_data: Any,
+) callconv(.c) c_int {
     const session = http3_session.sessionOf(user_data);
     if (session.http) |http| {
-        const reason = if (flags & c.NGTCP2_STREAM_CLOSE_FLAG_APP_ERROR_CODE_SET != 0) code else c.NGHTTP3_H3_NO_ERROR;
+        const reason = if (flags & c.NGTCP2_STREAM_CLOSE_FLAG_APP_ERROR_CODE_SET != 0)
+            code
+        else
+            c.NGHTTP3_H3_NO_ERROR;
         const result = c.nghttp3_conn_close_stream(http, id, reason);
-        if (result != 0 and result != c.NGHTTP3_ERR_STREAM_NOT_FOUND) return session.failHttp(result);
+        if (result != 0 and result != c.NGHTTP3_ERR_STREAM_NOT_FOUND) {
+            return session.failHttp(result);
+        }
     }
     if (requestOf(stream_data)) |one| {
         const is_response_complete = one.is_response_complete;
@@ -339,7 +396,9 @@ pub fn endStream(quic: ?*c.ngtcp2_conn, flags: u32, id: i64, code: u64, user_dat
         if (!is_response_complete) session.canceled_count += 1;
         if (session.canceled_count >= canceled_max) session.drain();
         // The client canceled the request or provoked a reset.
-        if (!is_response_complete and !session.flood_budget.chargeReset(session.parent.worker.loop.now_ms)) {
+        if (!is_response_complete and
+            !session.flood_budget.chargeReset(session.parent.worker.loop.now_ms))
+        {
             session.http_error = c.NGHTTP3_H3_EXCESSIVE_LOAD;
             return c.NGTCP2_ERR_CALLBACK_FAILURE;
         }
@@ -375,7 +434,16 @@ fn beginHead(http: ?*c.nghttp3_conn, id: i64, user_data: Any, _: Any) callconv(.
     return 0;
 }
 
-fn onHeader(_: ?*c.nghttp3_conn, _: i64, _: i32, name: ?*c.nghttp3_rcbuf, value: ?*c.nghttp3_rcbuf, _: u8, _: Any, stream_data: Any) callconv(.c) c_int {
+fn onHeader(
+    _: ?*c.nghttp3_conn,
+    _: i64,
+    _: i32,
+    name: ?*c.nghttp3_rcbuf,
+    value: ?*c.nghttp3_rcbuf,
+    _: u8,
+    _: Any,
+    stream_data: Any,
+) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.line_count += 1;
     if (std.mem.eql(u8, textOf(name), "content-length")) {
@@ -390,7 +458,13 @@ fn textOf(buffer: ?*c.nghttp3_rcbuf) []const u8 {
     return if (vector.base) |base| base[0..vector.len] else "";
 }
 
-fn endHead(_: ?*c.nghttp3_conn, _: i64, is_end: c_int, _: Any, stream_data: Any) callconv(.c) c_int {
+fn endHead(
+    _: ?*c.nghttp3_conn,
+    _: i64,
+    is_end: c_int,
+    _: Any,
+    stream_data: Any,
+) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     const session = one.session;
     if (session.reading != one) return 0;
@@ -409,13 +483,22 @@ fn endHead(_: ?*c.nghttp3_conn, _: i64, is_end: c_int, _: Any, stream_data: Any)
         } else if (one.keepHead()) {
             one.is_waiting = true;
             return 0;
-        } else head.status = early_data.too_early_status;
+        } else {
+            head.status = early_data.too_early_status;
+        }
     }
     one.begin();
     return 0;
 }
 
-fn takeBody(_: ?*c.nghttp3_conn, _: i64, bytes: [*c]const u8, count: usize, _: Any, stream_data: Any) callconv(.c) c_int {
+fn takeBody(
+    _: ?*c.nghttp3_conn,
+    _: i64,
+    bytes: [*c]const u8,
+    count: usize,
+    _: Any,
+    stream_data: Any,
+) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.body_bytes_left -|= count;
     // Only requests without a body can wait.
@@ -433,7 +516,13 @@ fn endRequest(_: ?*c.nghttp3_conn, _: i64, _: Any, stream_data: Any) callconv(.c
     return 0;
 }
 
-fn consumeLater(_: ?*c.nghttp3_conn, id: i64, count: usize, user_data: Any, _: Any) callconv(.c) c_int {
+fn consumeLater(
+    _: ?*c.nghttp3_conn,
+    id: i64,
+    count: usize,
+    user_data: Any,
+    _: Any,
+) callconv(.c) c_int {
     const quic = http3_session.sessionOf(user_data).quic;
     _ = c.ngtcp2_conn_extend_max_stream_offset(quic, id, count);
     c.ngtcp2_conn_extend_max_offset(quic, count);
@@ -446,7 +535,13 @@ fn resetStream(_: ?*c.nghttp3_conn, id: i64, code: u64, user_data: Any, _: Any) 
     return 0;
 }
 
-fn releaseBytes(_: ?*c.nghttp3_conn, _: i64, count: u64, _: Any, stream_data: Any) callconv(.c) c_int {
+fn releaseBytes(
+    _: ?*c.nghttp3_conn,
+    _: i64,
+    count: u64,
+    _: Any,
+    stream_data: Any,
+) callconv(.c) c_int {
     const one = requestOf(stream_data) orelse return 0;
     one.sent.acknowledge(&one.session.endpoint.pool, count);
     return 0;

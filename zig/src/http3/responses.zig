@@ -15,7 +15,15 @@ const Any = ?*anyopaque;
 
 const reader = c.nghttp3_data_reader{ .read_data = readBody };
 
-fn readBody(_: ?*c.nghttp3_conn, _: i64, vectors: [*c]c.nghttp3_vec, _: usize, flags: [*c]u32, _: Any, stream_data: Any) callconv(.c) isize {
+fn readBody(
+    _: ?*c.nghttp3_conn,
+    _: i64,
+    vectors: [*c]c.nghttp3_vec,
+    _: usize,
+    flags: [*c]u32,
+    _: Any,
+    stream_data: Any,
+) callconv(.c) isize {
     const one = requests.requestOf(stream_data) orelse return c.NGHTTP3_ERR_WOULDBLOCK;
     // Without the engine's stream, a reset is due.
     const stream = one.stream orelse return c.NGHTTP3_ERR_WOULDBLOCK;
@@ -62,14 +70,26 @@ fn ofStream(stream: *Stream) *requests.Request {
     return requests.requestOf(stream.attachment).?;
 }
 
-fn respond(parent: *multiplexed_session.BaseSession, stream: *Stream, status: u16, pairs: []const Pair, is_end: bool) void {
+fn respond(
+    parent: *multiplexed_session.BaseSession,
+    stream: *Stream,
+    status: u16,
+    pairs: []const Pair,
+    is_end: bool,
+) void {
     const one = ofStream(stream);
     const http = one.session.http.?;
     one.session.canceled_count = 0;
     const code = if (status < 200)
         c.nghttp3_conn_submit_info(http, one.id, Pair.toLibrary(c.nghttp3_nv, pairs), pairs.len)
     else
-        c.nghttp3_conn_submit_response(http, one.id, Pair.toLibrary(c.nghttp3_nv, pairs), pairs.len, if (is_end) null else &reader);
+        c.nghttp3_conn_submit_response(
+            http,
+            one.id,
+            Pair.toLibrary(c.nghttp3_nv, pairs),
+            pairs.len,
+            if (is_end) null else &reader,
+        );
     if (is_end) one.end();
     if (code != 0) one.reset(c.NGHTTP3_H3_INTERNAL_ERROR);
     parent.scheduleFlush();
@@ -81,7 +101,11 @@ fn wake(parent: *multiplexed_session.BaseSession, stream: *Stream) void {
     parent.scheduleFlush();
 }
 
-fn resetByEngine(_: *multiplexed_session.BaseSession, stream: *Stream, reason: multiplexed_session.Reset) void {
+fn resetByEngine(
+    _: *multiplexed_session.BaseSession,
+    stream: *Stream,
+    reason: multiplexed_session.Reset,
+) void {
     const one = ofStream(stream);
     one.stream = null;
     one.reset(switch (reason) {
@@ -96,7 +120,11 @@ fn credit(_: *multiplexed_session.BaseSession, stream: *Stream, count: usize) vo
 }
 
 fn widen(parent: *multiplexed_session.BaseSession, stream: *Stream) void {
-    credit(parent, stream, multiplexed_session.reading_window_bytes - multiplexed_session.window_bytes);
+    credit(
+        parent,
+        stream,
+        multiplexed_session.reading_window_bytes - multiplexed_session.window_bytes,
+    );
 }
 
 fn flush(parent: *multiplexed_session.BaseSession) void {

@@ -89,7 +89,11 @@ pub const Session = struct {
 
     // ------------------------------------------------------------ setup and teardown
 
-    pub fn create(endpoint: *Endpoint, route: *const datagrams.Route, first: *const Endpoint.First) ?*Session {
+    pub fn create(
+        endpoint: *Endpoint,
+        route: *const datagrams.Route,
+        first: *const Endpoint.First,
+    ) ?*Session {
         const self = memory.create(Session) catch return null;
         self.* = .{
             .parent = .{
@@ -110,7 +114,11 @@ pub const Session = struct {
             .first_id = first.head.dcid,
             .is_address_validated = first.head.tokenlen > 0,
         };
-        self.tls = endpoint.tls.open(&self.reference, handshake.chooseCertificate, handshake.checkRetry) orelse {
+        self.tls = endpoint.tls.open(
+            &self.reference,
+            handshake.chooseCertificate,
+            handshake.checkRetry,
+        ) orelse {
             memory.destroy(self);
             return null;
         };
@@ -123,7 +131,11 @@ pub const Session = struct {
         return null;
     }
 
-    fn openTransport(self: *Session, route: *const datagrams.Route, first: *const Endpoint.First) bool {
+    fn openTransport(
+        self: *Session,
+        route: *const datagrams.Route,
+        first: *const Endpoint.First,
+    ) bool {
         const endpoint = self.endpoint;
         const options = &endpoint.worker.options;
         var settings: c.ngtcp2_settings = undefined;
@@ -134,7 +146,12 @@ pub const Session = struct {
         settings.handshake_timeout = @as(u64, options.header_timeout_ms) * std.time.ns_per_ms;
         settings.token = first.head.token;
         settings.tokenlen = first.head.tokenlen;
-        settings.token_type = if (first.is_retried) c.NGTCP2_TOKEN_TYPE_RETRY else if (first.head.tokenlen > 0) c.NGTCP2_TOKEN_TYPE_NEW_TOKEN else c.NGTCP2_TOKEN_TYPE_UNKNOWN;
+        settings.token_type = if (first.is_retried)
+            c.NGTCP2_TOKEN_TYPE_RETRY
+        else if (first.head.tokenlen > 0)
+            c.NGTCP2_TOKEN_TYPE_NEW_TOKEN
+        else
+            c.NGTCP2_TOKEN_TYPE_UNKNOWN;
         const source = endpoint.makeId();
         var parameters: c.ngtcp2_transport_params = undefined;
         c.ngtcp2_transport_params_default_versioned(c.NGTCP2_TRANSPORT_PARAMS_VERSION, &parameters);
@@ -155,7 +172,21 @@ pub const Session = struct {
         parameters.stateless_reset_token_present = 1;
         var made: ?*c.ngtcp2_conn = null;
         const path = packet_batch.pathOf(route);
-        const code = c.ngtcp2_conn_server_new_versioned(&made, &first.head.scid, &source, &path, first.head.version, c.NGTCP2_CALLBACKS_VERSION, &callbacks, c.NGTCP2_SETTINGS_VERSION, &settings, c.NGTCP2_TRANSPORT_PARAMS_VERSION, &parameters, self.library_memory.functions(c.ngtcp2_mem), self);
+        const code = c.ngtcp2_conn_server_new_versioned(
+            &made,
+            &first.head.scid,
+            &source,
+            &path,
+            first.head.version,
+            c.NGTCP2_CALLBACKS_VERSION,
+            &callbacks,
+            c.NGTCP2_SETTINGS_VERSION,
+            &settings,
+            c.NGTCP2_TRANSPORT_PARAMS_VERSION,
+            &parameters,
+            self.library_memory.functions(c.ngtcp2_mem),
+            self,
+        );
         if (code != 0) return false;
         self.quic = made.?;
         c.ngtcp2_conn_set_tls_native_handle(self.quic, self.tls);
@@ -217,7 +248,13 @@ pub const Session = struct {
     /// stateless reset, which has the same effect (RFC 9000 section 10.2).
     fn fail(self: *Session, code: c_int) void {
         switch (code) {
-            c.NGTCP2_ERR_DRAINING, c.NGTCP2_ERR_DROP_CONN, c.NGTCP2_ERR_RETRY, c.NGTCP2_ERR_IDLE_CLOSE, c.NGTCP2_ERR_HANDSHAKE_TIMEOUT, c.NGTCP2_ERR_CLOSING => return self.destroy(),
+            c.NGTCP2_ERR_DRAINING,
+            c.NGTCP2_ERR_DROP_CONN,
+            c.NGTCP2_ERR_RETRY,
+            c.NGTCP2_ERR_IDLE_CLOSE,
+            c.NGTCP2_ERR_HANDSHAKE_TIMEOUT,
+            c.NGTCP2_ERR_CLOSING,
+            => return self.destroy(),
             else => {},
         }
         if (self.http_error) |http_error| return self.close(http_error);
@@ -225,7 +262,9 @@ pub const Session = struct {
         if (code == c.NGTCP2_ERR_CRYPTO) {
             const alert = self.alert orelse c.ngtcp2_conn_get_tls_alert(self.quic);
             c.ngtcp2_ccerr_set_tls_alert(&reason, alert, null, 0);
-        } else c.ngtcp2_ccerr_set_liberr(&reason, code, null, 0);
+        } else {
+            c.ngtcp2_ccerr_set_liberr(&reason, code, null, 0);
+        }
         self.endWith(&reason);
     }
 
@@ -241,7 +280,16 @@ pub const Session = struct {
         var path = packet_batch.pathOf(&route);
         var info = c.ngtcp2_pkt_info{};
         const out = &self.endpoint.out;
-        const length = c.ngtcp2_conn_write_connection_close_versioned(self.quic, &path, c.NGTCP2_PKT_INFO_VERSION, &info, out, c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE, reason, self.endpoint.now());
+        const length = c.ngtcp2_conn_write_connection_close_versioned(
+            self.quic,
+            &path,
+            c.NGTCP2_PKT_INFO_VERSION,
+            &info,
+            out,
+            c.NGTCP2_MAX_PMTUD_UDP_PAYLOAD_SIZE,
+            reason,
+            self.endpoint.now(),
+        );
         if (length > 0) {
             packet_batch.copyLengths(&route, &path);
             self.endpoint.send(&route, out[0..@intCast(length)], @intCast(length));
@@ -265,7 +313,15 @@ pub const Session = struct {
         const info = c.ngtcp2_pkt_info{};
         const code = self.parent.callLibrary(
             c.ngtcp2_conn_read_pkt_versioned,
-            .{ self.quic, &path, c.NGTCP2_PKT_INFO_VERSION, &info, bytes.ptr, bytes.len, self.endpoint.now() },
+            .{
+                self.quic,
+                &path,
+                c.NGTCP2_PKT_INFO_VERSION,
+                &info,
+                bytes.ptr,
+                bytes.len,
+                self.endpoint.now(),
+            },
         );
         if (code == c.NGTCP2_ERR_RETRY) self.endpoint.requestRetry(route, bytes);
         if (code != 0) return self.fail(code);
@@ -356,10 +412,17 @@ fn onRandom(to: [*c]u8, count: usize, _: ?*const c.ngtcp2_rand_ctx) callconv(.c)
     sys.fillRandomRetrying(to[0..count]);
 }
 
-fn onNewId(_: ?*c.ngtcp2_conn, id: ?*Id, token: [*c]u8, _: usize, user_data: ?*anyopaque) callconv(.c) c_int {
+fn onNewId(
+    _: ?*c.ngtcp2_conn,
+    id: ?*Id,
+    token: [*c]u8,
+    _: usize,
+    user_data: ?*anyopaque,
+) callconv(.c) c_int {
     const self = sessionOf(user_data);
     id.?.* = self.endpoint.makeId();
-    const is_made = self.endpoint.makeResetToken(id.?, token[0..c.NGTCP2_STATELESS_RESET_TOKENLEN]) and self.endpoint.registerId(id.?.*, self);
+    const is_made = self.endpoint.makeResetToken(id.?, token[0..c.NGTCP2_STATELESS_RESET_TOKENLEN]) and
+        self.endpoint.registerId(id.?.*, self);
     return if (is_made) 0 else c.NGTCP2_ERR_CALLBACK_FAILURE;
 }
 

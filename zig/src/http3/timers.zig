@@ -96,10 +96,16 @@ test "the earliest alarm is first after any adds, moves and removals" {
         if (item.index == Alarm.no_index) {
             item.due_at = due_at;
             try timers.add(memory, item);
-        } else if (due_at % 3 == 0) timers.remove(item) else timers.move(item, due_at);
+        } else if (due_at % 3 == 0) {
+            timers.remove(item);
+        } else {
+            timers.move(item, due_at);
+        }
         var earliest: ?u64 = null;
         for (&items) |*one| {
-            if (one.index != Alarm.no_index) earliest = @min(earliest orelse one.due_at, one.due_at);
+            if (one.index != Alarm.no_index) {
+                earliest = @min(earliest orelse one.due_at, one.due_at);
+            }
         }
         try std.testing.expectEqual(earliest, if (timers.first()) |one| one.due_at else null);
     }

@@ -1,20 +1,23 @@
-//! The memory that one client connection uses, and its recent data rate. See engine/buffer_budget_enforcement.zig.
+//! The memory that one client connection uses, and its recent data rate. See
+//! engine/buffer_budget_enforcement.zig.
 
 const std = @import("std");
 
-/// A connection with this many buffered bytes is backlogged. Most complete requests and small responses are smaller.
+/// A connection with this many buffered bytes is backlogged. Most complete requests and small
+/// responses are smaller.
 const backlog_bytes_min = 16384;
 /// Backlogged connections up to this size are ranked by their data rate alone.
 const ranked_bytes_min = 4 << 20;
 /// Closing an idle or waiting connection frees little, so its size counts by this fraction.
 const idle_divisor = 8;
-/// The data rate is averaged over at most this time, so an earlier fast transfer does not protect a stalled one.
+/// The data rate is averaged over at most this time, so an earlier fast transfer does not protect a
+/// stalled one.
 const rate_window_ms = 20_000;
 /// These are added to the measured time and bytes, so that a new connection has a finite rate.
 const rate_offset_ms = 10;
 const rate_offset_bytes = 4096;
-/// Neither a higher rate nor the start of a backlog is credited: a burst that only fills buffers must not hide the
-/// stall that follows.
+/// Neither a higher rate nor the start of a backlog is credited: a burst that only fills buffers
+/// must not hide the stall that follows.
 const credited_bytes_per_ms_max = 128;
 const uncredited_ms = 250;
 
@@ -54,7 +57,10 @@ pub const Usage = struct {
         } else {
             self.window_ms += now_ms - self.sampled_ms;
             const new_bytes = transferred_bytes -| self.transferred_bytes;
-            self.window_bytes = @min(self.window_bytes + new_bytes, (self.window_ms -| uncredited_ms) * credited_bytes_per_ms_max);
+            self.window_bytes = @min(
+                self.window_bytes + new_bytes,
+                (self.window_ms -| uncredited_ms) * credited_bytes_per_ms_max,
+            );
         }
         while (self.window_ms > rate_window_ms) {
             self.window_ms /= 2;
@@ -65,16 +71,24 @@ pub const Usage = struct {
         self.transferred_bytes = transferred_bytes;
     }
 
-    /// The rank for closing, highest first: about the milliseconds needed to transfer `held_bytes` at the recent rate.
+    /// The rank for closing, highest first: about the milliseconds needed to transfer `held_bytes`
+    /// at the recent rate.
     pub fn slowness(self: *const Usage, held_bytes: u64) u64 {
-        const weight = if (self.sample.isBacklogged()) @max(held_bytes, ranked_bytes_min) else held_bytes / idle_divisor;
+        const weight = if (self.sample.isBacklogged())
+            @max(held_bytes, ranked_bytes_min)
+        else
+            held_bytes / idle_divisor;
         return weight *| (self.window_ms + rate_offset_ms) / (self.window_bytes + rate_offset_bytes);
     }
 };
 
 fn simulate(usage: *Usage, buffered_bytes: u64, bytes_per_s: u64, seconds: usize) u64 {
     for (0..seconds + 1) |_| {
-        usage.record(.{ .buffered_bytes = buffered_bytes }, usage.transferred_bytes + bytes_per_s, usage.sampled_ms + 1000);
+        usage.record(
+            .{ .buffered_bytes = buffered_bytes },
+            usage.transferred_bytes + bytes_per_s,
+            usage.sampled_ms + 1000,
+        );
     }
     return usage.slowness(buffered_bytes);
 }

@@ -2,7 +2,8 @@
 
 const sys = @import("../sys.zig");
 
-/// Unsent bytes that the kernel accepts under buffer pressure. Bytes in flight are not limited, so throughput remains.
+/// Unsent bytes that the kernel accepts under buffer pressure. Bytes in flight are not limited, so
+/// throughput remains.
 const unsent_bytes_max = 32768;
 
 pub const Descriptor = struct {

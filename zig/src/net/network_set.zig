@@ -12,21 +12,32 @@ pub const NetworkSet = struct {
 
     /// Build the set from networks that are each a prefix length byte followed by an address in
     /// network byte order. `memory` must be an arena.
-    pub fn init(memory: std.mem.Allocator, networks: []const []const u8) error{ Invalid, OutOfMemory }!NetworkSet {
+    pub fn init(
+        memory: std.mem.Allocator,
+        networks: []const []const u8,
+    ) error{ Invalid, OutOfMemory }!NetworkSet {
         const ranges = try memory.alloc(Range, networks.len);
         var ipv4_count: usize = 0;
         for (networks, 0..) |network, index| {
-            if ((network.len != 5 and network.len != 17) or network[0] > (network.len - 1) * 8) return error.Invalid;
+            if ((network.len != 5 and network.len != 17) or network[0] > (network.len - 1) * 8) {
+                return error.Invalid;
+            }
             const host_mask = std.math.shr(u128, std.math.maxInt(u128), network[0]);
             const first = numberOf(network[1..]) & ~host_mask;
             // IPv4 fills the array from the start, and IPv6 from the end.
-            ranges[if (network.len == 5) ipv4_count else ranges.len - 1 - (index - ipv4_count)] = .{ .first = first, .last = first | host_mask };
+            ranges[if (network.len == 5) ipv4_count else ranges.len - 1 - (index - ipv4_count)] = .{
+                .first = first,
+                .last = first | host_mask,
+            };
             ipv4_count += @intFromBool(network.len == 5);
         }
         return .{ .families = .{ merge(ranges[0..ipv4_count]), merge(ranges[ipv4_count..]) } };
     }
 
-    pub fn decode(reader: anytype, memory: std.mem.Allocator) error{ Invalid, OutOfMemory }!NetworkSet {
+    pub fn decode(
+        reader: anytype,
+        memory: std.mem.Allocator,
+    ) error{ Invalid, OutOfMemory }!NetworkSet {
         return init(memory, try reader.texts(memory));
     }
 
@@ -62,7 +73,8 @@ pub const NetworkSet = struct {
     }
 
     fn compare(number: u128, range: Range) std.math.Order {
-        return if (number < range.first) .lt else if (number > range.last) .gt else .eq;
+        if (number < range.first) return .lt;
+        return if (number > range.last) .gt else .eq;
     }
 };
 
@@ -76,9 +88,20 @@ test "nested networks and both families are found" {
         &.{ 32, 192, 0, 2, 7 },
     });
     for ([_]struct { []const u8, bool }{
-        .{ "10.255.255.255", true }, .{ "192.0.2.7", true },   .{ "2001:db8:8000::1", true }, .{ "11.0.0.0", false },
-        .{ "192.0.2.8", false },     .{ "2001:db8::", false }, .{ "a00::", false },           .{ "32.1.13.184", false },
-    }) |case| try std.testing.expectEqual(case[1], set.contains(&Address.parse(case[0]).?));
-    try std.testing.expectError(error.Invalid, NetworkSet.init(arena.allocator(), &.{&.{ 33, 127, 0, 0, 1 }}));
+        .{ "10.255.255.255", true },
+        .{ "192.0.2.7", true },
+        .{ "2001:db8:8000::1", true },
+        .{ "11.0.0.0", false },
+        .{ "192.0.2.8", false },
+        .{ "2001:db8::", false },
+        .{ "a00::", false },
+        .{ "32.1.13.184", false },
+    }) |case| {
+        try std.testing.expectEqual(case[1], set.contains(&Address.parse(case[0]).?));
+    }
+    try std.testing.expectError(
+        error.Invalid,
+        NetworkSet.init(arena.allocator(), &.{&.{ 33, 127, 0, 0, 1 }}),
+    );
     try std.testing.expectError(error.Invalid, NetworkSet.init(arena.allocator(), &.{"127.0.0.1"}));
 }

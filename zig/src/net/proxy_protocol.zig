@@ -92,7 +92,9 @@ fn parseBinary(bytes: []const u8) Result {
     const protocol = bytes[13];
     const length = fixed_bytes + @as(usize, std.mem.readInt(u16, bytes[14..16], .big));
     // Require version 2 and a command, family and transport that the specification defines.
-    if (command >> 4 != 2 or command & 15 > 1 or protocol >> 4 > 3 or protocol & 15 > 2) return .malformed;
+    if (command >> 4 != 2 or command & 15 > 1 or protocol >> 4 > 3 or protocol & 15 > 2) {
+        return .malformed;
+    }
     if (length > binary_bytes_max) return .malformed;
     if (bytes.len < length) return .incomplete;
     if (command & 15 == 0) return .{ .complete = .{ .length = length, .client = null } };
@@ -143,12 +145,16 @@ fn expectPeer(header: []const u8, address: []const u8, port: u16, is_secure: boo
     const found = parse(bytes[0 .. header.len + rest.len]).complete;
     try testing.expectEqual(header.len, found.length);
     if (address.len == 0) return testing.expectEqual(null, found.client);
-    try testing.expectEqual(Client{ .address = Address.parse(address).?, .port = port, .is_secure = is_secure }, found.client.?);
+    try testing.expectEqual(
+        Client{ .address = Address.parse(address).?, .port = port, .is_secure = is_secure },
+        found.client.?,
+    );
 }
 
 test "a header is parsed only when complete, and consumes no extra bytes" {
     const v4 = "\xc0\x00\x02\x01" ++ "\x7f\x00\x00\x01" ++ "\x12\x34" ++ "\x00\x50";
-    const v6 = "\x20\x01\x0d\xb8" ++ times(0, 11) ++ "\x07" ++ times(0, 15) ++ "\x01" ++ "\x12\x34" ++ "\x01\xbb";
+    const v6 = "\x20\x01\x0d\xb8" ++ times(0, 11) ++ "\x07" ++ times(0, 15) ++ "\x01" ++
+        "\x12\x34" ++ "\x01\xbb";
     const tls = "\x20\x00\x05" ++ "\x01\x00\x00\x00\x00";
     const name = "\x02\x00\x03a.b";
     try expectPeer("PROXY TCP4 192.0.2.1 127.0.0.1 4660 80\r\n", "192.0.2.1", 0x1234, false);
@@ -191,5 +197,7 @@ test "headers that violate the specification are rejected" {
         signature ++ "\x21\x11\x0f\xf1",
         signature ++ "\x21\x11\x00\x0e" ++ v4 ++ "\x02\x00",
         signature ++ "\x21\x11\x00\x10" ++ v4 ++ "\x02\x00\x02a",
-    }) |bytes| try testing.expectEqual(.malformed, parse(bytes));
+    }) |bytes| {
+        try testing.expectEqual(.malformed, parse(bytes));
+    }
 }

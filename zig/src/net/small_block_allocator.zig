@@ -51,10 +51,12 @@ pub const Blocks = struct {
     kept_bytes: usize = 0,
 
     pub fn deinit(self: *Blocks) void {
-        for (&self.free) |*first| while (first.*) |head| {
-            first.* = head.next;
-            std.c.free(head);
-        };
+        for (&self.free) |*first| {
+            while (first.*) |head| {
+                first.* = head.next;
+                std.c.free(head);
+            }
+        }
         self.kept_bytes = 0;
     }
 };
@@ -73,13 +75,18 @@ fn blockOf(head: *Head) *anyopaque {
 
 fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaque {
     const self = memory.blocks;
-    const size_bytes = if (wanted_bytes > pooled_bytes_max) wanted_bytes else std.mem.alignForward(usize, @max(wanted_bytes, 1), step_bytes);
-    if (size_bytes <= pooled_bytes_max) if (self.free[classOf(size_bytes)]) |head| {
-        self.free[classOf(size_bytes)] = head.next;
-        self.kept_bytes -= size_bytes;
-        memory.used_bytes += size_bytes;
-        return blockOf(head);
-    };
+    const size_bytes = if (wanted_bytes > pooled_bytes_max)
+        wanted_bytes
+    else
+        std.mem.alignForward(usize, @max(wanted_bytes, 1), step_bytes);
+    if (size_bytes <= pooled_bytes_max) {
+        if (self.free[classOf(size_bytes)]) |head| {
+            self.free[classOf(size_bytes)] = head.next;
+            self.kept_bytes -= size_bytes;
+            memory.used_bytes += size_bytes;
+            return blockOf(head);
+        }
+    }
     const total_bytes = std.math.add(usize, size_bytes, @sizeOf(Head)) catch return null;
     const head: *Head = @ptrCast(@alignCast(std.c.malloc(total_bytes) orelse return null));
     head.* = .{ .size_bytes = size_bytes };
@@ -91,7 +98,9 @@ fn release(block: ?*anyopaque, memory: *SessionMemory) callconv(.c) void {
     const self = memory.blocks;
     const head = headOf(block orelse return);
     memory.used_bytes -= head.size_bytes;
-    if (head.size_bytes > pooled_bytes_max or self.kept_bytes + head.size_bytes > kept_bytes_max) return std.c.free(head);
+    if (head.size_bytes > pooled_bytes_max or self.kept_bytes + head.size_bytes > kept_bytes_max) {
+        return std.c.free(head);
+    }
     self.kept_bytes += head.size_bytes;
     head.next = self.free[classOf(head.size_bytes)];
     self.free[classOf(head.size_bytes)] = head;
@@ -109,7 +118,10 @@ fn resize(block: ?*anyopaque, wanted_bytes: usize, self: *SessionMemory) callcon
     const size_bytes = headOf(old).size_bytes;
     if (wanted_bytes <= size_bytes) return old;
     const new = allocate(wanted_bytes, self) orelse return null;
-    @memcpy(@as([*]u8, @ptrCast(new))[0..size_bytes], @as([*]const u8, @ptrCast(old))[0..size_bytes]);
+    @memcpy(
+        @as([*]u8, @ptrCast(new))[0..size_bytes],
+        @as([*]const u8, @ptrCast(old))[0..size_bytes],
+    );
     release(old, self);
     return new;
 }
@@ -146,7 +158,9 @@ test "blocks keep their bytes, and none is allocated twice" {
         }
         try testing.expect(blocks.kept_bytes <= kept_bytes_max);
     }
-    for (held) |bytes| if (bytes) |one| release(one.ptr, &memory);
+    for (held) |bytes| {
+        if (bytes) |one| release(one.ptr, &memory);
+    }
     release(null, &memory);
     try testing.expectEqual(0, memory.used_bytes);
     try testing.expectEqual(null, allocateZeroed(std.math.maxInt(usize), 2, &memory));

@@ -23,7 +23,8 @@ pub const Link = struct {
     /// The current minimum data rate window; see downstream/min_data_rate.zig.
     window_ms: u64 = 0,
     window_start: u64 = 0,
-    /// When the link became blocked, and the bytes transferred by then; see engine/slow_reader_pin_limit.zig.
+    /// When the link became blocked, and the bytes transferred by then; see
+    /// engine/slow_reader_pin_limit.zig.
     blocked_since_ms: u64 = 0,
     blocked_start_bytes: u64 = 0,
 

@@ -105,7 +105,13 @@ pub const Source = struct {
     pub fn gather(self: *Source, slab: *Slab, vectors: *Vectors, budget: usize) State {
         self.awaited.mask = 0;
         if (self.position == self.end and self.hasMoreSlices()) self.nextSlice(slab);
-        if (self.continues_as_stream and !self.has_run and self.position == self.object.?.filled() and self.frameRest().len == 0) self.becomeStream(slab);
+        if (self.continues_as_stream and
+            !self.has_run and
+            self.position == self.object.?.filled() and
+            self.frameRest().len == 0)
+        {
+            self.becomeStream(slab);
+        }
         if (self.read_ahead.isDue()) self.requestReadAhead(slab);
         return switch (self.kind) {
             .none => .finished,
@@ -126,7 +132,12 @@ pub const Source = struct {
         if (self.is_pinned) slab.unpin(self.object.?);
         const cursor = &self.walk.?.cursor;
         const part = cursor.take(slab) orelse {
-            self.* = .{ .kind = .stream, .declared_length = cursor.end - cursor.at, .sent = self.sent, .walk = self.walk };
+            self.* = .{
+                .kind = .stream,
+                .declared_length = cursor.end - cursor.at,
+                .sent = self.sent,
+                .walk = self.walk,
+            };
             return;
         };
         slab.pin(part.object);
@@ -140,8 +151,17 @@ pub const Source = struct {
 
     /// Leave an aborted fill that has been sent, and ask for the rest with a WRITABLE event.
     fn becomeStream(self: *Source, slab: *Slab) void {
-        const rest = if (self.end == abi_types.length_unknown) self.end else self.end - self.position;
-        const stream = Source{ .kind = .stream, .is_chunked = self.is_chunked, .declared_length = rest, .sent = self.sent, .since_writable = abi_types.write_low_bytes + 1 };
+        const rest = if (self.end == abi_types.length_unknown)
+            self.end
+        else
+            self.end - self.position;
+        const stream = Source{
+            .kind = .stream,
+            .is_chunked = self.is_chunked,
+            .declared_length = rest,
+            .sent = self.sent,
+            .since_writable = abi_types.write_low_bytes + 1,
+        };
         self.release(slab);
         self.* = stream;
     }
@@ -162,28 +182,42 @@ pub const Source = struct {
     }
 
     /// Append already written bytes of an object. Returns `finished` if all of [first, end) fit.
-    fn gatherBody(self: *Source, slab: *Slab, object: *Object, first: u64, end: u64, vectors: *Vectors, left: *usize) State {
+    fn gatherBody(
+        self: *Source,
+        slab: *Slab,
+        object: *Object,
+        first: u64,
+        end: u64,
+        vectors: *Vectors,
+        left: *usize,
+    ) State {
         if (first == end) return .finished;
-        if (object.isUnverified() or object.isDamaged()) switch (corruption_check.classify(slab, object, 0)) {
-            .servable => {},
-            .rejected => return .failed,
-            .needs_load => {
-                body_disk_reads.request(slab, object, 0, object.filled());
-                return self.wait(slab, object, body_disk_reads.findAbsent(slab, object, 0, object.filled()) orelse first);
-            },
-        };
+        if (object.isUnverified() or object.isDamaged()) {
+            switch (corruption_check.classify(slab, object, 0)) {
+                .servable => {},
+                .rejected => return .failed,
+                .needs_load => {
+                    body_disk_reads.request(slab, object, 0, object.filled());
+                    return self.wait(slab, object, body_disk_reads.findAbsent(slab, object, 0, object.filled()) orelse first);
+                },
+            }
+        }
         const wanted = @min(end, first +| left.*);
         if (self.direct_buffer) |direct_buffer| switch (direct_buffer.state.load(.seq_cst)) {
             .reading => return .starved,
             .ready => {
-                vectors.add(direct_buffer.buffer[first - direct_buffer.first .. wanted - direct_buffer.first]);
+                vectors.add(
+                    direct_buffer.buffer[first - direct_buffer.first .. wanted - direct_buffer.first],
+                );
                 return .more;
             },
             .failed, .abandoned => self.releaseDirectBuffer(slab),
         };
         const ready = body_disk_reads.findAbsent(slab, object, first, wanted) orelse wanted;
         // Send what is available before reading from disk: the client may not even accept that.
-        if (ready == first and wanted != first and vectors.count == 0) return self.wait(slab, object, first);
+        if (ready == first and wanted != first and vectors.count == 0) {
+            return self.wait(slab, object, first);
+        }
         var at = first;
         while (at < ready and !vectors.isFull()) {
             const chunk = slab.chunkAt(object, at);
@@ -208,7 +242,12 @@ pub const Source = struct {
         }
         if (self.mayUseDirectIo(object) and residency.isCold(granule)) {
             self.has_tried_direct_io = true;
-            self.direct_buffer = body_disk_reads.requestDirect(slab, object, at, @min(self.end, object.filled()));
+            self.direct_buffer = body_disk_reads.requestDirect(
+                slab,
+                object,
+                at,
+                @min(self.end, object.filled()),
+            );
             if (self.direct_buffer) |direct_buffer| {
                 self.awaited.page = residency.jobOf(direct_buffer);
                 return .starved;
@@ -222,12 +261,16 @@ pub const Source = struct {
     }
 
     fn mayUseDirectIo(self: *const Source, object: *const Object) bool {
-        if (self.kind != .object or self.has_tried_direct_io or self.read_ahead.isOpen()) return false;
+        if (self.kind != .object or self.has_tried_direct_io or self.read_ahead.isOpen()) {
+            return false;
+        }
         return object.state() == .live and !object.isUnverified();
     }
 
     fn releaseDirectBuffer(self: *Source, slab: *Slab) void {
-        if (self.direct_buffer) |direct_buffer| slab.arena.residency.direct_buffers.leave(direct_buffer);
+        if (self.direct_buffer) |direct_buffer| {
+            slab.arena.residency.direct_buffers.leave(direct_buffer);
+        }
         self.direct_buffer = null;
     }
 
@@ -245,7 +288,9 @@ pub const Source = struct {
         while (item) |command| : (item = command.following) {
             const count = @min(left, command.length - command.taken);
             const first = command.offset + command.taken;
-            if (command.object) |object| body_disk_reads.request(slab, object, first, first + count);
+            if (command.object) |object| {
+                body_disk_reads.request(slab, object, first, first + count);
+            }
             left -= count;
             if (left == 0) return;
         }
@@ -267,7 +312,8 @@ pub const Source = struct {
             self.run_end = readable;
             if (self.is_chunked) {
                 var digits: [16]u8 = undefined;
-                const size = std.fmt.bufPrint(&digits, "{x}", .{readable - self.position}) catch unreachable;
+                const size = std.fmt.bufPrint(&digits, "{x}", .{readable - self.position}) catch
+                    unreachable;
                 self.setFrame(&.{ separator, size, "\r\n" });
                 self.has_run = true;
             }
@@ -280,7 +326,9 @@ pub const Source = struct {
             return .more;
         }
         // Readers of an aborted fill get the bytes written so far before they are aborted.
-        if (self.position < end) return if (state == .filling) .starved else .failed;
+        if (self.position < end) {
+            return if (state == .filling) .starved else .failed;
+        }
         self.is_ended = true;
         if (!self.is_chunked) return .finished;
         self.setFrame(&.{ separator, "0\r\n\r\n" });
@@ -313,7 +361,14 @@ pub const Source = struct {
     }
 
     /// Append the bytes of one queued object range. Returns `finished` if all of them fit.
-    fn gatherStored(self: *Source, slab: *Slab, command: *Command, object: *Object, vectors: *Vectors, left: *usize) State {
+    fn gatherStored(
+        self: *Source,
+        slab: *Slab,
+        command: *Command,
+        object: *Object,
+        vectors: *Vectors,
+        left: *usize,
+    ) State {
         const state = object.state();
         if (state == .free) return .failed;
         const end = command.offset + command.length;
@@ -339,12 +394,15 @@ pub const Source = struct {
 
     /// Return the ID that wakes a waiting source: a disk job or a fill handle.
     pub fn awaitedId(self: *const Source) u64 {
-        return if (self.awaited.mask != 0 or self.direct_buffer != null) self.awaited.page else self.handle;
+        if (self.awaited.mask != 0 or self.direct_buffer != null) return self.awaited.page;
+        return self.handle;
     }
 
     /// Whether the awaited fill or disk read has progressed since the source starved.
     pub fn hasMoved(self: *const Source, slab: *Slab) bool {
-        if (self.direct_buffer) |direct_buffer| return direct_buffer.state.load(.seq_cst) != .reading;
+        if (self.direct_buffer) |direct_buffer| {
+            return direct_buffer.state.load(.seq_cst) != .reading;
+        }
         if (self.awaited.mask != 0) return !slab.arena.residency.isWanted(self.awaited);
         return self.object.?.state() != .filling or self.object.?.followable() > self.position;
     }
@@ -397,7 +455,8 @@ pub const Source = struct {
         if (command.object == null) command.frameAs(self.is_chunked);
         const needs_framing = self.is_chunked and command.object != null;
         var line: [18]u8 = undefined;
-        const has_header = !needs_framing or self.appendFraming(std.fmt.bufPrint(&line, "{x}\r\n", .{command.length}) catch unreachable);
+        const has_header = !needs_framing or
+            self.appendFraming(std.fmt.bufPrint(&line, "{x}\r\n", .{command.length}) catch unreachable);
         self.append(command);
         if (!has_header or (needs_framing and !self.appendFraming("\r\n"))) return false;
         self.queued += command.length;
@@ -424,7 +483,11 @@ pub const Source = struct {
 
     /// Mark the end of the stream. Returns false if it is shorter than the declared length.
     pub fn finish(self: *Source) bool {
-        if (self.declared_length != abi_types.length_unknown and self.queued != self.declared_length) return false;
+        if (self.declared_length != abi_types.length_unknown and
+            self.queued != self.declared_length)
+        {
+            return false;
+        }
         if (self.is_chunked) self.setFrame(&.{"0\r\n\r\n"});
         self.is_finished = true;
         return true;
@@ -459,7 +522,9 @@ pub const Source = struct {
 
     /// Return the slab bytes that this response pins. A shared object is divided among its pins.
     pub fn heldBytes(self: *const Source, slab: *Slab) u64 {
-        if (self.kind == .object) return if (self.is_pinned) pinnedShareOf(slab, self.object.?) else 0;
+        if (self.kind == .object) {
+            return if (self.is_pinned) pinnedShareOf(slab, self.object.?) else 0;
+        }
         var sum: u64 = 0;
         var item = self.first;
         while (item) |command| : (item = command.following) {
@@ -472,7 +537,9 @@ pub const Source = struct {
     pub fn bufferedBytes(self: *const Source) u64 {
         var sum: u64 = 0;
         var item = self.first;
-        while (item) |command| : (item = command.following) sum += @sizeOf(Command) + if (command.object == null) command.length else 0;
+        while (item) |command| : (item = command.following) {
+            sum += @sizeOf(Command) + if (command.object == null) command.length else 0;
+        }
         return sum;
     }
 

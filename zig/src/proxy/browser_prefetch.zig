@@ -13,8 +13,19 @@ const Site = @import("../rules/site_table.zig").Site;
 
 /// Serve a browser prefetch if the normal key has a fresh hit, and return whether it did. `own` is
 /// the prefetch's own key.
-pub fn tryServe(loop: *LoopContext, exchange: *Exchange, request: *Request, own: []const u8, site: *const Site, serial: u64) bool {
-    if (!std.mem.endsWith(u8, own, implicit_vary.key_suffix) or !implicit_vary.isBrowserPrefetch(request, site.flags)) return false;
+pub fn tryServe(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *Request,
+    own: []const u8,
+    site: *const Site,
+    serial: u64,
+) bool {
+    if (!std.mem.endsWith(u8, own, implicit_vary.key_suffix) or
+        !implicit_vary.isBrowserPrefetch(request, site.flags))
+    {
+        return false;
+    }
     const key = own[0 .. own.len - implicit_vary.key_suffix.len];
     const hash = loop.slab.hashKey(key);
     const primary = loop.slab.find(hash, key) orelse return false;

@@ -20,7 +20,12 @@ const Address = remote_address.Address;
 const NetworkSet = @import("../net/network_set.zig").NetworkSet;
 
 /// Set the client address, scheme and authority. Call before looking up the site.
-pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, request: *Request) void {
+pub fn identify(
+    sites: *const Table,
+    slab: *const Slab,
+    exchange: *Exchange,
+    request: *Request,
+) void {
     const networks = &sites.trusted;
     const peer = exchange.peer;
     request.scheme = peer.scheme;
@@ -35,7 +40,12 @@ pub fn identify(sites: *const Table, slab: *const Slab, exchange: *Exchange, req
     exchange.is_relayed = is_relayed;
 }
 
-fn applyForwarded(networks: *const NetworkSet, trusts_host: bool, client: *Address, request: *Request) void {
+fn applyForwarded(
+    networks: *const NetworkSet,
+    trusts_host: bool,
+    client: *Address,
+    request: *Request,
+) void {
     var host: ?[]const u8 = null;
     var scheme: ?[]const u8 = null;
     // Proxies that write X-Forwarded-* pass a client's Forwarded through unchanged, so use it only
@@ -61,9 +71,11 @@ fn applyForwarded(networks: *const NetworkSet, trusts_host: bool, client: *Addre
     if (scheme) |name| request.scheme = schemeOf(name) orelse request.scheme;
     var named = authority.Authority{};
     // Most proxies pass on a client's X-Forwarded-Host, which would then select the site.
-    if (host) |name| if (trusts_host and authority.normalize(name, &named)) {
-        request.authority = named;
-    };
+    if (host) |name| {
+        if (trusts_host and authority.normalize(name, &named)) {
+            request.authority = named;
+        }
+    }
     if (request.scheme == .https) authority.dropPort(&request.authority, ":443");
 }
 
@@ -82,8 +94,12 @@ fn nth(request: *const Request, name: []const u8, hops: usize) ?[]const u8 {
 }
 
 fn schemeOf(name: []const u8) ?Scheme {
-    for ([_][]const u8{ "https", "wss" }) |secure| if (char_scan.equalsIgnoringCase(name, secure)) return .https;
-    for ([_][]const u8{ "http", "ws" }) |plain| if (char_scan.equalsIgnoringCase(name, plain)) return .http;
+    for ([_][]const u8{ "https", "wss" }) |secure| {
+        if (char_scan.equalsIgnoringCase(name, secure)) return .https;
+    }
+    for ([_][]const u8{ "http", "ws" }) |plain| {
+        if (char_scan.equalsIgnoringCase(name, plain)) return .http;
+    }
     return null;
 }
 
@@ -116,7 +132,9 @@ const List = struct {
             if (self.lines_left == 0) return null;
             self.lines_left -= 1;
             const header = head.headers[self.lines_left];
-            if (char_scan.equalsIgnoringCase(header.name(head.bytes), self.name)) self.rest = header.value(head.bytes);
+            if (char_scan.equalsIgnoringCase(header.name(head.bytes), self.name)) {
+                self.rest = header.value(head.bytes);
+            }
         }
         const text = self.rest.?;
         const comma = std.mem.lastIndexOfScalar(u8, text, ',');
@@ -139,7 +157,11 @@ const Case = struct {
 fn expectClient(networks: *const NetworkSet, case: Case) !void {
     const request_parser = @import("../http/request_parser.zig");
     var text: [1024]u8 = undefined;
-    const bytes = try std.fmt.bufPrint(&text, "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n", .{case.headers});
+    const bytes = try std.fmt.bufPrint(
+        &text,
+        "GET / HTTP/1.1\r\nHost: own.example\r\n{s}\r\n",
+        .{case.headers},
+    );
     var table: [16]request_parser.Header = undefined;
     var request = Request{};
     try testing.expect(request_parser.parse(bytes, .{}, &table, &request.head) == .complete);
@@ -159,30 +181,75 @@ test "forwarded headers are read right to left across trusted proxies" {
         &.{ 9, 10, 128, 0, 0 },
         &.{ 33, 0x20, 1, 0xd, 0xb8, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 },
     });
-    const own = "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: a.example\r\n";
+    const own =
+        "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: a.example\r\n";
     for ([_]Case{
         .{ .peer = "127.0.0.2", .headers = own, .client = "127.0.0.2" },
         .{ .peer = "10.127.0.1", .headers = own, .client = "10.127.0.1" },
         .{ .peer = "2001:db8::1", .headers = own, .client = "2001:db8::1" },
-        .{ .peer = "2001:db8:8000::1", .headers = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
+        .{
+            .peer = "2001:db8:8000::1",
+            .headers = own,
+            .client = "192.0.2.1",
+            .scheme = .https,
+            .host = "a.example",
+        },
         .{ .headers = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
         .{ .headers = own, .client = "192.0.2.1", .scheme = .https, .trusts_host = false },
         .{ .headers = "", .client = "127.0.0.1" },
-        .{ .headers = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n", .client = "192.0.2.1" },
-        .{ .headers = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n", .client = "192.0.2.1" },
+        .{
+            .headers = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n",
+            .client = "192.0.2.1",
+        },
+        .{
+            .headers = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n",
+            .client = "192.0.2.1",
+        },
         .{ .headers = "X-Forwarded-For: 10.200.0.2, 10.200.0.1\r\n", .client = "10.200.0.2" },
         .{ .headers = "X-Forwarded-For: 6.6.6.6, unknown\r\n", .client = "127.0.0.1" },
         .{ .headers = "X-Forwarded-For: [2001:db8::7]:1\r\n", .client = "2001:db8::7" },
         .{ .headers = "X-Forwarded-For: ::ffff:192.0.2.1\r\n", .client = "192.0.2.1" },
         // The client's value comes first, and the nearest proxy's last.
         .{ .headers = "X-Forwarded-Proto: https, http\r\n", .client = "127.0.0.1" },
-        .{ .headers = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n", .client = "127.0.0.1", .scheme = .https, .host = "a.example" },
-        .{ .headers = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n", .client = "127.0.0.1" },
+        .{
+            .headers = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n",
+            .client = "127.0.0.1",
+            .scheme = .https,
+            .host = "a.example",
+        },
+        .{
+            .headers = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n",
+            .client = "127.0.0.1",
+        },
         // With two proxies, the outer one's value is second from the right.
-        .{ .headers = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\nX-Forwarded-Proto: gopher, https, http\r\n", .client = "192.0.2.1", .scheme = .https },
-        .{ .headers = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; Proto=https;host=\"a.example:443\"\r\n", .client = "2001:db8::7", .scheme = .https, .host = "a.example" },
-        .{ .headers = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n", .client = "192.0.2.1", .scheme = .https },
-        .{ .headers = "Forwarded: for=_hidden;proto=https\r\n", .client = "127.0.0.1", .scheme = .https },
-        .{ .headers = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n", .client = "192.0.2.1" },
-    }) |case| try expectClient(&networks, case);
+        .{
+            .headers = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\n" ++
+                "X-Forwarded-Proto: gopher, https, http\r\n",
+            .client = "192.0.2.1",
+            .scheme = .https,
+        },
+        .{
+            .headers = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; " ++
+                "Proto=https;host=\"a.example:443\"\r\n",
+            .client = "2001:db8::7",
+            .scheme = .https,
+            .host = "a.example",
+        },
+        .{
+            .headers = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n",
+            .client = "192.0.2.1",
+            .scheme = .https,
+        },
+        .{
+            .headers = "Forwarded: for=_hidden;proto=https\r\n",
+            .client = "127.0.0.1",
+            .scheme = .https,
+        },
+        .{
+            .headers = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n",
+            .client = "192.0.2.1",
+        },
+    }) |case| {
+        try expectClient(&networks, case);
+    }
 }

@@ -131,7 +131,9 @@ pub const LoopContext = struct {
     /// Return space for at least `count` bytes at the end of the output for `link`, and for the
     /// headers that a site's rules add.
     pub fn reserve(self: *LoopContext, link: *Link, count: usize) []u8 {
-        if (self.out.len - self.out_length < count + response_headers.added_bytes_max) self.spill(link);
+        if (self.out.len - self.out_length < count + response_headers.added_bytes_max) {
+            self.spill(link);
+        }
         return self.out[self.out_length..];
     }
 
@@ -151,8 +153,18 @@ pub const LoopContext = struct {
     }
 
     /// Add a fully buffered response to the batch. `row` comes from `Exchange.takeRow`.
-    pub fn addToBatch(self: *LoopContext, access: *const abi_types.Access, timed_as: Timed, row: u16) void {
-        self.batch[self.batch_count] = .{ .access = access.*, .started_us = self.now_us, .timed_as = timed_as, .row = row };
+    pub fn addToBatch(
+        self: *LoopContext,
+        access: *const abi_types.Access,
+        timed_as: Timed,
+        row: u16,
+    ) void {
+        self.batch[self.batch_count] = .{
+            .access = access.*,
+            .started_us = self.now_us,
+            .timed_as = timed_as,
+            .row = row,
+        };
         self.batch_count += 1;
     }
 
@@ -174,7 +186,9 @@ pub const LoopContext = struct {
         }
         if (options.access_ring_count == 0) return;
         const count = shareOf(options.access_ring_count, options);
-        const slots = std.c.malloc(@as(usize, count) * @sizeOf(abi_types.Access)) orelse return error.NoMemory;
+        const slots = std.c.malloc(@as(usize, count) * @sizeOf(abi_types.Access)) orelse {
+            return error.NoMemory;
+        };
         self.access_ring.slots = @as([*]abi_types.Access, @ptrCast(@alignCast(slots)))[0..count];
     }
 

@@ -148,12 +148,15 @@ pub const Exchange = struct {
 
     /// Whether more body bytes are expected for a dispatched request.
     pub fn isBodyOpen(self: *const Exchange) bool {
-        return !self.decoder.isDone() and (self.state == .dispatched or self.state == .responding_early);
+        return !self.decoder.isDone() and
+            (self.state == .dispatched or self.state == .responding_early);
     }
 
     /// Whether a miss or Python is waiting for body bytes from the client.
     pub fn isBodyWanted(self: *const Exchange) bool {
-        return self.isBodyOpen() and self.credit > 0 and self.seen.bodies_out.load(.monotonic) < bodies_out_max;
+        return self.isBodyOpen() and
+            self.credit > 0 and
+            self.seen.bodies_out.load(.monotonic) < bodies_out_max;
     }
 
     /// Whether a body of unknown length uses chunked encoding (HTTP/1.1 only).
@@ -163,7 +166,10 @@ pub const Exchange = struct {
 
     /// Whether a response body is in progress that only the end of the connection delimits.
     pub fn isSendingUntilClose(self: *const Exchange) bool {
-        return self.isResponding() and self.tunnel == null and !self.source.is_chunked and self.source.hasUnknownLength();
+        return self.isResponding() and
+            self.tunnel == null and
+            !self.source.is_chunked and
+            self.source.hasUnknownLength();
     }
 
     /// Close the connection after this response, with a lingering close unless the client requested

@@ -80,8 +80,13 @@ pub fn after(state: State, event: Event) ?State {
 test "an exchange cycles through early and normal responses" {
     var state = State.free;
     for ([_]struct { Event, State }{
-        .{ .open, .head },         .{ .dispatch, .dispatched }, .{ .respond_early, .responding_early }, .{ .body_end, .responding },
-        .{ .response_end, .head }, .{ .respond, .responding },  .{ .response_end, .head },
+        .{ .open, .head },
+        .{ .dispatch, .dispatched },
+        .{ .respond_early, .responding_early },
+        .{ .body_end, .responding },
+        .{ .response_end, .head },
+        .{ .respond, .responding },
+        .{ .response_end, .head },
     }) |step| {
         state = after(state, step[0]).?;
         try std.testing.expectEqual(step[1], state);

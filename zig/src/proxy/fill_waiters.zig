@@ -54,14 +54,20 @@ pub const FillWaiters = struct {
         if (exchange.next) |next| next.previous = exchange.previous;
         if (exchange.previous) |previous| {
             previous.next = exchange.next;
-        } else self.buckets[bucketOf(exchange.source.awaitedId())] = exchange.next;
+        } else {
+            self.buckets[bucketOf(exchange.source.awaitedId())] = exchange.next;
+        }
         exchange.next = null;
         exchange.previous = null;
         _ = self.count.fetchSub(1, .seq_cst);
     }
 
     /// Resume the exchanges in notified buckets. The owning thread calls this once per iteration.
-    pub fn wake(self: *FillWaiters, context: anytype, comptime onWake: fn (@TypeOf(context), *Exchange) void) void {
+    pub fn wake(
+        self: *FillWaiters,
+        context: anytype,
+        comptime onWake: fn (@TypeOf(context), *Exchange) void,
+    ) void {
         if (self.dirty.load(.monotonic) == 0) return;
         const moved = self.dirty.swap(0, .seq_cst);
         for (0..bucket_count) |bucket| {
@@ -72,9 +78,11 @@ pub const FillWaiters = struct {
                 next = exchange.next;
                 onWake(context, exchange);
                 // The callback may have closed the next exchange to free resources.
-                if (next) |one| if (!one.is_parked) {
-                    next = self.buckets[bucket];
-                };
+                if (next) |one| {
+                    if (!one.is_parked) {
+                        next = self.buckets[bucket];
+                    }
+                }
             }
         }
     }

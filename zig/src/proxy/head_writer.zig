@@ -107,7 +107,10 @@ pub const Text = struct {
     }
 
     pub fn putText(self: *Text, bytes: []const u8) Unsupported!void {
-        try self.putAll(&.{ &std.mem.toBytes(std.mem.nativeToLittle(u32, @intCast(bytes.len))), bytes });
+        try self.putAll(&.{
+            &std.mem.toBytes(std.mem.nativeToLittle(u32, @intCast(bytes.len))),
+            bytes,
+        });
     }
 
     pub fn written(self: *const Text) []const u8 {
@@ -163,10 +166,19 @@ pub const Writer = struct {
     /// Apply the site's header rules, write Alt-Svc and Connection as needed, and end the head. The
     /// buffer must come from `LoopContext.reserve`.
     pub fn endHeadFor(self: *Writer, loop: *const LoopContext, exchange: *const Exchange) void {
-        if (exchange.decision) |decision| self.length = response_headers.apply(decision, self.buffer, self.length, self.confirmed);
+        if (exchange.decision) |decision| {
+            self.length = response_headers.apply(
+                decision,
+                self.buffer,
+                self.length,
+                self.confirmed,
+            );
+        }
         // Advertise HTTP/3 (RFC 7838 section 3) only on the TLS listener that shares its address.
         // Other clients may be behind a firewall that blocks it.
-        if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) self.text(loop.alt_svc);
+        if (exchange.peer.scheme == .https and exchange.peer.is_beside_http3) {
+            self.text(loop.alt_svc);
+        }
         if (exchange.peer.is_node) peer_requests.writeResult(loop, exchange, self);
         self.endHead(exchange.disposition);
     }

@@ -50,26 +50,59 @@ pub const Lookup = enum {
     miss,
 };
 
-/// Serve the request from the cache if it is a common hit. `can_fetch` says whether the site is open.
-pub fn lookUp(loop: *LoopContext, exchange: *Exchange, request: *Request, site: *const Site, key: []const u8, hash: Hash, serial: u64, can_fetch: bool) Lookup {
+/// Serve the request from the cache if it is a common hit. `can_fetch` says whether the site is
+/// open.
+pub fn lookUp(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *Request,
+    site: *const Site,
+    key: []const u8,
+    hash: Hash,
+    serial: u64,
+    can_fetch: bool,
+) Lookup {
     if (!isSimple(loop, site, request)) return .miss;
-    if (!exchange.peer.is_node and browser_prefetch.tryServe(loop, exchange, request, key, site, serial)) return .served;
-    if (loop.slab.find(hash, key)) |primary| if (select(loop, request, site, primary, key)) |object| switch (checkReuse(loop, request, object)) {
-        .undecided => {},
-        .fresh => if (serveHit(loop, exchange, request, object, hash, site, serial, false)) return .served,
-        .stale => {
-            if (!can_fetch and mayRevalidate(loop, exchange, request, site, object)) return .stale;
-            if (serveHit(loop, exchange, request, object, hash, site, serial, true)) {
-                return if (can_fetch and loop.shared.leases.tryTake(object.hash, loop.now_ms)) .served_stale else .served;
+    if (!exchange.peer.is_node and
+        browser_prefetch.tryServe(loop, exchange, request, key, site, serial))
+    {
+        return .served;
+    }
+    if (loop.slab.find(hash, key)) |primary| {
+        if (select(loop, request, site, primary, key)) |object| {
+            switch (checkReuse(loop, request, object)) {
+                .undecided => {},
+                .fresh => {
+                    if (serveHit(loop, exchange, request, object, hash, site, serial, false)) {
+                        return .served;
+                    }
+                },
+                .stale => {
+                    if (!can_fetch and mayRevalidate(loop, exchange, request, site, object)) {
+                        return .stale;
+                    }
+                    if (serveHit(loop, exchange, request, object, hash, site, serial, true)) {
+                        if (can_fetch and loop.shared.leases.tryTake(object.hash, loop.now_ms)) {
+                            return .served_stale;
+                        }
+                        return .served;
+                    }
+                },
             }
-        },
-    };
+        }
+    }
     // A fill that began before a reload may lack what the key now selects by.
-    if (site.key.selecting_names.len == 0 and !exchange.peer.is_node and read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial)) return .served;
+    if (site.key.selecting_names.len == 0 and
+        !exchange.peer.is_node and
+        read_while_write.tryJoin(loop, exchange, request, key, hash, site, serial))
+    {
+        return .served;
+    }
     return .miss;
 }
 
-/// Whether the request is for an unknown host, or for the object API without a required certificate.
+/// Whether the request is for an unknown host, or for the object API without a required
+/// certificate.
 pub fn needsPython(loop: *const LoopContext, site: *const Site, request: *const Request) bool {
     if (request.is_object_api) return request.scheme == .http and loop.requires_certificate;
     return site.flags & SiteFlag.python != 0;
@@ -82,13 +115,26 @@ fn isSimple(loop: *const LoopContext, site: *const Site, request: *const Request
     // Only an origin can evaluate these preconditions (RFC 9111 section 4.3.2).
     if (request.has(.if_match) or request.has(.if_unmodified_since)) return false;
     // Multiple ranges need a multipart body.
-    if (request.has(.range) and std.mem.indexOfScalar(u8, request.value(.range), ',') != null) return false;
-    if (site.flags & SiteFlag.respects_directives != 0 and !request.is_object_api and (request.has(.cache_control) or request.has(.pragma))) return false;
+    if (request.has(.range) and std.mem.indexOfScalar(u8, request.value(.range), ',') != null) {
+        return false;
+    }
+    if (site.flags & SiteFlag.respects_directives != 0 and
+        !request.is_object_api and
+        (request.has(.cache_control) or request.has(.pragma)))
+    {
+        return false;
+    }
     return !needsPython(loop, site, request);
 }
 
 /// Return `primary`, or the variant that the request selects if `primary` is a Vary marker.
-pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, primary: *Object, key: []const u8) ?*Object {
+pub fn select(
+    loop: *LoopContext,
+    request: *const Request,
+    site: *const Site,
+    primary: *Object,
+    key: []const u8,
+) ?*Object {
     if (primary.flags() & object_layout.flag_variants == 0) {
         // A response that was stored before the site's key had these headers must not be used.
         if (site.key.images.appliesTo(request)) return null;
@@ -97,10 +143,14 @@ pub fn select(loop: *LoopContext, request: *const Request, site: *const Site, pr
     if (!corruption_check.isServable(loop.slab, primary, loop.stats.requests)) return null;
     // Variants are unreachable without their marker, so every access also touches the marker.
     loop.slab.touch(primary);
-    if (!site.key.hasDerivedHeaders()) return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
+    if (!site.key.hasDerivedHeaders()) {
+        return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
+    }
     var selecting: Request = undefined;
     var table: [derived_header_count_max]request_semantics.Header = undefined;
-    site.key.addDerivedHeaders(request, &selecting, &loop.rule_scratch.temporary, &table) catch return null;
+    site.key.addDerivedHeaders(request, &selecting, &loop.rule_scratch.temporary, &table) catch {
+        return null;
+    };
     return variant.find(loop.slab, &selecting, site, primary, key, &loop.variant_key);
 }
 
@@ -108,13 +158,23 @@ const Reuse = enum { undecided, fresh, stale };
 
 pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Object) Reuse {
     // Manifests always have the flag. With `born` at 0, the age is in the stored headers.
-    if (object.flags() & object_layout.flag_no_direct_hit != 0 and (object.born() == 0 or SliceLayout.of(object) == null)) return .undecided;
+    if (object.flags() & object_layout.flag_no_direct_hit != 0 and
+        (object.born() == 0 or SliceLayout.of(object) == null))
+    {
+        return .undecided;
+    }
     if (!credentialed_request_check.includes(request, object)) return .undecided;
     if (object.state() != .live) return .undecided;
     if (loop.slab.needsRevalidation(object) and !request.is_object_api) return .undecided;
-    if (request.method != .head and !corruption_check.isServable(loop.slab, object, loop.stats.requests)) return .undecided;
+    if (request.method != .head and
+        !corruption_check.isServable(loop.slab, object, loop.stats.requests))
+    {
+        return .undecided;
+    }
     const expires: u64 = object.expires();
-    if (loop.wall_s < expires) return if (mayForceRevalidation(request, object)) .undecided else .fresh;
+    if (loop.wall_s < expires) {
+        return if (mayForceRevalidation(request, object)) .undecided else .fresh;
+    }
     // The window is 0 if the origin forbids stale responses (RFC 5861 section 3).
     return if (loop.wall_s < expires + object.staleWhileRevalidate()) .stale else .undecided;
 }
@@ -122,13 +182,24 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
 /// Whether request directives may force revalidation of a heuristically fresh response.
 fn mayForceRevalidation(request: *const Request, object: *const Object) bool {
     if (!request.has(.cache_control) and !request.has(.pragma)) return false;
-    return !request.is_object_api and reuse.isHeuristic(metadata.readFreshnessSource(object.meta()) catch "");
+    return !request.is_object_api and
+        reuse.isHeuristic(metadata.readFreshnessSource(object.meta()) catch "");
 }
 
 /// Whether this stale hit is dispatched, so that it opens the site and starts the revalidation.
-fn mayRevalidate(loop: *LoopContext, exchange: *const Exchange, request: *const Request, site: *const Site, object: *const Object) bool {
+fn mayRevalidate(
+    loop: *LoopContext,
+    exchange: *const Exchange,
+    request: *const Request,
+    site: *const Site,
+    object: *const Object,
+) bool {
     const waiting = &loop.shared.waiting;
-    if (waiting.isScarce() and !waiting.hasSlotFor(in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site))) return false;
+    if (waiting.isScarce() and
+        !waiting.hasSlotFor(in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site)))
+    {
+        return false;
+    }
     return loop.shared.leases.tryTake(object.hash, loop.now_ms);
 }
 
@@ -154,18 +225,38 @@ pub fn serveHit(
         .length = length,
     }, loop.wall_s);
     const first, const end = decision.bounds(length);
-    const has_body = !exchange.is_head_method and first != end and object.flags() & object_layout.flag_bodiless == 0;
-    var part = sliced_body.Part{ .object = object, .first = first, .end = if (has_body) end else first };
-    if (has_body) if (layout) |sliced| {
-        part = sliced_body.open(loop, exchange, request, site, object, sliced, first, end) orelse return false;
+    const has_body = !exchange.is_head_method and
+        first != end and
+        object.flags() & object_layout.flag_bodiless == 0;
+    var part = sliced_body.Part{
+        .object = object,
+        .first = first,
+        .end = if (has_body) end else first,
     };
+    if (has_body) {
+        if (layout) |sliced| {
+            part = sliced_body.open(
+                loop,
+                exchange,
+                request,
+                site,
+                object,
+                sliced,
+                first,
+                end,
+            ) orelse return false;
+        }
+    }
     loop.slab.touch(object);
     abi_types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
     var access = abi_types.Access{
         .hash = .{ hash.lo, hash.hi },
         .client_hash = exchange.client.hash,
         // Only an object that holds the entire response body is reported.
-        .object = if (layout == null or (has_body and part.walk == null)) loop.slab.handleOf(part.object) else 0,
+        .object = if (layout == null or (has_body and part.walk == null))
+            loop.slab.handleOf(part.object)
+        else
+            0,
         .outcome = if (is_stale) abi_types.Outcome.stale else if (loop.slab.takePrefetched(object))
             abi_types.Outcome.prefetched
         else
@@ -195,7 +286,9 @@ pub fn serveHit(
         abi_types.Outcome.stale => "X-Cache: STALE\r\n",
         else => "X-Cache: HIT\r\n",
     };
-    if (!exchange.peer.is_node or !peer_requests.writeEntryHead(loop, exchange, object, access.status, length, false)) {
+    if (!exchange.peer.is_node or
+        !peer_requests.writeEntryHead(loop, exchange, object, access.status, length, false))
+    {
         writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
     }
     sendHitBody(loop, exchange, part, &access);
@@ -218,9 +311,13 @@ fn writeHitHead(
         .unsatisfiable => "",
         else => object.headers(),
     };
-    var writer = Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_writer.overhead_bytes_max) };
+    var writer = Writer{
+        .buffer = loop.reserve(exchange.link, headers.len + head_writer.overhead_bytes_max),
+    };
     writer.statusLine(status);
-    if (status != 304 and object.flags() & object_layout.flag_bodiless == 0) writer.contentLength(end - first);
+    if (status != 304 and object.flags() & object_layout.flag_bodiless == 0) {
+        writer.contentLength(end - first);
+    }
     switch (decision) {
         .partial => |range| {
             writer.text("Content-Range: bytes ");
@@ -257,19 +354,32 @@ fn writeHitHead(
     if (access.outcome == abi_types.Outcome.stale) {
         const is_purged = object.flags() & object_layout.flag_soft_purged != 0;
         writer.text(if (is_purged) "; detail=soft-purged" else "; detail=stale-while-revalidate");
-    } else if (access.outcome == abi_types.Outcome.prefetched) writer.text("; detail=prefetched");
+    } else if (access.outcome == abi_types.Outcome.prefetched) {
+        writer.text("; detail=prefetched");
+    }
     writer.text("\r\n");
     writer.text(x_cache);
-    if (status == 304 and exchange.decision != null) writer.confirmed = response_headers.describe(object.status(), object.headers());
+    if (status == 304 and exchange.decision != null) {
+        writer.confirmed = response_headers.describe(object.status(), object.headers());
+    }
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
 }
 
-fn sendHitBody(loop: *LoopContext, exchange: *Exchange, part: sliced_body.Part, access: *abi_types.Access) void {
+fn sendHitBody(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    part: sliced_body.Part,
+    access: *abi_types.Access,
+) void {
     const object, const first, const end = .{ part.object, part.first, part.end };
     // A stream's body is pulled later, when the stream is scheduled.
-    const is_short = end - first <= copied_body_bytes_max and (exchange.link.carrier == .socket or end == first);
-    if (is_short and part.walk == null and body_disk_reads.findAbsent(loop.slab, object, first, end) == null) {
+    const is_short = end - first <= copied_body_bytes_max and
+        (exchange.link.carrier == .socket or end == first);
+    if (is_short and
+        part.walk == null and
+        body_disk_reads.findAbsent(loop.slab, object, first, end) == null)
+    {
         body_disk_reads.recordAccess(loop.slab, object, first, end, false);
         var at = first;
         while (at < end) {

@@ -1,7 +1,7 @@
 //! The differences between a peer's request and a client's, on the way in and out.
 //!
-//! The sender has already applied rate limits, logs the request and adds the site's delivery headers,
-//! so none of that happens here. fetch/peers/serving.zig continues for requests that miss.
+//! The sender has already applied rate limits, logs the request and adds the site's delivery
+//! headers, so none of that happens here. fetch/peers/serving.zig continues for requests that miss.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -36,7 +36,8 @@ pub const State = struct {
     is_withdrawn: bool = false,
     /// Set if the response to a background request is uncacheable, which marks no key hit-for-miss.
     is_uncacheable: bool = false,
-    /// Whether the cache must be bypassed, because it may have a response that the sender has purged.
+    /// Whether the cache must be bypassed, because it may have a response that the sender has
+    /// purged.
     lags_on_purges: bool = false,
     /// Whether the client must get other headers than the stored ones, which an entry has.
     has_own_headers: bool = false,
@@ -46,13 +47,14 @@ pub const State = struct {
     write_age_s: ?u32 = null,
     etag_hash: u32 = 0,
 
-    /// Whether only fetch/lookup.zig can decide if a cached response is recent enough for the sender.
+    /// Whether only fetch/lookup.zig can decide if a cached response is recent enough for the
+    /// sender.
     pub fn mayBeOutdated(self: *const State) bool {
         return self.lags_on_purges or self.write_age_s != null;
     }
 
-    /// Return the rules that do not apply; see `Tag` in neuro/rules/compiler.py. The sender has admitted
-    /// the client, and a cacheable request matched no client-specific rule there.
+    /// Return the rules that do not apply; see `Tag` in neuro/rules/compiler.py. The sender has
+    /// admitted the client, and a cacheable request matched no client-specific rule there.
     pub fn skippedTags(self: *const State) u8 {
         const access, const client_specific = .{ 1, 2 };
         return if ((self.operation orelse return 0) == .relay) access else access | client_specific;
@@ -73,26 +75,46 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.client = .at(Address.parse(header.client_address) orelse return reject(loop, exchange), loop.slab);
     exchange.is_relayed = header.is_relayed;
     request.scheme = header.scheme;
-    const lags_on_purges = header.purge_position > loop.shared.cluster.applied_position.load(.seq_cst);
+    const lags_on_purges =
+        header.purge_position > loop.shared.cluster.applied_position.load(.seq_cst);
     // A sender that cannot reach the origin may have no other source.
     if (lags_on_purges and header.operation != .fallback and header.operation != .relay) {
         decline(loop, exchange, request);
         return false;
     }
     request.is_object_api = header.operation == .object or header.operation == .control;
-    exchange.from_peer = .{ .operation = header.operation, .lags_on_purges = lags_on_purges, .node = header.node, .digest = header.digest, .result = if (request.is_object_api) .plain else .declined };
-    exchange.from_peer.write_age_s, exchange.from_peer.etag_hash = .{ header.write_age_s, header.etag_hash orelse 0 };
+    exchange.from_peer = .{
+        .operation = header.operation,
+        .lags_on_purges = lags_on_purges,
+        .node = header.node,
+        .digest = header.digest,
+        .result = if (request.is_object_api) .plain else .declined,
+    };
+    exchange.from_peer.write_age_s, exchange.from_peer.etag_hash = .{
+        header.write_age_s,
+        header.etag_hash orelse 0,
+    };
     return true;
 }
 
 fn readHeader(exchange: *const Exchange, request: *const Request) ?peer_protocol.Request {
     const head = &request.head;
     const header = for (head.headers) |line| {
-        if (char_scan.equalsIgnoringCase(line.name(head.bytes), peer_protocol.lowercase_name)) break peer_protocol.parse(peer_protocol.Request, line.value(head.bytes)) orelse return null;
+        if (char_scan.equalsIgnoringCase(line.name(head.bytes), peer_protocol.lowercase_name)) {
+            break peer_protocol.parse(peer_protocol.Request, line.value(head.bytes)) orelse {
+                return null;
+            };
+        }
     } else return null;
-    if (header.node == 0 or (exchange.peer.node != 0 and exchange.peer.node != header.node)) return null;
-    const is_read = request.method == .get or (request.method == .head and header.operation == .object);
-    return if (header.operation == .relay or (is_read and !request.hasBody() and !request.is_upgrade)) header else null;
+    if (header.node == 0 or (exchange.peer.node != 0 and exchange.peer.node != header.node)) {
+        return null;
+    }
+    const is_read = request.method == .get or
+        (request.method == .head and header.operation == .object);
+    if (header.operation == .relay or (is_read and !request.hasBody() and !request.is_upgrade)) {
+        return header;
+    }
+    return null;
 }
 
 fn reject(loop: *LoopContext, exchange: *Exchange) bool {
@@ -103,7 +125,9 @@ fn reject(loop: *LoopContext, exchange: *Exchange) bool {
 /// Respond that the sender must try another source.
 fn decline(loop: *LoopContext, exchange: *Exchange, request: *const Request) void {
     synthetic.discardBody(exchange, request);
-    var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, head_writer.overhead_bytes_max) };
+    var writer = head_writer.Writer{
+        .buffer = loop.reserve(exchange.link, head_writer.overhead_bytes_max),
+    };
     writer.statusLine(declined_status);
     writer.contentLength(0);
     writer.endHeadFor(loop, exchange);
@@ -113,32 +137,58 @@ fn decline(loop: *LoopContext, exchange: *Exchange, request: *const Request) voi
 
 /// Write the peer header of a response other than an entry. It is the last header with its name, so
 /// an origin cannot forge it.
-pub fn writeResult(loop: *const LoopContext, exchange: *const Exchange, writer: *head_writer.Writer) void {
+pub fn writeResult(
+    loop: *const LoopContext,
+    exchange: *const Exchange,
+    writer: *head_writer.Writer,
+) void {
     const state = &exchange.from_peer;
-    if (state.operation != .control) loop.shared.cluster.count(if (state.result == .declined) .received_miss else .received_plain, 1);
+    if (state.operation != .control) {
+        loop.shared.cluster.count(if (state.result == .declined) .received_miss else .received_plain, 1);
+    }
     writer.text(peer_protocol.header_name ++ ": ");
     writer.text(@tagName(state.result));
     writer.text("\r\n");
 }
 
-/// If a peer can store a copy of the object, write the response head that allows it, and return true.
-/// `status` and `length` are those of the response.
-pub fn writeEntryHead(loop: *LoopContext, exchange: *Exchange, object: *Object, status: u16, length: u64, is_chunked: bool) bool {
+/// If a peer can store a copy of the object, write the response head that allows it, and return
+/// true. `status` and `length` are those of the response.
+pub fn writeEntryHead(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    object: *Object,
+    status: u16,
+    length: u64,
+    is_chunked: bool,
+) bool {
     const operation = exchange.from_peer.operation orelse return false;
     exchange.from_peer.result = .plain;
     const headers = object.headers();
     const head_bytes = headers.len + base64.calcSize(object.meta().len);
-    const is_whole = status == object.status() and status != 206 and object.born() != 0 and SliceLayout.of(object) == null;
-    if (!operation.wantsEntry() or exchange.from_peer.has_own_headers or !is_whole or head_bytes > entry_head_bytes_max) return false;
+    const is_whole = status == object.status() and
+        status != 206 and
+        object.born() != 0 and
+        SliceLayout.of(object) == null;
+    if (!operation.wantsEntry() or
+        exchange.from_peer.has_own_headers or
+        !is_whole or
+        head_bytes > entry_head_bytes_max)
+    {
+        return false;
+    }
 
     const is_complete = object.state() == .live;
-    var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, head_bytes + head_writer.overhead_bytes_max) };
+    var writer = head_writer.Writer{
+        .buffer = loop.reserve(exchange.link, head_bytes + head_writer.overhead_bytes_max),
+    };
     writer.statusLine(status);
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");
     if (length != abi_types.length_unknown and status != 204) writer.contentLength(length);
     const start = writer.length;
     writer.text(headers);
-    if (is_complete and object.bodyLength() > date_rebase.moved_body_bytes) date_rebase.move(writer.buffer[start..writer.length], object.born(), object.born());
+    if (is_complete and object.bodyLength() > date_rebase.moved_body_bytes) {
+        date_rebase.move(writer.buffer[start..writer.length], object.born(), object.born());
+    }
     writer.text(peer_protocol.header_name ++ ": entry");
     var words = std.Io.Writer.fixed(writer.buffer[writer.length..]);
     peer_protocol.write(peer_protocol.Entry{
@@ -157,6 +207,8 @@ pub fn writeEntryHead(loop: *LoopContext, exchange: *Exchange, object: *Object, 
     writer.endHead(exchange.disposition);
     loop.commit(writer.length);
     loop.shared.cluster.count(.received_entry, 1);
-    if (length != abi_types.length_unknown) loop.shared.cluster.count(.received_entry_bytes, length);
+    if (length != abi_types.length_unknown) {
+        loop.shared.cluster.count(.received_entry_bytes, length);
+    }
     return true;
 }

@@ -23,7 +23,10 @@ pub fn flagsOf(exchange: *Exchange, request: *const Request) u8 {
     if (request.has_session_cookie) flags |= abi_types.AccessFlag.cookie;
     if (exchange.client.kind == .bot) flags |= abi_types.AccessFlag.bot;
     if (request.method == .get and !request.is_object_api and !request.has(.authorization) and
-        exchange.client.kind == .browser) flags |= abi_types.AccessFlag.open;
+        exchange.client.kind == .browser)
+    {
+        flags |= abi_types.AccessFlag.open;
+    }
     return flags;
 }
 
@@ -31,7 +34,8 @@ pub fn flagsOf(exchange: *Exchange, request: *const Request) u8 {
 /// signature is not part of the key.
 pub fn flagsOfDispatched(exchange: *Exchange, request: *const Request) u8 {
     const flags = flagsOf(exchange, request);
-    return if (std.mem.indexOf(u8, request.target, signature) == null) flags else flags & ~abi_types.AccessFlag.open;
+    if (std.mem.indexOf(u8, request.target, signature) == null) return flags;
+    return flags & ~abi_types.AccessFlag.open;
 }
 
 /// Classify a client by User-Agent. It is a bot if the header is missing, contains a typical word
@@ -48,7 +52,11 @@ fn classifyClient(request: *const Request) Client.Kind {
             else => continue,
         };
         for (words) |word| {
-            if (agent.len - at >= word.len and char_scan.equalsIgnoringCase(agent[at..][0..word.len], word)) return .bot;
+            if (agent.len - at >= word.len and
+                char_scan.equalsIgnoringCase(agent[at..][0..word.len], word))
+            {
+                return .bot;
+            }
         }
     }
     return if (agent.len == 0) .bot else .browser;

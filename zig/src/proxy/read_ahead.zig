@@ -34,8 +34,16 @@ pub const ReadAhead = struct {
         // This was a spurious wake-up.
         if (!self.has_moved and is_coming) return;
         const is_lost = self.left_bytes != 0 and !is_coming;
-        const wanted: u64 = if (!self.isOpen()) first_bytes else if (is_lost) self.window_bytes / 2 else self.window_bytes * 2;
-        self.* = .{ .window_bytes = @max(bytes_min, @min(wanted, bytes_max, memory_bytes / memory_share)), .has_moved = false };
+        const wanted: u64 = if (!self.isOpen())
+            first_bytes
+        else if (is_lost)
+            self.window_bytes / 2
+        else
+            self.window_bytes * 2;
+        self.* = .{
+            .window_bytes = @max(bytes_min, @min(wanted, bytes_max, memory_bytes / memory_share)),
+            .has_moved = false,
+        };
     }
 
     pub fn advance(self: *ReadAhead, count: u64) void {

@@ -19,12 +19,29 @@ const head_overhead_bytes_max = 512;
 
 /// Serve the request from an active fill of `key`, and return whether it did. Conditional, range
 /// and HEAD requests are rare during a fill and are left to fetch/lookup.zig.
-pub fn tryJoin(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash, site: *const Site, serial: u64) bool {
+pub fn tryJoin(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *const Request,
+    key: []const u8,
+    hash: Hash,
+    site: *const Site,
+    serial: u64,
+) bool {
     if (request.method != .get or request.has(.range) or request.has(.if_none_match)) return false;
     if (request.has(.if_modified_since) or request.has(.authorization)) return false;
-    const object = loop.shared.active_fills.find(loop.slab, &loop.shared.purge_history, hash, key) orelse return false;
-    const unfit = object_layout.flag_no_direct_hit | object_layout.flag_bodiless | object_layout.flag_variants;
-    if (object.flags() & unfit != 0 or loop.wall_s >= object.expires() or !credentialed_request_check.includes(request, object)) {
+    const object = loop.shared.active_fills.find(
+        loop.slab,
+        &loop.shared.purge_history,
+        hash,
+        key,
+    ) orelse return false;
+    const unfit = object_layout.flag_no_direct_hit | object_layout.flag_bodiless |
+        object_layout.flag_variants;
+    if (object.flags() & unfit != 0 or
+        loop.wall_s >= object.expires() or
+        !credentialed_request_check.includes(request, object))
+    {
         loop.slab.unpin(object);
         return false;
     }
@@ -32,13 +49,23 @@ pub fn tryJoin(loop: *LoopContext, exchange: *Exchange, request: *const Request,
     return true;
 }
 
-fn serve(loop: *LoopContext, exchange: *Exchange, request: *const Request, object: *Object, hash: Hash, site: *const Site, serial: u64) void {
+fn serve(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *const Request,
+    object: *Object,
+    hash: Hash,
+    site: *const Site,
+    serial: u64,
+) void {
     const length = object.bodyLength();
     const is_delimited = length != abi_types.length_unknown;
     const is_chunked = !is_delimited and exchange.usesChunkedEncoding();
     if (!is_delimited and !is_chunked) exchange.closeAfter();
     const headers = object.headers();
-    var writer = head_writer.Writer{ .buffer = loop.reserve(exchange.link, headers.len + head_overhead_bytes_max) };
+    var writer = head_writer.Writer{
+        .buffer = loop.reserve(exchange.link, headers.len + head_overhead_bytes_max),
+    };
     writer.statusLine(object.status());
     if (is_delimited) writer.contentLength(length);
     if (is_chunked) writer.text("Transfer-Encoding: chunked\r\n");

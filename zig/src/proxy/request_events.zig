@@ -51,8 +51,21 @@ pub const Blob = struct {
     }
 
     /// Attach the current request and its decision to its REQUEST event.
-    pub fn attachSnapshot(self: *Blob, loop: *const LoopContext, request: *const Request, site: *const site_table.Site, settings: ?*FetchSettings) error{OutOfMemory}!void {
-        try self.attachCopyOf(.{ .request = request.*, .table = @constCast(loop.sites), .site = site, .settings = settings orelse undefined, .has_settings = settings != null, .decision = &loop.evaluation.decision });
+    pub fn attachSnapshot(
+        self: *Blob,
+        loop: *const LoopContext,
+        request: *const Request,
+        site: *const site_table.Site,
+        settings: ?*FetchSettings,
+    ) error{OutOfMemory}!void {
+        try self.attachCopyOf(.{
+            .request = request.*,
+            .table = @constCast(loop.sites),
+            .site = site,
+            .settings = settings orelse undefined,
+            .has_settings = settings != null,
+            .decision = &loop.evaluation.decision,
+        });
     }
 
     fn attachCopyOf(self: *Blob, source: Snapshot) error{OutOfMemory}!void {
@@ -65,8 +78,8 @@ pub const Blob = struct {
         self.snapshot = snapshot;
     }
 
-    /// Copy a request into an event of another kind, without its exchange and snapshot. Also returns
-    /// the payload of the copy, for the caller to fill.
+    /// Copy a request into an event of another kind, without its exchange and snapshot. Also
+    /// returns the payload of the copy, for the caller to fill.
     pub fn copyRequest(self: *const Blob, kind: u16, payload_bytes: usize) ?struct { *Blob, []u8 } {
         const table = std.mem.sliceAsBytes(self.event.headers.?[0..self.event.header_count]);
         const payload_at = table.len + self.event.data_length;
@@ -104,7 +117,10 @@ pub const Blob = struct {
     fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
         const raw = std.c.malloc(@sizeOf(Blob) + extra) orelse return null;
         const self: *Blob = @ptrCast(@alignCast(raw));
-        self.* = .{ .event = .{ .kind = kind, .request = if (exchange) |one| one.request else 0 }, .exchange = exchange };
+        self.* = .{
+            .event = .{ .kind = kind, .request = if (exchange) |one| one.request else 0 },
+            .exchange = exchange,
+        };
         return self;
     }
 
@@ -131,12 +147,22 @@ pub fn sendRequest(loop: *LoopContext, exchange: *Exchange, blob: *Blob) void {
 }
 
 /// Create a REQUEST event without emitting it. Returns null if out of memory.
-pub fn createRequest(loop: *LoopContext, exchange: *Exchange, request: *const Request, key: []const u8, hash: Hash) ?*Blob {
+pub fn createRequest(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *const Request,
+    key: []const u8,
+    hash: Hash,
+) ?*Blob {
     const blob = createWithoutClient(request, key, hash) orelse return null;
-    exchange.generation = if (exchange.generation == std.math.maxInt(u32)) 1 else exchange.generation + 1;
+    exchange.generation = if (exchange.generation == std.math.maxInt(u32))
+        1
+    else
+        exchange.generation + 1;
     blob.exchange = exchange;
     const event = &blob.event;
-    event.request = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 | exchange.generation;
+    event.request = @as(u64, loop.number) << 56 | @as(u64, exchange.index) << 32 |
+        exchange.generation;
     event.flags = flagsOf(exchange, request);
     event.serial = exchange.account.access.serial;
     event.peer_family = exchange.peer.client.address.family;
@@ -158,7 +184,11 @@ pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash)
         @intFromPtr(request.target.ptr) < @intFromPtr(head.bytes.ptr) + head.bytes.len;
     const outside: []const u8 = if (is_inside) "" else request.target;
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
-    const blob = Blob.create(abi_types.EventKind.request, null, header_table_bytes + data_bytes) orelse return null;
+    const blob = Blob.create(
+        abi_types.EventKind.request,
+        null,
+        header_table_bytes + data_bytes,
+    ) orelse return null;
     const event = &blob.event;
     const tail = blob.tail(header_table_bytes + data_bytes);
     @memcpy(tail[0..header_table_bytes], std.mem.sliceAsBytes(head.headers));
@@ -170,7 +200,10 @@ pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash)
     @memcpy(data[key_at..authority_at], key);
     @memcpy(data[authority_at..outside_at], authority);
     @memcpy(data[outside_at..], outside);
-    const target_at = if (is_inside) @intFromPtr(request.target.ptr) - @intFromPtr(head.bytes.ptr) else outside_at;
+    const target_at = if (is_inside)
+        @intFromPtr(request.target.ptr) - @intFromPtr(head.bytes.ptr)
+    else
+        outside_at;
     event.* = .{
         .kind = abi_types.EventKind.request,
         .data = data.ptr,
@@ -212,7 +245,9 @@ fn flagsOf(exchange: *const Exchange, request: *const Request) u16 {
     if (request.is_object_api) flags |= Flag.object_api;
     if (request.hasBody()) flags |= Flag.has_body;
     if (request.is_upgrade) flags |= Flag.upgrade;
-    if (sys.isLoopback(exchange.peer.client.address.family, &exchange.peer.client.address.bytes)) flags |= Flag.peer_loopback;
+    if (sys.isLoopback(exchange.peer.client.address.family, &exchange.peer.client.address.bytes)) {
+        flags |= Flag.peer_loopback;
+    }
     if (exchange.peer.is_node) flags |= Flag.from_node;
     if (exchange.is_relayed) flags |= Flag.relayed;
     return flags;
@@ -252,7 +287,9 @@ pub const BodyBuilder = struct {
 pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
     const source = &exchange.source;
     if (source.kind != .stream) return true;
-    if (source.walk) |walk| if (!walk.startMiss(loop, exchange)) return false;
+    if (source.walk) |walk| {
+        if (!walk.startMiss(loop, exchange)) return false;
+    }
     if (!source.takeWritable()) return true;
     const blob = Blob.create(abi_types.EventKind.writable, exchange, 0) orelse return false;
     send(loop, exchange, blob);
@@ -279,7 +316,11 @@ pub fn endRequest(loop: *LoopContext, exchange: *Exchange, status: i16) void {
 // ---------------------------------------------------------------- routing
 
 fn send(loop: *LoopContext, exchange: *const Exchange, blob: *Blob) void {
-    if (exchange.has_local_events) loop.local_events.append(&blob.in_local) else sendToPython(loop, blob);
+    if (exchange.has_local_events) {
+        loop.local_events.append(&blob.in_local);
+    } else {
+        sendToPython(loop, blob);
+    }
 }
 
 pub fn popLocal(loop: *LoopContext) ?*Blob {
@@ -311,7 +352,11 @@ pub const FetchEvent = struct {
 };
 
 pub fn pushFetchEvent(loop: *LoopContext, fetch_event: FetchEvent) error{OutOfMemory}!void {
-    const blob = Blob.create(abi_types.EventKind.fetch_event, null, fetch_event.payload.len + fetch_event.data.len) orelse return error.OutOfMemory;
+    const blob = Blob.create(
+        abi_types.EventKind.fetch_event,
+        null,
+        fetch_event.payload.len + fetch_event.data.len,
+    ) orelse return error.OutOfMemory;
     const tail = blob.tail(fetch_event.payload.len + fetch_event.data.len);
     @memcpy(tail[0..fetch_event.payload.len], fetch_event.payload);
     @memcpy(tail[fetch_event.payload.len..], fetch_event.data);

@@ -17,7 +17,12 @@ const client_closed_request = 499;
 const selecting_bytes_max = 512;
 /// Common content negotiation headers, logged so that `explain` can reproduce a request. None
 /// identifies a user.
-const selecting_names = [_][]const u8{ "accept", "accept-encoding", "accept-language", "x-requested-with" };
+const selecting_names = [_][]const u8{
+    "accept",
+    "accept-encoding",
+    "accept-language",
+    "x-requested-with",
+};
 
 /// Record the responses of the current batch after they have been sent.
 pub fn recordBatch(loop: *LoopContext) void {
@@ -42,7 +47,9 @@ pub fn recordAbort(loop: *LoopContext, exchange: *Exchange) void {
     if (exchange.state == .dispatched) {
         access.status = client_closed_request;
         access.outcome = abi_types.Outcome.err;
-    } else if (!exchange.isResponding()) return;
+    } else if (!exchange.isResponding()) {
+        return;
+    }
     // A client that has the declared length may disconnect before the writer ends the stream.
     if (!source.isFullySent()) {
         access.flags |= abi_types.AccessFlag.aborted;
@@ -61,7 +68,8 @@ fn record(loop: *LoopContext, account: *Account) void {
     access.time_us = loop.wallUs();
     abi_types.bump(&stats.outcomes[access.outcome], 1);
     // Counting 499 as 4xx would let impatient clients fail a canary.
-    const has_response = access.status != client_closed_request or access.flags & abi_types.AccessFlag.aborted == 0;
+    const has_response = access.status != client_closed_request or
+        access.flags & abi_types.AccessFlag.aborted == 0;
     if (has_response) abi_types.bump(&stats.status_class[access.status / 100], 1);
     loop.site_rows[account.row].count(access, has_response, account.timed_as != .nothing);
     const bucket = @min(64 - @as(usize, @clz(duration_us)), abi_types.duration_buckets - 1);
@@ -79,13 +87,17 @@ fn record(loop: *LoopContext, account: *Account) void {
     if (loop.access_ring.slots.len == 0) return;
     if (loop.access_ring.push(access)) {
         abi_types.bump(&stats.access_recorded, 1);
-    } else abi_types.bump(&stats.access_dropped, 1);
+    } else {
+        abi_types.bump(&stats.access_dropped, 1);
+    }
 }
 
 /// Write the request's text for the access log if it is sampled, and return its serial.
 pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *const Request) u64 {
     const every = loop.sites.text_every;
-    if (every == 0 or exchange.peer.is_node or loop.text_ring.bytes.len == 0) return abi_types.serial_unlogged;
+    if (every == 0 or exchange.peer.is_node or loop.text_ring.bytes.len == 0) {
+        return abi_types.serial_unlogged;
+    }
     if (loop.text_countdown > 0) {
         loop.text_countdown -= 1;
         return abi_types.serial_unlogged;
@@ -98,7 +110,10 @@ pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *cons
     const is_written = loop.text_ring.push(&.{
         .serial = serial,
         .received_us = loop.wallUs(),
-        .minor_version = if (protocol == .http1) request.head.minor_version else @backingInt(protocol),
+        .minor_version = if (protocol == .http1)
+            request.head.minor_version
+        else
+            @backingInt(protocol),
         .client_family = exchange.client.address.family,
         .client_address = exchange.client.address.bytes,
     }, &.{
@@ -116,18 +131,23 @@ pub fn recordTexts(loop: *LoopContext, exchange: *const Exchange, request: *cons
 
 /// Write as many complete negotiation headers as fit. The value of Authorization is redacted.
 fn writeSelecting(request: *const Request, out: []u8) []const u8 {
-    const credentials: []const u8 = if (request.has(.authorization)) "authorization:hidden\n" else "";
+    const credentials: []const u8 = if (request.has(.authorization))
+        "authorization:hidden\n"
+    else
+        "";
     @memcpy(out[0..credentials.len], credentials);
     var at = credentials.len;
     const bytes = request.head.bytes;
-    for (request.head.headers) |header| for (selecting_names) |name| {
-        if (!char_scan.equalsIgnoringCase(header.name(bytes), name)) continue;
-        const value = header.value(bytes);
-        if (out.len - at < name.len + value.len + 2) continue;
-        for ([_][]const u8{ name, ":", value, "\n" }) |part| {
-            @memcpy(out[at..][0..part.len], part);
-            at += part.len;
+    for (request.head.headers) |header| {
+        for (selecting_names) |name| {
+            if (!char_scan.equalsIgnoringCase(header.name(bytes), name)) continue;
+            const value = header.value(bytes);
+            if (out.len - at < name.len + value.len + 2) continue;
+            for ([_][]const u8{ name, ":", value, "\n" }) |part| {
+                @memcpy(out[at..][0..part.len], part);
+                at += part.len;
+            }
         }
-    };
+    }
     return out[0..at];
 }

@@ -40,13 +40,25 @@ pub fn open(
     first: u64,
     end: u64,
 ) ?Part {
-    var cursor = Cursor{ .manifest = manifest, .layout = layout, .at = first, .end = end, .hit_count = loop.stats.requests };
+    var cursor = Cursor{
+        .manifest = manifest,
+        .layout = layout,
+        .at = first,
+        .end = end,
+        .hit_count = loop.stats.requests,
+    };
     if (!cursor.areLaterSlicesStored(loop.slab)) return null;
     var part = cursor.take(loop.slab) orelse return null;
     if (cursor.isDone()) return part;
     const settings = loop.sites.findHost(request.authority.slice()).fetch_settings.load(.acquire);
     const key = purge.primaryOf(manifest.key());
-    const event = request_events.createRequest(loop, exchange, request, key, loop.slab.hashKey(key)) orelse return null;
+    const event = request_events.createRequest(
+        loop,
+        exchange,
+        request,
+        key,
+        loop.slab.hashKey(key),
+    ) orelse return null;
     defer if (part.walk == null) event.destroy();
     event.attachSnapshot(loop, request, site, settings) catch return null;
     const walk: *Walk = @ptrCast(@alignCast(std.c.malloc(@sizeOf(Walk)) orelse return null));
@@ -54,7 +66,16 @@ pub fn open(
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     loop.slab.pin(manifest);
-    walk.* = .{ .cursor = cursor, .event = event, .quota_keys = in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site) };
+    walk.* = .{
+        .cursor = cursor,
+        .event = event,
+        .quota_keys = in_flight_request_limit.quotaKeysOf(
+            loop.slab,
+            &exchange.client,
+            request,
+            site,
+        ),
+    };
     part.walk = walk;
     return part;
 }
@@ -74,9 +95,17 @@ const Cursor = struct {
 
     /// Return the next part without advancing, or null if its slice is missing.
     fn peek(self: *const Cursor, slab: *Slab) ?Part {
-        const slice = self.layout.find(slab, self.manifest, self.at / self.layout.slice_bytes) orelse return null;
+        const slice = self.layout.find(
+            slab,
+            self.manifest,
+            self.at / self.layout.slice_bytes,
+        ) orelse return null;
         const first = self.at % self.layout.slice_bytes;
-        return .{ .object = slice, .first = first, .end = @min(slice.bodyLength(), first + (self.end - self.at)) };
+        return .{
+            .object = slice,
+            .first = first,
+            .end = @min(slice.bodyLength(), first + (self.end - self.at)),
+        };
     }
 
     /// Advance past the next part and return it, or return null if its slice cannot be served.
@@ -104,7 +133,9 @@ const Cursor = struct {
         const first = self.at / self.layout.slice_bytes;
         const last = (self.end - 1) / self.layout.slice_bytes;
         const checked = @min(last, first +| checked_slices_max);
-        for (first..checked) |before| if (!self.isStored(slab, before + 1)) return false;
+        for (first..checked) |before| {
+            if (!self.isStored(slab, before + 1)) return false;
+        }
         return checked == last or self.isStored(slab, last);
     }
 
@@ -117,8 +148,8 @@ const Cursor = struct {
 /// State of a response that spans several slices. The body source owns it. It pins the manifest.
 pub const Walk = struct {
     cursor: Cursor,
-    /// The REQUEST event for `startMiss`, created in advance because the request's bytes are not kept.
-    /// Null once the miss has it.
+    /// The REQUEST event for `startMiss`, created in advance because the request's bytes are not
+    /// kept. Null once the miss has it.
     event: ?*request_events.Blob,
     quota_keys: in_flight_request_limit.QuotaKeys,
 
@@ -133,7 +164,8 @@ pub const Walk = struct {
     pub fn startMiss(self: *Walk, loop: *LoopContext, exchange: *Exchange) bool {
         const blob = self.event orelse return true;
         blob.event.serial = exchange.account.access.serial;
-        exchange.slot = loop.shared.responding.take(self.quota_keys) orelse loop.shared.waiting.take(self.quota_keys) orelse return false;
+        exchange.slot = loop.shared.responding.take(self.quota_keys) orelse
+            loop.shared.waiting.take(self.quota_keys) orelse return false;
         self.event = null;
         request_events.sendRequest(loop, exchange, blob);
         return true;

@@ -20,14 +20,24 @@ const cache_name = head_writer.cache_name;
 // ---------------------------------------------------------------- responses of site rules
 
 /// Send and record the response of `decision`.
-pub fn respond(loop: *LoopContext, exchange: *Exchange, decision: *const Decision, shows_outcome: bool, serial: u64) void {
+pub fn respond(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    decision: *const Decision,
+    shows_outcome: bool,
+    serial: u64,
+) void {
     const template = decision.response.?;
     const content = decision.responseContent();
     const body = if (exchange.is_head_method) "" else content.body;
-    const queued = if (body.len > copied_body_bytes_max) Command.create(.write, 0, body) orelse return reject(loop, exchange, 503) else null;
+    const queued = if (body.len > copied_body_bytes_max)
+        Command.create(.write, 0, body) orelse return reject(loop, exchange, 503)
+    else
+        null;
     const is_error = template.status >= 400;
 
-    const head_bytes = template.lines.len + decision.response_lines.len + content.media_type.len + head_overhead_bytes_max;
+    const head_bytes = template.lines.len + decision.response_lines.len + content.media_type.len +
+        head_overhead_bytes_max;
     var writer = Writer{ .buffer = loop.reserve(exchange.link, head_bytes) };
     writer.statusLine(template.status);
     if (template.status != 204) writer.contentLength(content.body.len);
@@ -35,7 +45,9 @@ pub fn respond(loop: *LoopContext, exchange: *Exchange, decision: *const Decisio
     writer.text(loop.dateText());
     writer.text("\r\n");
     for (headerParts(decision)) |part| writer.text(part);
-    if (shows_outcome) writer.text(if (is_error) "X-Cache: ERROR\r\n" else "X-Cache: BYPASS\r\n");
+    if (shows_outcome) {
+        writer.text(if (is_error) "X-Cache: ERROR\r\n" else "X-Cache: BYPASS\r\n");
+    }
     writer.endHeadFor(loop, exchange);
     loop.commit(writer.length);
 
@@ -45,7 +57,8 @@ pub fn respond(loop: *LoopContext, exchange: *Exchange, decision: *const Decisio
         .body_bytes = body.len,
         .outcome = if (is_error) abi_types.Outcome.err else abi_types.Outcome.bypass,
         .status = template.status,
-        .flags = abi_types.AccessFlag.synthetic | if (exchange.is_head_method) abi_types.AccessFlag.head else 0,
+        .flags = abi_types.AccessFlag.synthetic |
+            if (exchange.is_head_method) abi_types.AccessFlag.head else 0,
         .serial = serial,
     };
     const command = queued orelse {
@@ -55,18 +68,24 @@ pub fn respond(loop: *LoopContext, exchange: *Exchange, decision: *const Decisio
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
     exchange.move(.respond);
     exchange.source = .{ .kind = .stream, .declared_length = body.len };
-    if (!exchange.source.enqueue(command) or !exchange.source.finish()) exchange.link.is_broken = true;
+    if (!exchange.source.enqueue(command) or !exchange.source.finish()) {
+        exchange.link.is_broken = true;
+    }
 }
 
-/// Skip a request body that has arrived completely. Otherwise the connection ends after the response.
+/// Skip a request body that has arrived completely. Otherwise the connection ends after the
+/// response.
 pub fn discardBody(exchange: *Exchange, request: *const Request) void {
     const input = &exchange.link.input;
     if (!request.hasBody() or exchange.link.carrier != .socket) return;
-    if (request.content_length <= input.length()) return input.skip(@intCast(request.content_length));
+    if (request.content_length <= input.length()) {
+        return input.skip(@intCast(request.content_length));
+    }
     exchange.disposition = .linger;
 }
 
-/// End a dispatched request whose body has exceeded the site's limit, and send that rule's response.
+/// End a dispatched request whose body has exceeded the site's limit, and send that rule's
+/// response.
 pub fn rejectBody(loop: *LoopContext, exchange: *Exchange) void {
     // Ending the request would release the decision.
     const table = exchange.decision_table.?;
@@ -92,7 +111,13 @@ fn abandonInput(exchange: *Exchange) void {
 fn headerParts(decision: *const Decision) [5][]const u8 {
     const media_type = decision.responseContent().media_type;
     const has_type = media_type.len > 0;
-    return .{ if (has_type) "Content-Type: " else "", media_type, if (has_type) "\r\n" else "", decision.response.?.lines, decision.response_lines };
+    return .{
+        if (has_type) "Content-Type: " else "",
+        media_type,
+        if (has_type) "\r\n" else "",
+        decision.response.?.lines,
+        decision.response_lines,
+    };
 }
 
 /// Write the response of `decision` for Python: the status and the reason, each on a line, then the
@@ -100,15 +125,22 @@ fn headerParts(decision: *const Decision) [5][]const u8 {
 pub fn describe(decision: *const Decision, out: *std.Io.Writer) std.Io.Writer.Error!void {
     const template = decision.response orelse return;
     try out.print("{d}\r\n{d}\r\n", .{ template.status, template.reason });
-    for (headerParts(decision) ++ [_][]const u8{ "\r\n", decision.responseContent().body }) |part| try out.writeAll(part);
+    for (headerParts(decision) ++ [_][]const u8{ "\r\n", decision.responseContent().body }) |part| {
+        try out.writeAll(part);
+    }
 }
 
 /// Return what `write` writes for `subject` in malloc'd memory, or null if there is not enough.
-pub fn allocate(subject: anytype, comptime write: fn (@TypeOf(subject), *std.Io.Writer) std.Io.Writer.Error!void) ?[]u8 {
+pub fn allocate(
+    subject: anytype,
+    comptime write: fn (@TypeOf(subject), *std.Io.Writer) std.Io.Writer.Error!void,
+) ?[]u8 {
     var counter = std.Io.Writer.Discarding.init(&.{});
     write(subject, &counter.writer) catch return null;
     const length: usize = @intCast(counter.fullCount());
-    var out = std.Io.Writer.fixed(@as([*]u8, @ptrCast(std.c.malloc(length + 1) orelse return null))[0..length]);
+    var out = std.Io.Writer.fixed(
+        @as([*]u8, @ptrCast(std.c.malloc(length + 1) orelse return null))[0..length],
+    );
     write(subject, &out) catch unreachable;
     return out.buffered();
 }
@@ -164,7 +196,13 @@ pub fn formatRejection(loop: *LoopContext, status: u16, out: []u8) []const u8 {
 
 /// Respond with 503 to a request that got no slot. The connection stays open unless the request has
 /// a body.
-pub fn shed(loop: *LoopContext, exchange: *Exchange, request: *const Request, hash: Hash, serial: u64) void {
+pub fn shed(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *const Request,
+    hash: Hash,
+    serial: u64,
+) void {
     if (request.hasBody()) return reject(loop, exchange, 503);
     abi_types.bump(&loop.stats.shed, 1);
     var writer = Writer{ .buffer = loop.reserve(exchange.link, head_overhead_bytes_max) };

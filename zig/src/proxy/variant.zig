@@ -1,10 +1,11 @@
 //! Selects the cached variant of a URL for a request (Vary, RFC 9111 section 4.1).
 //!
 //! A variant's key combines the Vary marker stored at the primary key with the request's normalized
-//! selecting headers (http/caching/vary.zig). The key format is that of http/caching/variant_placement.zig.
+//! selecting headers (http/caching/vary.zig). The key format is that of
+//! http/caching/variant_placement.zig.
 //!
-//! Very long values are left to fetch/lookup.zig. So are headers that are rewritten before they reach the
-//! origin: their marker has no recipe (`markerBody`).
+//! Very long values are left to fetch/lookup.zig. So are headers that are rewritten before they
+//! reach the origin: their marker has no recipe (`markerBody`).
 
 const std = @import("std");
 const content_coding = @import("../rules/origin/content_coding.zig");
@@ -27,22 +28,36 @@ const marker_prefix = "1 ";
 const marker_bytes_max = 1024;
 const key_prefix = @import("../http/caching/variant_placement.zig").key_prefix;
 pub const value_bytes_max = 1024;
-/// Working memory for normalizing one header: enough for a value of `value_bytes_max` with about 30 members.
+/// Working memory for normalizing one header: enough for a value of `value_bytes_max` with about 30
+/// members.
 const scratch_bytes = 4096;
 const encoding_name = vary.accept_encoding;
 
-/// Return the LIVE variant that the request selects, or null if it is missing or needs the full lookup.
-pub fn find(slab: *Slab, request: *const Request, site: *const Site, marker: *Object, primary: []const u8, out: []u8) ?*Object {
+/// Return the LIVE variant that the request selects, or null if it is missing or needs the full
+/// lookup.
+pub fn find(
+    slab: *Slab,
+    request: *const Request,
+    site: *const Site,
+    marker: *Object,
+    primary: []const u8,
+    out: []u8,
+) ?*Object {
     if (hidesHeaders(request)) return null;
     const length = marker.bodyLength();
     if (length == 0 or length > marker_bytes_max or marker.isUnverified()) return null;
     const recipe = slab.chunkAt(marker, 0);
     if (recipe.len < length) return null;
     const text = recipe[0..@intCast(length)];
-    if (!site.key.isSelectedBy(text[1 + (std.mem.lastIndexOfScalar(u8, text, ' ') orelse return null) ..])) return null;
+    if (!site.key.isSelectedBy(text[1 + (std.mem.lastIndexOfScalar(u8, text, ' ') orelse return null) ..])) {
+        return null;
+    }
     var scratch: [value_bytes_max]u8 = undefined;
     const selects = std.mem.indexOf(u8, text, encoding_name) != null;
-    const own = if (selects) normalValue(request, site.codings, encoding_name, &scratch) catch return null else null;
+    const own = if (selects)
+        normalValue(request, site.codings, encoding_name, &scratch) catch return null
+    else
+        null;
     var image_buffer: image_variant.Buffer = undefined;
     const image_accept = site.key.images.normalAccept(request, &image_buffer);
     var storage: vary.EncodingBuffer = undefined;
@@ -63,13 +78,22 @@ fn hidesHeaders(request: *const Request) bool {
         while (list.next()) |option| {
             for ([_][]const u8{ "keep-alive", "close", "te" }) |ordinary| {
                 if (char_scan.equalsIgnoringCase(option, ordinary)) break;
-            } else return true;
+            } else {
+                return true;
+            }
         }
     }
     return false;
 }
 
-fn writeKey(request: *const Request, encoding: ?[]const u8, image_accept: ?[]const u8, recipe: []const u8, primary: []const u8, out: []u8) Unsupported![]const u8 {
+fn writeKey(
+    request: *const Request,
+    encoding: ?[]const u8,
+    image_accept: ?[]const u8,
+    recipe: []const u8,
+    primary: []const u8,
+    out: []u8,
+) Unsupported![]const u8 {
     if (!std.mem.startsWith(u8, recipe, marker_prefix)) return error.Unsupported;
     const rest = recipe[marker_prefix.len..];
     const blank = std.mem.indexOfScalar(u8, rest, ' ') orelse return error.Unsupported;
@@ -82,7 +106,13 @@ fn writeKey(request: *const Request, encoding: ?[]const u8, image_accept: ?[]con
 
 /// Write each comma-separated header name with its normalized value. `encoding` is the value for
 /// Accept-Encoding, and `image_accept` that for Accept if the request is for an optimized image.
-fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encoding: ?[]const u8, image_accept: ?[]const u8) Unsupported!void {
+fn putSuffix(
+    key: *Text,
+    request: *const Request,
+    joined: []const u8,
+    encoding: ?[]const u8,
+    image_accept: ?[]const u8,
+) Unsupported!void {
     var lacks_accept = image_accept != null;
     var names = std.mem.splitScalar(u8, joined, ',');
     var scratch: [value_bytes_max]u8 = undefined;
@@ -93,40 +123,67 @@ fn putSuffix(key: *Text, request: *const Request, joined: []const u8, encoding: 
             try key.putSized(image_accept.?);
             continue;
         }
-        const selecting = if (std.mem.eql(u8, name, encoding_name)) encoding else try normalValue(request, &.{}, name, &scratch);
+        const selecting = if (std.mem.eql(u8, name, encoding_name))
+            encoding
+        else
+            try normalValue(request, &.{}, name, &scratch);
         if (selecting) |value| try key.putSized(value) else try key.put("-");
     }
     // The marker was stored before the site optimized this image.
     if (lacks_accept) return error.Unsupported;
 }
 
-/// Return the body of a Vary marker. Unless the origin receives the selecting headers as clients send
-/// them, it has no recipe.
-pub fn markerBody(scratch: *Scratch, nonce: u64, names: vary.Names, is_selected_as_sent: bool) Scratch.Error![]const u8 {
-    return if (is_selected_as_sent) scratch.print(marker_prefix ++ "{d} {s}", .{ nonce, try scratch.join(",", names) }) else "0";
+/// Return the body of a Vary marker. Unless the origin receives the selecting headers as clients
+/// send them, it has no recipe.
+pub fn markerBody(
+    scratch: *Scratch,
+    nonce: u64,
+    names: vary.Names,
+    is_selected_as_sent: bool,
+) Scratch.Error![]const u8 {
+    if (is_selected_as_sent) {
+        return scratch.print(marker_prefix ++ "{d} {s}", .{ nonce, try scratch.join(",", names) });
+    }
+    return "0";
 }
 
-/// Return the normalized value of a selecting header as the origin receives it, or null if it is absent.
-/// `codings` are those in which the site compresses.
-pub fn normalValue(request: *const Request, codings: []const []const u8, name: []const u8, out: []u8) Unsupported!?[]const u8 {
+/// Return the normalized value of a selecting header as the origin receives it, or null if it is
+/// absent. `codings` are those in which the site compresses.
+pub fn normalValue(
+    request: *const Request,
+    codings: []const []const u8,
+    name: []const u8,
+    out: []u8,
+) Unsupported!?[]const u8 {
     var buffer: [scratch_bytes]u8 = undefined;
     var scratch = Scratch.init(&buffer);
     const headers = linesNamed(&scratch, request, name) catch return error.Unsupported;
     if (codings.len > 0 and std.mem.eql(u8, name, encoding_name)) {
         // no-transform disables the negotiation (RFC 9111 section 5.2.1.6).
         var directives = request.values(.cache_control);
-        while (directives.next()) |line| if (std.ascii.findIgnoreCase(line, "no-transform") != null) return error.Unsupported;
+        while (directives.next()) |line| {
+            if (std.ascii.findIgnoreCase(line, "no-transform") != null) return error.Unsupported;
+        }
         // The site's chosen coding replaces the client's value.
         return content_coding.choose(&scratch, headers, codings) catch error.Unsupported;
     }
-    const value = (vary.normalize(&scratch, name, headers) catch return error.Unsupported) orelse return null;
-    const readers = if (std.mem.eql(u8, name, "accept")) implicit_vary.feedReaderAccept(value) else null;
+    const value = (vary.normalize(&scratch, name, headers) catch return error.Unsupported) orelse {
+        return null;
+    };
+    const readers = if (std.mem.eql(u8, name, "accept"))
+        implicit_vary.feedReaderAccept(value)
+    else
+        null;
     var text = Text{ .out = out };
     try text.put(readers orelse value);
     return text.written();
 }
 
-fn linesNamed(scratch: *Scratch, request: *const Request, name: []const u8) Scratch.Error!http_headers.Headers {
+fn linesNamed(
+    scratch: *Scratch,
+    request: *const Request,
+    name: []const u8,
+) Scratch.Error!http_headers.Headers {
     var lines: std.ArrayList(http_headers.Header) = .empty;
     for (request.head.headers) |header| {
         if (!char_scan.equalsIgnoringCase(header.name(request.head.bytes), name)) continue;

@@ -67,12 +67,22 @@ pub const Action = union(enum) {
     pub fn run(self: *const Action, evaluation: *Evaluation) Error!bool {
         const request = evaluation.subject.request;
         switch (self.*) {
-            .none, .in_flight_limit, .request_headers, .storage_headers, .ttl, .headers, .error_page => {},
+            .none,
+            .in_flight_limit,
+            .request_headers,
+            .storage_headers,
+            .ttl,
+            .headers,
+            .error_page,
+            => {},
             .cors => |*policy| evaluation.decision.allowed_origin = policy.allowedOrigin(request),
             .respond => |*template| evaluation.respond(template),
             .redirect_to_https => |*template| {
                 // The port stays, because every listener speaks both protocols.
-                try evaluation.lines.print("Location: https://{s}{s}\r\n", .{ request.authority.slice(), request.target });
+                try evaluation.lines.print("Location: https://{s}{s}\r\n", .{
+                    request.authority.slice(),
+                    request.target,
+                });
                 evaluation.respond(template);
             },
             inline else => |*action| return action.run(evaluation),
@@ -97,7 +107,8 @@ pub const ErrorPage = struct {
     content: Content,
 
     pub fn replacesOrigin(self: *const ErrorPage, status: u16) bool {
-        return self.replaces == .all or (self.replaces == .gateway_failures and classification.isGatewayFailure(status));
+        return self.replaces == .all or
+            (self.replaces == .gateway_failures and classification.isGatewayFailure(status));
     }
 };
 
@@ -155,7 +166,10 @@ const RateLimit = struct {
     /// Respond with 429 unless `wait_ns` is 0. Source: RFC 6585 section 4.
     fn rejectFor(self: *const RateLimit, wait_ns: u64, evaluation: *Evaluation) Error!void {
         if (wait_ns == 0) return;
-        try evaluation.lines.print("Retry-After: {d}\r\n", .{(wait_ns - 1) / std.time.ns_per_s + 1});
+        try evaluation.lines.print(
+            "Retry-After: {d}\r\n",
+            .{(wait_ns - 1) / std.time.ns_per_s + 1},
+        );
         evaluation.respond(&self.response);
     }
 };
@@ -192,7 +206,10 @@ const Password = struct {
         if (!request.has(.authorization) or request.isRepeated(.authorization)) return null;
         const value = request.value(.authorization);
         const scheme = std.mem.sliceTo(value, ' ');
-        return if (char_scan.equalsIgnoringCase(scheme, "basic")) char_scan.trim(value[scheme.len..]) else null;
+        if (char_scan.equalsIgnoringCase(scheme, "basic")) {
+            return char_scan.trim(value[scheme.len..]);
+        }
+        return null;
     }
 };
 
@@ -203,7 +220,11 @@ const Signature = struct {
 
     fn run(self: *const Signature, evaluation: *Evaluation) Error!bool {
         const subject = &evaluation.subject;
-        const url = signed_url.Url{ .authority = subject.request.authority.slice(), .path = subject.path, .query = subject.query };
+        const url = signed_url.Url{
+            .authority = subject.request.authority.slice(),
+            .path = subject.path,
+            .query = subject.query,
+        };
         if (signed_url.verify(self.keys, url, evaluation.now_s, subject.scratch, &evaluation.scratch.signed_prefix)) |failure| {
             evaluation.respond(&self.failures[@backingInt(failure)]);
         }
@@ -222,8 +243,18 @@ const Preflight = struct {
         if (!cors.isPreflight(request)) return false;
         if (evaluation.decision.allowed_origin.len > 0) {
             const out = &evaluation.lines;
-            try self.methods.write(out, "Access-Control-Allow-Methods", request, "access-control-request-method");
-            try self.headers.write(out, "Access-Control-Allow-Headers", request, "access-control-request-headers");
+            try self.methods.write(
+                out,
+                "Access-Control-Allow-Methods",
+                request,
+                "access-control-request-method",
+            );
+            try self.headers.write(
+                out,
+                "Access-Control-Allow-Headers",
+                request,
+                "access-control-request-headers",
+            );
             try out.print("Access-Control-Max-Age: {d}\r\n", .{self.max_age_s});
         }
         evaluation.respond(&self.response);
@@ -241,7 +272,9 @@ pub const BodyLimit = struct {
         const limit = &evaluation.decision.body_limit;
         if (request.is_chunked) {
             if (limit.* == null or self.bytes_max < limit.*.?.bytes_max) limit.* = self;
-        } else if (request.content_length > self.bytes_max) evaluation.respond(&self.response);
+        } else if (request.content_length > self.bytes_max) {
+            evaluation.respond(&self.response);
+        }
         return true;
     }
 };

@@ -35,11 +35,13 @@ pub const cookie_headers = struct {
     }
 };
 
-/// Return the pattern of the cookies that a derived header carries, or null for any other header. This
-/// is the inverse of `name_cookie_header` in neuro/rules/rule_table.py, except that it is lowercase.
+/// Return the pattern of the cookies that a derived header carries, or null for any other header.
+/// This is the inverse of `name_cookie_header` in neuro/rules/rule_table.py, except that it is
+/// lowercase.
 pub fn cookiePatternOf(name: []const u8) ?[]const u8 {
     const pattern = std.mem.cutPrefix(u8, name, cookie_header_prefix) orelse return null;
-    const is_marked = std.mem.startsWith(u8, pattern, "~") and std.mem.indexOfScalar(u8, pattern, '*') != null;
+    const is_marked = std.mem.startsWith(u8, pattern, "~") and
+        std.mem.indexOfScalar(u8, pattern, '*') != null;
     return pattern[@intFromBool(is_marked)..];
 }
 
@@ -59,7 +61,11 @@ pub const KeyRules = struct {
     images: image_variant.ImageRules = .{},
 
     /// Write the request's URL as it appears in the key.
-    pub fn writeUrl(self: *const KeyRules, request: *const Request, out: *Writer) Writer.Error!void {
+    pub fn writeUrl(
+        self: *const KeyRules,
+        request: *const Request,
+        out: *Writer,
+    ) Writer.Error!void {
         try out.writeAll(if (request.scheme == .https and self.includes_scheme) "https://" else "http://");
         try out.writeAll(request.authority.slice());
         try self.writeTarget(request.target, out);
@@ -77,7 +83,11 @@ pub const KeyRules = struct {
         var parts = std.mem.tokenizeScalar(u8, target[mark + 1 ..], '&');
         while (parts.next()) |part| {
             const name = std.mem.sliceTo(part, '=');
-            if (!self.keeps(name) or (omits_width and std.mem.eql(u8, name, image_variant.width_parameter))) continue;
+            if (!self.keeps(name) or
+                (omits_width and std.mem.eql(u8, name, image_variant.width_parameter)))
+            {
+                continue;
+            }
             if (count == kept.len) return out.writeAll(target[mark..]);
             kept[count] = part;
             count += 1;
@@ -90,7 +100,11 @@ pub const KeyRules = struct {
     }
 
     fn keeps(self: *const KeyRules, name: []const u8) bool {
-        if (self.allowed_parameters.len > 0 and !wildcard.matchesAny(self.allowed_parameters, .exact, name)) return false;
+        if (self.allowed_parameters.len > 0 and
+            !wildcard.matchesAny(self.allowed_parameters, .exact, name))
+        {
+            return false;
+        }
         return !wildcard.matchesAny(self.denied_parameters, .exact, name);
     }
 
@@ -99,15 +113,21 @@ pub const KeyRules = struct {
     pub fn isSelectedBy(self: *const KeyRules, names: []const u8) bool {
         required: for (self.selecting_names) |wanted| {
             var listed = std.mem.splitScalar(u8, names, ',');
-            while (listed.next()) |name| if (std.mem.eql(u8, name, wanted)) continue :required;
+            while (listed.next()) |name| {
+                if (std.mem.eql(u8, name, wanted)) continue :required;
+            }
             return false;
         }
         var listed = std.mem.splitScalar(u8, names, ',');
-        while (listed.next()) |name| if (std.mem.startsWith(u8, name, cookie_header_prefix)) {
-            for (self.cookies) |cookie| {
-                if (std.mem.eql(u8, name, cookie.header)) break;
-            } else return false;
-        };
+        while (listed.next()) |name| {
+            if (std.mem.startsWith(u8, name, cookie_header_prefix)) {
+                for (self.cookies) |cookie| {
+                    if (std.mem.eql(u8, name, cookie.header)) break;
+                } else {
+                    return false;
+                }
+            }
+        }
         return true;
     }
 
@@ -117,7 +137,13 @@ pub const KeyRules = struct {
 
     /// Make `copy` the request with the derived headers, and without any that the client forged.
     /// `copy` keeps its head in `bytes` and `table`.
-    pub fn addDerivedHeaders(self: *const KeyRules, request: *const Request, copy: *Request, bytes: []u8, table: []Header) Writer.Error!void {
+    pub fn addDerivedHeaders(
+        self: *const KeyRules,
+        request: *const Request,
+        copy: *Request,
+        bytes: []u8,
+        table: []Header,
+    ) Writer.Error!void {
         if (table.len < request.head.headers.len + self.cookies.len + 1) return error.WriteFailed;
         var out = Writer.fixed(bytes);
         try out.writeAll(request.head.bytes);
@@ -131,7 +157,9 @@ pub const KeyRules = struct {
             const start = out.end;
             try out.writeAll(cookie.header);
             try writeCookies(request.values(.cookie), cookie.name, &out);
-            if (out.end > start + cookie.header.len) headers.appendAssumeCapacity(headerAt(start, cookie.header.len, out.end));
+            if (out.end > start + cookie.header.len) {
+                headers.appendAssumeCapacity(headerAt(start, cookie.header.len, out.end));
+            }
         }
         if (self.includes_device) {
             const start = out.end;
@@ -146,17 +174,28 @@ pub const KeyRules = struct {
     }
 
     /// Like `addDerivedHeaders`, for a list of headers.
-    pub fn withDerivedHeaders(self: *const KeyRules, scratch: *Scratch, request: http_headers.Headers) Scratch.Error!http_headers.Headers {
+    pub fn withDerivedHeaders(
+        self: *const KeyRules,
+        scratch: *Scratch,
+        request: http_headers.Headers,
+    ) Scratch.Error!http_headers.Headers {
         var genuine = try request.without(scratch, .{cookie_headers});
         var derived: std.ArrayList(http_headers.Header) = .empty;
         for (self.cookies) |cookie| {
             var value = Writer.Allocating.init(scratch.fixed.allocator());
-            writeCookies(request.values("cookie"), cookie.name, &value.writer) catch return error.OutOfMemory;
-            if (value.written().len > 0) try scratch.append(&derived, .{ .name = cookie.header, .value = value.written() });
+            writeCookies(request.values("cookie"), cookie.name, &value.writer) catch {
+                return error.OutOfMemory;
+            };
+            if (value.written().len > 0) {
+                try scratch.append(&derived, .{ .name = cookie.header, .value = value.written() });
+            }
         }
         if (self.includes_device) {
             genuine = try genuine.without(scratch, .{http_headers.staticNames(&.{device_header})});
-            try scratch.append(&derived, .{ .name = device_header, .value = deviceClass(request.first("user-agent") orelse "") });
+            try scratch.append(&derived, .{
+                .name = device_header,
+                .value = deviceClass(request.first("user-agent") orelse ""),
+            });
         }
         return genuine.extend(scratch, derived.items);
     }
@@ -164,26 +203,35 @@ pub const KeyRules = struct {
 
 fn headerAt(start: usize, name_length: usize, end: usize) Header {
     const value_start = start + name_length;
-    return .{ .name_offset = @intCast(start), .name_length = @intCast(name_length), .value_offset = @intCast(value_start), .value_length = @intCast(end - value_start) };
+    return .{
+        .name_offset = @intCast(start),
+        .name_length = @intCast(name_length),
+        .value_offset = @intCast(value_start),
+        .value_length = @intCast(end - value_start),
+    };
 }
 
 fn hasLesserName(_: void, left: []const u8, right: []const u8) bool {
     return std.mem.order(u8, std.mem.sliceTo(left, '='), std.mem.sliceTo(right, '=')) == .lt;
 }
 
-/// Write the value of the derived header for the cookies `name`. `lines` iterates over Cookie values.
+/// Write the value of the derived header for the cookies `name`. `lines` iterates over Cookie
+/// values.
 fn writeCookies(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
-    return if (name.isLiteral()) writeCookieValues(lines, name, out) else writeCookieDigest(lines, name, out);
+    if (name.isLiteral()) return writeCookieValues(lines, name, out);
+    return writeCookieDigest(lines, name, out);
 }
 
 /// Write the values in hexadecimal, so that no normalization of header values makes two equal.
 fn writeCookieValues(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
     var separator: u8 = 'v';
     var cookies = condition.cookiesIn(lines);
-    while (cookies.next()) |cookie| if (name.matches(.exact, cookie.name)) {
-        try out.print("{c}{x}", .{ separator, cookie.value });
-        separator = '-';
-    };
+    while (cookies.next()) |cookie| {
+        if (name.matches(.exact, cookie.name)) {
+            try out.print("{c}{x}", .{ separator, cookie.value });
+            separator = '-';
+        }
+    }
 }
 
 /// Write a digest of the names and values, because any number of cookies may match a pattern.
@@ -201,7 +249,14 @@ fn writeCookieDigest(lines: anytype, name: Pattern, out: *Writer) Writer.Error!v
         if (batch.items.len == 0) break;
         std.sort.insertion(condition.NameValue, batch.items, {}, isCookieBefore);
         for (batch.items) |cookie| {
-            for ([_][]const u8{ if (total == 0) "" else ";", cookie.name, "=", cookie.value }) |part| hash.update(part);
+            for ([_][]const u8{
+                if (total == 0) "" else ";",
+                cookie.name,
+                "=",
+                cookie.value,
+            }) |part| {
+                hash.update(part);
+            }
             total += 1;
         }
     }
@@ -216,12 +271,21 @@ fn deviceClass(user_agent: []const u8) []const u8 {
     const text = user_agent[0..@min(user_agent.len, user_agent_bytes_max)];
     // Android tablets differ from phones by not saying "Mobile" afterwards.
     const after_mobile = text[std.mem.lastIndexOf(u8, text, "Mobile") orelse 0 ..];
-    if (containsAny(text, &.{ "iPad", "Tablet", "PlayBook", "Kindle" }) or containsAny(after_mobile, &.{ "Silk", "Android" })) return "tablet";
-    return if (containsAny(text, &.{ "Mobi", "iPhone", "iPod", "Windows Phone", "BlackBerry", "Opera Mini" })) "mobile" else "desktop";
+    if (containsAny(text, &.{ "iPad", "Tablet", "PlayBook", "Kindle" }) or
+        containsAny(after_mobile, &.{ "Silk", "Android" }))
+    {
+        return "tablet";
+    }
+    if (containsAny(text, &.{ "Mobi", "iPhone", "iPod", "Windows Phone", "BlackBerry", "Opera Mini" })) {
+        return "mobile";
+    }
+    return "desktop";
 }
 
 fn containsAny(text: []const u8, words: []const []const u8) bool {
-    for (words) |word| if ((Pattern{ .parts = &.{ "", word, "" } }).matches(.exact, text)) return true;
+    for (words) |word| {
+        if ((Pattern{ .parts = &.{ "", word, "" } }).matches(.exact, text)) return true;
+    }
     return false;
 }
 
@@ -235,11 +299,17 @@ fn expectTarget(rules: KeyRules, target: []const u8, expected: []const u8) !void
 test "query rules choose and sort whole parameters" {
     try expectTarget(.{}, "/a?b=&&a", "/a?b=&&a");
     try expectTarget(.{ .includes_query = false }, "/a?b=1", "/a");
-    const ignoring = KeyRules{ .denied_parameters = &.{ .{ .parts = &.{ "utm_", "" } }, .{ .parts = &.{"gclid"} } } };
+    const ignoring = KeyRules{ .denied_parameters = &.{
+        .{ .parts = &.{ "utm_", "" } },
+        .{ .parts = &.{"gclid"} },
+    } };
     try expectTarget(ignoring, "/a?utm_x=1;b=2&c=3&gclid=&gclidx=1&utm_", "/a?c=3&gclidx=1");
     try expectTarget(ignoring, "/a?utm_x=1", "/a");
     try expectTarget(ignoring, "/a?%75tm_x=1", "/a?%75tm_x=1");
     try expectTarget(.{ .sorts_query = true }, "/?b=2&a=2&b=1&a=1&", "/?a=2&a=1&b=2&b=1");
-    const allowing = KeyRules{ .allowed_parameters = &.{.{ .parts = &.{ "id", "" } }}, .denied_parameters = &.{.{ .parts = &.{"idx"} }} };
+    const allowing = KeyRules{
+        .allowed_parameters = &.{.{ .parts = &.{ "id", "" } }},
+        .denied_parameters = &.{.{ .parts = &.{"idx"} }},
+    };
     try expectTarget(allowing, "/?id=1&idx=2&ido=3&x=4", "/?id=1&ido=3");
 }

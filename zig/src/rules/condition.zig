@@ -36,8 +36,14 @@ pub const PathCondition = struct {
     mode: path_pattern.Mode,
     patterns: []const path_pattern.PathPattern,
 
-    pub fn matches(self: PathCondition, mode: path_pattern.Mode, path: *const rules_path.Path) bool {
-        for (self.patterns) |*pattern| if (pattern.matches(mode, path)) return true;
+    pub fn matches(
+        self: PathCondition,
+        mode: path_pattern.Mode,
+        path: *const rules_path.Path,
+    ) bool {
+        for (self.patterns) |*pattern| {
+            if (pattern.matches(mode, path)) return true;
+        }
         return false;
     }
 };
@@ -92,14 +98,21 @@ pub const Clause = struct {
     content_types: []const Pattern,
 
     pub fn matchesRequest(self: *const Clause, subject: *const Subject) error{UnknownAddress}!bool {
-        for (self.request) |*condition| if (!try condition.matches(subject)) return false;
+        for (self.request) |*condition| {
+            if (!try condition.matches(subject)) return false;
+        }
         return true;
     }
 
     /// Whether the path matches however an origin interprets it, given that the request matches.
     pub fn isCertain(self: *const Clause, path: *const rules_path.Path) bool {
         for (self.request) |*condition| {
-            if (condition.* == .path and condition.path.mode == .broad and !condition.path.matches(.strict, path)) return false;
+            if (condition.* == .path and
+                condition.path.mode == .broad and
+                !condition.path.matches(.strict, path))
+            {
+                return false;
+            }
         }
         return true;
     }
@@ -123,7 +136,9 @@ pub const Clause = struct {
             if (range.low <= response.status and response.status <= range.high) break true;
         } else self.statuses.len == 0;
         const media_type = char_scan.trim(std.mem.sliceTo(response.content_type, ';'));
-        return has_status and (self.content_types.len == 0 or wildcard.matchesAny(self.content_types, .ignored, media_type));
+        return has_status and
+            (self.content_types.len == 0 or
+                wildcard.matchesAny(self.content_types, .ignored, media_type));
     }
 };
 
@@ -160,8 +175,15 @@ fn Cookies(comptime Lines: type) type {
     };
 }
 
-fn matchesPair(pairs: []const Pair, comptime case: wildcard.Case, name: []const u8, value: []const u8) bool {
-    for (pairs) |pair| if (pair.name.matches(case, name) and pair.value.matches(case, value)) return true;
+fn matchesPair(
+    pairs: []const Pair,
+    comptime case: wildcard.Case,
+    name: []const u8,
+    value: []const u8,
+) bool {
+    for (pairs) |pair| {
+        if (pair.name.matches(case, name) and pair.value.matches(case, value)) return true;
+    }
     return false;
 }
 
@@ -170,7 +192,9 @@ fn hasParameter(query: []const u8, pairs: []const Pair, scratch: []u8) bool {
     while (parts.next()) |part| {
         const parameter = NameValue.split(part);
         const name = rules_path.decode(parameter.name, scratch);
-        if (matchesPair(pairs, .exact, name, rules_path.decode(parameter.value, scratch[name.len..]))) return true;
+        if (matchesPair(pairs, .exact, name, rules_path.decode(parameter.value, scratch[name.len..]))) {
+            return true;
+        }
     }
     return false;
 }
@@ -185,13 +209,17 @@ fn hasHeader(request: *const Request, pairs: []const Pair) bool {
 
 fn hasCookie(request: *const Request, pairs: []const Pair) bool {
     var cookies = cookiesIn(request.values(.cookie));
-    while (cookies.next()) |cookie| if (matchesPair(pairs, .exact, cookie.name, cookie.value)) return true;
+    while (cookies.next()) |cookie| {
+        if (matchesPair(pairs, .exact, cookie.name, cookie.value)) return true;
+    }
     return false;
 }
 
 fn hasUserAgent(request: *const Request, patterns: []const Pattern) bool {
     if (!request.has(.user_agent)) return wildcard.matchesAny(patterns, .ignored, "");
     var lines = request.values(.user_agent);
-    while (lines.next()) |line| if (wildcard.matchesAny(patterns, .ignored, line)) return true;
+    while (lines.next()) |line| {
+        if (wildcard.matchesAny(patterns, .ignored, line)) return true;
+    }
     return false;
 }

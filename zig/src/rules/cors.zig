@@ -31,7 +31,11 @@ pub const Policy = struct {
 fn isSerializedOrigin(text: []const u8) bool {
     const authority = text[3 + (std.mem.indexOf(u8, text, "://") orelse return false) ..];
     const host = std.mem.sliceTo(authority, ':');
-    for (host) |byte| if (!std.ascii.isAlphanumeric(byte) and byte != '.' and byte != '-' and byte != '_') return false;
+    for (host) |byte| {
+        if (!std.ascii.isAlphanumeric(byte) and byte != '.' and byte != '-' and byte != '_') {
+            return false;
+        }
+    }
     return host.len == authority.len or char_scan.parseDecimal(authority[host.len + 1 ..]) != null;
 }
 
@@ -39,11 +43,18 @@ fn isSerializedOrigin(text: []const u8) bool {
 pub const Allowed = struct {
     /// Comma-separated names that are always listed.
     names: []const u8,
-    /// Lowercase patterns. Browsers do not expand them, so the requested names that match are listed.
+    /// Lowercase patterns. Browsers do not expand them, so the requested names that match are
+    /// listed.
     patterns: []const Pattern,
 
     /// Write the header `name` for the names in the request header `requested`, unless it is empty.
-    pub fn write(self: *const Allowed, out: *Writer, name: []const u8, request: *const Request, requested: []const u8) Writer.Error!void {
+    pub fn write(
+        self: *const Allowed,
+        out: *Writer,
+        name: []const u8,
+        request: *const Request,
+        requested: []const u8,
+    ) Writer.Error!void {
         const line_start = out.end;
         try out.print("{s}: ", .{name});
         const value_start = out.end;
@@ -52,7 +63,11 @@ pub const Allowed = struct {
             if (!char_scan.equalsIgnoringCase(header.name(request.head.bytes), requested)) continue;
             var members = char_scan.TokenList{ .rest = header.value(request.head.bytes) };
             while (members.next()) |member| {
-                if (!char_scan.isToken(member) or !wildcard.matchesAny(self.patterns, .ignored, member)) continue;
+                if (!char_scan.isToken(member) or
+                    !wildcard.matchesAny(self.patterns, .ignored, member))
+                {
+                    continue;
+                }
                 if (out.end > value_start) try out.writeAll(", ");
                 try out.writeAll(member);
             }

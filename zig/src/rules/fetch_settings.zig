@@ -1,7 +1,7 @@
 //! What the engine needs besides a site's rules to fetch for it: its origins and its cache policy.
 //!
-//! Sites with equal rules share one `Site`, and Python opens most sites only at their first request.
-//! These settings are therefore added to the published site table host by host
+//! Sites with equal rules share one `Site`, and Python opens most sites only at their first
+//! request. These settings are therefore added to the published site table host by host
 //! (neuro/proxy/engine_fetches.py).
 
 const std = @import("std");

@@ -1,7 +1,8 @@
 //! Matches request cookies against a site's list of cookies that do not affect the response.
 //!
-//! Most browser hits run this check, so it makes a single pass. proxy/credentialed_request_check.zig uses the
-//! result. The list is in neuro/http/proxying/ignored_cookies.py.
+//! Most browser hits run this check, so it makes a single pass.
+//! proxy/credentialed_request_check.zig uses the result. The list is in
+//! neuro/http/proxying/ignored_cookies.py.
 
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");
@@ -18,7 +19,9 @@ const Name = struct {
 
     fn of(text: []const u8) Name {
         var start: u64 = 0;
-        for (text[0..@min(text.len, 8)], 0..) |byte, at| start |= @as(u64, byte) << @intCast(56 - 8 * at);
+        for (text[0..@min(text.len, 8)], 0..) |byte, at| {
+            start |= @as(u64, byte) << @intCast(56 - 8 * at);
+        }
         return .{ .start = start, .text = text };
     }
 };
@@ -30,7 +33,10 @@ pub const IgnoredCookies = struct {
 
     /// Build the matcher from names and prefixes (ending in "*"). They must be sorted, and none may
     /// cover another. Patterns with an inner "*" come last.
-    pub fn init(memory: std.mem.Allocator, patterns: []const []const u8) error{OutOfMemory}!IgnoredCookies {
+    pub fn init(
+        memory: std.mem.Allocator,
+        patterns: []const []const u8,
+    ) error{OutOfMemory}!IgnoredCookies {
         const count = for (patterns, 0..) |pattern, index| {
             if (std.mem.indexOfScalar(u8, pattern[0..pattern.len -| 1], '*') != null) break index;
         } else patterns.len;
@@ -45,20 +51,27 @@ pub const IgnoredCookies = struct {
         return .{ .names = names, .wildcards = wildcards };
     }
 
-    pub fn decode(reader: anytype, memory: std.mem.Allocator) error{ Invalid, OutOfMemory }!IgnoredCookies {
+    pub fn decode(
+        reader: anytype,
+        memory: std.mem.Allocator,
+    ) error{ Invalid, OutOfMemory }!IgnoredCookies {
         return init(memory, try reader.texts(memory));
     }
 
     /// Whether all of the request's cookies are ignored, so that it has no session cookie.
     pub fn areAllOf(self: IgnoredCookies, request: *const Request) bool {
         var lines = request.values(.cookie);
-        while (lines.next()) |line| if (!self.areAllIn(line)) return false;
+        while (lines.next()) |line| {
+            if (!self.areAllIn(line)) return false;
+        }
         return true;
     }
 
     /// Like `areAllOf`, for a list of headers.
     pub fn areAllAmong(self: IgnoredCookies, request: Headers) bool {
-        for (request.lines) |line| if (line.is("cookie") and !self.areAllIn(line.value)) return false;
+        for (request.lines) |line| {
+            if (line.is("cookie") and !self.areAllIn(line.value)) return false;
+        }
         return true;
     }
 
@@ -69,10 +82,14 @@ pub const IgnoredCookies = struct {
             const start = at;
             while (at < line.len and line[at] != '=' and line[at] != ';') at += 1;
             const has_value = at < line.len and line[at] == '=';
-            if (!self.has(if (has_value) line[start..at] else char_scan.trim(line[start..at]))) return false;
+            if (!self.has(if (has_value) line[start..at] else char_scan.trim(line[start..at]))) {
+                return false;
+            }
             at = char_scan.cookieEnd(line, at);
             // Some servers start a new cookie after a character that is invalid in a value.
-            while (at < line.len and line[at] != ';') : (at += 1) if (line[at] == '=') return false;
+            while (at < line.len and line[at] != ';') : (at += 1) {
+                if (line[at] == '=') return false;
+            }
         }
         return true;
     }
@@ -83,7 +100,11 @@ pub const IgnoredCookies = struct {
         var behind = self.countUpTo(start);
         while (behind > 0) : (behind -= 1) {
             const name = &self.names[behind - 1];
-            if (std.mem.startsWith(u8, text, name.text) and (name.is_prefix or text.len == name.text.len)) return true;
+            if (std.mem.startsWith(u8, text, name.text) and
+                (name.is_prefix or text.len == name.text.len))
+            {
+                return true;
+            }
             if (name.start != start) break;
         }
         return wildcard.matchesAny(self.wildcards, .exact, text);
@@ -105,13 +126,41 @@ pub const IgnoredCookies = struct {
 const testing = std.testing;
 
 test "cookies match by name or prefix" {
-    const patterns = [_][]const u8{ "CookieConsent", "CookieConsentBulk-*", "CookieControl", "_ga", "_ga_*", "_pk_*" };
+    const patterns = [_][]const u8{
+        "CookieConsent",
+        "CookieConsentBulk-*",
+        "CookieControl",
+        "_ga",
+        "_ga_*",
+        "_pk_*",
+    };
     const ignored = try IgnoredCookies.init(testing.allocator, &patterns);
     defer testing.allocator.free(ignored.names);
-    for ([_][]const u8{ "CookieConsent", "CookieConsentBulk-1", "CookieControl", "_ga", "_ga_", "_ga_1", "_pk_id.1.2" }) |name| {
+    for ([_][]const u8{
+        "CookieConsent",
+        "CookieConsentBulk-1",
+        "CookieControl",
+        "_ga",
+        "_ga_",
+        "_ga_1",
+        "_pk_id.1.2",
+    }) |name| {
         try testing.expect(ignored.has(name));
     }
-    for ([_][]const u8{ "", "A", "_", "_g", "_gat", "_ga-1", "_pk", "_pl_", "session", "cookieconsent", "CookieCo", "CookieConsentB" }) |name| {
+    for ([_][]const u8{
+        "",
+        "A",
+        "_",
+        "_g",
+        "_gat",
+        "_ga-1",
+        "_pk",
+        "_pl_",
+        "session",
+        "cookieconsent",
+        "CookieCo",
+        "CookieConsentB",
+    }) |name| {
         try testing.expect(!ignored.has(name));
     }
     try testing.expect(!(IgnoredCookies{}).has("_ga"));
@@ -139,7 +188,18 @@ fn areAllInReference(ignored: IgnoredCookies, line: []const u8) bool {
 test "the single-pass check matches the reference implementation" {
     const ignored = try IgnoredCookies.init(testing.allocator, &.{ "a", "b*" });
     defer testing.allocator.free(ignored.names);
-    const pieces = [_][]const u8{ "a", "a=", "; a=", "; b", "c", "=", ";", " ", "\t", "0123456789" };
+    const pieces = [_][]const u8{
+        "a",
+        "a=",
+        "; a=",
+        "; b",
+        "c",
+        "=",
+        ";",
+        " ",
+        "\t",
+        "0123456789",
+    };
     var generator = std.Random.DefaultPrng.init(3);
     const random = generator.random();
     var ignored_count: usize = 0;

@@ -1,8 +1,9 @@
 //! Selects the format and width in which a request gets an image (`[site.images]`).
 //!
-//! All versions of an image are variants of its URL without `width`, so whatever purges or invalidates
-//! the original covers them. They vary by Accept, which the cache sees in a normal form that includes the
-//! width, such as `image/avif;width=640`. fetch/storing/image.zig converts images on a miss.
+//! All versions of an image are variants of its URL without `width`, so whatever purges or
+//! invalidates the original covers them. They vary by Accept, which the cache sees in a normal form
+//! that includes the width, such as `image/avif;width=640`. fetch/storing/image.zig converts images
+//! on a miss.
 
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");
@@ -29,19 +30,31 @@ pub const ImageRules = struct {
         const path = std.mem.sliceTo(target, '?');
         for (extensions) |extension| {
             if (std.ascii.endsWithIgnoreCase(path, extension)) break;
-        } else return false;
-        for (self.paths) |*pattern| if (pattern.written.matches(.exact, path) or pattern.as_sent.matches(.exact, path)) return true;
+        } else {
+            return false;
+        }
+        for (self.paths) |*pattern| {
+            if (pattern.written.matches(.exact, path) or pattern.as_sent.matches(.exact, path)) {
+                return true;
+            }
+        }
         return false;
     }
 
     /// Whether the request retrieves such an image.
     pub fn appliesTo(self: *const ImageRules, request: *const Request) bool {
-        return self.covers(request.target) and !request.is_object_api and (request.method == .get or request.method == .head);
+        return self.covers(request.target) and
+            !request.is_object_api and
+            (request.method == .get or request.method == .head);
     }
 
-    /// Return the normal form of Accept, or null if the request is not for an image. `image/*` stands
-    /// for the original format, and a width of 0 for the original size.
-    pub fn normalAccept(self: *const ImageRules, request: *const Request, buffer: *Buffer) ?[]const u8 {
+    /// Return the normal form of Accept, or null if the request is not for an image. `image/*`
+    /// stands for the original format, and a width of 0 for the original size.
+    pub fn normalAccept(
+        self: *const ImageRules,
+        request: *const Request,
+        buffer: *Buffer,
+    ) ?[]const u8 {
         if (!self.appliesTo(request)) return null;
         const subtype = for (self.formats) |format| {
             if (accepts(request, format)) break @tagName(format);
@@ -55,7 +68,8 @@ pub const ImageRules = struct {
         const query = request.target[std.mem.sliceTo(request.target, '?').len..];
         // A peer that refreshes a variant has only the key and the normal form.
         const text = findWidth(query[@min(query.len, 1)..], '&') orelse
-            findWidth(if (request.has(.accept)) request.value(.accept) else "", ';') orelse return 0;
+            findWidth(if (request.has(.accept)) request.value(.accept) else "", ';') orelse
+            return 0;
         const wanted = char_scan.parseDecimal(text) orelse return 0;
         var chosen: u16 = 0;
         for (self.widths) |width| {
@@ -67,12 +81,14 @@ pub const ImageRules = struct {
 
 fn findWidth(parameters: []const u8, separator: u8) ?[]const u8 {
     var parts = std.mem.splitScalar(u8, parameters, separator);
-    while (parts.next()) |part| if (std.mem.cutPrefix(u8, part, width_parameter ++ "=")) |value| return value;
+    while (parts.next()) |part| {
+        if (std.mem.cutPrefix(u8, part, width_parameter ++ "=")) |value| return value;
+    }
     return null;
 }
 
-/// Whether Accept names the format with a weight above 0 (RFC 9110 section 12.5.1). Wildcards do not
-/// count, because clients that cannot decode the format send them too.
+/// Whether Accept names the format with a weight above 0 (RFC 9110 section 12.5.1). Wildcards do
+/// not count, because clients that cannot decode the format send them too.
 fn accepts(request: *const Request, format: Format) bool {
     var lines = request.values(.accept);
     while (lines.next()) |line| {
@@ -80,9 +96,15 @@ fn accepts(request: *const Request, format: Format) bool {
         while (members.next()) |member| {
             var parts = std.mem.splitScalar(u8, member, ';');
             const media_type = char_scan.trim(parts.first());
-            if (!std.ascii.startsWithIgnoreCase(media_type, "image/") or !std.ascii.eqlIgnoreCase(media_type["image/".len..], @tagName(format))) continue;
+            if (!std.ascii.startsWithIgnoreCase(media_type, "image/") or
+                !std.ascii.eqlIgnoreCase(media_type["image/".len..], @tagName(format)))
+            {
+                continue;
+            }
             while (parts.next()) |part| {
-                if (std.ascii.startsWithIgnoreCase(char_scan.trim(part), "q=")) return std.mem.indexOfAny(u8, part, "123456789") != null;
+                if (std.ascii.startsWithIgnoreCase(char_scan.trim(part), "q=")) {
+                    return std.mem.indexOfAny(u8, part, "123456789") != null;
+                }
             }
             return true;
         }

@@ -89,7 +89,9 @@ pub const MethodCondition = struct {
 
     /// Case is ignored, because some origins convert the method to upper case.
     fn has(self: MethodCondition, method: []const u8) bool {
-        for (self.names) |name| if (std.ascii.eqlIgnoreCase(method, name)) return true;
+        for (self.names) |name| {
+            if (std.ascii.eqlIgnoreCase(method, name)) return true;
+        }
         return false;
     }
 };

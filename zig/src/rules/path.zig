@@ -41,7 +41,9 @@ pub const Path = struct {
         self.raw = raw;
         self.reading_storage[0] = raw;
         self.readings = self.reading_storage[0..1];
-        inline for (.{ "normal", "file", "plainest", "unescaped", "upper_escapes" }) |name| @field(self, name) = raw;
+        inline for (.{ "normal", "file", "plainest", "unescaped", "upper_escapes" }) |name| {
+            @field(self, name) = raw;
+        }
         self.has_parent = false;
         self.is_unambiguous = true;
         if (isPlain(raw)) return;
@@ -54,7 +56,8 @@ pub const Path = struct {
             self.plainest = next;
             self.addReading(next);
         }
-        self.is_unambiguous = !hasHiddenDelimiter(raw) and std.mem.eql(u8, decode(raw, temporary), self.normal);
+        self.is_unambiguous = !hasHiddenDelimiter(raw) and
+            std.mem.eql(u8, decode(raw, temporary), self.normal);
         self.file = resolve(decode(raw, temporary), .file, &self.buffers[decodings_max + 1]);
         self.addReading(self.file);
         self.unescaped = unescape(raw, &self.buffers[decodings_max + 2]);
@@ -65,7 +68,9 @@ pub const Path = struct {
     }
 
     fn addReading(self: *Path, reading: []const u8) void {
-        for (self.readings) |known| if (std.mem.eql(u8, known, reading)) return;
+        for (self.readings) |known| {
+            if (std.mem.eql(u8, known, reading)) return;
+        }
         self.reading_storage[self.readings.len] = reading;
         self.readings.len += 1;
     }
@@ -108,7 +113,10 @@ fn decodeWith(text: []const u8, slash: u8, out: []u8) []u8 {
     var length: usize = 0;
     while (at < text.len) : (length += 1) {
         const escaped = escapeAt(text, at);
-        out[length] = if (escaped) |byte| (if (byte == '/') slash else byte) else text[at];
+        out[length] = if (escaped) |byte|
+            (if (byte == '/') slash else byte)
+        else
+            text[at];
         at += if (escaped == null) 1 else 3;
     }
     return out[0..length];
@@ -121,12 +129,17 @@ pub fn respell(text: []const u8, unreserved: enum { keep_escaped, decode }, out:
     while (at < text.len) {
         const escaped = escapeAt(text, at);
         const byte = escaped orelse text[at];
-        const is_unreserved = std.ascii.isAlphanumeric(byte) or std.mem.indexOfScalar(u8, "-._~", byte) != null;
+        const is_unreserved = std.ascii.isAlphanumeric(byte) or
+            std.mem.indexOfScalar(u8, "-._~", byte) != null;
         if (escaped == null or (unreserved == .decode and is_unreserved)) {
             out[length] = byte;
             length += 1;
         } else {
-            out[length..][0..3].* = .{ '%', std.ascii.toUpper(text[at + 1]), std.ascii.toUpper(text[at + 2]) };
+            out[length..][0..3].* = .{
+                '%',
+                std.ascii.toUpper(text[at + 1]),
+                std.ascii.toUpper(text[at + 2]),
+            };
             length += 3;
         }
         at += if (escaped == null) 1 else 3;
@@ -151,7 +164,9 @@ fn resolve(decoded: []u8, server: enum { lenient, file }, out: []u8) []const u8 
             length += 1 + name.len;
         }
     }
-    const is_directory = std.mem.endsWith(u8, text, "/") or std.mem.endsWith(u8, text, "/.") or std.mem.endsWith(u8, text, "/..");
+    const is_directory = std.mem.endsWith(u8, text, "/") or
+        std.mem.endsWith(u8, text, "/.") or
+        std.mem.endsWith(u8, text, "/..");
     if (length > 0 and !is_directory) return out[0..length];
     out[length] = '/';
     return out[0 .. length + 1];
@@ -164,7 +179,14 @@ fn hasHiddenDelimiter(path: []const u8) bool {
         if (byte == '#') return true;
         switch (escapeAt(path, at) orelse continue) {
             '/', '\\', '.', ';', '#', '?', 0...0x0f => return true,
-            '%' => if (path.len - at >= 5 and std.ascii.isHex(path[at + 3]) and std.ascii.isHex(path[at + 4])) return true,
+            '%' => {
+                if (path.len - at >= 5 and
+                    std.ascii.isHex(path[at + 3]) and
+                    std.ascii.isHex(path[at + 4]))
+                {
+                    return true;
+                }
+            },
             else => {},
         }
     }
@@ -182,7 +204,12 @@ pub fn countParents(text: []u8) usize {
         if (!is_start or decoded[at] != '.' or decoded[at + 1] != '.') continue;
         // Windows trims spaces from the end of a segment.
         const rest = std.mem.trimStart(u8, decoded[at + 2 ..], " ");
-        if (rest.len == 0 or rest[0] < 0x20 or std.mem.indexOfScalar(u8, "/\\;?#", rest[0]) != null) count += 1;
+        if (rest.len == 0 or
+            rest[0] < 0x20 or
+            std.mem.indexOfScalar(u8, "/\\;?#", rest[0]) != null)
+        {
+            count += 1;
+        }
     }
     return count;
 }

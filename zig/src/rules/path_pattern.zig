@@ -39,9 +39,18 @@ pub const PathPattern = struct {
         const decoded = try mapParts(memory, written, rules_path.decode);
         var spellings: std.ArrayList(Pattern) = .empty;
         var lowered: std.ArrayList(Pattern) = .empty;
-        for ([_]Pattern{ written, decoded, try mapParts(memory, decoded, mergeSeparators) }, 0..) |spelling, index| {
+        for ([_]Pattern{
+            written,
+            decoded,
+            try mapParts(memory, decoded, mergeSeparators),
+        }, 0..) |spelling, index| {
             // `*%2F*` and `*//*` describe a spelling. Normalized, they would match every path.
-            if (index > 0 and (hasOnlySlashes(spelling) or isSame(spelling, spellings.items[spellings.items.len - 1]))) continue;
+            if (index > 0 and
+                (hasOnlySlashes(spelling) or
+                    isSame(spelling, spellings.items[spellings.items.len - 1])))
+            {
+                continue;
+            }
             try spellings.append(memory, spelling);
             try lowered.append(memory, try mapParts(memory, spelling, lower));
         }
@@ -54,14 +63,19 @@ pub const PathPattern = struct {
         };
     }
 
-    pub fn decode(reader: *binary_reader.Reader, memory: Allocator) binary_reader.Error!PathPattern {
+    pub fn decode(
+        reader: *binary_reader.Reader,
+        memory: Allocator,
+    ) binary_reader.Error!PathPattern {
         return init(memory, try reader.text());
     }
 
     pub fn matches(self: *const PathPattern, mode: Mode, path: *const Path) bool {
         switch (mode) {
             .broad => {
-                for (path.readings) |reading| if (wildcard.matchesAny(self.lowered, .ignored, reading)) return true;
+                for (path.readings) |reading| {
+                    if (wildcard.matchesAny(self.lowered, .ignored, reading)) return true;
+                }
                 return path.has_parent;
             },
             .decoded => {
@@ -70,9 +84,13 @@ pub const PathPattern = struct {
                 }
                 return false;
             },
-            .literal => return self.written.matches(.exact, path.raw) or self.unescaped.matches(.exact, path.unescaped),
+            .literal => {
+                return self.written.matches(.exact, path.raw) or
+                    self.unescaped.matches(.exact, path.unescaped);
+            },
             .strict => return path.is_unambiguous and
-                (self.written.matches(.exact, path.raw) or self.as_sent.matches(.exact, path.upper_escapes)),
+                (self.written.matches(.exact, path.raw) or
+                    self.as_sent.matches(.exact, path.upper_escapes)),
         }
     }
 
@@ -83,7 +101,10 @@ pub const PathPattern = struct {
         if (!is_raw and !self.unescaped.capture(.exact, path.unescaped, &spans)) return null;
         var captures: Captures = undefined;
         for (spans, &captures) |span, *text| {
-            text.* = if (is_raw) path.raw[span.start..span.end] else path.raw[rawOffset(path.raw, span.start)..rawOffset(path.raw, span.end)];
+            text.* = if (is_raw)
+                path.raw[span.start..span.end]
+            else
+                path.raw[rawOffset(path.raw, span.start)..rawOffset(path.raw, span.end)];
         }
         return captures;
     }
@@ -92,12 +113,18 @@ pub const PathPattern = struct {
 /// Convert an offset into `Path.unescaped` to an offset into `raw`.
 fn rawOffset(raw: []const u8, offset: usize) usize {
     var at: usize = 0;
-    for (0..offset) |_| at += if (rules_path.escapeAt(raw, at) == null) 1 else 3;
+    for (0..offset) |_| {
+        at += if (rules_path.escapeAt(raw, at) == null) 1 else 3;
+    }
     return at;
 }
 
 /// Return a copy of `pattern` in which `map`, which never lengthens a text, has changed each part.
-fn mapParts(memory: Allocator, pattern: Pattern, map: fn ([]const u8, []u8) []u8) error{OutOfMemory}!Pattern {
+fn mapParts(
+    memory: Allocator,
+    pattern: Pattern,
+    map: fn ([]const u8, []u8) []u8,
+) error{OutOfMemory}!Pattern {
     const parts = try memory.alloc([]const u8, pattern.parts.len);
     for (pattern.parts, parts) |part, *mapped| mapped.* = map(part, try memory.alloc(u8, part.len));
     return .{ .parts = parts };
@@ -121,12 +148,16 @@ fn mergeSeparators(text: []const u8, out: []u8) []u8 {
 }
 
 fn hasOnlySlashes(pattern: Pattern) bool {
-    for (pattern.parts) |part| if (!std.mem.allEqual(u8, part, '/')) return false;
+    for (pattern.parts) |part| {
+        if (!std.mem.allEqual(u8, part, '/')) return false;
+    }
     return true;
 }
 
 fn isSame(one: Pattern, other: Pattern) bool {
-    for (one.parts, other.parts) |left, right| if (!std.mem.eql(u8, left, right)) return false;
+    for (one.parts, other.parts) |left, right| {
+        if (!std.mem.eql(u8, left, right)) return false;
+    }
     return true;
 }
 
@@ -141,7 +172,9 @@ test "each mode errs on the safe side of its rules" {
         .{ "/~ANN/a", 1 }, .{ "/%257Eann/a", 2 }, .{ "/x/..%2fy", 1 }, .{ "/~anna/a", 0 },
     }) |case| {
         path.normalize(case[0]);
-        for (std.enums.values(Mode), 0..) |mode, index| try std.testing.expectEqual(index < case[1], pattern.matches(mode, path));
+        for (std.enums.values(Mode), 0..) |mode, index| {
+            try std.testing.expectEqual(index < case[1], pattern.matches(mode, path));
+        }
     }
     path.normalize("/~%61nn/%62/c");
     try std.testing.expectEqualStrings("%62/c", pattern.capture(path).?[0]);

@@ -36,7 +36,11 @@ const Scope = struct { prefix_bytes: usize, client_count: u64 = 1 };
 /// Return the scopes in which a client with this address family counts.
 pub fn clientScopes(family: u8) []const Scope {
     if (family == 4) return &.{.{ .prefix_bytes = 4 }};
-    return &.{ .{ .prefix_bytes = 8 }, .{ .prefix_bytes = 7, .client_count = 4 }, .{ .prefix_bytes = 6, .client_count = 16 } };
+    return &.{
+        .{ .prefix_bytes = 8 },
+        .{ .prefix_bytes = 7, .client_count = 4 },
+        .{ .prefix_bytes = 6, .client_count = 16 },
+    };
 }
 
 /// The rate limit state of one request's site and client.
@@ -49,11 +53,17 @@ pub const Limiter = struct {
     /// Return 0 if all `limits` admit one more request, or else the nanoseconds to wait.
     pub fn findWait(self: *const Limiter, limits: []const Limit) u64 {
         var wait_ns: u64 = 0;
-        for (limits) |limit| for (self.scopesOf(limit)) |scope| {
-            const bucket = self.find(self.tagOf(limit, scope)) orelse continue;
-            const tolerance_ns = limit.interval_ns *| limit.burst -| limit.interval_ns / scope.client_count;
-            wait_ns = @max(wait_ns, bucket.empty_at_ns.load(.monotonic) -| self.now_ns -| tolerance_ns);
-        };
+        for (limits) |limit| {
+            for (self.scopesOf(limit)) |scope| {
+                const bucket = self.find(self.tagOf(limit, scope)) orelse continue;
+                const tolerance_ns = limit.interval_ns *| limit.burst -|
+                    limit.interval_ns / scope.client_count;
+                wait_ns = @max(
+                    wait_ns,
+                    bucket.empty_at_ns.load(.monotonic) -| self.now_ns -| tolerance_ns,
+                );
+            }
+        }
         return wait_ns;
     }
 
@@ -61,26 +71,35 @@ pub const Limiter = struct {
     pub fn take(self: *const Limiter, limits: []const Limit) u64 {
         const wait_ns = self.findWait(limits);
         if (wait_ns > 0) return wait_ns;
-        for (limits) |limit| for (self.scopesOf(limit)) |scope| {
-            const tag = self.tagOf(limit, scope);
-            const bucket = self.find(tag) orelse self.claim(tag);
-            _ = bucket.empty_at_ns.fetchMax(self.now_ns, .monotonic);
-            _ = bucket.empty_at_ns.fetchAdd(limit.interval_ns / scope.client_count, .monotonic);
-        };
+        for (limits) |limit| {
+            for (self.scopesOf(limit)) |scope| {
+                const tag = self.tagOf(limit, scope);
+                const bucket = self.find(tag) orelse self.claim(tag);
+                _ = bucket.empty_at_ns.fetchMax(self.now_ns, .monotonic);
+                _ = bucket.empty_at_ns.fetchAdd(limit.interval_ns / scope.client_count, .monotonic);
+            }
+        }
         return 0;
     }
 
     fn scopesOf(self: *const Limiter, limit: Limit) []const Scope {
-        return if (limit.is_per_client) clientScopes(self.address.family) else &.{.{ .prefix_bytes = 0 }};
+        if (limit.is_per_client) return clientScopes(self.address.family);
+        return &.{.{ .prefix_bytes = 0 }};
     }
 
     fn tagOf(self: *const Limiter, limit: Limit, scope: Scope) u64 {
-        const text = std.mem.toBytes(self.site_id) ++ std.mem.toBytes(limit.id) ++ self.address.bytes;
-        return std.hash.SipHash64(1, 3).toInt(text[0 .. 16 + scope.prefix_bytes], &self.buckets.secret);
+        const text = std.mem.toBytes(self.site_id) ++ std.mem.toBytes(limit.id) ++
+            self.address.bytes;
+        return std.hash.SipHash64(1, 3).toInt(
+            text[0 .. 16 + scope.prefix_bytes],
+            &self.buckets.secret,
+        );
     }
 
     fn find(self: *const Limiter, tag: u64) ?*Bucket {
-        for (&self.buckets.sets[tag % self.buckets.sets.len]) |*bucket| if (bucket.tag.load(.acquire) == tag) return bucket;
+        for (&self.buckets.sets[tag % self.buckets.sets.len]) |*bucket| {
+            if (bucket.tag.load(.acquire) == tag) return bucket;
+        }
         return null;
     }
 
@@ -88,7 +107,9 @@ pub const Limiter = struct {
         const set = &self.buckets.sets[tag % self.buckets.sets.len];
         var emptiest = &set[0];
         for (set[1..]) |*bucket| {
-            if (bucket.empty_at_ns.load(.monotonic) < emptiest.empty_at_ns.load(.monotonic)) emptiest = bucket;
+            if (bucket.empty_at_ns.load(.monotonic) < emptiest.empty_at_ns.load(.monotonic)) {
+                emptiest = bucket;
+            }
         }
         emptiest.empty_at_ns.store(0, .monotonic);
         emptiest.tag.store(tag, .release);
@@ -107,28 +128,50 @@ fn countAdmitted(limiter: *const Limiter, limits: []const Limit, attempts: usize
 test "a burst is admitted exactly, and then one request per interval" {
     const buckets = try testing.allocator.create(Buckets);
     defer testing.allocator.destroy(buckets);
-    for ([_][]const u8{ "192.0.2.1", "2001:db8::1" }) |client| for ([_]u64{ 3, 7, 20, 59 }) |per_s| {
-        @memset(std.mem.asBytes(buckets), 0);
-        const address = Address.parse(client).?;
-        var limiter = Limiter{ .buckets = buckets, .site_id = 1, .address = &address, .now_ns = 987_654_321 };
-        const limits = [_]Limit{.{ .id = 1, .interval_ns = std.time.ns_per_s / per_s, .burst = 20, .is_per_client = true }};
-        try testing.expectEqual(20, countAdmitted(&limiter, &limits, 25));
-        limiter.now_ns += limiter.findWait(&limits);
-        try testing.expectEqual(1, countAdmitted(&limiter, &limits, 5));
-        limiter.site_id = 2;
-        try testing.expectEqual(20, countAdmitted(&limiter, &limits, 25));
-    };
+    for ([_][]const u8{ "192.0.2.1", "2001:db8::1" }) |client| {
+        for ([_]u64{ 3, 7, 20, 59 }) |per_s| {
+            @memset(std.mem.asBytes(buckets), 0);
+            const address = Address.parse(client).?;
+            var limiter = Limiter{
+                .buckets = buckets,
+                .site_id = 1,
+                .address = &address,
+                .now_ns = 987_654_321,
+            };
+            const limits = [_]Limit{.{
+                .id = 1,
+                .interval_ns = std.time.ns_per_s / per_s,
+                .burst = 20,
+                .is_per_client = true,
+            }};
+            try testing.expectEqual(20, countAdmitted(&limiter, &limits, 25));
+            limiter.now_ns += limiter.findWait(&limits);
+            try testing.expectEqual(1, countAdmitted(&limiter, &limits, 5));
+            limiter.site_id = 2;
+            try testing.expectEqual(20, countAdmitted(&limiter, &limits, 25));
+        }
+    }
 }
 
 test "an IPv6 network has the allowance of a few clients" {
     const buckets = try testing.allocator.create(Buckets);
     defer testing.allocator.destroy(buckets);
-    const limits = [_]Limit{.{ .id = 1, .interval_ns = std.time.ns_per_hour, .burst = 2, .is_per_client = true }};
+    const limits = [_]Limit{.{
+        .id = 1,
+        .interval_ns = std.time.ns_per_hour,
+        .burst = 2,
+        .is_per_client = true,
+    }};
     // The byte in which the addresses differ: within a /64, a /56, a /48, and beyond.
     for ([_][2]usize{ .{ 8, 1 }, .{ 7, 4 }, .{ 6, 16 }, .{ 5, 100 } }) |case| {
         @memset(std.mem.asBytes(buckets), 0);
         var address = Address.parse("2001:db8::1").?;
-        const limiter = Limiter{ .buckets = buckets, .site_id = 1, .address = &address, .now_ns = 0 };
+        const limiter = Limiter{
+            .buckets = buckets,
+            .site_id = 1,
+            .address = &address,
+            .now_ns = 0,
+        };
         var count: usize = 0;
         for (0..100) |number| {
             address.bytes[case[0]] = @intCast(number);

@@ -41,14 +41,24 @@ pub fn apply(decision: *const Decision, buffer: []u8, length: usize, confirmed: 
             }
             const response = confirmed orelse head.describeResponse();
             if (response.status == 304) {
-                // It is unknown whether the rule applies. Omitted headers keep their value in the client.
+                // It is unknown whether the rule applies. Omitted headers keep their value in the
+                // client.
                 head.remove(edit.remove, edit.protected);
-            } else if (match.appliesTo(decision.rules, response)) head.edit(edit);
+            } else if (match.appliesTo(decision.rules, response)) {
+                head.edit(edit);
+            }
         },
         .cors => |*policy| {
             head.remove(&cors_names, &.{});
             if (policy.origins.len > 0) head.varyByOrigin();
-            if (decision.allowed_origin.len > 0) head.append(&.{ "Access-Control-Allow-Origin: ", decision.allowed_origin, "\r\n", policy.lines });
+            if (decision.allowed_origin.len > 0) {
+                head.append(&.{
+                    "Access-Control-Allow-Origin: ",
+                    decision.allowed_origin,
+                    "\r\n",
+                    policy.lines,
+                });
+            }
         },
         else => {},
     };
@@ -74,10 +84,20 @@ const Head = struct {
 
     /// Return the line that starts at `start`, or null at the end of the head.
     fn lineAt(self: *const Head, start: usize) ?Line {
-        const newline = std.mem.indexOfScalarPos(u8, self.buffer[0..self.length], start, '\n') orelse return null;
+        const newline = std.mem.indexOfScalarPos(
+            u8,
+            self.buffer[0..self.length],
+            start,
+            '\n',
+        ) orelse return null;
         const text = self.buffer[start..@max(start, newline -| 1)];
         const name = std.mem.sliceTo(text, ':');
-        return .{ .start = start, .end = newline + 1, .name = name, .value = char_scan.trim(text[@min(name.len + 1, text.len)..]) };
+        return .{
+            .start = start,
+            .end = newline + 1,
+            .name = name,
+            .value = char_scan.trim(text[@min(name.len + 1, text.len)..]),
+        };
     }
 
     fn firstHeader(self: *const Head) ?Line {
@@ -92,17 +112,31 @@ const Head = struct {
     fn edit(self: *Head, rule: *const HeaderEdit) void {
         if (rule.is_default) {
             var next = self.firstHeader();
-            while (next) |line| : (next = self.lineAt(line.end)) if (wildcard.matchesAny(rule.remove, .ignored, line.name)) return;
-        } else self.remove(rule.remove, rule.protected);
+            while (next) |line| : (next = self.lineAt(line.end)) {
+                if (wildcard.matchesAny(rule.remove, .ignored, line.name)) return;
+            }
+        } else {
+            self.remove(rule.remove, rule.protected);
+        }
         self.append(&.{rule.lines});
     }
 
-    fn remove(self: *Head, names: []const wildcard.Pattern, protected: []const wildcard.Pattern) void {
+    fn remove(
+        self: *Head,
+        names: []const wildcard.Pattern,
+        protected: []const wildcard.Pattern,
+    ) void {
         var next = self.firstHeader();
         var kept = (next orelse return).start;
         while (next) |line| : (next = self.lineAt(line.end)) {
-            if (wildcard.matchesAny(names, .ignored, line.name) and !wildcard.matchesAny(protected, .ignored, line.name)) continue;
-            if (kept != line.start) std.mem.copyForwards(u8, self.buffer[kept..], self.buffer[line.start..line.end]);
+            if (wildcard.matchesAny(names, .ignored, line.name) and
+                !wildcard.matchesAny(protected, .ignored, line.name))
+            {
+                continue;
+            }
+            if (kept != line.start) {
+                std.mem.copyForwards(u8, self.buffer[kept..], self.buffer[line.start..line.end]);
+            }
             kept += line.end - line.start;
         }
         self.length = kept;
@@ -113,7 +147,11 @@ const Head = struct {
     }
 
     fn insert(self: *Head, at: usize, text: []const u8) void {
-        std.mem.copyBackwards(u8, self.buffer[at + text.len .. self.length + text.len], self.buffer[at..self.length]);
+        std.mem.copyBackwards(
+            u8,
+            self.buffer[at + text.len .. self.length + text.len],
+            self.buffer[at..self.length],
+        );
         @memcpy(self.buffer[at..][0..text.len], text);
         self.length += text.len;
     }
@@ -125,9 +163,17 @@ const Head = struct {
         while (next) |line| : (next = self.lineAt(line.end)) {
             if (!char_scan.equalsIgnoringCase(line.name, "vary") or line.value.len == 0) continue;
             var names = char_scan.TokenList{ .rest = line.value };
-            while (names.next()) |name| if (char_scan.equalsIgnoringCase(name, "origin") or std.mem.eql(u8, name, "*")) return;
+            while (names.next()) |name| {
+                if (char_scan.equalsIgnoringCase(name, "origin") or std.mem.eql(u8, name, "*")) {
+                    return;
+                }
+            }
             last = line;
         }
-        if (last) |line| self.insert(line.end - 2, ", Origin") else self.append(&.{"Vary: Origin\r\n"});
+        if (last) |line| {
+            self.insert(line.end - 2, ", Origin");
+        } else {
+            self.append(&.{"Vary: Origin\r\n"});
+        }
     }
 };

@@ -35,7 +35,10 @@ pub const Rule = struct {
     action: rules_action.Action,
 
     /// Test the request conditions. Returns `Match.exceptions`, or null if the rule does not apply.
-    fn matchRequest(self: *const Rule, subject: *const condition.Subject) error{UnknownAddress}!?u15 {
+    fn matchRequest(
+        self: *const Rule,
+        subject: *const condition.Subject,
+    ) error{UnknownAddress}!?u15 {
         if (!try self.when.matchesRequest(subject)) return null;
         var exceptions: u15 = 0;
         for (self.unless, 0..) |*clause, index| {
@@ -50,7 +53,9 @@ pub const Rule = struct {
     fn isCertain(self: *const Rule, subject: *const condition.Subject) bool {
         if (!self.when.isCertain(subject.path)) return false;
         if (!subject.overrides.is_read) return true;
-        for (self.unless) |*clause| if (clause.dependsOnOverride(subject)) return false;
+        for (self.unless) |*clause| {
+            if (clause.dependsOnOverride(subject)) return false;
+        }
         return !self.when.dependsOnOverride(subject);
     }
 };
@@ -71,7 +76,9 @@ pub const Match = packed struct(u32) {
     pub fn appliesTo(self: Match, rules: []const Rule, response: condition.Response) bool {
         const rule = &rules[self.index];
         for (rule.unless, 0..) |*clause, index| {
-            if (self.exceptions >> @intCast(index) & 1 != 0 and clause.matchesResponse(response)) return false;
+            if (self.exceptions >> @intCast(index) & 1 != 0 and clause.matchesResponse(response)) {
+                return false;
+            }
         }
         return rule.when.matchesResponse(response);
     }
@@ -98,12 +105,20 @@ pub const Decision = struct {
     pub fn responseContent(self: *const Decision) rules_action.Content {
         const template = self.response.?;
         if (!template.accepts_page) return template.content;
-        var pages = self.actions(.error_page, .{ .status = template.status, .content_type = template.content.media_type });
+        var pages = self.actions(.error_page, .{
+            .status = template.status,
+            .content_type = template.content.media_type,
+        });
         return if (pages.next()) |page| page.content else template.content;
     }
 
-    /// Iterate over the actions of one kind whose rules match the request, and `response` if it is given.
-    pub fn actions(self: *const Decision, comptime kind: ActionKind, response: ?condition.Response) ActionIterator(kind) {
+    /// Iterate over the actions of one kind whose rules match the request, and `response` if it is
+    /// given.
+    pub fn actions(
+        self: *const Decision,
+        comptime kind: ActionKind,
+        response: ?condition.Response,
+    ) ActionIterator(kind) {
         return .{ .rules = self.rules, .rest = self.matches, .response = response };
     }
 
@@ -112,10 +127,14 @@ pub const Decision = struct {
         return all.next() != null;
     }
 
-    /// Copy what a later fetch and response need into one allocation. It still points into the table.
+    /// Copy what a later fetch and response need into one allocation. It still points into the
+    /// table.
     pub fn createCopy(self: *const Decision) error{OutOfMemory}!*const Decision {
-        const size = @sizeOf(Decision) + self.matches.len * @sizeOf(Match) + self.allowed_origin.len + self.rewritten.len;
-        var block = std.heap.FixedBufferAllocator.init(@as([*]u8, @ptrCast(std.c.malloc(size) orelse return error.OutOfMemory))[0..size]);
+        const size = @sizeOf(Decision) + self.matches.len * @sizeOf(Match) +
+            self.allowed_origin.len + self.rewritten.len;
+        var block = std.heap.FixedBufferAllocator.init(
+            @as([*]u8, @ptrCast(std.c.malloc(size) orelse return error.OutOfMemory))[0..size],
+        );
         const memory = block.allocator();
         const copy = try memory.create(Decision);
         copy.* = self.*;
@@ -145,7 +164,9 @@ fn ActionIterator(comptime kind: ActionKind) type {
                 self.rest = self.rest[1..];
                 const action = &self.rules[match.index].action;
                 if (action.* != kind) continue;
-                if (self.response == null or match.appliesTo(self.rules, self.response.?)) return &@field(action, @tagName(kind));
+                if (self.response == null or match.appliesTo(self.rules, self.response.?)) {
+                    return &@field(action, @tagName(kind));
+                }
             }
             return null;
         }
@@ -190,19 +211,30 @@ pub const Evaluation = struct {
     lines: Writer = undefined,
 
     /// Test all `rules` against the request and run the actions, except those for misses.
-    pub fn evaluate(self: *Evaluation, rules: []const Rule, input: Input, scratch: *Scratch) Error!void {
+    pub fn evaluate(
+        self: *Evaluation,
+        rules: []const Rule,
+        input: Input,
+        scratch: *Scratch,
+    ) Error!void {
         self.decision = .{ .rules = rules, .matches = scratch.matches[0..0] };
         if (rules.len == 0) return;
         try self.prepare(input, scratch);
         var closed_groups: u32 = 0;
         for (rules, 0..) |*rule, index| {
-            if (rule.tags & input.skipped_tags != 0 or closed_groups >> rule.group & 1 != 0) continue;
+            if (rule.tags & input.skipped_tags != 0 or closed_groups >> rule.group & 1 != 0) {
+                continue;
+            }
             const exceptions = (rule.matchRequest(&self.subject) catch continue) orelse continue;
             if (!rule.is_for_misses and !try self.run(rule)) continue;
             const is_certain = rule.isCertain(&self.subject);
             if (rule.group != 0 and is_certain) closed_groups |= @as(u32, 1) << rule.group;
             if (rule.bypasses_cache) self.decision.bypasses_cache = true;
-            scratch.matches[self.decision.matches.len] = .{ .index = @intCast(index), .exceptions = exceptions, .is_certain = is_certain };
+            scratch.matches[self.decision.matches.len] = .{
+                .index = @intCast(index),
+                .exceptions = exceptions,
+                .is_certain = is_certain,
+            };
             self.decision.matches.len += 1;
             if (self.decision.response != null) return;
         }
@@ -256,5 +288,7 @@ pub fn queryOf(url: []const u8) []const u8 {
 /// Check the limits that `Match` relies on.
 pub fn validate(rules: []const Rule) error{Invalid}!void {
     if (rules.len > rule_count_max) return error.Invalid;
-    for (rules) |rule| if (rule.unless.len > exception_count_max) return error.Invalid;
+    for (rules) |rule| {
+        if (rule.unless.len > exception_count_max) return error.Invalid;
+    }
 }

@@ -1,4 +1,5 @@
-//! Heuristic detection of secrets and personal identifiers in URLs; see neuro/cache/sensitive_urls.py.
+//! Heuristic detection of secrets and personal identifiers in URLs; see
+//! neuro/cache/sensitive_urls.py.
 
 const std = @import("std");
 const http_headers = @import("../http/headers.zig");
@@ -16,13 +17,16 @@ const run_bytes_min = 10;
 const asset_extensions = [_][]const u8{ ".css", ".js", ".mjs", ".wasm", ".woff", ".woff2", ".ttf" };
 /// Words in the name of a query parameter that indicate a secret or personal value.
 const secret_words = http_headers.staticNames(&.{
-    "access",     "account",     "accountid", "auth",     "authorization", "bearer",   "clientid",  "code",
-    "credential", "credentials", "csrf",      "customer", "customerid",    "deviceid", "email",     "guid",
-    "hash",       "hmac",        "jwt",       "key",      "mail",          "member",   "memberid",  "nonce",
-    "oauth",      "otp",         "pass",      "passwd",   "password",      "phone",    "pin",       "pwd",
-    "secret",     "session",     "sessionid", "sid",      "sig",           "sign",     "signature", "ticket",
-    "token",      "uid",         "user",      "userid",   "username",      "uuid",     "visitor",   "visitorid",
-    "xsrf",
+    "access", "account",  "accountid",  "auth",       "authorization",
+    "bearer", "clientid", "code",       "credential", "credentials",
+    "csrf",   "customer", "customerid", "deviceid",   "email",
+    "guid",   "hash",     "hmac",       "jwt",        "key",
+    "mail",   "member",   "memberid",   "nonce",      "oauth",
+    "otp",    "pass",     "passwd",     "password",   "phone",
+    "pin",    "pwd",      "secret",     "session",    "sessionid",
+    "sid",    "sig",      "sign",       "signature",  "ticket",
+    "token",  "uid",      "user",       "userid",     "username",
+    "uuid",   "visitor",  "visitorid",  "xsrf",
 });
 
 pub const Finding = enum { long, token, parameter };
@@ -33,9 +37,13 @@ pub fn find(scratch: *Scratch, url: []const u8) Scratch.Error!?Finding {
     const location, const query = http_headers.partition(url, '?');
     var segments = std.mem.splitScalar(u8, try decode(scratch, location), '/');
     for (0..3) |_| _ = segments.next(); // The scheme and the authority.
-    while (segments.next()) |segment| if (isSecret(segment)) return .token;
+    while (segments.next()) |segment| {
+        if (isSecret(segment)) return .token;
+    }
     var parameters = std.mem.splitScalar(u8, query orelse "", '&');
-    while (parameters.next()) |parameter| if (try findInParameter(scratch, parameter)) |finding| return finding;
+    while (parameters.next()) |parameter| {
+        if (try findInParameter(scratch, parameter)) |finding| return finding;
+    }
     return null;
 }
 
@@ -52,33 +60,58 @@ fn decode(scratch: *Scratch, text: []const u8) Scratch.Error![]const u8 {
 
 fn isSecretName(name: []const u8) bool {
     var words = std.mem.tokenizeAny(u8, name, "-_.[]");
-    while (words.next()) |word| if (secret_words.has(word)) return true;
-    for ([_][]const u8{ "apikey", "policy", "sessid" }) |part| if (std.mem.indexOf(u8, name, part) != null) return true;
+    while (words.next()) |word| {
+        if (secret_words.has(word)) return true;
+    }
+    for ([_][]const u8{ "apikey", "policy", "sessid" }) |part| {
+        if (std.mem.indexOf(u8, name, part) != null) return true;
+    }
     return std.mem.endsWith(u8, name, "clid") or std.mem.endsWith(u8, name, "token");
 }
 
-/// Whether `text` has a path parameter such as `;jsessionid=`, an email address, a JWT or a random token.
+/// Whether `text` has a path parameter such as `;jsessionid=`, an email address, a JWT or a random
+/// token.
 fn isSecret(text: []const u8) bool {
     for (text, 0..) |byte, at| switch (byte) {
         ';' => return true,
-        '@' => if (at > 0 and text[at - 1] != '/' and text[at - 1] != '@' and startsWithDomain(text[at + 1 ..])) return true,
+        '@' => {
+            if (at > 0 and
+                text[at - 1] != '/' and
+                text[at - 1] != '@' and
+                startsWithDomain(text[at + 1 ..]))
+            {
+                return true;
+            }
+        },
         else => if (startsWithJwt(text[at..])) return true,
     };
-    for (asset_extensions) |extension| if (std.mem.endsWith(u8, text, extension)) return false;
+    for (asset_extensions) |extension| {
+        if (std.mem.endsWith(u8, text, extension)) return false;
+    }
     return text.len >= token_bytes_min and hasRandomRun(text);
 }
 
 fn startsWithDomain(text: []const u8) bool {
-    var labels = std.mem.splitScalar(u8, text[0 .. std.mem.indexOfAny(u8, text, "/@") orelse text.len], '.');
+    var labels = std.mem.splitScalar(
+        u8,
+        text[0 .. std.mem.indexOfAny(u8, text, "/@") orelse text.len],
+        '.',
+    );
     _ = labels.first();
-    while (labels.next()) |label| if (label.len >= 2 and ascii.isAlphabetic(label[0]) and ascii.isAlphabetic(label[1])) return true;
+    while (labels.next()) |label| {
+        if (label.len >= 2 and ascii.isAlphabetic(label[0]) and ascii.isAlphabetic(label[1])) {
+            return true;
+        }
+    }
     return false;
 }
 
 fn startsWithJwt(text: []const u8) bool {
     const checked_bytes = 11;
     if (text.len < checked_bytes or !std.mem.startsWith(u8, text, "eyJ")) return false;
-    for (text[0..checked_bytes]) |byte| if (!ascii.isAlphanumeric(byte) and byte != '_' and byte != '-') return false;
+    for (text[0..checked_bytes]) |byte| {
+        if (!ascii.isAlphanumeric(byte) and byte != '_' and byte != '-') return false;
+    }
     return true;
 }
 
@@ -86,8 +119,16 @@ fn hasRandomRun(text: []const u8) bool {
     var run: struct { bytes: usize = 0, letters: usize = 0, digits: usize = 0 } = .{};
     for (text) |byte| {
         run.bytes += 1;
-        if (ascii.isAlphabetic(byte)) run.letters += 1 else if (ascii.isDigit(byte)) run.digits += 1 else if (byte != '+' and byte != '=') run = .{};
-        if (run.bytes >= run_bytes_min and run.bytes != run.letters and run.bytes != run.digits) return true;
+        if (ascii.isAlphabetic(byte)) {
+            run.letters += 1;
+        } else if (ascii.isDigit(byte)) {
+            run.digits += 1;
+        } else if (byte != '+' and byte != '=') {
+            run = .{};
+        }
+        if (run.bytes >= run_bytes_min and run.bytes != run.letters and run.bytes != run.digits) {
+            return true;
+        }
     }
     return false;
 }

@@ -35,11 +35,21 @@ pub fn verify(keys: []const Key, url: Url, now_s: u64, scratch: []u8, prefix_pat
         if (std.mem.eql(u8, key.id, found.get(.nc_key) orelse "")) break key;
     } else return .malformed;
     const prefix = found.get(.nc_prefix);
-    if (prefix) |text| if (!std.mem.startsWith(u8, text, "/") or !std.mem.endsWith(u8, text, "/")) return .malformed;
+    if (prefix) |text| {
+        if (!std.mem.startsWith(u8, text, "/") or !std.mem.endsWith(u8, text, "/")) {
+            return .malformed;
+        }
+    }
 
     var hmac = Hmac.init(key.secret);
     const query = if (prefix == null) withoutSignature(url.query, scratch) else "";
-    for ([_][]const u8{ version, url.authority, prefix orelse url.path.raw, query, expires }) |line| {
+    for ([_][]const u8{
+        version,
+        url.authority,
+        prefix orelse url.path.raw,
+        query,
+        expires,
+    }) |line| {
         hmac.update(line);
         hmac.update("\n");
     }
@@ -48,12 +58,20 @@ pub fn verify(keys: []const Key, url: Url, now_s: u64, scratch: []u8, prefix_pat
     hmac.final(&digest);
     var expected: [base64.calcSize(digest.len)]u8 = undefined;
     _ = base64.encode(&expected, &digest);
-    if (given.len != expected.len or !std.crypto.timing_safe.eql(@TypeOf(expected), expected, given[0..expected.len].*)) return .wrong;
+    if (given.len != expected.len or
+        !std.crypto.timing_safe.eql(@TypeOf(expected), expected, given[0..expected.len].*))
+    {
+        return .wrong;
+    }
 
     if (prefix) |text| {
         // The path must stay below the prefix, however an origin decodes it.
         prefix_path.normalize(text);
-        if (!std.mem.startsWith(u8, url.path.raw, text) or !std.mem.startsWith(u8, url.path.plainest, prefix_path.plainest)) return .wrong;
+        if (!std.mem.startsWith(u8, url.path.raw, text) or
+            !std.mem.startsWith(u8, url.path.plainest, prefix_path.plainest))
+        {
+            return .wrong;
+        }
     }
     return if (expires_s < now_s) .expired else null;
 }

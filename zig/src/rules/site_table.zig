@@ -40,9 +40,14 @@ pub const Site = struct {
     cookies: IgnoredCookies = .{},
 
     /// Read everything but `cookies`, which is long and the same for most sites.
-    pub fn decode(reader: *binary_reader.Reader, memory: std.mem.Allocator) binary_reader.Error!Site {
+    pub fn decode(
+        reader: *binary_reader.Reader,
+        memory: std.mem.Allocator,
+    ) binary_reader.Error!Site {
         var self = Site{};
-        inline for (.{ "flags", "key", "codings", "origin", "rules" }) |name| @field(self, name) = try reader.value(@FieldType(Site, name), memory);
+        inline for (.{ "flags", "key", "codings", "origin", "rules" }) |name| {
+            @field(self, name) = try reader.value(@FieldType(Site, name), memory);
+        }
         try rule_table.validate(self.rules);
         return self;
     }
@@ -57,8 +62,11 @@ pub const Site = struct {
             self.key.writeUrl(request, &out) catch return null;
             const is_cacheable = request.method == .get or request.method == .head;
             // The origin of an optimized image never sees the client's Accept.
-            const flags = self.flags | if (self.key.images.appliesTo(request)) implicit_vary.SiteFlag.any_accept else 0;
-            if (is_cacheable and implicit_vary.hasImplicitVary(request, flags)) out.writeAll(implicit_vary.key_suffix) catch return null;
+            const flags = self.flags |
+                if (self.key.images.appliesTo(request)) implicit_vary.SiteFlag.any_accept else 0;
+            if (is_cacheable and implicit_vary.hasImplicitVary(request, flags)) {
+                out.writeAll(implicit_vary.key_suffix) catch return null;
+            }
         }
         return out.buffered();
     }
@@ -72,7 +80,8 @@ pub const Host = struct {
     /// Holds null until Python has opened the site.
     fetch_settings: *const Atomic(?*FetchSettings),
 
-    /// Return a number that identifies the site across reloads, even if it shares `site` with others.
+    /// Return a number that identifies the site across reloads, even if it shares `site` with
+    /// others.
     pub fn siteId(self: *const Host) u64 {
         return if (self.row != 0) self.row else std.hash.Wyhash.hash(0, self.name);
     }
@@ -86,7 +95,11 @@ const Encoded = struct {
     trusts_forwarded_host: bool,
     object_hosts: []const wildcard.Pattern,
     cookie_lists: []const IgnoredCookies,
-    sites: []struct { site: Site, cookie_list: u32, hosts: []const struct { pattern: []const u8, row: u16 } },
+    sites: []struct {
+        site: Site,
+        cookie_list: u32,
+        hosts: []const struct { pattern: []const u8, row: u16 },
+    },
 };
 
 pub const Table = struct {
@@ -156,7 +169,11 @@ pub const Table = struct {
                 if (self.lookUp(host[dot..])) |entry| return entry.*;
             }
         }
-        return .{ .site = self.default orelse &unknown, .row = self.default_row, .fetch_settings = &self.default_fetch_settings };
+        return .{
+            .site = self.default orelse &unknown,
+            .row = self.default_row,
+            .fetch_settings = &self.default_fetch_settings,
+        };
     }
 
     /// Whether the request is for the object API: under /cache/, on a host that is listed for it or
@@ -170,9 +187,15 @@ pub const Table = struct {
 
     /// Publish the fetch settings of some hosts. Only Python's thread may call this.
     pub fn setFetchSettings(self: *Table, bytes: []const u8) binary_reader.Error!void {
-        const decoded = try self.decode(struct { patterns: []const []const u8, settings: FetchSettings }, bytes);
+        const decoded = try self.decode(
+            struct { patterns: []const []const u8, settings: FetchSettings },
+            bytes,
+        );
         for (decoded.patterns) |pattern| {
-            const slot = if (std.mem.eql(u8, pattern, "*")) &self.default_fetch_settings else (self.lookUp(nameOf(pattern)) orelse return error.Invalid).fetch_settings;
+            const slot = if (std.mem.eql(u8, pattern, "*"))
+                &self.default_fetch_settings
+            else
+                (self.lookUp(nameOf(pattern)) orelse return error.Invalid).fetch_settings;
             @constCast(slot).store(&decoded.settings, .release);
         }
     }
@@ -204,7 +227,9 @@ pub const Table = struct {
         var reader = binary_reader.Reader{ .bytes = bytes };
         const encoded = try reader.value(Encoded, memory);
         if (encoded.version != format_version or !reader.isAtEnd()) return error.Invalid;
-        inline for (.{ "text_every", "trusted", "trusts_forwarded_host", "object_hosts" }) |name| @field(self, name) = @field(encoded, name);
+        inline for (.{ "text_every", "trusted", "trusts_forwarded_host", "object_hosts" }) |name| {
+            @field(self, name) = @field(encoded, name);
+        }
         self.default = null;
         var hosts: std.ArrayList(Host) = .empty;
         for (encoded.sites) |*entry| {
@@ -215,18 +240,22 @@ pub const Table = struct {
                 if (std.mem.eql(u8, host.pattern, "*")) {
                     if (self.default != null) return error.Invalid;
                     self.default, self.default_row = .{ &entry.site, host.row };
-                } else try hosts.append(memory, .{
-                    .name = nameOf(host.pattern),
-                    .site = &entry.site,
-                    .row = host.row,
-                    .fetch_settings = &(try memory.dupe(Atomic(?*FetchSettings), &.{.init(null)}))[0],
-                });
+                } else {
+                    try hosts.append(memory, .{
+                        .name = nameOf(host.pattern),
+                        .site = &entry.site,
+                        .row = host.row,
+                        .fetch_settings = &(try memory.dupe(Atomic(?*FetchSettings), &.{.init(null)}))[0],
+                    });
+                }
             }
         }
         std.mem.sort(Host, hosts.items, {}, isBefore);
         for (hosts.items, 0..) |host, index| {
             if (host.name.len == 0) return error.Invalid;
-            if (index > 0 and std.mem.eql(u8, hosts.items[index - 1].name, host.name)) return error.Invalid;
+            if (index > 0 and std.mem.eql(u8, hosts.items[index - 1].name, host.name)) {
+                return error.Invalid;
+            }
         }
         self.hosts = hosts.items;
     }

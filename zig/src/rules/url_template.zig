@@ -24,7 +24,11 @@ pub fn expand(out: *Writer, template: []const u8, captures: *const Captures) Wri
 ///
 /// The check runs on the result, because a capture can complete a segment: `/img*` captures `..`
 /// from `/img..`. A parameter value in the template's query counts as a path of its own.
-pub fn isTraversal(template: []const u8, captures: *const Captures, scratch: []u8) Writer.Error!bool {
+pub fn isTraversal(
+    template: []const u8,
+    captures: *const Captures,
+    scratch: []u8,
+) Writer.Error!bool {
     if (scratch.len < 2 * template.len) return error.WriteFailed;
     const text = scratch[0..template.len];
     @memcpy(text, template);
@@ -36,7 +40,12 @@ pub fn isTraversal(template: []const u8, captures: *const Captures, scratch: []u
 }
 
 /// Write `text` with its references replaced, and the `escaped` bytes of captures percent-encoded.
-fn substitute(out: *Writer, text: []const u8, captures: *const Captures, escaped: []const u8) Writer.Error!void {
+fn substitute(
+    out: *Writer,
+    text: []const u8,
+    captures: *const Captures,
+    escaped: []const u8,
+) Writer.Error!void {
     var at: usize = 0;
     while (at < text.len) : (at += 1) {
         if (text[at] != '$' or at + 1 == text.len or text[at + 1] < '1' or text[at + 1] > '9') {
@@ -45,7 +54,11 @@ fn substitute(out: *Writer, text: []const u8, captures: *const Captures, escaped
         }
         at += 1;
         for (captures[text[at] - '1']) |byte| {
-            if (std.mem.indexOfScalar(u8, escaped, byte) == null) try out.writeByte(byte) else try out.print("%{X:0>2}", .{byte});
+            if (std.mem.indexOfScalar(u8, escaped, byte) == null) {
+                try out.writeByte(byte);
+            } else {
+                try out.print("%{X:0>2}", .{byte});
+            }
         }
     }
 }
@@ -56,7 +69,10 @@ test "captures stay inside their place in the template" {
     captures[0] = "/\\evil.example&a=b";
     var out = Writer.fixed(&buffer);
     try expand(&out, "/$1?q=$1", &captures);
-    try std.testing.expectEqualStrings("/evil.example&a=b?q=/\\evil.example%26a%3Db", out.buffered());
+    try std.testing.expectEqualStrings(
+        "/evil.example&a=b?q=/\\evil.example%26a%3Db",
+        out.buffered(),
+    );
     captures[0] = "%2e.";
     try std.testing.expect(try isTraversal("/public/$1", &captures, &buffer));
     try std.testing.expect(try isTraversal("/get?file=$1", &captures, &buffer));

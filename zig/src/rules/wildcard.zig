@@ -23,7 +23,10 @@ pub const Pattern = struct {
         return .{ .parts = parts };
     }
 
-    pub fn decode(reader: *binary_reader.Reader, memory: std.mem.Allocator) binary_reader.Error!Pattern {
+    pub fn decode(
+        reader: *binary_reader.Reader,
+        memory: std.mem.Allocator,
+    ) binary_reader.Error!Pattern {
         return init(memory, try reader.text());
     }
 
@@ -44,11 +47,16 @@ pub const Pattern = struct {
         const last = self.parts[self.parts.len - 1];
         if (text.len < first.len + last.len) return false;
         const end = text.len - last.len;
-        if (!isEqual(case, text[0..first.len], first) or !isEqual(case, text[end..], last)) return false;
+        if (!isEqual(case, text[0..first.len], first) or !isEqual(case, text[end..], last)) {
+            return false;
+        }
         var at = first.len;
         for (self.parts[1..], 0..) |part, index| {
             const is_last = index == self.parts.len - 2;
-            const found = if (is_last) end else find(case, text[0..end], at, part) orelse return false;
+            const found = if (is_last)
+                end
+            else
+                find(case, text[0..end], at, part) orelse return false;
             if (index < spans.len) spans[index] = .{ .start = at, .end = found };
             at = found + part.len;
         }
@@ -58,12 +66,15 @@ pub const Pattern = struct {
 
 /// Whether one of the patterns matches all of `text`.
 pub fn matchesAny(patterns: []const Pattern, comptime case: Case, text: []const u8) bool {
-    for (patterns) |pattern| if (pattern.matches(case, text)) return true;
+    for (patterns) |pattern| {
+        if (pattern.matches(case, text)) return true;
+    }
     return false;
 }
 
 fn isEqual(comptime case: Case, text: []const u8, part: []const u8) bool {
-    return if (case == .exact) std.mem.eql(u8, text, part) else char_scan.equalsIgnoringCase(text, part);
+    if (case == .exact) return std.mem.eql(u8, text, part);
+    return char_scan.equalsIgnoringCase(text, part);
 }
 
 /// Return the first offset of `part` in `text` at or after `start`.
@@ -86,7 +97,9 @@ fn find(comptime case: Case, text: []const u8, start: usize, part: []const u8) ?
             if (@reduce(.Min, difference) != 0) at = block_end;
         }
         while (at < block_end) : (at += 1) {
-            if (text[at] | 0x20 == first[0] and isEqual(case, text[at..][0..part.len], part)) return at;
+            if (text[at] | 0x20 == first[0] and isEqual(case, text[at..][0..part.len], part)) {
+                return at;
+            }
         }
     }
     return null;
@@ -106,5 +119,7 @@ test "a pattern matches the whole text" {
         const pattern = try Pattern.init(arena.allocator(), case[0]);
         try std.testing.expectEqual(case[2], pattern.matches(.ignored, case[1]));
     }
-    try std.testing.expect(!(try Pattern.init(arena.allocator(), "*gptbot*")).matches(.exact, long));
+    try std.testing.expect(
+        !(try Pattern.init(arena.allocator(), "*gptbot*")).matches(.exact, long),
+    );
 }

@@ -63,7 +63,17 @@ pub const EventKind = struct {
 };
 
 /// NC_FETCH_EVENT_* in neurocache.h.
-pub const FetchEvent = enum(i16) { resolve, verify, head, body, failed, body_aborted, background_ended, slot_freed, retried };
+pub const FetchEvent = enum(i16) {
+    resolve,
+    verify,
+    head,
+    body,
+    failed,
+    body_aborted,
+    background_ended,
+    slot_freed,
+    retried,
+};
 
 /// NC_FETCH_COMMAND_* in neurocache.h.
 pub const FetchCommand = enum(u32) { begin, proceed, connect_failed, read, close };
@@ -102,7 +112,8 @@ pub const ControlOperation = enum(u32) {
 
 /// What the control plane handles; the argument of `set_routing`.
 pub const Routing = packed struct(u8) {
-    /// Whether it opens sites on demand. If not, it gets the requests for a site without fetch settings.
+    /// Whether it opens sites on demand. If not, it gets the requests for a site without fetch
+    /// settings.
     opens_sites: bool = false,
     handles_purge: bool = false,
     handles_ban: bool = false,

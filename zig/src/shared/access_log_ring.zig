@@ -116,7 +116,11 @@ test "records wrap around intact and are dropped when the ring is full" {
     var ring = Ring{ .bytes = &bytes };
     var out: [256]u8 = undefined;
     var head = std.mem.zeroes(Head);
-    const texts = Texts{ .method = "GET", .target = "/a/long/enough/target", .authority = "example.org" };
+    const texts = Texts{
+        .method = "GET",
+        .target = "/a/long/enough/target",
+        .authority = "example.org",
+    };
     const length = @sizeOf(Head) + 3 + 21 + 11;
     for (1..20) |round| {
         head.serial = round;
@@ -128,7 +132,10 @@ test "records wrap around intact and are dropped when the ring is full" {
         try std.testing.expectEqual(2 * length, ring.take(&out));
         try std.testing.expectEqual(0, ring.take(&out));
         try std.testing.expectEqual(round, std.mem.bytesToValue(Head, out[length..]).serial);
-        try std.testing.expectEqualStrings("/a/long/enough/target", out[length + @sizeOf(Head) + 3 ..][0..21]);
+        try std.testing.expectEqualStrings(
+            "/a/long/enough/target",
+            out[length + @sizeOf(Head) + 3 ..][0..21],
+        );
     }
     var none = Ring{};
     try std.testing.expect(!none.push(&head, &texts));

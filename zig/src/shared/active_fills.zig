@@ -16,7 +16,8 @@ const Hash = slab_module.Hash;
 /// Twice the default limit on fills.
 const slot_count = 1024;
 const probe_count = 8;
-/// A fill cannot be evicted, so a few hundred slow responses could otherwise displace the whole cache.
+/// A fill cannot be evicted, so a few hundred slow responses could otherwise displace the whole
+/// cache.
 const filling_eighths_max = 4;
 /// Bodies up to 1/1024 of the slab may use one more eighth.
 const small_body_divisor = 1024;
@@ -35,12 +36,15 @@ pub const ActiveFills = struct {
     charged_bytes: Atomic(u64) = .init(0),
     slots: [slot_count]Slot = @splat(.{}),
 
-    /// List a fill, without admitting readers yet. Returns null if there is no free slot for its key.
+    /// List a fill, without admitting readers yet. Returns null if there is no free slot for its
+    /// key.
     pub fn add(self: *ActiveFills, slab: *Slab, object: *Object) ?*Slot {
         _ = self.count.fetchAdd(1, .seq_cst);
         for (0..probe_count) |step| {
             const slot = self.slotOf(object.hash, step);
-            if (slot.handle.cmpxchgStrong(0, slab.handleOf(object), .seq_cst, .monotonic) == null) return slot;
+            if (slot.handle.cmpxchgStrong(0, slab.handleOf(object), .seq_cst, .monotonic) == null) {
+                return slot;
+            }
         }
         _ = self.count.fetchSub(1, .seq_cst);
         return null;
@@ -48,16 +52,23 @@ pub const ActiveFills = struct {
 
     /// Free a slot if it still lists this fill.
     pub fn remove(self: *ActiveFills, slot: *Slot, handle: u64) void {
-        if (slot.handle.cmpxchgStrong(handle, 0, .seq_cst, .monotonic) == null) _ = self.count.fetchSub(1, .seq_cst);
+        if (slot.handle.cmpxchgStrong(handle, 0, .seq_cst, .monotonic) == null) {
+            _ = self.count.fetchSub(1, .seq_cst);
+        }
     }
 
-    /// Open or close a fill that is written through the C ABI. When it is closed, its object may be gone.
+    /// Open or close a fill that is written through the C ABI. When it is closed, its object may be
+    /// gone.
     pub fn set(self: *ActiveFills, slab: *Slab, handle: u64, is_open: bool) void {
         if (is_open) {
-            if (self.add(slab, slab.objectOf(handle) orelse return)) |slot| slot.readable.store(handle, .release);
-        } else if (handle != 0) for (&self.slots) |*slot| {
-            if (slot.handle.load(.monotonic) == handle) self.remove(slot, handle);
-        };
+            if (self.add(slab, slab.objectOf(handle) orelse return)) |slot| {
+                slot.readable.store(handle, .release);
+            }
+        } else if (handle != 0) {
+            for (&self.slots) |*slot| {
+                if (slot.handle.load(.monotonic) == handle) self.remove(slot, handle);
+            }
+        }
     }
 
     /// Return the number of fills of a primary key and of its variants.
@@ -74,7 +85,13 @@ pub const ActiveFills = struct {
     }
 
     /// Pin and return the readable fill for a key, or null if there is none.
-    pub fn find(self: *ActiveFills, slab: *Slab, purges: *const PurgeHistory, hash: Hash, key: []const u8) ?*Object {
+    pub fn find(
+        self: *ActiveFills,
+        slab: *Slab,
+        purges: *const PurgeHistory,
+        hash: Hash,
+        key: []const u8,
+    ) ?*Object {
         if (self.count.load(.acquire) == 0) return null;
         for (0..probe_count) |step| {
             const slot = self.slotOf(hash.lo, step);
@@ -85,20 +102,30 @@ pub const ActiveFills = struct {
             const is_readable = state == .filling or state == .live;
             if (is_readable and object.hash == hash.lo and std.mem.eql(u8, object.key(), key)) {
                 // The sequence number belongs to this fill only if the slot still lists it.
-                if (!purges.matches(slab, object, slot.purge_sequence.load(.seq_cst)) and slot.handle.load(.seq_cst) == handle) return object;
+                if (!purges.matches(slab, object, slot.purge_sequence.load(.seq_cst)) and
+                    slot.handle.load(.seq_cst) == handle)
+                {
+                    return object;
+                }
             }
             slab.unpin(object);
         }
         return null;
     }
 
-    /// Change the size that is counted for one fill. Returns false, and changes nothing, if it would
-    /// grow beyond the space for fills. A single fill may have any size.
+    /// Change the size that is counted for one fill. Returns false, and changes nothing, if it
+    /// would grow beyond the space for fills. A single fill may have any size.
     pub fn charge(self: *ActiveFills, slab: *const Slab, old_bytes: u64, new_bytes: u64) bool {
         const others = self.charged_bytes.fetchAdd(new_bytes -% old_bytes, .monotonic) -% old_bytes;
         const slab_bytes = slab.arena.bytes.len;
-        const eighths: u64 = filling_eighths_max + @as(u64, @intFromBool(new_bytes <= slab_bytes / small_body_divisor));
-        if (new_bytes <= old_bytes or others == 0 or others +| new_bytes <= slab_bytes / 8 * eighths) return true;
+        const eighths: u64 = filling_eighths_max +
+            @as(u64, @intFromBool(new_bytes <= slab_bytes / small_body_divisor));
+        if (new_bytes <= old_bytes or
+            others == 0 or
+            others +| new_bytes <= slab_bytes / 8 * eighths)
+        {
+            return true;
+        }
         _ = self.charged_bytes.fetchSub(new_bytes - old_bytes, .monotonic);
         return false;
     }

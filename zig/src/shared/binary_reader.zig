@@ -28,7 +28,10 @@ pub const Reader = struct {
         return self.take(try self.word());
     }
 
-    pub fn texts(self: *Reader, memory: std.mem.Allocator) error{ Invalid, OutOfMemory }![]const []const u8 {
+    pub fn texts(
+        self: *Reader,
+        memory: std.mem.Allocator,
+    ) error{ Invalid, OutOfMemory }![]const []const u8 {
         return self.value([]const []const u8, memory);
     }
 
@@ -46,17 +49,32 @@ pub const Reader = struct {
             .bool => return try self.wide() != 0,
             .int => return std.math.cast(T, try self.wide()) orelse error.Invalid,
             .@"enum" => return std.meta.stringToEnum(T, try self.text()) orelse error.Invalid,
-            .optional => |info| return if (try self.word() == 0) null else try self.value(info.child, memory),
+            .optional => |info| {
+                return if (try self.word() == 0) null else try self.value(info.child, memory);
+            },
             .@"union" => switch (try self.value(std.meta.Tag(T), memory)) {
-                inline else => |tag| return @unionInit(T, @tagName(tag), try self.value(@FieldType(T, @tagName(tag)), memory)),
+                inline else => |tag| {
+                    return @unionInit(
+                        T,
+                        @tagName(tag),
+                        try self.value(@FieldType(T, @tagName(tag)), memory),
+                    );
+                },
             },
             .@"struct" => |info| {
                 var result: T = undefined;
-                inline for (info.field_names) |name| @field(result, name) = try self.value(@FieldType(T, name), memory);
+                inline for (info.field_names) |name| {
+                    @field(result, name) = try self.value(@FieldType(T, name), memory);
+                }
                 return result;
             },
             .array => |info| {
-                if (info.child == u8) return if (try self.word() == info.len) (try self.take(info.len))[0..info.len].* else error.Invalid;
+                if (info.child == u8) {
+                    if (try self.word() == info.len) {
+                        return (try self.take(info.len))[0..info.len].*;
+                    }
+                    return error.Invalid;
+                }
                 var result: T = undefined;
                 for (&result) |*item| item.* = try self.value(info.child, memory);
                 return result;

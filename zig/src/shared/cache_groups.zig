@@ -1,7 +1,8 @@
 //! In-memory index from cache groups (RFC 9875) to the primary keys of their responses.
 //!
-//! It may list keys that are no longer cached, which costs one unnecessary delete each. When it is full,
-//! it drops entries, as RFC 9875 section 2.2.1 allows; those responses stay cached until they expire.
+//! It may list keys that are no longer cached, which costs one unnecessary delete each. When it is
+//! full, it drops entries, as RFC 9875 section 2.2.1 allows; those responses stay cached until they
+//! expire.
 
 const std = @import("std");
 const Mutex = @import("../threads.zig").Mutex;
@@ -22,13 +23,15 @@ pub const Group = struct {
     }
 };
 
-/// Thread-safe. Groups and keys are identified by a keyed hash, which also picks the entries to drop.
+/// Thread-safe. Groups and keys are identified by a keyed hash, which also picks the entries to
+/// drop.
 pub const CacheGroups = struct {
     bytes_max: usize = 64 << 20,
     /// Keeps a flood of URLs in one group from displacing the other groups.
     group_bytes_max: usize = 16 << 20,
     mutex: Mutex = .{},
-    /// Held from `take` until the keys are deleted, so that a second invalidation cannot finish first.
+    /// Held from `take` until the keys are deleted, so that a second invalidation cannot finish
+    /// first.
     invalidating: Mutex = .{},
     groups: std.AutoArrayHashMapUnmanaged(u64, Group) = .empty,
     bytes: usize = 0,
@@ -38,7 +41,12 @@ pub const CacheGroups = struct {
         self.groups.deinit(allocator);
     }
 
-    pub fn add(self: *CacheGroups, group_hash: u64, key_hash: u64, key: []const u8) error{OutOfMemory}!void {
+    pub fn add(
+        self: *CacheGroups,
+        group_hash: u64,
+        key_hash: u64,
+        key: []const u8,
+    ) error{OutOfMemory}!void {
         self.mutex.lock();
         defer self.mutex.unlock();
         while (self.bytes >= self.bytes_max) {

@@ -1,8 +1,8 @@
 //! Cache locks, which let one request fetch a key while others wait (fetch/collapsing.zig), and the
 //! hit-for-miss table. All threads share them.
 //!
-//! A lock lives until its last holder or waiter has left, so each waiter gets the result of the fetch
-//! that it waited for. The limits on requests in flight bound the number of locks.
+//! A lock lives until its last holder or waiter has left, so each waiter gets the result of the
+//! fetch that it waited for. The limits on requests in flight bound the number of locks.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -18,8 +18,9 @@ const slot_count = 16384;
 const uncacheable_ms = 120_000;
 const tick_ms = 100;
 
-/// The response for a key that was never stored may turn out to be private, and then the wait was in
-/// vain. After this time, some waiters also become holders, and twice as many after each interval.
+/// The response for a key that was never stored may turn out to be private, and then the wait was
+/// in vain. After this time, some waiters also become holders, and twice as many after each
+/// interval.
 const cold_wait_ms = 3000;
 const promotion_interval_ms = 1000;
 const first_promotion_count = 4;
@@ -156,9 +157,14 @@ pub const CacheLocks = struct {
     fetch_counts: [slot_count]Atomic(u32) = @splat(.init(0)),
     uncacheable: [slot_count]Atomic(HitForMiss) = @splat(.init(.{})),
 
-    /// Take the lock for a key or become its waiter. Returns the lock, and whether the caller holds it.
-    /// `cold_since_ms` is the current time if nothing is stored for the key.
-    pub fn join(self: *CacheLocks, key: Key, purge_sequence: u64, cold_since_ms: ?u64) error{OutOfMemory}!struct { *Lock, bool } {
+    /// Take the lock for a key or become its waiter. Returns the lock, and whether the caller holds
+    /// it. `cold_since_ms` is the current time if nothing is stored for the key.
+    pub fn join(
+        self: *CacheLocks,
+        key: Key,
+        purge_sequence: u64,
+        cold_since_ms: ?u64,
+    ) error{OutOfMemory}!struct { *Lock, bool } {
         const bucket = &self.buckets[key.collapse % bucket_count];
         bucket.mutex.lock();
         defer bucket.mutex.unlock();
@@ -167,8 +173,16 @@ pub const CacheLocks = struct {
             return .{ lock, false };
         }
         const lock = try allocator.create(Lock);
-        const promotion_ms = if (cold_since_ms) |now_ms| now_ms + cold_wait_ms else std.math.maxInt(u64);
-        lock.* = .{ .bucket = bucket, .hash = key.collapse, .purge_sequence = purge_sequence, .promotion_ms = .init(promotion_ms) };
+        const promotion_ms = if (cold_since_ms) |now_ms|
+            now_ms + cold_wait_ms
+        else
+            std.math.maxInt(u64);
+        lock.* = .{
+            .bucket = bucket,
+            .hash = key.collapse,
+            .purge_sequence = purge_sequence,
+            .promotion_ms = .init(promotion_ms),
+        };
         bucket.locks.prepend(&lock.in_bucket);
         return .{ lock, true };
     }
@@ -181,7 +195,8 @@ pub const CacheLocks = struct {
         return (bucket.find(key.collapse) orelse return null).waiter_count;
     }
 
-    /// Count a fetch that may store the key's URL, until `endFetch`, so that invalidations notice it.
+    /// Count a fetch that may store the key's URL, until `endFetch`, so that invalidations notice
+    /// it.
     pub fn beginFetch(self: *CacheLocks, key: Key) void {
         _ = self.fetch_counts[key.url % slot_count].fetchAdd(1, .seq_cst);
     }
@@ -195,14 +210,19 @@ pub const CacheLocks = struct {
     }
 
     pub fn rememberUncacheable(self: *CacheLocks, key: Key, now_ms: u64) void {
-        const entry = HitForMiss{ .tag = @truncate(key.collapse >> 32), .until_tick = @truncate((now_ms + uncacheable_ms) / tick_ms) };
+        const entry = HitForMiss{
+            .tag = @truncate(key.collapse >> 32),
+            .until_tick = @truncate((now_ms + uncacheable_ms) / tick_ms),
+        };
         const slot = &self.uncacheable[key.collapse % slot_count];
         // Skip redundant stores, so that a hot uncacheable URL is written once per tick.
         if (slot.load(.monotonic) != entry) slot.store(entry, .monotonic);
     }
 
     pub fn forgetUncacheable(self: *CacheLocks, key: Key, now_ms: u64) void {
-        if (self.uncacheableForMs(key, now_ms) > 0) self.uncacheable[key.collapse % slot_count].store(.{}, .monotonic);
+        if (self.uncacheableForMs(key, now_ms) > 0) {
+            self.uncacheable[key.collapse % slot_count].store(.{}, .monotonic);
+        }
     }
 
     pub fn uncacheableForMs(self: *const CacheLocks, key: Key, now_ms: u64) u64 {
@@ -254,7 +274,10 @@ test "hit-for-miss expires and affects only its own key" {
     cache_locks.rememberUncacheable(key, 1000);
     cache_locks.forgetUncacheable(.{ .collapse = 9 << 40, .url = 0 }, 1000);
     try testing.expectEqual(uncacheable_ms, cache_locks.uncacheableForMs(key, 1000));
-    try testing.expectEqual(0, cache_locks.uncacheableForMs(.{ .collapse = 9 << 40, .url = 0 }, 1000));
+    try testing.expectEqual(
+        0,
+        cache_locks.uncacheableForMs(.{ .collapse = 9 << 40, .url = 0 }, 1000),
+    );
     try testing.expectEqual(0, cache_locks.uncacheableForMs(key, 1000 + uncacheable_ms));
     cache_locks.forgetUncacheable(key, 1000);
     try testing.expectEqual(0, cache_locks.uncacheableForMs(key, 1000));

@@ -1,5 +1,5 @@
-//! What the engine knows about the other nodes: the table that neuro/peers/service.py publishes, and
-//! the state that all threads update.
+//! What the engine knows about the other nodes: the table that neuro/peers/service.py publishes,
+//! and the state that all threads update.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -43,8 +43,10 @@ pub const Rules = struct {
     pub fn shouldCopy(self: *const Rules, candidate: Candidate) bool {
         if (candidate.size_bytes orelse 0 > self.popular_bytes_max) return false;
         if (candidate.is_predicted or candidate.request_count >= self.popular_after) return true;
-        const is_small = (candidate.size_bytes orelse return candidate.is_far) <= self.copy_bytes_max;
-        return is_small and (candidate.is_needed or candidate.is_far or candidate.request_count >= self.copy_after);
+        const is_small =
+            (candidate.size_bytes orelse return candidate.is_far) <= self.copy_bytes_max;
+        return is_small and
+            (candidate.is_needed or candidate.is_far or candidate.request_count >= self.copy_after);
     }
 };
 
@@ -66,13 +68,17 @@ pub const View = struct {
     exceptions: []const Exception = &.{},
 
     pub fn findPeer(self: *const View, node: NodeId) ?usize {
-        for (self.peers) |peer| if (peer.node == node) return peer.origin_set;
+        for (self.peers) |peer| {
+            if (peer.node == node) return peer.origin_set;
+        }
         return null;
     }
 
     /// Return the node of a certificate, 0 if it is rejected, or null if it has not been checked.
     pub fn identify(self: *const View, fingerprint: Fingerprint) ?NodeId {
-        for (self.certificates) |*known| if (std.mem.eql(u8, &known.fingerprint, &fingerprint)) return known.node;
+        for (self.certificates) |*known| {
+            if (std.mem.eql(u8, &known.fingerprint, &fingerprint)) return known.node;
+        }
         return null;
     }
 
@@ -163,16 +169,21 @@ const PreviousOwners = struct {
     }
 
     pub fn record(self: *PreviousOwners, is_found: bool) void {
-        if (is_found) self.miss_count.store(0, .monotonic) else _ = self.miss_count.fetchAdd(1, .monotonic);
+        if (is_found) {
+            self.miss_count.store(0, .monotonic);
+        } else {
+            _ = self.miss_count.fetchAdd(1, .monotonic);
+        }
     }
 
     pub fn areQueried(self: *const PreviousOwners, now_ms: u64) bool {
-        return now_ms < self.until_ms.load(.monotonic) and self.miss_count.load(.monotonic) < misses_max;
+        return now_ms < self.until_ms.load(.monotonic) and
+            self.miss_count.load(.monotonic) < misses_max;
     }
 };
 
-/// Count-min sketch of recent requests by key hash, with conservative updates. Each request also halves
-/// one column, so that the past fades. Concurrent updates may be lost.
+/// Count-min sketch of recent requests by key hash, with conservative updates. Each request also
+/// halves one column, so that the past fades. Concurrent updates may be lost.
 ///
 /// Source: Einziger, Friedman and Manes, "TinyLFU", ACM TOS 13 (2017).
 const Popularity = struct {
@@ -184,7 +195,9 @@ const Popularity = struct {
         const columns: [4]u16 = @bitCast(hash);
         const aged = self.next_aged.fetchAdd(1, .monotonic);
         var estimate: u8 = std.math.maxInt(u8);
-        for (&self.rows, columns) |*row, column| estimate = @min(estimate, row[column].load(.monotonic) +| 1);
+        for (&self.rows, columns) |*row, column| {
+            estimate = @min(estimate, row[column].load(.monotonic) +| 1);
+        }
         for (&self.rows, columns) |*row, column| {
             row[aged].store(row[aged].load(.monotonic) / 2, .monotonic);
             row[column].store(@max(estimate, row[column].load(.monotonic)), .monotonic);
@@ -194,7 +207,12 @@ const Popularity = struct {
 };
 
 test "peer objects are copied by size and popularity, and huge ones never" {
-    const rules = std.mem.zeroInit(Rules, .{ .copy_bytes_max = 50, .popular_bytes_max = 100, .copy_after = 2, .popular_after = 8 });
+    const rules = std.mem.zeroInit(Rules, .{
+        .copy_bytes_max = 50,
+        .popular_bytes_max = 100,
+        .copy_after = 2,
+        .popular_after = 8,
+    });
     for ([_]Rules.Candidate{
         .{ .size_bytes = 50, .request_count = 2 },
         .{ .size_bytes = 50, .is_needed = true },
@@ -203,13 +221,17 @@ test "peer objects are copied by size and popularity, and huge ones never" {
         .{ .size_bytes = null, .is_predicted = true },
         .{ .size_bytes = null, .request_count = 8 },
         .{ .size_bytes = null, .is_far = true },
-    }) |candidate| try std.testing.expect(rules.shouldCopy(candidate));
+    }) |candidate| {
+        try std.testing.expect(rules.shouldCopy(candidate));
+    }
     for ([_]Rules.Candidate{
         .{ .size_bytes = 1 },
         .{ .size_bytes = 51, .request_count = 7, .is_needed = true, .is_far = true },
         .{ .size_bytes = 101, .request_count = 200, .is_predicted = true },
         .{ .size_bytes = null, .request_count = 2, .is_needed = true },
-    }) |candidate| try std.testing.expect(!rules.shouldCopy(candidate));
+    }) |candidate| {
+        try std.testing.expect(!rules.shouldCopy(candidate));
+    }
 }
 
 test "peers that are previous owners are queried while they help, for a limited time" {
@@ -219,14 +241,18 @@ test "peers that are previous owners are queried while they help, for a limited 
     for (1..PreviousOwners.misses_max) |_| previous.record(false);
     previous.record(true);
     for (1..PreviousOwners.misses_max) |_| previous.record(false);
-    try std.testing.expect(previous.areQueried(1) and !previous.areQueried(PreviousOwners.duration_ms_max));
+    try std.testing.expect(
+        previous.areQueried(1) and !previous.areQueried(PreviousOwners.duration_ms_max),
+    );
     previous.record(false);
     try std.testing.expect(!previous.areQueried(1));
 }
 
 test "peer popularity counts saturate and fade" {
     var popularity = Popularity{};
-    for (1..300) |count| try std.testing.expectEqual(@min(count, 255), popularity.increment(0x1111_2222_3333_4444));
+    for (1..300) |count| {
+        try std.testing.expectEqual(@min(count, 255), popularity.increment(0x1111_2222_3333_4444));
+    }
     for (0..1 << 16) |_| _ = popularity.increment(0);
     try std.testing.expectEqual(128, popularity.increment(0x1111_2222_3333_4444));
 }

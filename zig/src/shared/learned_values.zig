@@ -15,7 +15,8 @@ const entry_overhead_bytes = 64;
 pub const LearnedValues = struct {
     /// The `Link` header lines of a page, by primary key (fetch/learning/hints.zig).
     preload_links: Table = .{},
-    /// The hits during an object's last freshness lifetime, by its key (fetch/learning/adaptive_ttl.zig).
+    /// The hits during an object's last freshness lifetime, by its key
+    /// (fetch/learning/adaptive_ttl.zig).
     hit_counts: Table = .{},
     /// The request targets of pending ACME HTTP-01 challenges, from neuro/proxy/engine_fetches.py.
     acme_targets: Table = .{},

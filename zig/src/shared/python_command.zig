@@ -103,7 +103,8 @@ pub const Command = struct {
 
     /// Return how many body bytes of a write have been sent, without chunk framing.
     pub fn sentBytes(self: *const Command) u64 {
-        return if (self.object != null) self.taken else @min(self.framed_at -| prefix_bytes, self.length);
+        if (self.object != null) return self.taken;
+        return @min(self.framed_at -| prefix_bytes, self.length);
     }
 
     pub fn framedRest(self: *Command) []const u8 {

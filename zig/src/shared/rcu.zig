@@ -7,7 +7,8 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 
-/// `Table` has the fields `generation: u64` and `next: ?*Table`, and frees itself in `destroy`. One writer.
+/// `Table` has the fields `generation: u64` and `next: ?*Table`, and frees itself in `destroy`. One
+/// writer.
 pub fn Published(comptime Table: type) type {
     return struct {
         const Self = @This();
@@ -41,7 +42,9 @@ pub fn Published(comptime Table: type) type {
                 if (table.generation <= seen) {
                     link.* = table.next;
                     table.destroy();
-                } else link = &table.next;
+                } else {
+                    link = &table.next;
+                }
             }
         }
 

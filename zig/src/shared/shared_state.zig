@@ -64,7 +64,8 @@ pub const Shared = struct {
         return .{ &self.thread_pool, &self.spill_space.readers, &self.spill_space.writers };
     }
 
-    /// Keep matching fetches in flight from storing their responses, and wake the requests that wait for them.
+    /// Keep matching fetches in flight from storing their responses, and wake the requests that
+    /// wait for them.
     pub fn recordPurge(self: *Shared, slab: *const Slab, selectors: PurgeSelectors) void {
         self.purge_history.record(slab, selectors);
         self.wakeLockWaiters();

@@ -1,7 +1,7 @@
 //! Per-thread response counters for each site.
 //!
-//! Python assigns the rows (rules/site_table.zig). Only the owning thread writes them, so counting needs
-//! no lock and shares no cache line.
+//! Python assigns the rows (rules/site_table.zig). Only the owning thread writes them, so counting
+//! needs no lock and shares no cache line.
 
 const std = @import("std");
 const abi_types = @import("abi_types.zig");
@@ -20,15 +20,24 @@ pub const Row = extern struct {
     duration_sum_us: u64,
     duration: [time_buckets]u64,
 
-    pub fn count(self: *Row, access: *const abi_types.Access, has_response: bool, is_timed: bool) void {
+    pub fn count(
+        self: *Row,
+        access: *const abi_types.Access,
+        has_response: bool,
+        is_timed: bool,
+    ) void {
         const Outcome = abi_types.Outcome;
         const outcome = access.outcome;
         abi_types.bump(&self.requests, 1);
         abi_types.bump(&self.body_bytes, access.body_bytes);
-        const is_hit = outcome == Outcome.hit or outcome == Outcome.stale or outcome == Outcome.prefetched;
+        const is_hit = outcome == Outcome.hit or
+            outcome == Outcome.stale or
+            outcome == Outcome.prefetched;
         if (is_hit) abi_types.bump(&self.hits, 1);
         if (is_hit or outcome < Outcome.bypass) abi_types.bump(&self.lookups, 1);
-        if (has_response and access.status >= 200) abi_types.bump(&self.status_class[access.status / 100 - 2], 1);
+        if (has_response and access.status >= 200) {
+            abi_types.bump(&self.status_class[access.status / 100 - 2], 1);
+        }
         if (!is_timed) return;
         abi_types.bump(&self.duration_sum_us, access.duration_us);
         const bits = 32 - @as(usize, @clz(access.duration_us / 1000));

@@ -18,7 +18,8 @@ pub const SliceLocks = struct {
     /// Incremented when a lock gets its first waiter, and when such a lock is released.
     wake_count: Atomic(u64) = .init(0),
     slots: [slot_count]Atomic(Slot) = @splat(.init(.{})),
-    /// For each lock: where the open response of its holder ends in the file, or 0 if there is none yet.
+    /// For each lock: where the open response of its holder ends in the file, or 0 if there is none
+    /// yet.
     response_ends: [slot_count]Atomic(u64) = @splat(.init(0)),
     marks: [slot_count]Atomic(MarkSlot) = @splat(.init(.{})),
 };
@@ -29,7 +30,11 @@ pub const SliceLock = struct {
     tag: u62,
 
     pub fn of(shared: *Shared, nonce: u64, number: u64) SliceLock {
-        return .{ .shared = shared, .number = number, .tag = @truncate(std.hash.int(nonce) +% number) };
+        return .{
+            .shared = shared,
+            .number = number,
+            .tag = @truncate(std.hash.int(nonce) +% number),
+        };
     }
 
     pub fn tryAcquire(self: SliceLock) bool {
@@ -51,7 +56,9 @@ pub const SliceLock = struct {
 
     /// Register as a waiter. Returns false if the lock is not held.
     pub fn wait(self: SliceLock) bool {
-        if (self.slot().cmpxchgStrong(self.held(false), self.held(true), .seq_cst, .seq_cst)) |found| return found == self.held(true);
+        if (self.slot().cmpxchgStrong(self.held(false), self.held(true), .seq_cst, .seq_cst)) |found| {
+            return found == self.held(true);
+        }
         self.wakeAll();
         return true;
     }
@@ -78,7 +85,8 @@ pub const SliceLock = struct {
 pub const Mark = enum {
     /// Ranges are forwarded unchanged.
     unsliceable,
-    /// A file that changes again while it has this mark, such as a growing log, becomes unsliceable.
+    /// A file that changes again while it has this mark, such as a growing log, becomes
+    /// unsliceable.
     changed,
 
     pub fn set(self: Mark, shared: *Shared, hash: u64, now_ms: u64) void {
@@ -86,7 +94,13 @@ pub const Mark = enum {
             .unsliceable => 600,
             .changed => 60,
         };
-        self.slot(shared, hash).store(.{ .tag = @truncate(hash >> 32), .until_s = @truncate(now_ms / std.time.ms_per_s + ttl_s) }, .monotonic);
+        self.slot(shared, hash).store(
+            .{
+                .tag = @truncate(hash >> 32),
+                .until_s = @truncate(now_ms / std.time.ms_per_s + ttl_s),
+            },
+            .monotonic,
+        );
     }
 
     pub fn isSet(self: Mark, shared: *Shared, hash: u64, now_ms: u64) bool {

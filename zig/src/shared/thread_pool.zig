@@ -62,7 +62,9 @@ pub const ThreadPool = struct {
     /// Start the threads. The pool must not move afterward.
     pub fn start(self: *ThreadPool) error{System}!void {
         errdefer self.stop();
-        for (self.handles[0..self.thread_count]) |*handle| handle.* = threads.spawn(work, .{self}) catch return error.System;
+        for (self.handles[0..self.thread_count]) |*handle| {
+            handle.* = threads.spawn(work, .{self}) catch return error.System;
+        }
     }
 
     /// Run the remaining jobs and join the threads. Idempotent.
@@ -71,7 +73,9 @@ pub const ThreadPool = struct {
         self.is_stopping = true;
         self.mutex.unlock();
         _ = std.c.pthread_cond_broadcast(&self.has_work);
-        for (self.handles) |handle| if (handle) |thread| thread.join();
+        for (self.handles) |handle| {
+            if (handle) |thread| thread.join();
+        }
         self.handles = @splat(null);
     }
 
@@ -139,7 +143,10 @@ test "thread pool: jobs run on another thread, complete on the submitter's, and 
     try pool.start();
     defer pool.stop();
 
-    var countdowns: [20]Countdown = @splat(.{ .pool = &pool, .submitter = std.Thread.getCurrentId() });
+    var countdowns: [20]Countdown = @splat(.{
+        .pool = &pool,
+        .submitter = std.Thread.getCurrentId(),
+    });
     for (&countdowns) |*countdown| pool.submit(&countdown.job, &completions);
     pool.waitUntilIdle();
     for (countdowns) |countdown| try std.testing.expectEqual(49, countdown.remaining);

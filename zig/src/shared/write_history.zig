@@ -1,11 +1,12 @@
-//! When each URL was last changed by an unsafe request, in constant memory. See fetch/peers/writes.zig.
+//! When each URL was last changed by an unsafe request, in constant memory. See
+//! fetch/peers/writes.zig.
 //!
-//! This is a count-min sketch whose cells hold times. It never forgets a write, but after collisions it
-//! reports one that is too recent or did not happen. That costs an origin request.
+//! This is a count-min sketch whose cells hold times. It never forgets a write, but after
+//! collisions it reports one that is too recent or did not happen. That costs an origin request.
 //!
-//! The rows hash different parts of the URL, which confines a flood of writes. Distinct queries do not
-//! affect other paths, distinct paths do not affect other top-level directories, and one host reaches
-//! only 1/64 of the row for directories.
+//! The rows hash different parts of the URL, which confines a flood of writes. Distinct queries do
+//! not affect other paths, distinct paths do not affect other top-level directories, and one host
+//! reaches only 1/64 of the row for directories.
 
 const std = @import("std");
 const key_hash = @import("../slab/key_hash.zig");
@@ -49,9 +50,13 @@ pub const WriteHistory = struct {
     pub fn record(self: *WriteHistory, columns: Columns, write: Write, started_s: u32) void {
         const previous = self.etag_hashes[columns[0]].swap(write.etag_hash, .seq_cst);
         var previous_s: u32 = std.math.maxInt(u32);
-        for (&self.rows, columns) |*row, column| previous_s = @min(previous_s, row[column].fetchMax(write.time_s, .seq_cst));
+        for (&self.rows, columns) |*row, column| {
+            previous_s = @min(previous_s, row[column].fetchMax(write.time_s, .seq_cst));
+        }
         // The origin may have executed overlapping writes in either order.
-        if (previous_s >= started_s and previous != write.etag_hash) self.etag_hashes[columns[0]].store(0, .seq_cst);
+        if (previous_s >= started_s and previous != write.etag_hash) {
+            self.etag_hashes[columns[0]].store(0, .seq_cst);
+        }
     }
 
     pub fn find(self: *const WriteHistory, columns: Columns) Write {
@@ -68,13 +73,28 @@ test "write history: a flood hides no write, and spares other paths, directories
     const secret: [16]u8 = @splat(7);
     const history = try std.testing.allocator.create(WriteHistory);
     defer std.testing.allocator.destroy(history);
-    inline for (.{ .{ "a/x/form?{d}", "a/x/{d}" }, .{ "a/api/{d}", "a/static/{d}" }, .{ "a/{d}", "b/{d}" } }) |formats| {
+    inline for (.{
+        .{ "a/x/form?{d}", "a/x/{d}" },
+        .{ "a/api/{d}", "a/static/{d}" },
+        .{ "a/{d}", "b/{d}" },
+    }) |formats| {
         var buffer: [32]u8 = undefined;
         history.* = .{};
         history.record(columnsOf("c/page", &secret), .{ .time_s = 1 }, 1);
-        for (0..2 * column_count) |number| history.record(columnsOf(try std.fmt.bufPrint(&buffer, formats[0], .{number}), &secret), .{ .time_s = 2 }, 2);
+        for (0..2 * column_count) |number| {
+            history.record(
+                columnsOf(try std.fmt.bufPrint(&buffer, formats[0], .{number}), &secret),
+                .{ .time_s = 2 },
+                2,
+            );
+        }
         try std.testing.expectEqual(1, history.find(columnsOf("c/page", &secret)).time_s);
-        for (0..100) |number| try std.testing.expectEqual(0, history.find(columnsOf(try std.fmt.bufPrint(&buffer, formats[1], .{number}), &secret)).time_s);
+        for (0..100) |number| {
+            try std.testing.expectEqual(
+                0,
+                history.find(columnsOf(try std.fmt.bufPrint(&buffer, formats[1], .{number}), &secret)).time_s,
+            );
+        }
     }
 }
 

@@ -61,7 +61,9 @@ fn findGroup(slab: *Slab, group: []Lookup) void {
     @setRuntimeSafety(false);
     var hashes: [group_size]u64 = undefined;
     var refs: [group_size]u32 = undefined;
-    for (group, hashes[0..group.len]) |*want, *hash| hash.* = key_hash.low(want.key, &slab.hash_key);
+    for (group, hashes[0..group.len]) |*want, *hash| {
+        hash.* = key_hash.low(want.key, &slab.hash_key);
+    }
     // Use a separate loop: a prefetch waits for its TLB miss, and only nearby ones overlap.
     for (hashes[0..group.len]) |hash| slab.index.prefetch(hash);
     for (group, hashes[0..group.len], refs[0..group.len]) |*want, hash, *ref| {
@@ -74,10 +76,13 @@ fn findGroup(slab: *Slab, group: []Lookup) void {
         if (ref.* != 0) prefetchObject(slab, ref.*, want.key.len);
     }
     for (group, hashes[0..group.len], refs[0..group.len]) |*want, hash, ref| {
-        const is_match = ref != 0 and (KeyIs{ .slab = slab, .hash = hash, .key = want.key }).accepts(ref);
+        const is_match = ref != 0 and
+            (KeyIs{ .slab = slab, .hash = hash, .key = want.key }).accepts(ref);
         if (is_match) {
             const object = slab.pages.object(ref);
             want.object = if (slab.purge.match(object) == .none) object else null;
-        } else want.object = slab.find(.{ .lo = hash, .hi = 0 }, want.key);
+        } else {
+            want.object = slab.find(.{ .lo = hash, .hi = 0 }, want.key);
+        }
     }
 }

@@ -19,7 +19,12 @@ const Runs = struct {
 
     fn of(slab: *Slab, object: *Object, first: u64, end: u64) Runs {
         const is_certain = !object.hasExtents() or !slab.arena.residency.hasFile();
-        return .{ .slab = slab, .object = object, .at = first, .end = if (is_certain) first else end };
+        return .{
+            .slab = slab,
+            .object = object,
+            .at = first,
+            .end = if (is_certain) first else end,
+        };
     }
 
     fn next(self: *Runs) ?[]const u8 {
@@ -32,7 +37,8 @@ const Runs = struct {
     }
 };
 
-/// Return the offset of the first byte in the range that must be read from disk or verified, or null.
+/// Return the offset of the first byte in the range that must be read from disk or verified, or
+/// null.
 pub inline fn findAbsent(slab: *Slab, object: *Object, first: u64, end: u64) ?u64 {
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| {
@@ -49,13 +55,23 @@ pub fn isInMemory(slab: *Slab, object: *Object) bool {
 /// Whether the entire body can be read without blocking, even if it is not verified.
 pub fn isResident(slab: *Slab, object: *Object) bool {
     var runs = Runs.of(slab, object, 0, object.filled());
-    while (runs.next()) |run| if (!slab.arena.residency.isResident(run)) return false;
+    while (runs.next()) |run| {
+        if (!slab.arena.residency.isResident(run)) return false;
+    }
     return true;
 }
 
 /// Record that a range is being served. An object's first request does not count as reuse.
-pub inline fn recordAccess(slab: *Slab, object: *Object, first: u64, end: u64, is_loading: bool) void {
-    if (!slab.arena.residency.is_memory_limited or slab.hitsOf(object).load(.monotonic) == 0) return;
+pub inline fn recordAccess(
+    slab: *Slab,
+    object: *Object,
+    first: u64,
+    end: u64,
+    is_loading: bool,
+) void {
+    if (!slab.arena.residency.is_memory_limited or slab.hitsOf(object).load(.monotonic) == 0) {
+        return;
+    }
     var runs = Runs.of(slab, object, first, end);
     while (runs.next()) |run| slab.arena.residency.recordAccess(run, is_loading);
 }
@@ -79,11 +95,16 @@ pub fn requestDirect(slab: *Slab, object: *Object, first: u64, end: u64) ?*direc
     while (at < last) : (direct_buffer.part_count += 1) {
         const extent = slab.extentAt(object, at);
         const length = @min(extent.len, last - at);
-        if (direct_buffer.part_count == direct_io.parts_max or !residency.isAbsent(extent[0..length])) {
+        if (direct_buffer.part_count == direct_io.parts_max or
+            !residency.isAbsent(extent[0..length]))
+        {
             residency.direct_buffers.leave(direct_buffer);
             return null;
         }
-        direct_buffer.parts[direct_buffer.part_count] = .{ .offset = residency.offsetOf(extent), .length = length };
+        direct_buffer.parts[direct_buffer.part_count] = .{
+            .offset = residency.offsetOf(extent),
+            .length = length,
+        };
         at += length;
     }
     residency.requestDirect(direct_buffer);
@@ -93,6 +114,8 @@ pub fn requestDirect(slab: *Slab, object: *Object, first: u64, end: u64) ?*direc
 /// Load a range into memory, blocking. Returns false on a disk error or corrupt data.
 pub fn load(slab: *Slab, object: *Object, first: u64, end: u64) bool {
     var runs = Runs.of(slab, object, first, end);
-    while (runs.next()) |run| if (!slab.arena.residency.load(run)) return false;
+    while (runs.next()) |run| {
+        if (!slab.arena.residency.load(run)) return false;
+    }
     return true;
 }

@@ -25,7 +25,8 @@ pub const Change = extern struct {
 };
 
 /// Return the BLAKE2b digest of a key. Unlike the index hash, which uses a per-arena secret, it is
-/// the same on all nodes. Mirrored by `hash_key` in neuro/cluster/metadata/control_plane_interfaces.py.
+/// the same on all nodes. Mirrored by `hash_key` in
+/// neuro/cluster/metadata/control_plane_interfaces.py.
 pub fn digestOf(key: []const u8) [16]u8 {
     var out: [16]u8 = undefined;
     Blake2b128.hash(key, &out, .{ .context = "nc-cache-key\x00\x00\x00\x00".* });

@@ -15,6 +15,11 @@ export fn nc_slab_watch(slab: *Slab, count: u32) slab_abi.Status {
     return .ok;
 }
 
-export fn nc_slab_poll_changes(slab: *Slab, out: [*]change_feed.Change, count: u32, dropped: *u64) u32 {
+export fn nc_slab_poll_changes(
+    slab: *Slab,
+    out: [*]change_feed.Change,
+    count: u32,
+    dropped: *u64,
+) u32 {
     return change_feed.poll(slab, out[0..count], dropped);
 }

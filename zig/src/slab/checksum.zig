@@ -5,7 +5,8 @@
 //! Fields that change without the lock or are meaningless to another process are excluded: saved
 //! hits, marks, state, links and the prefetched flag.
 //!
-//! Corrupt objects are handled in maintenance/corruption_check.zig and maintenance/recovery_scan.zig.
+//! Corrupt objects are handled in maintenance/corruption_check.zig and
+//! maintenance/recovery_scan.zig.
 
 const std = @import("std");
 const crc32c = @import("../crc32c.zig");
@@ -40,7 +41,11 @@ const checksummed_end = @offsetOf(Object, "last_modified_word") + 4;
 
 fn checksum(slab: *Slab, object: *const Object) u32 {
     const bytes: [*]const u8 = @ptrCast(object);
-    const place = [_]u32{ slab.refOf(object), object.size_class, object.generation.load(.monotonic) };
+    const place = [_]u32{
+        slab.refOf(object),
+        object.size_class,
+        object.generation.load(.monotonic),
+    };
     var sum = crc32c.extend(slab.checksum_seed, std.mem.asBytes(&place));
     sum = crc32c.extend(sum, bytes[checksummed_start..checksummed_end]);
     const code = object.code_word.load(.monotonic) & ~object_layout.flag_prefetched;
@@ -118,16 +123,23 @@ pub fn isBodyIntact(slab: *Slab, object: *Object, scope: enum { body, granules }
     while (offset < length) {
         const chunk = slab.chunkAt(object, offset);
         if (chunk.len == 0) return false;
-        const borrowed = if (object.hasExtents()) residency.borrow(chunk) orelse return false else null;
+        const borrowed = if (object.hasExtents())
+            residency.borrow(chunk) orelse return false
+        else
+            null;
         defer if (borrowed) |span| residency.release(span);
         const has_granules = scope == .granules and object.hasExtents() and residency.hasFile();
-        sum = if (has_granules) verifyGranules(slab, chunk, sum) orelse return false else crc32c.extend(sum, chunk);
+        sum = if (has_granules)
+            verifyGranules(slab, chunk, sum) orelse return false
+        else
+            crc32c.extend(sum, chunk);
         offset += chunk.len;
     }
     return sum == object.body_crc32c;
 }
 
-/// Return `body_crc32c` extended by the resident data of an extent, or null if a granule is corrupt.
+/// Return `body_crc32c` extended by the resident data of an extent, or null if a granule is
+/// corrupt.
 fn verifyGranules(slab: *Slab, extent: []const u8, body_crc32c: u32) ?u32 {
     const arena = &slab.arena;
     var sum = body_crc32c;
@@ -146,6 +158,9 @@ fn verifyGranules(slab: *Slab, extent: []const u8, body_crc32c: u32) ?u32 {
 
 comptime {
     // No field in the checksummed range may change without the lock.
-    std.debug.assert(@offsetOf(Object, "hash") == checksummed_start + 4 and checksummed_end == @offsetOf(Object, "header_crc32c"));
+    std.debug.assert(
+        @offsetOf(Object, "hash") == checksummed_start + 4 and
+            checksummed_end == @offsetOf(Object, "header_crc32c"),
+    );
     std.debug.assert(checksummed_end - checksummed_start == 48);
 }

@@ -35,10 +35,16 @@ pub const Report = extern struct {
 /// the call. After error.NoMemory, it may only be closed.
 pub fn detach(slab: *Slab, bytes_max: u64) error{ WrongState, NoMemory }!Report {
     // A slab that was opened on a read-only file system has nothing to release.
-    if (!slab.arena.isFile()) return if (slab.arena.probe.peek() == .read_only) .{} else error.WrongState;
+    if (!slab.arena.isFile()) {
+        return if (slab.arena.probe.peek() == .read_only) .{} else error.WrongState;
+    }
     var index = try Index.init(&slab.failpoint, slab.arena.bytes.len);
     errdefer index.deinit();
-    var copier: Copier = .{ .slab = slab, .bytes_max = bytes_max, .target = try anonymous_mappings.mapSparse(&slab.failpoint, slab.arena.bytes.len) };
+    var copier: Copier = .{
+        .slab = slab,
+        .bytes_max = bytes_max,
+        .target = try anonymous_mappings.mapSparse(&slab.failpoint, slab.arena.bytes.len),
+    };
     errdefer anonymous_mappings.unmap(copier.target);
     // With huge pages, each copied header would take 2 MiB.
     _ = std.c.madvise(copier.target.ptr, copier.target.len, std.c.MADV.NOHUGEPAGE);
@@ -72,8 +78,11 @@ const Copier = struct {
             if (class >= size_class.head_count) continue;
             for (0..size_class.slotCount(class)) |slot| {
                 if (!pages.isTaken(@intCast(index), @intCast(slot))) continue;
-                const object = pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
-                if (self.slab.pinsOf(object).count() != 0 and object.state() != .free) self.copyObject(object);
+                const object =
+                    pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
+                if (self.slab.pinsOf(object).count() != 0 and object.state() != .free) {
+                    self.copyObject(object);
+                }
             }
         }
     }
@@ -82,7 +91,9 @@ const Copier = struct {
         // A quarantined object with an undamaged body has a corrupt header.
         const is_header_intact = !object.isQuarantined() or object.isDamaged();
         const is_readable = is_header_intact and (!object.hasExtents() or self.copyExtents(object));
-        const copy: *Object = @ptrCast(@alignCast(self.copyBytes(reclaim.bytesOf(self.slab, self.slab.refOf(object)))));
+        const copy: *Object = @ptrCast(@alignCast(self.copyBytes(
+            reclaim.bytesOf(self.slab, self.slab.refOf(object)),
+        )));
         _ = copy.marks.fetchAnd(~object_layout.mark_indexed, .monotonic);
         if (is_readable) {
             self.report.objects += 1;
@@ -100,7 +111,10 @@ const Copier = struct {
         if (table != 0) _ = self.copyBytes(reclaim.bytesOf(slab, table));
         // A fill goes on to use the space that it has reserved.
         const extents = slab.extents(object);
-        const reserved = if (extents.len == 0) 0 else @as(u64, extents[extents.len - 1].end) * object_layout.unit_bytes;
+        const reserved = if (extents.len == 0)
+            0
+        else
+            @as(u64, extents[extents.len - 1].end) * object_layout.unit_bytes;
         if (object.isDamaged() or reserved > self.bytes_max - self.report.bytes) return false;
         self.report.bytes += reserved;
         var at: u64 = 0;

@@ -36,7 +36,9 @@ pub const Epochs = struct {
 
     pub fn register(self: *Epochs) error{TooManyReaders}!u32 {
         for (self.readers, 0..) |*reader, index| {
-            if (reader.taken.cmpxchgStrong(0, 1, .acq_rel, .monotonic) == null) return @intCast(index);
+            if (reader.taken.cmpxchgStrong(0, 1, .acq_rel, .monotonic) == null) {
+                return @intCast(index);
+            }
         }
         return error.TooManyReaders;
     }

@@ -67,7 +67,11 @@ pub const Plan = struct {
     tail_count: u32,
 
     pub fn make(grain: size_class.Grain, body_length: u64) Plan {
-        var plan: Plan = .{ .pages = body_length / size_class.page_bytes, .tail = undefined, .tail_count = 0 };
+        var plan: Plan = .{
+            .pages = body_length / size_class.page_bytes,
+            .tail = undefined,
+            .tail_count = 0,
+        };
         const rest = body_length % size_class.page_bytes;
         if (rest == 0) return plan;
         const one = grain.extentAtLeast(rest);
@@ -105,9 +109,13 @@ fn check(slab: *Slab, spec: *const Spec) BeginError!void {
     if (spec.status < 100 or spec.status > 599) return error.Invalid;
     if (spec.flags > object_layout.flags_mask) return error.Invalid;
     const bound = object_layout.part_bytes_max;
-    if (spec.headers.len > bound or spec.headers_304.len > bound or spec.meta.len > bound) return error.TooLarge;
+    if (spec.headers.len > bound or spec.headers_304.len > bound or spec.meta.len > bound) {
+        return error.TooLarge;
+    }
     if (@as(u64, spec.etag_offset) + spec.etag_length > spec.headers.len) return error.Invalid;
-    if (spec.body_length != length_unknown and spec.body_length > slab.bodyBytesMax()) return error.TooLarge;
+    if (spec.body_length != length_unknown and spec.body_length > slab.bodyBytesMax()) {
+        return error.TooLarge;
+    }
 }
 
 /// Start a fill. Returns a FILLING object with one pin, which belongs to the writer. Fails with
@@ -121,9 +129,12 @@ pub fn begin(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Obj
 }
 
 fn isInline(slab: *Slab, head: usize, body_length: u64) bool {
-    if (body_length == length_unknown or head + body_length > size_class.head_bytes_max) return false;
+    if (body_length == length_unknown or head + body_length > size_class.head_bytes_max) {
+        return false;
+    }
     if (!slab.arena.residency.is_memory_limited or body_length <= inline_bytes_crowded) return true;
-    return body_length <= inline_bytes_limited and slab.pages.headPageCount() < slab.arena.headPagesMax() * 3 / 4;
+    return body_length <= inline_bytes_limited and
+        slab.pages.headPageCount() < slab.arena.headPagesMax() * 3 / 4;
 }
 
 fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
@@ -134,7 +145,9 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
     if (!is_inline) {
         if (!slab.arena.residency.isWritable()) return error.NoSpace;
         entries = entries_unknown;
-        if (spec.body_length != length_unknown) entries = Plan.make(slab.grain, spec.body_length).count();
+        if (spec.body_length != length_unknown) {
+            entries = Plan.make(slab.grain, spec.body_length).count();
+        }
         if (entries > entries_inline_max) entries = 0;
     }
     const table_bytes = 8 + @sizeOf(ExtentHeader) + entries * @sizeOf(Extent);
@@ -152,10 +165,12 @@ fn make(slab: *Slab, spec: *const Spec, blocking: Blocking) BeginError!*Object {
             .inline_capacity = @intCast(entries),
             .filled = .init(0),
         };
-        if (spec.body_length != length_unknown) reserve(slab, object, spec.body_length, blocking) catch |reason| {
-            discard(slab, object);
-            return reason;
-        };
+        if (spec.body_length != length_unknown) {
+            reserve(slab, object, spec.body_length, blocking) catch |reason| {
+                discard(slab, object);
+                return reason;
+            };
+        }
     }
     slab.pinsOf(object).openPinned();
     object.state_word.store(@backingInt(object_layout.State.filling), .release);
@@ -214,13 +229,21 @@ fn append(slab: *Slab, object: *Object, class: u8, blocking: Blocking) reclaim.E
     reclaim.ownerOf(slab, ref).store(slab.refOf(object), .release);
     const table = slab.extentTable(header);
     const start = if (count == 0) 0 else table[count - 1].end;
-    table[count] = .{ .ref = ref, .end = start + @as(u32, @intCast(size_class.slotBytes(class) / unit_bytes)) };
+    table[count] = .{
+        .ref = ref,
+        .end = start + @as(u32, @intCast(size_class.slotBytes(class) / unit_bytes)),
+    };
     header.count.store(count + 1, .release);
 }
 
 /// Switch to an external table with at least twice the capacity. The old table is kept, because
 /// readers may still be using it.
-fn growTable(slab: *Slab, object: *Object, header: *ExtentHeader, blocking: Blocking) reclaim.Error!void {
+fn growTable(
+    slab: *Slab,
+    object: *Object,
+    header: *ExtentHeader,
+    blocking: Blocking,
+) reclaim.Error!void {
     const wanted = @sizeOf(TableHeader) + 2 * @as(u64, header.capacity) * @sizeOf(Extent);
     const class = slab.grain.extentAtLeast(wanted);
     const capacity = (size_class.slotBytes(class) - @sizeOf(TableHeader)) / @sizeOf(Extent);
@@ -259,7 +282,9 @@ fn writableSpace(slab: *Slab, object: *Object) []u8 {
         return base[object.headLength() + filled .. object.headLength() + length];
     }
     const entries = slab.extents(object);
-    if (entries.len == 0 or filled >= @as(u64, entries[entries.len - 1].end) * unit_bytes) return &.{};
+    if (entries.len == 0 or filled >= @as(u64, entries[entries.len - 1].end) * unit_bytes) {
+        return &.{};
+    }
     const run = slab.extentAt(object, filled);
     return run[0..@min(run.len, bound - filled)];
 }
@@ -320,7 +345,9 @@ pub fn write(slab: *Slab, object: *Object, data: *[]const u8, blocking: Blocking
         const part = data.*[0..@min(data.len, present.len)];
         const target = present[0..part.len];
         // A write through the mapping could block on a page fault or on dirty page throttling.
-        if (!object.hasExtents() or (!residency.is_memory_limited and residency.isResident(target))) {
+        if (!object.hasExtents() or
+            (!residency.is_memory_limited and residency.isResident(target)))
+        {
             @memcpy(target, part);
             extendChecksums(slab, object, target, part);
             if (object.hasExtents()) residency.markVerified(target);
@@ -331,7 +358,9 @@ pub fn write(slab: *Slab, object: *Object, data: *[]const u8, blocking: Blocking
             slab.arena.probe.awaitThaw();
             extendChecksums(slab, object, target, part);
             const is_early = object.filled() + part.len <= early_bytes;
-            if (!residency.admitWritten(target, .{ .ends_slot = part.len == present.len, .is_early = is_early })) return error.NoSpace;
+            if (!residency.admitWritten(target, .{ .ends_slot = part.len == present.len, .is_early = is_early })) {
+                return error.NoSpace;
+            }
         }
         object.setFilled(object.filled() + part.len);
         data.* = data.*[part.len..];
@@ -348,21 +377,24 @@ pub fn publish(slab: *Slab, fill: *Object, copy: ?*Object) EndError!*Object {
     return copy orelse fill;
 }
 
-/// Like `publish`, but returns false and leaves the fill open if it is incomplete or the condition no
-/// longer holds.
+/// Like `publish`, but returns false and leaves the fill open if it is incomplete or the condition
+/// no longer holds.
 pub fn publishIf(slab: *Slab, fill: *Object, copy: ?*Object, condition: Precondition) bool {
     return tryPublish(slab, fill, copy, condition) catch false;
 }
 
 fn tryPublish(slab: *Slab, fill: *Object, copy: ?*Object, condition: ?Precondition) EndError!bool {
-    if (copy) |one| if (one.state() != .filling or one.filled() != fill.filled()) return error.WrongState;
+    if (copy) |one| {
+        if (one.state() != .filling or one.filled() != fill.filled()) return error.WrongState;
+    }
     try finish(slab, fill);
     const stored = copy orelse fill;
     checksum.update(slab, stored);
     slab.lock();
     defer slab.unlock();
     if (condition != null and !condition.?.holds(slab, stored)) {
-        // With a valid checksum, the recovery scan would restore the object after `completeUnindexed`.
+        // With a valid checksum, the recovery scan would restore the object after
+        // `completeUnindexed`.
         checksum.invalidate(stored);
         return false;
     }
@@ -429,7 +461,11 @@ fn close(slab: *Slab) void {
 fn finish(slab: *Slab, fill: *Object) EndError!void {
     if (fill.state() != .filling) return error.WrongState;
     const length = fill.bodyLength();
-    if (length == length_unknown) trim(slab, fill) else if (fill.filled() < length) return error.Incomplete;
+    if (length == length_unknown) {
+        trim(slab, fill);
+    } else if (fill.filled() < length) {
+        return error.Incomplete;
+    }
 }
 
 /// Free the last extent if nothing was written to it. Readers never go past `filled`.
@@ -455,14 +491,23 @@ fn isWorthCompacting(slab: *Slab, fill: *Object) bool {
 /// Copy a finished body of unknown length into better-fitting slots. Returns a second fill, to be
 /// passed to `publish` or aborted, or null if copying is not worthwhile or there is no space. On
 /// error.Corrupt the body failed its checksum, and the caller must abort `fill`.
-pub fn compact(slab: *Slab, fill: *Object, blocking: Blocking) error{ WouldWait, WrongState, Corrupt }!?*Object {
+pub fn compact(
+    slab: *Slab,
+    fill: *Object,
+    blocking: Blocking,
+) error{ WouldWait, WrongState, Corrupt }!?*Object {
     try awaitThaw(slab, blocking);
     const is_worth_it = fill.hasExtents() and isWorthCompacting(slab, fill);
     if (fill.state() != .filling) return error.WrongState;
     if (!is_worth_it) return null;
-    const is_written_aside = slab.arena.residency.is_memory_limited and !isInline(slab, fill.headLength(), fill.filled());
-    if (blocking == .none and (is_written_aside or !body_disk_reads.isInMemory(slab, fill))) return error.WouldWait;
-    const copy = make(slab, &specOf(fill), blocking) catch |reason| return if (reason == error.WouldWait) error.WouldWait else null;
+    const is_written_aside = slab.arena.residency.is_memory_limited and
+        !isInline(slab, fill.headLength(), fill.filled());
+    if (blocking == .none and (is_written_aside or !body_disk_reads.isInMemory(slab, fill))) {
+        return error.WouldWait;
+    }
+    const copy = make(slab, &specOf(fill), blocking) catch |reason| {
+        return if (reason == error.WouldWait) error.WouldWait else null;
+    };
     copyBody(slab, fill, copy, blocking) catch |reason| {
         end(slab, copy);
         if (reason == error.Corrupt) slab.counters.objects_corrupt.add(1);
@@ -475,7 +520,12 @@ pub fn compact(slab: *Slab, fill: *Object, blocking: Blocking) error{ WouldWait,
 }
 
 /// Copy and verify the entire body of `fill`, which may also be a stored object. May block on disk.
-pub fn copyBody(slab: *Slab, fill: *Object, copy: *Object, blocking: Blocking) (BufferError || error{Corrupt})!void {
+pub fn copyBody(
+    slab: *Slab,
+    fill: *Object,
+    copy: *Object,
+    blocking: Blocking,
+) (BufferError || error{Corrupt})!void {
     if (!body_disk_reads.load(slab, fill, 0, fill.filled())) return error.Corrupt;
     while (copy.filled() < fill.filled()) {
         var chunk = slab.chunkAt(fill, copy.filled());

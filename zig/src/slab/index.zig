@@ -74,15 +74,29 @@ pub const Index = struct {
     emptied_at: u64 = none,
     bucket_count_last: u64,
 
-    pub fn init(failpoint: *anonymous_mappings.Failpoint, arena_bytes: u64) anonymous_mappings.Error!Index {
+    pub fn init(
+        failpoint: *anonymous_mappings.Failpoint,
+        arena_bytes: u64,
+    ) anonymous_mappings.Error!Index {
         const last = arena_bytes / arena_bytes_per_entry_last / entries_per_bucket;
-        var self: Index = .{ .bucket_count_last = std.math.ceilPowerOfTwoAssert(u64, @max(last, bucket_count_min)) };
+        var self: Index = .{
+            .bucket_count_last = std.math.ceilPowerOfTwoAssert(u64, @max(last, bucket_count_min)),
+        };
         const wanted = arena_bytes / arena_bytes_per_entry_first / entries_per_bucket;
-        try self.open(failpoint, 0, std.math.ceilPowerOfTwoAssert(u64, @max(wanted, bucket_count_min)));
+        try self.open(
+            failpoint,
+            0,
+            std.math.ceilPowerOfTwoAssert(u64, @max(wanted, bucket_count_min)),
+        );
         return self;
     }
 
-    fn open(self: *Index, failpoint: *anonymous_mappings.Failpoint, table: u8, count: u64) anonymous_mappings.Error!void {
+    fn open(
+        self: *Index,
+        failpoint: *anonymous_mappings.Failpoint,
+        table: u8,
+        count: u64,
+    ) anonymous_mappings.Error!void {
         self.tables[table] = .{
             .memory = try anonymous_mappings.Table(Bucket).init(failpoint, count),
             .mask = @intCast(count - 1),
@@ -94,8 +108,15 @@ pub const Index = struct {
     }
 
     /// Size the table for `entry_count` entries. Call before the first insertion.
-    pub fn reserve(self: *Index, failpoint: *anonymous_mappings.Failpoint, entry_count: u64) anonymous_mappings.Error!void {
-        const wanted = std.math.ceilPowerOfTwoAssert(u64, entry_count * 16 / full_sixteenths / entries_per_bucket + 1);
+    pub fn reserve(
+        self: *Index,
+        failpoint: *anonymous_mappings.Failpoint,
+        entry_count: u64,
+    ) anonymous_mappings.Error!void {
+        const wanted = std.math.ceilPowerOfTwoAssert(
+            u64,
+            entry_count * 16 / full_sixteenths / entries_per_bucket + 1,
+        );
         const count = @min(wanted, self.bucket_count_last);
         if (count <= @as(u64, self.tables[0].mask) + 1) return;
         var smaller = self.tables[0].memory;
@@ -108,7 +129,11 @@ pub const Index = struct {
     }
 
     fn change(self: *Index, table: u8, is_growing: bool) void {
-        const next: State = .{ .table = table, .is_growing = is_growing, .version = self.now().version +% 1 };
+        const next: State = .{
+            .table = table,
+            .is_growing = is_growing,
+            .version = self.now().version +% 1,
+        };
         self.state.store(@bitCast(next), .seq_cst);
     }
 
@@ -194,14 +219,22 @@ pub const Index = struct {
             const word = &bucket.words[@ctz(candidates)];
             const value = word.load(.seq_cst);
             const ref: u32 = @truncate(value);
-            if (ref != 0 and value >> 32 == tag and context.accepts(ref)) return .{ .word = word, .ref = ref };
+            if (ref != 0 and value >> 32 == tag and context.accepts(ref)) {
+                return .{ .word = word, .ref = ref };
+            }
         }
         return null;
     }
 
     /// Insert a reference and return null, or return an occupant that the caller must remove before
     /// retrying. Grows a nearly full table if memory allows. Requires the slab lock.
-    pub fn insert(self: *Index, failpoint: *anonymous_mappings.Failpoint, epoch: u64, hash: u64, ref: u32) ?u32 {
+    pub fn insert(
+        self: *Index,
+        failpoint: *anonymous_mappings.Failpoint,
+        epoch: u64,
+        hash: u64,
+        ref: u32,
+    ) ?u32 {
         if (self.now().is_growing) {
             if (self.move(epoch)) |victim| return victim;
         } else if (self.used.load(.monotonic) >= self.capacity() / 16 * full_sixteenths) {
@@ -245,7 +278,9 @@ pub const Index = struct {
     }
 
     fn freeWord(bucket: *Bucket) ?*Word {
-        for (&bucket.words) |*word| if (word.load(.monotonic) == 0) return word;
+        for (&bucket.words) |*word| {
+            if (word.load(.monotonic) == 0) return word;
+        }
         return null;
     }
 
@@ -316,7 +351,9 @@ pub const Index = struct {
     }
 
     fn forgetIn(self: *Index, table: *const Table, ref: u32) void {
-        for (table.memory.items) |*bucket| for (&bucket.words) |*word| self.forgetAt(word, ref);
+        for (table.memory.items) |*bucket| {
+            for (&bucket.words) |*word| self.forgetAt(word, ref);
+        }
     }
 
     fn forgetAt(self: *Index, word: *Word, ref: u32) void {

@@ -33,7 +33,9 @@ pub fn insert(slab: *Slab, object: *Object) void {
     if (slab.is_detached) return;
     const is_replacement = put(slab, object);
     // During the recovery scan, the object may replace one that has not been found yet.
-    if (is_replacement or slab.recovery.is_scanning or slab.journal.find(object.hash) != .nothing) keep(slab, object);
+    if (is_replacement or slab.recovery.is_scanning or slab.journal.find(object.hash) != .nothing) {
+        keep(slab, object);
+    }
 }
 
 /// Journal this object as the only one of its hash to recover after a host crash. Requires the slab
@@ -55,7 +57,9 @@ pub fn put(slab: *Slab, object: *Object) bool {
         leave(slab, old, false);
     } else {
         // Each eviction frees an entry in the bucket that needs one, so this loop is short.
-        while (slab.index.insert(&slab.failpoint, slab.epochs.now(), hash, ref)) |victim| reclaim.evict(slab, slab.pages.object(victim));
+        while (slab.index.insert(&slab.failpoint, slab.epochs.now(), hash, ref)) |victim| {
+            reclaim.evict(slab, slab.pages.object(victim));
+        }
     }
     _ = object.marks.fetchOr(object_layout.mark_indexed, .monotonic);
     slab.eviction.insert(slab, object, queueClass(slab, object));
@@ -113,7 +117,9 @@ pub fn delete(slab: *Slab, key: []const u8) error{NotFound}!void {
     defer slab.unlock();
     const object = if (slab.findMatch(hash, key)) |found| slab.pages.object(found.ref) else null;
     if (object != null) slab.counters.deletes.add(1);
-    if (is_frozen and deferred_removals.pushDelete(slab, hash.lo, object)) return if (object == null) error.NotFound;
+    if (is_frozen and deferred_removals.pushDelete(slab, hash.lo, object)) {
+        return if (object == null) error.NotFound;
+    }
     defer slab.journal.append(.remove, hash.lo, 0, 0);
     unlink(slab, object orelse return error.NotFound);
     _ = reclaim.reclaim(slab, 64);
@@ -136,7 +142,9 @@ pub fn isDurablyAbsent(slab: *Slab, hash: Hash, key: []const u8) bool {
 /// the returned object. Requires the slab lock.
 pub fn current(slab: *Slab, object: *Object) *Object {
     if (object.isIndexed()) return object;
-    const found = slab.findMatch(.{ .lo = object.hash, .hi = 0 }, object.key()) orelse return object;
+    const found = slab.findMatch(.{ .lo = object.hash, .hi = 0 }, object.key()) orelse {
+        return object;
+    };
     const other = slab.pages.object(found.ref);
     const is_same = other.generation.load(.monotonic) == object.generation.load(.monotonic);
     return if (is_same) other else object;
@@ -158,7 +166,8 @@ pub fn acquire(slab: *Slab, key: []const u8, is_access: bool) ?*Object {
     var effect: purge.Effect = .none;
     const object = findPinned(slab, hash, key, &effect) orelse return null;
     // A soft purge and the removal of a corrupt object write to the cache file.
-    const would_block = (effect == .soft or object.isDamaged()) and slab.arena.probe.check() == .frozen;
+    const would_block = (effect == .soft or object.isDamaged()) and
+        slab.arena.probe.check() == .frozen;
     if (effect == .soft and !would_block) purge.applySoftPurge(slab, object);
     if (would_block or !corruption_check.admit(slab, object)) {
         slab.unpin(object);
@@ -223,7 +232,15 @@ pub fn refresh(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32
 
 /// Like `refresh`, but does nothing and returns false if the condition no longer holds or the disk
 /// accepts no writes.
-pub fn refreshUnless(slab: *Slab, pinned: *Object, condition: Precondition, born: u32, expires: u32, swr_s: u32, sie_s: u32) bool {
+pub fn refreshUnless(
+    slab: *Slab,
+    pinned: *Object,
+    condition: Precondition,
+    born: u32,
+    expires: u32,
+    swr_s: u32,
+    sie_s: u32,
+) bool {
     if (!slab.arena.probe.isWritable()) return false;
     slab.lock();
     defer slab.unlock();
@@ -244,5 +261,10 @@ fn setTimes(slab: *Slab, pinned: *Object, born: u32, expires: u32, swr_s: u32, s
     checksum.update(slab, object);
     change_feed.record(slab, object, .refreshed);
     if (!is_shorter) return;
-    slab.journal.append(.stale, object.hash, slab.refOf(object), object.generation.load(.monotonic));
+    slab.journal.append(
+        .stale,
+        object.hash,
+        slab.refOf(object),
+        object.generation.load(.monotonic),
+    );
 }

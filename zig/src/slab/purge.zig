@@ -61,12 +61,21 @@ pub const Rules = struct {
         var high: usize = rules.len;
         while (low < high) {
             const middle = low + (high - low) / 2;
-            if (std.mem.order(u8, self.textOf(&rules[middle]), text) == .gt) high = middle else low = middle + 1;
+            if (std.mem.order(u8, self.textOf(&rules[middle]), text) == .gt) {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
         }
         return low;
     }
 
-    fn matchExact(self: *const Rules, rules: []const Rule, text: []const u8, generation: u32) Effect {
+    fn matchExact(
+        self: *const Rules,
+        rules: []const Rule,
+        text: []const u8,
+        generation: u32,
+    ) Effect {
         const count = self.countUpTo(rules, text);
         if (count == 0) return .none;
         const rule = &rules[count - 1];
@@ -80,7 +89,9 @@ pub const Rules = struct {
         var found: Effect = .none;
         while (number != 0) {
             const rule = &self.prefixes[number - 1];
-            if (std.mem.startsWith(u8, text, self.textOf(rule))) found = harder(found, effectOf(rule, generation));
+            if (std.mem.startsWith(u8, text, self.textOf(rule))) {
+                found = harder(found, effectOf(rule, generation));
+            }
             number = rule.parent;
         }
         return found;
@@ -89,7 +100,9 @@ pub const Rules = struct {
     fn matchTags(self: *const Rules, object: *const Object, generation: u32) Effect {
         var found: Effect = .none;
         var tags = std.mem.tokenizeScalar(u8, tagsOf(object), 0);
-        while (tags.next()) |tag| found = harder(found, self.matchExact(self.tags, tag, generation));
+        while (tags.next()) |tag| {
+            found = harder(found, self.matchExact(self.tags, tag, generation));
+        }
         return found;
     }
 
@@ -199,11 +212,16 @@ fn dropRetired(slab: *Slab) void {
         if (slab.epochs.now() -% active.retired_at >= 2) {
             link.* = active.next;
             anonymous_mappings.unmap(active.region);
-        } else link = &active.next;
+        } else {
+            link = &active.next;
+        }
     }
 }
 
-fn copy(failpoint: *anonymous_mappings.Failpoint, rules: *const Rules) anonymous_mappings.Error!*RuleSet {
+fn copy(
+    failpoint: *anonymous_mappings.Failpoint,
+    rules: *const Rules,
+) anonymous_mappings.Error!*RuleSet {
     const kinds = [_][]const Rule{ rules.keys, rules.prefixes, rules.tags };
     var bytes: usize = @sizeOf(RuleSet) + rules.text.len;
     for (kinds) |kind| bytes += kind.len * @sizeOf(Rule);
@@ -302,7 +320,14 @@ const Batch = struct {
 };
 
 /// Sweep one batch of a page's objects, and return whether the page has more.
-fn sweepPage(slab: *Slab, rules: *const Rules, is_dry_run: bool, report: *Report, page: u32, next: *u32) bool {
+fn sweepPage(
+    slab: *Slab,
+    rules: *const Rules,
+    is_dry_run: bool,
+    report: *Report,
+    page: u32,
+    next: *u32,
+) bool {
     var batch: Batch = .{};
     const has_more = gather(slab, rules, is_dry_run, report, page, next, &batch);
     if (batch.count == 0) return has_more;
@@ -345,12 +370,19 @@ fn gather(
         const slot = next.*;
         next.* += 1;
         if (slot + slots_ahead < slots) {
-            const ahead: [*]const u8 = @ptrCast(slab.pages.object(slot_allocator.refOf(page, class, slot + slots_ahead)));
+            const ahead: [*]const u8 = @ptrCast(slab.pages.object(
+                slot_allocator.refOf(page, class, slot + slots_ahead),
+            ));
             @prefetch(ahead, .{});
             @prefetch(ahead + object_layout.unit_bytes, .{});
         }
         const object = slab.pages.object(slot_allocator.refOf(page, class, slot));
-        if (object.generation.load(.acquire) == 0 or object.state() != .live or !object.isIndexed()) continue;
+        if (object.generation.load(.acquire) == 0 or
+            object.state() != .live or
+            !object.isIndexed())
+        {
+            continue;
+        }
         report.seen += 1;
         const found = rules.match(object);
         if (found == .none) continue;

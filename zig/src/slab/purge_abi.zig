@@ -35,11 +35,18 @@ pub const PurgeReport = extern struct {
 fn rulesOf(given: *const PurgeRules) ?purge.Rules {
     const counts = [_]usize{ given.key_count, given.prefix_count, given.tag_count };
     const count = counts[0] + counts[1] + counts[2];
-    const all: []const purge.Rule = if (count == 0) &.{} else (given.rules orelse return null)[0..count];
+    const all: []const purge.Rule = if (count == 0)
+        &.{}
+    else
+        (given.rules orelse return null)[0..count];
     for (all, 0..) |rule, number| {
-        if (@as(u64, rule.offset) + rule.length > given.text_length or rule.length == 0) return null;
+        if (@as(u64, rule.offset) + rule.length > given.text_length or rule.length == 0) {
+            return null;
+        }
         // A parent must be an earlier prefix rule, so that every chain ends.
-        if (rule.parent != 0 and (number < counts[0] or rule.parent > number - counts[0])) return null;
+        if (rule.parent != 0 and (number < counts[0] or rule.parent > number - counts[0])) {
+            return null;
+        }
     }
     return .{
         .text = slab_abi.slice(given.text, given.text_length),
@@ -68,7 +75,12 @@ export fn nc_purge_enforce(slab: *Slab, given: *const PurgeRules) slab_abi.Statu
     return .ok;
 }
 
-export fn nc_purge_sweep(slab: *Slab, given: *const PurgeRules, is_dry_run: i32, out: *PurgeReport) slab_abi.Status {
+export fn nc_purge_sweep(
+    slab: *Slab,
+    given: *const PurgeRules,
+    is_dry_run: i32,
+    out: *PurgeReport,
+) slab_abi.Status {
     const rules = rulesOf(given) orelse return .invalid;
     const target: []u8 = if (out.sample) |sample| sample[0..out.sample_length] else &.{};
     var report: purge.Report = .{ .sample = target };

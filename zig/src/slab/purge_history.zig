@@ -1,12 +1,13 @@
 //! History of purges and invalidations, which keeps a fetch from storing what was purged meanwhile.
 //!
-//! Every purge gets a sequence number. A fetch reads the newest number before it starts, and stores its
-//! response only if no later purge matches. That check runs under the slab lock, and a purge is recorded
-//! here before it removes anything. A response is therefore either removed or never stored.
+//! Every purge gets a sequence number. A fetch reads the newest number before it starts, and stores
+//! its response only if no later purge matches. That check runs under the slab lock, and a purge is
+//! recorded here before it removes anything. A response is therefore either removed or never
+//! stored.
 //!
-//! The history is a lock-free Bloom filter whose cells hold sequence numbers instead of bits, so old
-//! purges need not be removed. It has no false negatives. A false positive costs one more fetch; its
-//! probability is 0.2% per key or tag if 1,000 URLs are purged during the fetch.
+//! The history is a lock-free Bloom filter whose cells hold sequence numbers instead of bits, so
+//! old purges need not be removed. It has no false negatives. A false positive costs one more
+//! fetch; its probability is 0.2% per key or tag if 1,000 URLs are purged during the fetch.
 
 const std = @import("std");
 const purge = @import("purge.zig");
@@ -30,7 +31,8 @@ pub const Selectors = struct {
 pub const PurgeHistory = struct {
     /// The number of the newest purge.
     sequence: Sequence = .init(0),
-    /// The slab does not enforce the purges after this one yet, because they are being written to disk.
+    /// The slab does not enforce the purges after this one yet, because they are being written to
+    /// disk.
     pending_after: Sequence = .init(std.math.maxInt(u64)),
     /// Hash of the rules digest of a configuration that was rolled back, or 0.
     blocked_rules: std.atomic.Value(u64) = .init(0),
@@ -50,31 +52,56 @@ pub const PurgeHistory = struct {
         }
     }
 
-    /// Return the newest purge, and the newest up to which a lookup that follows finds no purged object.
+    /// Return the newest purge, and the newest up to which a lookup that follows finds no purged
+    /// object.
     pub fn position(self: *const PurgeHistory) [2]u64 {
         const newest = self.sequence.load(.seq_cst);
         return .{ newest, @min(newest, self.pending_after.load(.seq_cst)) };
     }
 
     /// Whether a purge after `since` matches a primary key, by URL or by prefix.
-    pub fn matchesKey(self: *const PurgeHistory, slab: *const Slab, key: []const u8, since: u64) bool {
+    pub fn matchesKey(
+        self: *const PurgeHistory,
+        slab: *const Slab,
+        key: []const u8,
+        since: u64,
+    ) bool {
         if (self.sequence.load(.seq_cst) == since) return false;
         for (0..@min(key.len, prefix_bytes_max) + 1) |length| {
-            if (self.prefix_lengths[length].load(.seq_cst) > since and self.contains(slab, .prefix, key[0..length], since)) return true;
+            if (self.prefix_lengths[length].load(.seq_cst) > since and
+                self.contains(slab, .prefix, key[0..length], since))
+            {
+                return true;
+            }
         }
         return self.contains(slab, .key, key, since);
     }
 
     /// Whether a purge after `since` matches an object's key or one of its tags.
-    pub fn matches(self: *const PurgeHistory, slab: *const Slab, object: *const Object, since: u64) bool {
+    pub fn matches(
+        self: *const PurgeHistory,
+        slab: *const Slab,
+        object: *const Object,
+        since: u64,
+    ) bool {
         if (self.sequence.load(.seq_cst) == since) return false;
         var tags = std.mem.tokenizeScalar(u8, purge.tagsOf(object), 0);
-        while (tags.next()) |tag| if (self.contains(slab, .tag, tag, since)) return true;
+        while (tags.next()) |tag| {
+            if (self.contains(slab, .tag, tag, since)) return true;
+        }
         return self.matchesKey(slab, purge.primaryOf(object.key()), since);
     }
 
-    pub fn contains(self: *const PurgeHistory, slab: *const Slab, kind: Kind, text: []const u8, since: u64) bool {
-        for (cellsOf(slab, kind, text)) |index| if (self.cells[index].load(.seq_cst) <= since) return false;
+    pub fn contains(
+        self: *const PurgeHistory,
+        slab: *const Slab,
+        kind: Kind,
+        text: []const u8,
+        since: u64,
+    ) bool {
+        for (cellsOf(slab, kind, text)) |index| {
+            if (self.cells[index].load(.seq_cst) <= since) return false;
+        }
         return true;
     }
 
@@ -99,7 +126,9 @@ pub const Precondition = struct {
     replaces: ?u32 = null,
 
     pub fn holds(self: Precondition, slab: *Slab, object: *const Object) bool {
-        if (self.replaces != null and self.replaces != generationAt(slab, object.key())) return false;
+        if (self.replaces != null and self.replaces != generationAt(slab, object.key())) {
+            return false;
+        }
         const blocked = self.history.blocked_rules.load(.seq_cst);
         if (blocked != 0 and blocked == slab.hashKey(self.rules_digest).lo) return false;
         return !self.history.matches(slab, object, self.since);

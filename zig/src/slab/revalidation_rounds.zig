@@ -25,7 +25,14 @@ pub const Rounds = struct {
     /// must not be concurrent.
     pub fn advance(self: *Rounds, generation: ?u32) void {
         const number = self.current.load(.monotonic).number +% 1;
-        self.current.store(.{ .number = number, .is_active = generation != null, .generation = generation orelse 0 }, .monotonic);
+        self.current.store(
+            .{
+                .number = number,
+                .is_active = generation != null,
+                .generation = generation orelse 0,
+            },
+            .monotonic,
+        );
     }
 
     pub fn isActive(self: *const Rounds) bool {
@@ -37,7 +44,8 @@ pub const Rounds = struct {
 pub inline fn isDue(slab: *const Slab, object: *const Object) bool {
     const round = slab.revalidation.current.load(.monotonic);
     if (!round.is_active) return false;
-    return isUpTo(object.generation.load(.monotonic), round.generation) and markOf(slab, object).load(.monotonic) != round.number;
+    return isUpTo(object.generation.load(.monotonic), round.generation) and
+        markOf(slab, object).load(.monotonic) != round.number;
 }
 
 /// Exempt an object from the rest of the current round.
@@ -48,7 +56,9 @@ pub fn markRevalidated(slab: *Slab, object: *const Object) void {
 
 /// Give a relocated object its own mark, instead of that of the slot's previous object.
 pub fn copyMark(slab: *Slab, from: *const Object, to: *const Object) void {
-    if (slab.revalidation.isActive()) markOf(slab, to).store(markOf(slab, from).load(.monotonic), .monotonic);
+    if (slab.revalidation.isActive()) {
+        markOf(slab, to).store(markOf(slab, from).load(.monotonic), .monotonic);
+    }
 }
 
 fn markOf(slab: *const Slab, object: *const Object) *std.atomic.Value(u32) {

@@ -2,8 +2,9 @@
 //!
 //! A slab combines the arena (../arena), the index, epochs, eviction queues and counters. Reads
 //! (`find`, `touch`, `pin`, `unpin`, `chunkAt`, `objectOf`) are lock-free and may run on any
-//! thread. Fills, deletes and evictions (fill.zig, object_registration.zig, maintenance/reclaim.zig) hold the
-//! single slab lock for short steps. The slab does not parse HTTP.
+//! thread. Fills, deletes and evictions (fill.zig, object_registration.zig,
+//! maintenance/reclaim.zig) hold the single slab lock for short steps. The slab does not parse
+//! HTTP.
 //!
 //! A reference (`ref`) is a slot's offset in 64-byte units. A handle is a reference plus a
 //! generation.
@@ -111,10 +112,16 @@ pub const Slab = struct {
         const length = options.arena_bytes / size_class.page_bytes * size_class.page_bytes;
         if (length < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
         if (length > arena_module.bytes_max) return error.Invalid;
-        const memory_bytes = if (options.memory_bytes == 0) length else @min(options.memory_bytes, length);
+        const memory_bytes = if (options.memory_bytes == 0)
+            length
+        else
+            @min(options.memory_bytes, length);
         if (memory_bytes < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
         if (memory_bytes < length and options.path == null) return error.Invalid;
-        const reader_count = if (options.reader_count_max == 0) reader_count_default else options.reader_count_max;
+        const reader_count = if (options.reader_count_max == 0)
+            reader_count_default
+        else
+            options.reader_count_max;
         if (reader_count > reader_count_max) return error.Invalid;
 
         var failpoint: anonymous_mappings.Failpoint = .{ .fail_at = options.fail_allocation };
@@ -128,13 +135,21 @@ pub const Slab = struct {
         errdefer owners.deinit();
         var index = try slab_index.Index.init(&failpoint, length);
         errdefer index.deinit();
-        self.arena = try arena_module.Arena.open(&failpoint, options.path, length, options.hash_key, errno);
+        self.arena = try arena_module.Arena.open(
+            &failpoint,
+            options.path,
+            length,
+            options.hash_key,
+            errno,
+        );
         errdefer self.arena.close();
         var pages = try slot_allocator.Pages.init(&self.arena, &failpoint);
         errdefer pages.deinit();
         const arena = self.arena;
         var removals: removal_journal.Journal = .{};
-        if (arena.isFile()) removals = try removal_journal.Journal.open(&failpoint, self.arena.journalArea());
+        if (arena.isFile()) {
+            removals = try removal_journal.Journal.open(&failpoint, self.arena.journalArea());
+        }
         errdefer removals.deinit();
         var queues = try eviction.Eviction.init(&failpoint, options.policy, length);
         errdefer queues.deinit();
@@ -157,7 +172,10 @@ pub const Slab = struct {
                 .scrub_bytes_per_s = options.scrub_bytes_per_s,
                 .skip_residency_audit = options.skip_residency_audit,
             },
-            .object_bytes_max = if (options.object_bytes_max == 0) length / 4 else options.object_bytes_max,
+            .object_bytes_max = if (options.object_bytes_max == 0)
+                length / 4
+            else
+                options.object_bytes_max,
             .generation = .init(arena.block.generation),
             .region = region,
         };
@@ -167,8 +185,17 @@ pub const Slab = struct {
     }
 
     fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
-        if (self.arena.isFile()) try self.arena.manageMemory(&self.failpoint, options.path.?, options.memory_bytes, errno);
-        if (self.arena.previous.isReusable() and self.arena.previous != .clean) self.journal.removed.recordAll();
+        if (self.arena.isFile()) {
+            try self.arena.manageMemory(
+                &self.failpoint,
+                options.path.?,
+                options.memory_bytes,
+                errno,
+            );
+        }
+        if (self.arena.previous.isReusable() and self.arena.previous != .clean) {
+            self.journal.removed.recordAll();
+        }
         if (self.arena.previous.isReusable()) try recovery_scan.prepare(self, &self.failpoint);
         maintenance_thread.start(self) catch return error.NoMemory;
     }
@@ -177,7 +204,9 @@ pub const Slab = struct {
     /// a reader is registered.
     pub fn close(self: *Slab) error{Busy}!void {
         deferred_removals.apply(self);
-        if (self.epochs.registeredCount() != 0 or self.fills_open.load(.acquire) != 0) return error.Busy;
+        if (self.epochs.registeredCount() != 0 or self.fills_open.load(.acquire) != 0) {
+            return error.Busy;
+        }
         maintenance_thread.stop(self);
         self.lock();
         // No readers remain, so free all retired objects, which also unpins their relocated copies.
@@ -293,7 +322,11 @@ pub const Slab = struct {
     pub const markRevalidated = revalidation_rounds.markRevalidated;
 
     pub inline fn findMatch(self: *Slab, hash: Hash, key: []const u8) ?slab_index.Match {
-        return self.index.find(hash.lo, batched_lookup.KeyIs{ .slab = self, .hash = hash.lo, .key = key });
+        return self.index.find(hash.lo, batched_lookup.KeyIs{
+            .slab = self,
+            .hash = hash.lo,
+            .key = key,
+        });
     }
 
     /// Record a hit for the eviction policy. The cache file is not written.
@@ -303,7 +336,9 @@ pub const Slab = struct {
 
     /// Clear NC_OBJECT_PREFETCHED. Returns true only for the caller that cleared it.
     pub fn takePrefetched(self: *Slab, object: *Object) bool {
-        if (object.flags() & object_layout.flag_prefetched == 0 or !self.arena.probe.isWritable()) return false;
+        if (object.flags() & object_layout.flag_prefetched == 0 or !self.arena.probe.isWritable()) {
+            return false;
+        }
         return object.code_word.fetchAnd(~object_layout.flag_prefetched, .monotonic) & object_layout.flag_prefetched != 0;
     }
 
@@ -350,7 +385,9 @@ pub const Slab = struct {
     pub fn pinHandle(self: *Slab, handle: u64) ?*Object {
         const object = self.objectOf(handle) orelse return null;
         // The slot is free or being freed, or it already holds a newer object.
-        if (!self.pinsOf(object).add() or object.generation.load(.acquire) != @as(u32, @truncate(handle >> 32))) {
+        if (!self.pinsOf(object).add() or
+            object.generation.load(.acquire) != @as(u32, @truncate(handle >> 32)))
+        {
             self.unpin(object);
             return null;
         }

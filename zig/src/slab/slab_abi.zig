@@ -190,8 +190,12 @@ fn blockingOf(may_wait: i32) reclaim.Blocking {
 export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: *u64) Status {
     out.* = 0;
     if (spec.key == null) return .invalid;
-    if ((spec.headers == null and spec.headers_length != 0) or (spec.meta == null and spec.meta_length != 0) or
-        (spec.headers_304 == null and spec.headers_304_length != 0)) return .invalid;
+    if ((spec.headers == null and spec.headers_length != 0) or
+        (spec.meta == null and spec.meta_length != 0) or
+        (spec.headers_304 == null and spec.headers_304_length != 0))
+    {
+        return .invalid;
+    }
     const object = slab_fill.begin(slab, &.{
         .key = slice(spec.key, spec.key_length),
         .headers = slice(spec.headers, spec.headers_length),
@@ -212,19 +216,30 @@ export fn nc_fill_begin(slab: *Slab, spec: *const FillSpec, may_wait: i32, out: 
     return .ok;
 }
 
-export fn nc_fill_write(slab: *Slab, fill: u64, bytes: ?[*]const u8, length: u64, may_wait: i32, out_count: *u64) Status {
+export fn nc_fill_write(
+    slab: *Slab,
+    fill: u64,
+    bytes: ?[*]const u8,
+    length: u64,
+    may_wait: i32,
+    out_count: *u64,
+) Status {
     out_count.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
     var rest = slice(bytes, length);
     defer out_count.* = length - rest.len;
-    slab_fill.write(slab, object, &rest, blockingOf(may_wait)) catch |reason| return statusOf(reason);
+    slab_fill.write(slab, object, &rest, blockingOf(may_wait)) catch |reason| {
+        return statusOf(reason);
+    };
     return .ok;
 }
 
 export fn nc_fill_compact(slab: *Slab, fill: u64, may_wait: i32, out: *u64) Status {
     out.* = 0;
     const object = pinned(slab, fill) orelse return .not_found;
-    const copy = slab_fill.compact(slab, object, blockingOf(may_wait)) catch |reason| return statusOf(reason);
+    const copy = slab_fill.compact(slab, object, blockingOf(may_wait)) catch |reason| {
+        return statusOf(reason);
+    };
     if (copy) |one| out.* = slab.handleOf(one);
     return .ok;
 }
@@ -250,10 +265,18 @@ export fn nc_fill_abort(slab: *Slab, fill: u64) Status {
     return .ok;
 }
 
-export fn nc_object_acquire(slab: *Slab, key: ?[*]const u8, key_length: u64, touch: i32, out: *u64) Status {
+export fn nc_object_acquire(
+    slab: *Slab,
+    key: ?[*]const u8,
+    key_length: u64,
+    touch: i32,
+    out: *u64,
+) Status {
     out.* = 0;
     if (key == null or key_length == 0 or key_length > object_layout.key_bytes_max) return .invalid;
-    const object = object_registration.acquire(slab, slice(key, key_length), touch != 0) orelse return .not_found;
+    const object = object_registration.acquire(slab, slice(key, key_length), touch != 0) orelse {
+        return .not_found;
+    };
     out.* = slab.handleOf(object);
     return .ok;
 }
@@ -300,7 +323,13 @@ export fn nc_object_describe(slab: *Slab, handle: u64, out: *ObjectInfo) Status 
     return .ok;
 }
 
-export fn nc_object_chunk(slab: *Slab, handle: u64, offset: u64, out: *?[*]const u8, out_length: *u64) Status {
+export fn nc_object_chunk(
+    slab: *Slab,
+    handle: u64,
+    offset: u64,
+    out: *?[*]const u8,
+    out_length: *u64,
+) Status {
     out.* = null;
     out_length.* = 0;
     const object = pinned(slab, handle) orelse return .not_found;
@@ -329,7 +358,14 @@ export fn nc_object_load(slab: *Slab, handle: u64, offset: u64, length: u64, may
     return if (!object.isUnverified() or corruption_check.verify(slab, object)) .ok else .corrupt;
 }
 
-export fn nc_object_refresh(slab: *Slab, handle: u64, born: u32, expires: u32, swr_s: u32, sie_s: u32) Status {
+export fn nc_object_refresh(
+    slab: *Slab,
+    handle: u64,
+    born: u32,
+    expires: u32,
+    swr_s: u32,
+    sie_s: u32,
+) Status {
     const object = pinned(slab, handle) orelse return .not_found;
     if (object.state() != .live) return .wrong_state;
     object_registration.refresh(slab, object, born, expires, swr_s, sie_s);
@@ -373,7 +409,10 @@ export fn nc_slab_read_recovery(slab: *Slab, out: *RecoveryReport) void {
         .bytes = self.restored_bytes.load(.monotonic),
         .torn = self.torn.load(.monotonic),
         .superseded = self.superseded.load(.monotonic),
-        .duration_us = if (is_done) self.duration_us.load(.acquire) else sys.monotonicMicroseconds() - self.started_us,
+        .duration_us = if (is_done)
+            self.duration_us.load(.acquire)
+        else
+            sys.monotonicMicroseconds() - self.started_us,
         .previous = @backingInt(slab.arena.previous),
         .is_scanning = @intFromBool(!is_done),
     };

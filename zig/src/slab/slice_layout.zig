@@ -30,8 +30,11 @@ pub const Layout = struct {
 
     /// Return the layout of a manifest, or null for any other object.
     pub fn of(object: *const Object) ?Layout {
-        // Manifests have this flag so that code that is unaware of slices never sends their empty body.
-        if (object.flags() & (object_layout.flag_no_direct_hit | object_layout.flag_variants) != object_layout.flag_no_direct_hit) return null;
+        // Manifests have this flag so that code that is unaware of slices never sends their empty
+        // body.
+        if (object.flags() & (object_layout.flag_no_direct_hit | object_layout.flag_variants) != object_layout.flag_no_direct_hit) {
+            return null;
+        }
         if (object.status() != 200 or object.bodyLength() != 0) return null;
         return parse(object.meta()) catch null;
     }
@@ -41,7 +44,11 @@ pub const Layout = struct {
         if (try reader.arrayLength() < meta_layout_index + 3) return error.Invalid;
         if (try reader.number() != meta_version) return error.Invalid;
         try reader.skip(meta_layout_index - 1);
-        const self = Layout{ .total_bytes = try reader.number(), .slice_bytes = try reader.number(), .nonce = try reader.number() };
+        const self = Layout{
+            .total_bytes = try reader.number(),
+            .slice_bytes = try reader.number(),
+            .nonce = try reader.number(),
+        };
         return if (self.slice_bytes == 0) error.Invalid else self;
     }
 
@@ -51,7 +58,10 @@ pub const Layout = struct {
         var buffer: [object_layout.key_bytes_max]u8 = undefined;
         const key = writeKey(manifest.key(), self.nonce, number, &buffer) orelse return null;
         const slice = slab.find(slab.hashKey(key), key) orelse return null;
-        return if (slice.bodyLength() == lengthOf(number, self.slice_bytes, self.total_bytes)) slice else null;
+        if (slice.bodyLength() == lengthOf(number, self.slice_bytes, self.total_bytes)) {
+            return slice;
+        }
+        return null;
     }
 };
 
@@ -65,7 +75,13 @@ pub fn writeKey(manifest_key: []const u8, nonce: u64, number: u64, out: []u8) ?[
     const primary = purge.primaryOf(manifest_key);
     const digit_count = std.math.log10_int(@max(number, 1)) + 1;
     const format = key_prefix ++ "{d}:" ++ key_name ++ "{d}:{d}{d}:{s}";
-    return std.fmt.bufPrint(out, format, .{ nonce, digit_count, number, primary.len, primary }) catch null;
+    return std.fmt.bufPrint(out, format, .{
+        nonce,
+        digit_count,
+        number,
+        primary.len,
+        primary,
+    }) catch null;
 }
 
 /// Return the manifest's nonce from a slice key, or null for any other key.
@@ -76,7 +92,13 @@ pub fn nonceOf(key: []const u8) ?u64 {
     return std.fmt.parseInt(u64, key[key_prefix.len..colon], 10) catch null;
 }
 
-export fn nc_slice_key(manifest_key: [*]const u8, key_length: u64, nonce: u64, number: u64, out: *[object_layout.key_bytes_max]u8) u64 {
+export fn nc_slice_key(
+    manifest_key: [*]const u8,
+    key_length: u64,
+    nonce: u64,
+    number: u64,
+    out: *[object_layout.key_bytes_max]u8,
+) u64 {
     return (writeKey(manifest_key[0..key_length], nonce, number, out) orelse return 0).len;
 }
 
@@ -88,6 +110,11 @@ export fn nc_slice_nonce(key: [*]const u8, key_length: u64, out: *u64) u32 {
 test "a slice layout is read from complete metadata only" {
     const meta = "\xdc\x00\x14\x04\xce\x00\x00\x00\x01\xff\xa4none\xc2\xc3\xc2\xc2\x00" ++
         "\x91\xc4\x01a\x91\xc0\x90\xc4\x00\xc5\x00\x01b\x00" ++ "\xcd\x01\x00\xcc\x80\x07";
-    try std.testing.expectEqual(Layout{ .total_bytes = 256, .slice_bytes = 128, .nonce = 7 }, try Layout.parse(meta));
-    for (0..meta.len) |length| try std.testing.expectError(error.Invalid, Layout.parse(meta[0..length]));
+    try std.testing.expectEqual(
+        Layout{ .total_bytes = 256, .slice_bytes = 128, .nonce = 7 },
+        try Layout.parse(meta),
+    );
+    for (0..meta.len) |length| {
+        try std.testing.expectError(error.Invalid, Layout.parse(meta[0..length]));
+    }
 }

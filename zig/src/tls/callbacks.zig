@@ -22,7 +22,11 @@ pub fn install(context: *c.SSL_CTX) void {
     c.SSL_CTX_set_client_hello_cb(context, chooseCertificate, null);
     c.SSL_CTX_set_alpn_select_cb(context, chooseProtocol, null);
     _ = c.SSL_CTX_set_tlsext_ticket_key_evp_cb(context, onTicketKey);
-    _ = c.SSL_CTX_callback_ctrl(context, c.SSL_CTRL_SET_TLSEXT_STATUS_REQ_CB, @ptrCast(&stapleOcsp));
+    _ = c.SSL_CTX_callback_ctrl(
+        context,
+        c.SSL_CTRL_SET_TLSEXT_STATUS_REQ_CB,
+        @ptrCast(&stapleOcsp),
+    );
 }
 
 fn channelOf(ssl: ?*const c.SSL) *Channel {
@@ -37,15 +41,23 @@ fn chooseCertificate(ssl: ?*c.SSL, alert: [*c]c_int, _: ?*anyopaque) callconv(.c
     channel.thread_state.hello_count += 1;
     var buffer: [name_bytes_max]u8 = undefined;
     const name = readName(extensionOf(ssl, c.TLSEXT_TYPE_server_name), &buffer);
-    var protocols = Protocols{ .rest = listOf(extensionOf(ssl, c.TLSEXT_TYPE_application_layer_protocol_negotiation)) };
+    var protocols = Protocols{
+        .rest = listOf(extensionOf(ssl, c.TLSEXT_TYPE_application_layer_protocol_negotiation)),
+    };
     channel.is_challenge = protocols.has(protocol_challenge);
-    const found = if (channel.is_challenge) credentials.findChallenge(name) else credentials.find(name);
+    const found = if (channel.is_challenge)
+        credentials.findChallenge(name)
+    else
+        credentials.find(name);
     const choice = found orelse {
         alert.* = c.SSL_AD_UNRECOGNIZED_NAME;
         return c.SSL_CLIENT_HELLO_ERROR;
     };
     const is_offered = offer(ssl, choice);
-    const is_auth_set = if (channel.is_challenge) ClientAuth.disable(ssl.?) else credentials.clients.apply(ssl.?);
+    const is_auth_set = if (channel.is_challenge)
+        ClientAuth.disable(ssl.?)
+    else
+        credentials.clients.apply(ssl.?);
     if (is_offered and is_auth_set) return c.SSL_CLIENT_HELLO_SUCCESS;
     alert.* = c.SSL_AD_INTERNAL_ERROR;
     return c.SSL_CLIENT_HELLO_ERROR;
@@ -63,7 +75,9 @@ fn stapleOcsp(ssl: ?*c.SSL, _: ?*anyopaque) callconv(.c) c_int {
     const shown = c.SSL_get_certificate(ssl);
     for (channelOf(ssl).thread_state.credentials.certificates.all.items) |*one| {
         if (one.staple.len == 0) continue;
-        if (c.SSL_CTX_get0_certificate(one.findContext() orelse continue) == shown) ssl_operations.staple(ssl.?, one.staple);
+        if (c.SSL_CTX_get0_certificate(one.findContext() orelse continue) == shown) {
+            ssl_operations.staple(ssl.?, one.staple);
+        }
     }
     return c.SSL_TLSEXT_ERR_OK;
 }
@@ -71,7 +85,8 @@ fn stapleOcsp(ssl: ?*c.SSL, _: ?*anyopaque) callconv(.c) c_int {
 fn extensionOf(ssl: ?*c.SSL, kind: c_uint) []const u8 {
     var start: [*c]const u8 = undefined;
     var length: usize = 0;
-    return if (c.SSL_client_hello_get0_ext(ssl, kind, &start, &length) == 1) start[0..length] else "";
+    if (c.SSL_client_hello_get0_ext(ssl, kind, &start, &length) == 1) return start[0..length];
+    return "";
 }
 
 /// Return the lowercase host name in a server_name extension (RFC 6066 section 3), or an empty
@@ -107,24 +122,35 @@ const Protocols = struct {
 
     fn find(self: Protocols, wanted: []const u8) ?[]const u8 {
         var all = self;
-        while (all.next()) |one| if (std.mem.eql(u8, one, wanted)) return one;
+        while (all.next()) |one| {
+            if (std.mem.eql(u8, one, wanted)) return one;
+        }
         return null;
     }
 };
 
 /// Select the ALPN protocol. A client with no protocol in common is rejected, so that clients of
 /// other services are not served by mistake (RFC 7301 section 3.2).
-fn chooseProtocol(ssl: ?*c.SSL, out: [*c][*c]const u8, out_length: [*c]u8, list: [*c]const u8, length: c_uint, _: ?*anyopaque) callconv(.c) c_int {
+fn chooseProtocol(
+    ssl: ?*c.SSL,
+    out: [*c][*c]const u8,
+    out_length: [*c]u8,
+    list: [*c]const u8,
+    length: c_uint,
+    _: ?*anyopaque,
+) callconv(.c) c_int {
     const offered = Protocols{ .rest = list[0..length] };
     const wanted: []const []const u8 = if (channelOf(ssl).is_challenge)
         &.{protocol_challenge}
     else
         &.{ protocol_http2, protocol_http1 };
-    for (wanted) |name| if (offered.find(name)) |found| {
-        out.* = found.ptr;
-        out_length.* = @intCast(found.len);
-        return c.SSL_TLSEXT_ERR_OK;
-    };
+    for (wanted) |name| {
+        if (offered.find(name)) |found| {
+            out.* = found.ptr;
+            out_length.* = @intCast(found.len);
+            return c.SSL_TLSEXT_ERR_OK;
+        }
+    }
     return c.SSL_TLSEXT_ERR_ALERT_FATAL;
 }
 
@@ -132,7 +158,14 @@ fn chooseProtocol(ssl: ?*c.SSL, out: [*c][*c]const u8, out_length: [*c]u8, list:
 
 /// Set up encryption or decryption of a session ticket. Returns 1 on success, 2 to also reissue the
 /// ticket, 0 for an unknown key (full handshake), and -1 on error.
-fn onTicketKey(ssl: ?*c.SSL, name: [*c]u8, iv: [*c]u8, cipher: ?*c.EVP_CIPHER_CTX, mac: ?*c.EVP_MAC_CTX, is_new: c_int) callconv(.c) c_int {
+fn onTicketKey(
+    ssl: ?*c.SSL,
+    name: [*c]u8,
+    iv: [*c]u8,
+    cipher: ?*c.EVP_CIPHER_CTX,
+    mac: ?*c.EVP_MAC_CTX,
+    is_new: c_int,
+) callconv(.c) c_int {
     const keys = channelOf(ssl).thread_state.credentials.ticket_keys;
     if (keys.len == 0) return 0;
     if (is_new != 0) {
@@ -145,7 +178,9 @@ fn onTicketKey(ssl: ?*c.SSL, name: [*c]u8, iv: [*c]u8, cipher: ?*c.EVP_CIPHER_CT
     for (keys, 0..) |*key, index| {
         if (!std.mem.eql(u8, &key.name, name[0..key.name.len])) continue;
         if (!authenticate(mac, key)) return -1;
-        if (c.EVP_DecryptInit_ex(cipher, c.EVP_aes_128_cbc(), null, &key.cipher, iv) != 1) return -1;
+        if (c.EVP_DecryptInit_ex(cipher, c.EVP_aes_128_cbc(), null, &key.cipher, iv) != 1) {
+            return -1;
+        }
         return if (index == 0) 1 else 2;
     }
     return 0;
@@ -153,8 +188,18 @@ fn onTicketKey(ssl: ?*c.SSL, name: [*c]u8, iv: [*c]u8, cipher: ?*c.EVP_CIPHER_CT
 
 fn authenticate(mac: ?*c.EVP_MAC_CTX, key: *const TicketKey) bool {
     const parameters = [_]c.OSSL_PARAM{
-        .{ .key = "key", .data_type = c.OSSL_PARAM_OCTET_STRING, .data = @constCast(&key.authentication), .data_size = key.authentication.len },
-        .{ .key = "digest", .data_type = c.OSSL_PARAM_UTF8_STRING, .data = @constCast("SHA256"), .data_size = 6 },
+        .{
+            .key = "key",
+            .data_type = c.OSSL_PARAM_OCTET_STRING,
+            .data = @constCast(&key.authentication),
+            .data_size = key.authentication.len,
+        },
+        .{
+            .key = "digest",
+            .data_type = c.OSSL_PARAM_UTF8_STRING,
+            .data = @constCast("SHA256"),
+            .data_size = 6,
+        },
         .{},
     };
     return c.EVP_MAC_CTX_set_params(mac, &parameters) == 1;
@@ -165,7 +210,13 @@ const testing = std.testing;
 test "the server name is lowercased and never read out of bounds" {
     var out: [name_bytes_max]u8 = undefined;
     try testing.expectEqualStrings("a.example", readName("\x00\x0c\x00\x00\x09A.Example", &out));
-    for ([_][]const u8{ "", "\x00", "\x00\x0c\x00\x00", "\x00\x0c\x00\x00\x0aA.Example", "\x00\x04\x01\x00\x01a" }) |odd| {
+    for ([_][]const u8{
+        "",
+        "\x00",
+        "\x00\x0c\x00\x00",
+        "\x00\x0c\x00\x00\x0aA.Example",
+        "\x00\x04\x01\x00\x01a",
+    }) |odd| {
         try testing.expectEqualStrings("", readName(odd, &out));
     }
 }

@@ -29,7 +29,11 @@ pub const TicketKey = struct {
 
     fn read(text: []const u8) ?TicketKey {
         if (text.len != 48) return null;
-        return .{ .name = text[0..16].*, .cipher = text[16..32].*, .authentication = text[32..48].* };
+        return .{
+            .name = text[0..16].*,
+            .cipher = text[16..32].*,
+            .authentication = text[32..48].*,
+        };
     }
 };
 
@@ -62,7 +66,9 @@ pub const Certificate = struct {
 
     fn takeOver(self: *Certificate, former: *const Certificate) void {
         const context = former.findContext() orelse return;
-        if (!std.mem.eql(u8, self.chain, former.chain) or !std.mem.eql(u8, self.key, former.key)) return;
+        if (!std.mem.eql(u8, self.chain, former.chain) or !std.mem.eql(u8, self.key, former.key)) {
+            return;
+        }
         if (c.SSL_CTX_up_ref(context) == 1) self.context = .init(context);
     }
 
@@ -81,7 +87,12 @@ const Index = struct {
     /// Wildcards, with `*.example.org` stored as `.example.org`.
     below: std.StringHashMapUnmanaged(Choice) = .empty,
 
-    fn read(self: *Index, reader: *Reader, memory: std.mem.Allocator, former: *const Index) error{ Invalid, OutOfMemory }!void {
+    fn read(
+        self: *Index,
+        reader: *Reader,
+        memory: std.mem.Allocator,
+        former: *const Index,
+    ) error{ Invalid, OutOfMemory }!void {
         const count = try reader.word();
         if (count > certificate_count_max) return error.Invalid;
         // The maps hold pointers into this list.
@@ -97,7 +108,9 @@ const Index = struct {
             one.* = .{ .names = names, .chain = chain, .key = key, .staple = staple };
             if (former.findOwn(one)) |choice| {
                 one.takeOver(choice.first);
-                if (one.findContext() == null) if (choice.other) |other| one.takeOver(other);
+                if (one.findContext() == null) {
+                    if (choice.other) |other| one.takeOver(other);
+                }
             }
             one.key_kind = key_kinds.get(kind) orelse tried: {
                 const context = one.open() orelse return error.Invalid;
@@ -112,7 +125,12 @@ const Index = struct {
         }
     }
 
-    fn enter(map: *std.StringHashMapUnmanaged(Choice), memory: std.mem.Allocator, name: []const u8, one: *Certificate) !void {
+    fn enter(
+        map: *std.StringHashMapUnmanaged(Choice),
+        memory: std.mem.Allocator,
+        name: []const u8,
+        one: *Certificate,
+    ) !void {
         const choice = (try map.getOrPutValue(memory, name, .{ .first = one })).value_ptr;
         if (choice.other == null and choice.first.key_kind != one.key_kind) choice.other = one;
     }
@@ -169,7 +187,9 @@ pub const Table = struct {
         const index = &self.certificates;
         if (index.all.items.len == 0) return null;
         if (index.exact.get(name)) |choice| return choice;
-        if (std.mem.indexOfScalar(u8, name, '.')) |dot| if (index.below.get(name[dot..])) |choice| return choice;
+        if (std.mem.indexOfScalar(u8, name, '.')) |dot| {
+            if (index.below.get(name[dot..])) |choice| return choice;
+        }
         const first = &index.all.items[0];
         return index.findOwn(first) orelse .{ .first = first };
     }
@@ -178,14 +198,20 @@ pub const Table = struct {
         return self.challenges.exact.get(name);
     }
 
-    fn read(self: *Table, bytes: []const u8, former: ?*const Table) error{ Invalid, OutOfMemory }!void {
+    fn read(
+        self: *Table,
+        bytes: []const u8,
+        former: ?*const Table,
+    ) error{ Invalid, OutOfMemory }!void {
         const memory = self.arena.allocator();
         var reader = Reader{ .bytes = bytes };
         if (try reader.word() != format_version) return error.Invalid;
         const keys = try reader.texts(memory);
         if (keys.len == 0) return error.Invalid;
         const ticket_keys = try memory.alloc(TicketKey, keys.len);
-        for (keys, ticket_keys) |text, *key| key.* = TicketKey.read(text) orelse return error.Invalid;
+        for (keys, ticket_keys) |text, *key| {
+            key.* = TicketKey.read(text) orelse return error.Invalid;
+        }
         self.ticket_keys = ticket_keys;
         try self.clients.read(&reader, memory);
         try self.certificates.read(&reader, memory, if (former) |table| &table.certificates else &.{});
@@ -227,5 +253,6 @@ fn useKey(context: *c.SSL_CTX, text: []const u8) bool {
     defer _ = c.BIO_free(bio);
     const key = c.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
     defer c.EVP_PKEY_free(key);
-    return c.SSL_CTX_use_PrivateKey(context, key) == 1 and c.SSL_CTX_check_private_key(context) == 1;
+    return c.SSL_CTX_use_PrivateKey(context, key) == 1 and
+        c.SSL_CTX_check_private_key(context) == 1;
 }

@@ -22,10 +22,16 @@ pub const ClientAuth = struct {
     mark: [c.SSL_MAX_SID_CTX_LENGTH]u8 = @splat(0),
 
     /// Deserialize the policy. The caller must call `deinit`, even after an error.
-    pub fn read(self: *ClientAuth, reader: *Reader, memory: std.mem.Allocator) error{ Invalid, OutOfMemory }!void {
+    pub fn read(
+        self: *ClientAuth,
+        reader: *Reader,
+        memory: std.mem.Allocator,
+    ) error{ Invalid, OutOfMemory }!void {
         const mode = std.enums.fromInt(Mode, try reader.word()) orelse return error.Invalid;
         const text = try reader.text();
-        if (mode == .none) return if (text.len > 0) error.Invalid;
+        if (mode == .none) {
+            return if (text.len > 0) error.Invalid;
+        }
         self.authorities = try memory.dupeSentinel(u8, text, 0);
         var hash = std.crypto.hash.sha2.Sha256.init(.{});
         hash.update(@tagName(mode));
@@ -65,7 +71,9 @@ pub const ClientAuth = struct {
             .required => c.SSL_VERIFY_PEER | c.SSL_VERIFY_FAIL_IF_NO_PEER_CERT,
         };
         c.SSL_set_verify(ssl, mode, null);
-        for (self.parsed) |one| if (c.SSL_add_client_CA(ssl, one) != 1) return false;
+        for (self.parsed) |one| {
+            if (c.SSL_add_client_CA(ssl, one) != 1) return false;
+        }
         return c.SSL_set_session_id_context(ssl, &self.mark, self.mark.len) == 1 and
             ssl_operations.useVerifyStore(ssl, self.store.?);
     }

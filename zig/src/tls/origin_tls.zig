@@ -11,7 +11,8 @@ const Mutex = @import("../threads.zig").Mutex;
 const protocols = "\x08http/1.1";
 /// Forward-secret ciphers, as in Python's `ssl`. The list is broader than for clients, because
 /// origins tend to be older than browsers.
-const ciphers = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM";
+const ciphers =
+    "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM";
 
 const name_bytes_max = 255;
 pub const certificate_bytes_max = 16384;
@@ -19,7 +20,12 @@ pub const certificate_bytes_max = 16384;
 pub const Fingerprint = @import("../shared/cluster.zig").Fingerprint;
 
 /// The result of a handshake step. A failure carries its reason, as a static string.
-pub const HandshakeResult = union(enum) { done, pending, failed: []const u8, untrusted: []const u8 };
+pub const HandshakeResult = union(enum) {
+    done,
+    pending,
+    failed: []const u8,
+    untrusted: []const u8,
+};
 
 pub const Files = struct {
     /// Path of the CA bundle, or null for the system's.
@@ -39,18 +45,28 @@ pub const Client = struct {
     /// nothing. The certificate must match `name`, a host name or IP address; if that is null, the
     /// caller must check it.
     pub fn load(self: *Client, files: Files, name: ?[]const u8) error{Invalid}!void {
-        if (name) |text| if (text.len == 0 or text.len > name_bytes_max) return error.Invalid;
+        if (name) |text| {
+            if (text.len == 0 or text.len > name_bytes_max) return error.Invalid;
+        }
         const context = c.SSL_CTX_new(c.TLS_method()) orelse return error.Invalid;
         errdefer c.SSL_CTX_free(context);
         defer c.ERR_clear_error();
-        if (!ssl_operations.harden(context) or c.SSL_CTX_set_cipher_list(context, ciphers) != 1) return error.Invalid;
+        if (!ssl_operations.harden(context) or c.SSL_CTX_set_cipher_list(context, ciphers) != 1) {
+            return error.Invalid;
+        }
         ssl_operations.enablePartialWrites(context);
-        const loaded = if (files.authorities) |path| c.SSL_CTX_load_verify_file(context, path) else c.SSL_CTX_set_default_verify_paths(context);
+        const loaded = if (files.authorities) |path|
+            c.SSL_CTX_load_verify_file(context, path)
+        else
+            c.SSL_CTX_set_default_verify_paths(context);
         if (loaded != 1) return error.Invalid;
         if (files.certificate) |path| {
-            c.SSL_CTX_set_default_passwd_cb_userdata(context, @constCast("")); // Prevents a terminal prompt.
+            // Prevents a terminal prompt.
+            c.SSL_CTX_set_default_passwd_cb_userdata(context, @constCast(""));
             if (c.SSL_CTX_use_certificate_chain_file(context, path) != 1) return error.Invalid;
-            if (c.SSL_CTX_use_PrivateKey_file(context, files.key orelse path, c.SSL_FILETYPE_PEM) != 1) return error.Invalid;
+            if (c.SSL_CTX_use_PrivateKey_file(context, files.key orelse path, c.SSL_FILETYPE_PEM) != 1) {
+                return error.Invalid;
+            }
         }
         self.replace(context, name);
     }
@@ -81,7 +97,10 @@ pub const Client = struct {
         const ssl = c.SSL_new(self.context orelse return null) orelse return null;
         c.SSL_set_verify(ssl, c.SSL_VERIFY_PEER, null);
         c.SSL_set_connect_state(ssl);
-        if (c.SSL_set_fd(ssl, fd) != 1 or c.SSL_set_alpn_protos(ssl, protocols, protocols.len) != 0 or !expect(ssl, name)) {
+        if (c.SSL_set_fd(ssl, fd) != 1 or
+            c.SSL_set_alpn_protos(ssl, protocols, protocols.len) != 0 or
+            !expect(ssl, name))
+        {
             c.SSL_free(ssl);
             return null;
         }
@@ -126,7 +145,8 @@ fn expect(ssl: *c.SSL, wanted: ?[*:0]const u8) bool {
     const name = wanted orelse return true;
     if (c.X509_VERIFY_PARAM_set1_ip_asc(c.SSL_get0_param(ssl), name) == 1) return true;
     c.SSL_set_hostflags(ssl, c.X509_CHECK_FLAG_NO_PARTIAL_WILDCARDS);
-    return c.SSL_ctrl(ssl, c.SSL_CTRL_SET_TLSEXT_HOSTNAME, 0, @constCast(name)) == 1 and c.SSL_set1_host(ssl, name) == 1;
+    return c.SSL_ctrl(ssl, c.SSL_CTRL_SET_TLSEXT_HOSTNAME, 0, @constCast(name)) == 1 and
+        c.SSL_set1_host(ssl, name) == 1;
 }
 
 /// Return the other side's certificate in DER, or an empty slice if it does not fit into `buffer`.
@@ -155,7 +175,10 @@ pub fn handshake(ssl: *c.SSL) HandshakeResult {
         else => {},
     }
     const verify_result = c.SSL_get_verify_result(ssl);
-    const reason: ?[*:0]const u8 = if (verify_result != 0) c.X509_verify_cert_error_string(verify_result) else c.ERR_reason_error_string(c.ERR_peek_error());
+    const reason: ?[*:0]const u8 = if (verify_result != 0)
+        c.X509_verify_cert_error_string(verify_result)
+    else
+        c.ERR_reason_error_string(c.ERR_peek_error());
     const text = std.mem.span(reason orelse "the connection was closed");
     return if (verify_result != 0) .{ .untrusted = text } else .{ .failed = text };
 }

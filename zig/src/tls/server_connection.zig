@@ -117,7 +117,9 @@ pub const Channel = struct {
     /// already have arrived (RFC 8446 section 2), so closing at once would send a reset that
     /// discards the alert.
     pub fn hasRejectedClient(self: *const Channel) bool {
-        return self.is_failed and !self.is_established and self.thread_state.credentials.clients.mode != .none;
+        return self.is_failed and
+            !self.is_established and
+            self.thread_state.credentials.clients.mode != .none;
     }
 
     /// Free the channel, first sending close_notify if possible.
@@ -159,7 +161,9 @@ pub const Channel = struct {
             if (self.isWaitingForMore(result)) break .nothing;
             break if (self.is_failed) .failed else .end;
         } else .nothing;
-        if (!self.is_established and c.SSL_is_init_finished(self.ssl) == 1) self.is_established = true;
+        if (!self.is_established and c.SSL_is_init_finished(self.ssl) == 1) {
+            self.is_established = true;
+        }
         // Send any alerts, tickets and remaining handshake messages.
         if (!self.push()) return .failed;
         if (self.is_challenge and count > 0) return .failed;
@@ -252,7 +256,8 @@ pub const Channel = struct {
         const thread_state = self.thread_state;
         if (self.pending.slice().len > pending_bytes_max) return false;
         if (thread_state.cipher.len - thread_state.cipher_length < bytes.len) {
-            const is_kept = self.pending.append(thread_state.cipher[0..thread_state.cipher_length]) and self.pending.append(bytes);
+            const is_kept = self.pending.append(thread_state.cipher[0..thread_state.cipher_length]) and
+                self.pending.append(bytes);
             thread_state.cipher_length = 0;
             return is_kept;
         }
@@ -269,12 +274,17 @@ pub const Channel = struct {
         thread_state.cipher_length = 0;
         var vectors: [2]sys.Vector = undefined;
         var vector_count: usize = 0;
-        for ([_][]const u8{ self.pending.slice(), fresh }) |part| if (part.len > 0) {
-            vectors[vector_count] = .{ .base = part.ptr, .len = part.len };
-            vector_count += 1;
-        };
+        for ([_][]const u8{ self.pending.slice(), fresh }) |part| {
+            if (part.len > 0) {
+                vectors[vector_count] = .{ .base = part.ptr, .len = part.len };
+                vector_count += 1;
+            }
+        }
         if (vector_count == 0) return true;
-        const sent = self.descriptor.give(vectors[0..vector_count], &thread_state.stats.bytes_sent) orelse {
+        const sent = self.descriptor.give(
+            vectors[0..vector_count],
+            &thread_state.stats.bytes_sent,
+        ) orelse {
             self.is_failed = true;
             return false;
         };
@@ -291,7 +301,9 @@ var method: ?*const c.BIO_METHOD = null;
 /// Create the BIO method before any thread starts. Returns false if out of memory.
 pub fn prepare() bool {
     if (method != null) return true;
-    const made = c.BIO_meth_new(c.BIO_get_new_index() | c.BIO_TYPE_SOURCE_SINK, "edge") orelse return false;
+    const made = c.BIO_meth_new(c.BIO_get_new_index() | c.BIO_TYPE_SOURCE_SINK, "edge") orelse {
+        return false;
+    };
     _ = c.BIO_meth_set_read(made, readBytes);
     _ = c.BIO_meth_set_write(made, writeBytes);
     _ = c.BIO_meth_set_ctrl(made, control);

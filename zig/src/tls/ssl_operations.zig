@@ -11,17 +11,24 @@ const c = @import("c");
 /// and browsers prefer AES-128 where OpenSSL would choose AES-256. Resumption uses only tickets, so
 /// threads never contend for a session cache.
 pub fn harden(context: *c.SSL_CTX) bool {
-    const options = c.SSL_OP_IGNORE_UNEXPECTED_EOF | c.SSL_OP_NO_COMPRESSION | c.SSL_OP_NO_RENEGOTIATION;
+    const options = c.SSL_OP_IGNORE_UNEXPECTED_EOF | c.SSL_OP_NO_COMPRESSION |
+        c.SSL_OP_NO_RENEGOTIATION;
     _ = c.SSL_CTX_set_options(context, options);
-    _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_MODE, c.SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | c.SSL_MODE_RELEASE_BUFFERS, null);
+    _ = c.SSL_CTX_ctrl(
+        context,
+        c.SSL_CTRL_MODE,
+        c.SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | c.SSL_MODE_RELEASE_BUFFERS,
+        null,
+    );
     _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_SESS_CACHE_MODE, c.SSL_SESS_CACHE_OFF, null);
     _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_READ_AHEAD, 1, null);
     return c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_MIN_PROTO_VERSION, c.TLS1_2_VERSION, null) == 1 and
         c.SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20") == 1;
 }
 
-/// Whether the end that SSL_read reported was a bare TCP close, without a close_notify alert. `harden` makes OpenSSL
-/// report both alike, but it never reads as far as the end of the socket once it has the alert.
+/// Whether the end that SSL_read reported was a bare TCP close, without a close_notify alert.
+/// `harden` makes OpenSSL report both alike, but it never reads as far as the end of the socket
+/// once it has the alert.
 pub fn endedWithoutAlert(ssl: *const c.SSL) bool {
     return c.BIO_ctrl(c.SSL_get_rbio(ssl), c.BIO_CTRL_EOF, 0, null) != 0;
 }
@@ -72,7 +79,9 @@ pub fn write(ssl: *c.SSL, bytes: []const u8) ?usize {
     clearErrors();
     while (count < bytes.len) {
         const result = c.SSL_write(ssl, bytes[count..].ptr, @intCast(bytes.len - count));
-        if (result <= 0) return if (c.SSL_get_error(ssl, result) == c.SSL_ERROR_WANT_WRITE) count else null;
+        if (result <= 0) {
+            return if (c.SSL_get_error(ssl, result) == c.SSL_ERROR_WANT_WRITE) count else null;
+        }
         count += @intCast(result);
     }
     return count;

@@ -45,7 +45,8 @@ pub const UpgradedSocket = struct {
 
     /// Return how many bytes were accepted, or null if the connection is broken.
     pub fn send(self: UpgradedSocket, bytes: []const u8) ?usize {
-        return if (self.ssl) |ssl| ssl_operations.write(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .len = bytes.len }});
+        if (self.ssl) |ssl| return ssl_operations.write(ssl, bytes);
+        return sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .len = bytes.len }});
     }
 
     /// Send EOF. The socket can still be read.

@@ -1,9 +1,10 @@
 //! Makes a private S3 bucket look like a static web server to the listener of a fetch.
 //!
-//! The listener's request is never sent. The gateway derives signed requests from it: for the object,
-//! then for the index document of a directory with that name, then for the fallback document. The
-//! listener sees only the result: an object with the allowed headers, a response without a body, or a
-//! failure. The cache, slices, prefetching and health checks therefore need no code for buckets.
+//! The listener's request is never sent. The gateway derives signed requests from it: for the
+//! object, then for the index document of a directory with that name, then for the fallback
+//! document. The listener sees only the result: an object with the allowed headers, a response
+//! without a body, or a failure. The cache, slices, prefetching and health checks therefore need no
+//! code for buckets.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -20,10 +21,17 @@ const Error = error{OutOfMemory};
 
 /// An error response is read to its end, so that its connection can be reused, or up to this size.
 const error_body_bytes_max = 8192;
-const request_headers = http_headers.staticNames(&.{ "range", "if-match", "if-none-match", "if-modified-since", "if-unmodified-since" });
+const request_headers = http_headers.staticNames(&.{
+    "range",
+    "if-match",
+    "if-none-match",
+    "if-modified-since",
+    "if-unmodified-since",
+});
 const response_headers = http_headers.staticNames(&.{
-    "accept-ranges", "cache-control", "content-disposition", "content-encoding", "content-language", "content-length",
-    "content-range", "content-type",  "date",                "etag",             "expires",          "last-modified",
+    "accept-ranges",    "cache-control",  "content-disposition", "content-encoding",
+    "content-language", "content-length", "content-range",       "content-type",
+    "date",             "etag",           "expires",             "last-modified",
 });
 
 /// An origin's bucket, which Python replaces when the credentials change. Thread-safe.
@@ -51,7 +59,9 @@ pub const Settings = struct {
         defer self.mutex.unlock();
         var lines = std.mem.splitScalar(u8, try scratch.concat(&.{self.text}), '\n');
         var bucket: s3.Bucket = undefined;
-        inline for (comptime std.enums.values(std.meta.FieldEnum(s3.Bucket))) |field| @field(bucket, @tagName(field)) = lines.next() orelse "";
+        inline for (comptime std.enums.values(std.meta.FieldEnum(s3.Bucket))) |field| {
+            @field(bucket, @tagName(field)) = lines.next() orelse "";
+        }
         return bucket;
     }
 };
@@ -78,7 +88,12 @@ pub const Gateway = struct {
         if (self.has_result or fetch.phase == .failed) return;
         if (self.lookup != null) {
             if (reading.state == .head) return;
-            if (reading.head.status >= 300 and reading.state != .done and reading.body.items.len < error_body_bytes_max) return;
+            if (reading.head.status >= 300 and
+                reading.state != .done and
+                reading.body.items.len < error_body_bytes_max)
+            {
+                return;
+            }
         }
         // The receive buffer is unused between two reads.
         var scratch = Scratch.init(&fetch.fetches.inbox);
@@ -104,7 +119,10 @@ const Step = struct {
     fn run(gateway: *Gateway, fetch: *Fetch, scratch: *Scratch) Error!void {
         // This node serialized the request, so it is well-formed.
         const request = fetch.request.items;
-        const line, const lines = http_headers.partition(request[0 .. std.mem.indexOf(u8, request, "\r\n\r\n").? + 2], '\n');
+        const line, const lines = http_headers.partition(
+            request[0 .. std.mem.indexOf(u8, request, "\r\n\r\n").? + 2],
+            '\n',
+        );
         const method, const rest = http_headers.partition(line, ' ');
         const target = std.mem.sliceTo(rest.?, ' ');
         const path = std.mem.sliceTo(target, '?');
@@ -122,7 +140,8 @@ const Step = struct {
     }
 
     fn begin(self: Step) Error!void {
-        const is_read = http_headers.indexOf(&.{ "GET", "HEAD" }, self.method) != null and !self.fetch.flags.has_body;
+        const is_read = http_headers.indexOf(&.{ "GET", "HEAD" }, self.method) != null and
+            !self.fetch.flags.has_body;
         if (is_read and try self.send(.object)) return;
         abi_types.bump(&self.fetch.stats().bucket_rejections, 1);
         return if (is_read) self.respond(404, "") else self.respond(405, "Allow: GET, HEAD\r\n");
@@ -134,16 +153,38 @@ const Step = struct {
         const path = switch (lookup) {
             .object => self.path,
             .directory => try scratch.concat(&.{ self.path, "/" }),
-            .fallback => if (self.bucket.fallback.len > 0) try scratch.concat(&.{ "/", self.bucket.fallback }) else return false,
+            .fallback => if (self.bucket.fallback.len > 0)
+                try scratch.concat(&.{ "/", self.bucket.fallback })
+            else
+                return false,
         };
-        const key = try s3.findKey(scratch, self.bucket.prefix, self.bucket.index, path) orelse return false;
-        var headers = if (lookup == .directory) Headers{} else try self.headers.only(scratch, .{request_headers});
-        if (self.gateway.ignores_range) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"range"})});
+        const key = try s3.findKey(scratch, self.bucket.prefix, self.bucket.index, path) orelse {
+            return false;
+        };
+        var headers = if (lookup == .directory)
+            Headers{}
+        else
+            try self.headers.only(scratch, .{request_headers});
+        if (self.gateway.ignores_range) {
+            headers = try headers.without(scratch, .{http_headers.staticNames(&.{"range"})});
+        }
         // The entity tag takes precedence (RFC 9110 section 13.1.3), and the date of a deleted page
         // says nothing about the fallback document.
-        if (lookup == .fallback or headers.has("if-none-match")) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"if-modified-since"})});
+        if (lookup == .fallback or headers.has("if-none-match")) {
+            headers = try headers.without(
+                scratch,
+                .{http_headers.staticNames(&.{"if-modified-since"})},
+            );
+        }
         const method = if (lookup == .directory) "HEAD" else self.method;
-        const head = try s3.signRequest(scratch, self.bucket, method, key, try headers.serialize(scratch), self.fetch.fetches.loop.wall_s);
+        const head = try s3.signRequest(
+            scratch,
+            self.bucket,
+            method,
+            key,
+            try headers.serialize(scratch),
+            self.fetch.fetches.loop.wall_s,
+        );
         try replaceText(&self.gateway.signed_request, head);
         self.gateway.lookup = lookup;
         self.fetch.restart(.{ .is_head_method = std.mem.eql(u8, method, "HEAD") });
@@ -156,13 +197,23 @@ const Step = struct {
         switch (reading.head.status) {
             200, 206, 304 => try self.handleObject(lookup, headers),
             412, 416 => |status| {
-                const range = try headers.only(self.scratch, .{http_headers.staticNames(&.{"content-range"})});
-                if (status == 416 and self.headers.has("if-range") and try self.resendWithoutRange(lookup)) return;
+                const range = try headers.only(
+                    self.scratch,
+                    .{http_headers.staticNames(&.{"content-range"})},
+                );
+                if (status == 416 and
+                    self.headers.has("if-range") and
+                    try self.resendWithoutRange(lookup))
+                {
+                    return;
+                }
                 try self.respond(status, try range.serialize(self.scratch));
             },
             else => |status| {
                 const code = s3.findErrorCode(reading.body.items);
-                if (status == 404 and !std.mem.eql(u8, code, "NoSuchBucket")) return self.handleMissing(lookup);
+                if (status == 404 and !std.mem.eql(u8, code, "NoSuchBucket")) {
+                    return self.handleMissing(lookup);
+                }
                 self.fail(code);
             },
         }
@@ -170,13 +221,17 @@ const Step = struct {
 
     fn handleObject(self: Step, lookup: Lookup, headers: Headers) Error!void {
         const head = &self.fetch.reading.head;
-        // Every object has an entity tag. A listing, which a wrong `virtual_hosted` can cause, has none.
+        // Every object has an entity tag. A listing, which a wrong `virtual_hosted` can cause, has
+        // none.
         if (head.status != 304 and !headers.has("etag")) return self.fail("without an ETag");
         // A relative reference is also correct if a rewrite has changed the start of the path.
-        if (lookup == .directory) return self.respond(301, try self.scratch.concat(&.{ "Location: ./", self.lastSegment(), "/", self.query, "\r\n" }));
+        if (lookup == .directory) {
+            return self.respond(301, try self.scratch.concat(&.{ "Location: ./", self.lastSegment(), "/", self.query, "\r\n" }));
+        }
         // S3 ignores If-Range, so a resumed download could mix two versions.
         const now_s: i64 = @intCast(self.fetch.fetches.loop.wall_s);
-        const is_unwanted_part = head.status == 206 and validation.applicableRange(self.headers, .of(headers, now_s), now_s) == null;
+        const is_unwanted_part = head.status == 206 and
+            validation.applicableRange(self.headers, .of(headers, now_s), now_s) == null;
         if (is_unwanted_part and try self.resendWithoutRange(lookup)) return;
         const allowed = try headers.only(self.scratch, .{response_headers});
         try replaceText(&head.lines, try allowed.serialize(self.scratch));
@@ -207,12 +262,18 @@ const Step = struct {
     /// End the fetch with a response that has no body.
     fn respond(self: Step, status: u16, headers: []const u8) Error!void {
         const lines = try std.mem.concat(memory, u8, &.{ headers, "Content-Length: 0\r\n" });
-        self.fetch.restart(.{ .state = .done, .head = .{ .status = status, .lines = lines, .content_length = 0 } });
+        self.fetch.restart(.{
+            .state = .done,
+            .head = .{ .status = status, .lines = lines, .content_length = 0 },
+        });
         self.gateway.has_result = true;
     }
 
     fn fail(self: Step, code: []const u8) void {
-        self.fetch.error_text = std.fmt.bufPrint(&self.gateway.error_text, "{d} {s}", .{ self.fetch.reading.head.status, code }) catch "";
+        self.fetch.error_text = std.fmt.bufPrint(&self.gateway.error_text, "{d} {s}", .{
+            self.fetch.reading.head.status,
+            code,
+        }) catch "";
         self.fetch.fail(.bucket);
     }
 };

@@ -38,7 +38,9 @@ pub const CircuitBreaker = struct {
 
     /// Record a success. Only the trial can close an open breaker.
     pub fn succeed(self: *CircuitBreaker, is_trial: bool) void {
-        if (is_trial or self.until_ms == null) self.* = .{ .failures_max = self.failures_max, .open_ms = self.open_ms };
+        if (is_trial or self.until_ms == null) {
+            self.* = .{ .failures_max = self.failures_max, .open_ms = self.open_ms };
+        }
     }
 
     /// Record a failure, and return whether it opened the breaker.

@@ -66,7 +66,11 @@ pub const Transport = struct {
     fn read(self: *Transport, buffer: []u8) sys.Received {
         const received = sys.tryReceive(self.fd, buffer);
         // A short read means that the socket is empty, so skip the call that would return EAGAIN.
-        if (received == .nothing or (received == .bytes and received.bytes < buffer.len and !self.is_ending)) self.is_readable = false;
+        if (received == .nothing or
+            (received == .bytes and received.bytes < buffer.len and !self.is_ending))
+        {
+            self.is_readable = false;
+        }
         return received;
     }
 
@@ -80,17 +84,23 @@ pub const Transport = struct {
                 count += @intCast(result);
                 // OpenSSL reads ahead by at least one full record, so a result this small means
                 // that the socket is empty.
-                if (was_empty and count < @min(short_read_bytes, buffer.len) and !self.is_ending and c.SSL_has_pending(ssl) == 0) {
+                if (was_empty and
+                    count < @min(short_read_bytes, buffer.len) and
+                    !self.is_ending and
+                    c.SSL_has_pending(ssl) == 0)
+                {
                     self.is_readable = false;
                     break .nothing;
                 }
-            } else switch (c.SSL_get_error(ssl, result)) {
-                c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => {
-                    self.is_readable = false;
-                    break .nothing;
-                },
-                c.SSL_ERROR_ZERO_RETURN => break .end,
-                else => break .failed,
+            } else {
+                switch (c.SSL_get_error(ssl, result)) {
+                    c.SSL_ERROR_WANT_READ, c.SSL_ERROR_WANT_WRITE => {
+                        self.is_readable = false;
+                        break .nothing;
+                    },
+                    c.SSL_ERROR_ZERO_RETURN => break .end,
+                    else => break .failed,
+                }
             }
         } else .nothing;
         if (state == .failed) self.is_broken = true;
@@ -100,14 +110,22 @@ pub const Transport = struct {
 
     /// Send `bytes`, and return how many were accepted, or null if the connection is broken.
     pub fn send(self: *Transport, bytes: []const u8) ?usize {
-        const count = if (self.ssl) |ssl| ssl_operations.write(ssl, bytes) else sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .len = bytes.len }});
+        const count = if (self.ssl) |ssl|
+            ssl_operations.write(ssl, bytes)
+        else
+            sys.trySend(self.fd, &.{.{ .base = bytes.ptr, .len = bytes.len }});
         if (count == null) self.is_broken = true;
         if ((count orelse return null) < bytes.len) self.is_writable = false;
         return count;
     }
 
-    /// Give up the socket after a 101 response. Bytes that have already been read are appended to `early`.
-    pub fn detach(self: *Transport, epoll: i32, early: *std.ArrayList(u8)) error{OutOfMemory}!UpgradedSocket {
+    /// Give up the socket after a 101 response. Bytes that have already been read are appended to
+    /// `early`.
+    pub fn detach(
+        self: *Transport,
+        epoll: i32,
+        early: *std.ArrayList(u8),
+    ) error{OutOfMemory}!UpgradedSocket {
         const socket = UpgradedSocket{ .fd = self.fd, .ssl = self.ssl };
         try socket.drainReadAhead(early);
         sys.unwatch(epoll, self.fd);
@@ -116,7 +134,8 @@ pub const Transport = struct {
         return socket;
     }
 
-    /// After `receive` returned `.end`: whether that may be a truncation instead of the origin's own close.
+    /// After `receive` returned `.end`: whether that may be a truncation instead of the origin's
+    /// own close.
     pub fn mayBeTruncated(self: *const Transport) bool {
         return ssl_operations.endedWithoutAlert(self.ssl orelse return false);
     }

@@ -6,7 +6,8 @@
 const std = @import("std");
 const Atomic = std.atomic.Value;
 
-/// The state of overload protection: whether it limits the origin, and whether that limit is reached.
+/// The state of overload protection: whether it limits the origin, and whether that limit is
+/// reached.
 pub const Load = enum(u8) { normal, limited, full };
 
 pub const Kind = enum { direct, granted };
@@ -48,6 +49,8 @@ pub const ConnectionSlots = struct {
 
 fn incrementBelow(counter: *Atomic(u32), limit: u32) bool {
     var seen = counter.load(.seq_cst);
-    while (seen < limit) seen = counter.cmpxchgWeak(seen, seen + 1, .seq_cst, .seq_cst) orelse return true;
+    while (seen < limit) {
+        seen = counter.cmpxchgWeak(seen, seen + 1, .seq_cst, .seq_cst) orelse return true;
+    }
     return false;
 }

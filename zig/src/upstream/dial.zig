@@ -126,7 +126,9 @@ pub const Dial = struct {
 
     /// Handle Python's positive reply to a RESOLVE event or, with `is_verified`, a VERIFY event.
     pub fn proceed(self: *Dial, is_verified: bool) void {
-        if (self.state == @as(@TypeOf(self.state), if (is_verified) .verifying else .resolving)) self.resume_ms = 0;
+        if (self.state == @as(@TypeOf(self.state), if (is_verified) .verifying else .resolving)) {
+            self.resume_ms = 0;
+        }
     }
 
     pub fn step(self: *Dial, now_ms: u64) error{OutOfMemory}!Result {
@@ -146,7 +148,9 @@ pub const Dial = struct {
                 return self.race(now_ms);
             },
             .connecting => return self.race(now_ms),
-            .verifying => return if (self.resume_ms == never) .{ .pending = never } else self.takeWinner(),
+            .verifying => {
+                return if (self.resume_ms == never) .{ .pending = never } else self.takeWinner();
+            },
         }
     }
 
@@ -174,7 +178,9 @@ pub const Dial = struct {
             return .{ .failed = if (is_pending) .connect_timeout else self.failure };
         }
         if (self.isFirstInBacklog()) return .{ .pending = now_ms + backlog_retry_ms };
-        return .{ .pending = @min(self.deadline_ms, if (self.started_count < self.count) self.resume_ms else never) };
+        return .{
+            .pending = @min(self.deadline_ms, if (self.started_count < self.count) self.resume_ms else never),
+        };
     }
 
     fn open(self: *Dial, attempt: *Attempt, address: *const Address) error{OutOfMemory}!void {
@@ -183,14 +189,26 @@ pub const Dial = struct {
         const fd = sys.openStream(std.mem.readInt(u16, address[0..2], .native));
         if (fd < 0) return self.fail(attempt, sys.errno());
         errdefer _ = std.c.close(fd);
-        const connection = fetches.pool.all.create(.{ .fd = fd, .ssl = null, .origin = origin, .made_ms = fetches.loop.now_ms, .user = self.fetch }) orelse return error.OutOfMemory;
+        const connection = fetches.pool.all.create(.{
+            .fd = fd,
+            .ssl = null,
+            .origin = origin,
+            .made_ms = fetches.loop.now_ms,
+            .user = self.fetch,
+        }) orelse return error.OutOfMemory;
         attempt.connection = connection;
         sys.sendWithoutDelay(fd);
         sys.limitUnsentBytes(fd, unsent_bytes_max);
-        if (origin.options.is_tls != 0) connection.transport.ssl = origin.tls.begin(fd) orelse return self.failTls(attempt, .tls_failed, "cannot start the handshake");
+        if (origin.options.is_tls != 0) {
+            connection.transport.ssl = origin.tls.begin(fd) orelse {
+                return self.failTls(attempt, .tls_failed, "cannot start the handshake");
+            };
+        }
         // Connect first, because epoll reports an unconnected socket as hung up.
         self.connect(attempt, address);
-        if (attempt.connection != null and !fetches.pool.adopt(connection)) self.fail(attempt, sys.errno());
+        if (attempt.connection != null and !fetches.pool.adopt(connection)) {
+            self.fail(attempt, sys.errno());
+        }
     }
 
     /// Start to connect, or poll for the result. Unlike SO_ERROR, this is safe after a stray event.
@@ -254,9 +272,18 @@ pub const Dial = struct {
         return .{ .connected = connection };
     }
 
-    fn notifyPython(self: *Dial, kind: @FieldType(request_events.FetchEvent, "fetch_event"), payload: []const u8) error{OutOfMemory}!void {
+    fn notifyPython(
+        self: *Dial,
+        kind: @FieldType(request_events.FetchEvent, "fetch_event"),
+        payload: []const u8,
+    ) error{OutOfMemory}!void {
         const fetch = self.fetch;
-        try request_events.pushFetchEvent(fetch.fetches.loop, .{ .fetch_event = kind, .fetch = try fetch.ensureId(), .number = @intFromPtr(fetch.origin), .payload = payload });
+        try request_events.pushFetchEvent(fetch.fetches.loop, .{
+            .fetch_event = kind,
+            .fetch = try fetch.ensureId(),
+            .number = @intFromPtr(fetch.origin),
+            .payload = payload,
+        });
     }
 
     fn fail(self: *Dial, attempt: *Attempt, errno: i32) void {
@@ -265,7 +292,12 @@ pub const Dial = struct {
         self.close(attempt);
     }
 
-    fn failTls(self: *Dial, attempt: *Attempt, failure: upstream_fetch.Failure, reason: []const u8) void {
+    fn failTls(
+        self: *Dial,
+        attempt: *Attempt,
+        failure: upstream_fetch.Failure,
+        reason: []const u8,
+    ) void {
         self.failure = failure;
         self.fetch.error_text = reason;
         self.close(attempt);

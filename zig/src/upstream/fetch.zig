@@ -63,7 +63,20 @@ pub const FetchFlags = struct {
 };
 
 /// The reason that a fetch failed. Mirrors the constants in neurocache.h.
-pub const Failure = enum(u8) { connect_failed, closed, protocol, send_timeout, head_timeout, body_timeout, total_timeout, connect_timeout, unacknowledged, tls_failed, tls_untrusted, bucket };
+pub const Failure = enum(u8) {
+    connect_failed,
+    closed,
+    protocol,
+    send_timeout,
+    head_timeout,
+    body_timeout,
+    total_timeout,
+    connect_timeout,
+    unacknowledged,
+    tls_failed,
+    tls_untrusted,
+    bucket,
+};
 
 /// In `draining`, the origin connection has been released and part of the body is still on disk.
 pub const Phase = enum { new, wanting, dialing, exchanging, draining, done, failed };
@@ -154,13 +167,18 @@ pub const Fetch = struct {
     /// Return the cause of a failed fetch.
     pub fn cause(self: *const Fetch) Cause {
         return switch (self.failure) {
-            .connect_failed => .connectError(switch (@as(std.os.linux.E, @fromBackingInt(@intCast(self.errno)))) {
-                .CONNREFUSED => "connection_refused",
-                .HOSTUNREACH, .NETUNREACH => "destination_ip_unroutable",
-                // Only an origin with a host name limits the lifetime of its connections.
-                .SUCCESS => if (self.origin.options.life_ms != 0) "dns_error" else "destination_unavailable",
-                else => "destination_unavailable",
-            }),
+            .connect_failed => .connectError(
+                switch (@as(std.os.linux.E, @fromBackingInt(@intCast(self.errno)))) {
+                    .CONNREFUSED => "connection_refused",
+                    .HOSTUNREACH, .NETUNREACH => "destination_ip_unroutable",
+                    // Only an origin with a host name limits the lifetime of its connections.
+                    .SUCCESS => if (self.origin.options.life_ms != 0)
+                        "dns_error"
+                    else
+                        "destination_unavailable",
+                    else => "destination_unavailable",
+                },
+            ),
             .tls_failed => .connectError("tls_protocol_error"),
             .tls_untrusted => .connectError("tls_certificate_error"),
             .connect_timeout, .unacknowledged => .timeout("connection_timeout", "connecting"),
@@ -175,7 +193,9 @@ pub const Fetch = struct {
     }
 
     pub fn hasHead(self: *const Fetch) bool {
-        if (self.gateway) |*gateway| if (!gateway.has_result) return false;
+        if (self.gateway) |*gateway| {
+            if (!gateway.has_result) return false;
+        }
         return self.reading.state != .head;
     }
 
@@ -186,8 +206,13 @@ pub const Fetch = struct {
 
     /// Set the read-ahead window for a body that is passed on as it arrives.
     pub fn openWindow(self: *Fetch) void {
-        self.window = if (self.fetches.loop.shared.buffer_budget.isUnderPressure()) window_bytes_min else window_bytes;
-        if (self.spilling == .forbidden and self.fetches.loop.shared.spill_space.isEnabled()) self.spilling = .allowed;
+        self.window = if (self.fetches.loop.shared.buffer_budget.isUnderPressure())
+            window_bytes_min
+        else
+            window_bytes;
+        if (self.spilling == .forbidden and self.fetches.loop.shared.spill_space.isEnabled()) {
+            self.spilling = .allowed;
+        }
     }
 
     /// Queue request bytes: first the headers with any part of the body, and then the rest of the
@@ -203,7 +228,10 @@ pub const Fetch = struct {
 
     pub fn start(self: *Fetch, flags: FetchFlags) void {
         self.flags = flags;
-        self.reading = .{ .is_head_method = flags.is_head_method, .may_upgrade = flags.may_upgrade };
+        self.reading = .{
+            .is_head_method = flags.is_head_method,
+            .may_upgrade = flags.may_upgrade,
+        };
         self.phase = .wanting;
         self.started_us = self.fetches.loop.now_us;
         self.wake();
@@ -248,7 +276,10 @@ pub const Fetch = struct {
         self.phase = .exchanging;
         self.moved_ms = self.fetches.loop.now_ms;
         const may_be_dead = connection.transport.is_reused and self.flags.is_repeatable;
-        self.step_ms = if (may_be_dead) self.moved_ms + @max(self.connect_ms, acknowledgment_ms_min) else never;
+        self.step_ms = if (may_be_dead)
+            self.moved_ms + @max(self.connect_ms, acknowledgment_ms_min)
+        else
+            never;
     }
 
     pub fn fail(self: *Fetch, failure: Failure) void {
@@ -281,8 +312,15 @@ pub const Fetch = struct {
         const before = self.received_bytes;
         const has_refilled = self.refill();
         if (self.phase == .exchanging) self.updateSpilling();
-        if (self.phase == .exchanging and self.connection.?.transport.is_readable and self.hasRoom()) self.receive();
-        if (self.phase == .exchanging and self.fetches.loop.now_ms >= self.step_ms) self.checkAcknowledged();
+        if (self.phase == .exchanging and
+            self.connection.?.transport.is_readable and
+            self.hasRoom())
+        {
+            self.receive();
+        }
+        if (self.phase == .exchanging and self.fetches.loop.now_ms >= self.step_ms) {
+            self.checkAcknowledged();
+        }
         self.fetches.scheduleScan(self.step_ms);
         if (self.phase == .exchanging) {
             self.updateSpilling();
@@ -290,7 +328,9 @@ pub const Fetch = struct {
             self.fetches.scheduleScan(self.deadline().at_ms);
         }
         const is_over = self.phase == .draining or self.phase == .done or self.phase == .failed;
-        if (is_over or has_refilled or self.received_bytes != before or self.flags.has_more_body) self.listener(self);
+        if (is_over or has_refilled or self.received_bytes != before or self.flags.has_more_body) {
+            self.listener(self);
+        }
     }
 
     /// Whether more bytes may be read from the origin.
@@ -315,7 +355,9 @@ pub const Fetch = struct {
         }
         if (self.spilling == .active) return;
         if (loop.now_ms >= self.spill_at_ms) {
-            if (self.spill == null) self.spill = Spill.create(loop, self.client_hash, self, onSpillProgress);
+            if (self.spill == null) {
+                self.spill = Spill.create(loop, self.client_hash, self, onSpillProgress);
+            }
             if (self.spill != null) {
                 self.spilling = .active;
                 self.spill_at_ms = never;
@@ -323,7 +365,9 @@ pub const Fetch = struct {
                 return;
             }
             self.spill_at_ms = loop.now_ms + spill_retry_ms;
-        } else if (self.spill_at_ms == never) self.spill_at_ms = loop.now_ms + spill_delay_ms;
+        } else if (self.spill_at_ms == never) {
+            self.spill_at_ms = loop.now_ms + spill_delay_ms;
+        }
         self.fetches.scheduleScan(self.spill_at_ms);
     }
 
@@ -340,7 +384,8 @@ pub const Fetch = struct {
         body.shrinkAndFree(memory, first);
     }
 
-    /// Move spilled bytes to `reading.body` unless the window is full. Returns whether any were moved.
+    /// Move spilled bytes to `reading.body` unless the window is full. Returns whether any were
+    /// moved.
     fn refill(self: *Fetch) bool {
         if (!self.hasSpilledBytes() or self.isHeld()) return false;
         const has_taken = self.spill.?.take(&self.reading.body) catch {
@@ -365,7 +410,10 @@ pub const Fetch = struct {
         const options = &self.origin.options;
         // A request that cannot be retried avoids long-idle connections, which the origin may be
         // closing.
-        const since_ms = if (self.flags.is_repeatable) 0 else self.fetches.loop.now_ms -| options.fresh_ms;
+        const since_ms = if (self.flags.is_repeatable)
+            0
+        else
+            self.fetches.loop.now_ms -| options.fresh_ms;
         if (pool.take(self.origin, if (self.flags.is_probe) never else since_ms)) |connection| {
             abi_types.bump(&self.stats().reused, 1);
             return self.connect(connection);
@@ -386,7 +434,11 @@ pub const Fetch = struct {
             .connected => |connection| {
                 self.dropDial();
                 self.connect(connection);
-                if (self.flags.is_probe) self.phase = .done else abi_types.bump(&self.stats().connects, 1);
+                if (self.flags.is_probe) {
+                    self.phase = .done;
+                } else {
+                    abi_types.bump(&self.stats().connects, 1);
+                }
             },
         }
     }
@@ -440,7 +492,8 @@ pub const Fetch = struct {
             .nothing => return,
             .bytes => |count| self.take(inbox[0..count]),
             .end => {
-                // Over TLS, only close_notify completes a close-delimited body (RFC 9112 section 9.8).
+                // Over TLS, only close_notify completes a close-delimited body (RFC 9112 section
+                // 9.8).
                 if (!self.connection.?.transport.mayBeTruncated()) self.reading.takeEnd();
                 if (self.reading.state != .done) return self.handleConnectionLost();
             },
@@ -461,33 +514,43 @@ pub const Fetch = struct {
         const result = self.reading.take(bytes, &self.origin.options);
         self.divert(buffered);
         result catch |reason| {
-            self.error_text = if (reason == error.OutOfMemory) "out of memory" else response_parser.describe(@errorCast(reason));
+            self.error_text = if (reason == error.OutOfMemory)
+                "out of memory"
+            else
+                response_parser.describe(@errorCast(reason));
             // Do not report headers that arrived together with malformed data.
             if (!had_head) self.reading.state = .head;
             return self.fail(.protocol);
         };
         // Incomplete headers do not restart the first-byte timeout.
-        if (self.reading.state != .head or self.reading.interim_count != interim_count) self.moved_ms = self.fetches.loop.now_ms;
+        if (self.reading.state != .head or self.reading.interim_count != interim_count) {
+            self.moved_ms = self.fetches.loop.now_ms;
+        }
         if (had_head or self.reading.state == .head) return;
         const status = self.reading.head.status;
         self.first_byte_us = self.fetches.loop.now_us -| self.started_us;
         self.stats().recordHead(status, self.first_byte_us);
         const transport = &self.connection.?.transport;
-        if (!transport.is_reused) if (transport.ssl) |ssl| self.origin.tls.remember(ssl);
+        if (!transport.is_reused) {
+            if (transport.ssl) |ssl| self.origin.tls.remember(ssl);
+        }
         // The origin would parse any unread part of this request as the next one.
         const is_complete = self.isSent() and !self.flags.has_more_body and !self.is_send_aborted;
-        const is_read = is_complete and (!self.flags.has_body or (self.flags.has_content and status < 400));
+        const is_read = is_complete and
+            (!self.flags.has_body or (self.flags.has_content and status < 400));
         if (!is_read or self.flags.authenticates_connection) self.reading.keeps_alive = false;
     }
 
     fn finish(self: *Fetch) void {
         self.end(.done);
         const connection = self.connection.?;
-        if (self.reading.keeps_alive and connection.transport.is_readable) switch (connection.transport.probe()) {
-            .nothing => {},
-            .bytes => self.reading.takeExtra(&self.origin.options),
-            .end, .failed => self.reading.keeps_alive = false,
-        };
+        if (self.reading.keeps_alive and connection.transport.is_readable) {
+            switch (connection.transport.probe()) {
+                .nothing => {},
+                .bytes => self.reading.takeExtra(&self.origin.options),
+                .end, .failed => self.reading.keeps_alive = false,
+            }
+        }
         if (!self.reading.keeps_alive) return self.dropConnection();
         self.connection = null;
         self.fetches.keep(connection);
@@ -496,8 +559,11 @@ pub const Fetch = struct {
     /// Handle a connection that ended before the response did: retry if that is safe, or else fail.
     fn handleConnectionLost(self: *Fetch) void {
         const had_died = self.connection.?.transport.is_reused and self.received_bytes == 0;
-        const may_repeat = self.flags.is_repeatable and self.retry_count < self.origin.options.retries_max;
-        if (!had_died or !may_repeat or self.origin.is_closed.load(.monotonic)) return self.fail(.closed);
+        const may_repeat = self.flags.is_repeatable and
+            self.retry_count < self.origin.options.retries_max;
+        if (!had_died or !may_repeat or self.origin.is_closed.load(.monotonic)) {
+            return self.fail(.closed);
+        }
         self.dropConnection();
         self.retry_count += 1;
         abi_types.bump(&self.stats().retries, 1);
@@ -512,7 +578,9 @@ pub const Fetch = struct {
         self.dropDial();
         const connection = self.connection orelse return;
         // The kernel would keep an abandoned upload for as long as the origin does not read it.
-        if (self.reading.state != .done and sys.hasLongSendQueue(connection.transport.fd)) sys.dropOnClose(connection.transport.fd);
+        if (self.reading.state != .done and sys.hasLongSendQueue(connection.transport.fd)) {
+            sys.dropOnClose(connection.transport.fd);
+        }
         self.fetches.pool.all.destroy(connection);
         self.connection = null;
     }
@@ -524,10 +592,22 @@ pub const Fetch = struct {
     pub fn deadline(self: *const Fetch) Deadline {
         const options = &self.origin.options;
         if (self.phase != .exchanging) return .{};
-        const total = Deadline{ .at_ms = if (options.total_ms == 0) never else self.started_us / 1000 + options.total_ms };
-        if (!self.hasRoom() or (self.isSent() and self.flags.has_more_body and !self.is_send_aborted)) return total;
+        const total = Deadline{
+            .at_ms = if (options.total_ms == 0)
+                never
+            else
+                self.started_us / 1000 + options.total_ms,
+        };
+        if (!self.hasRoom() or
+            (self.isSent() and self.flags.has_more_body and !self.is_send_aborted))
+        {
+            return total;
+        }
         const own: Deadline = if (self.hasHead())
-            .{ .at_ms = self.moved_ms + @max(options.between_bytes_ms, self.body_timeout_ms), .failure = .body_timeout }
+            .{
+                .at_ms = self.moved_ms + @max(options.between_bytes_ms, self.body_timeout_ms),
+                .failure = .body_timeout,
+            }
         else if (self.isSent())
             .{ .at_ms = self.moved_ms + options.first_byte_ms, .failure = .head_timeout }
         else

@@ -61,8 +61,13 @@ fn findOwner(candidates: []const Candidate, key: []const u8) u6 {
     var least = std.math.inf(f64);
     for (candidates) |candidate| {
         var digest: [8]u8 = undefined;
-        Hash.hash(key, &digest, .{ .key = candidate.name[0..@min(candidate.name.len, Hash.key_length_max)] });
-        const uniform = (@as(f64, @floatFromInt(std.mem.readInt(u64, &digest, .big))) + 0.5) / 0x1p64;
+        Hash.hash(
+            key,
+            &digest,
+            .{ .key = candidate.name[0..@min(candidate.name.len, Hash.key_length_max)] },
+        );
+        const uniform =
+            (@as(f64, @floatFromInt(std.mem.readInt(u64, &digest, .big))) + 0.5) / 0x1p64;
         const distance = -@log(uniform) / @as(f64, @floatFromInt(candidate.weight));
         if (distance >= least) continue;
         best = candidate.index;
@@ -75,8 +80,18 @@ const testing = std.testing;
 
 fn makeCandidates(credits: *[3]i64, weights: [3]u32, in_flight: [3]u64) [3]Candidate {
     var candidates: [3]Candidate = undefined;
-    for (&candidates, [_][]const u8{ "http://a", "http://b", "http://c" }, 0..) |*candidate, name, i| {
-        candidate.* = .{ .index = @intCast(i), .name = name, .weight = weights[i], .in_flight = in_flight[i], .credit = &credits[i] };
+    for (&candidates, [_][]const u8{
+        "http://a",
+        "http://b",
+        "http://c",
+    }, 0..) |*candidate, name, i| {
+        candidate.* = .{
+            .index = @intCast(i),
+            .name = name,
+            .weight = weights[i],
+            .in_flight = in_flight[i],
+            .credit = &credits[i],
+        };
     }
     return candidates;
 }
@@ -84,12 +99,19 @@ fn makeCandidates(credits: *[3]i64, weights: [3]u32, in_flight: [3]u64) [3]Candi
 test "round robin follows the weights without bursts" {
     var credits: [3]i64 = @splat(0);
     var candidates = makeCandidates(&credits, .{ 5, 1, 1 }, @splat(0));
-    for ([_]u6{ 0, 0, 1, 0, 2, 0, 0 }) |index| try testing.expectEqual(index, choose(.round_robin, &candidates, ""));
+    for ([_]u6{ 0, 0, 1, 0, 2, 0, 0 }) |index| {
+        try testing.expectEqual(index, choose(.round_robin, &candidates, ""));
+    }
 }
 
 test "least connections respects weights and rotates ties" {
     var credits: [3]i64 = @splat(0);
-    for ([_][3]u64{ .{ 0, 0, 2 }, .{ 1, 0, 8 }, .{ 3, 3, 99 }, .{ 3, 3, 99 } }, [_]u6{ 2, 1, 0, 1 }) |in_flight, index| {
+    for ([_][3]u64{
+        .{ 0, 0, 2 },
+        .{ 1, 0, 8 },
+        .{ 3, 3, 99 },
+        .{ 3, 3, 99 },
+    }, [_]u6{ 2, 1, 0, 1 }) |in_flight, index| {
         var candidates = makeCandidates(&credits, .{ 1, 1, 4 }, in_flight);
         try testing.expectEqual(index, choose(.least_connections, &candidates, ""));
     }
@@ -103,8 +125,14 @@ test "consistent hashing follows the weights and moves only the keys of a remove
         const key = std.mem.asBytes(&number);
         const owner = choose(.consistent_hash, &candidates, key);
         counts[owner] += 1;
-        if (owner != 0) try testing.expectEqual(owner, choose(.consistent_hash, candidates[1..], key));
-        if (owner != 2) try testing.expectEqual(owner, choose(.consistent_hash, candidates[0..2], key));
+        if (owner != 0) {
+            try testing.expectEqual(owner, choose(.consistent_hash, candidates[1..], key));
+        }
+        if (owner != 2) {
+            try testing.expectEqual(owner, choose(.consistent_hash, candidates[0..2], key));
+        }
     }
-    for (counts, candidates) |count, candidate| try testing.expect(@abs(count - 1000 * candidate.weight) < 200);
+    for (counts, candidates) |count, candidate| {
+        try testing.expect(@abs(count - 1000 * candidate.weight) < 200);
+    }
 }

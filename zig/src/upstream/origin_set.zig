@@ -47,7 +47,11 @@ pub const MemberOptions = extern struct {
 };
 
 /// Mirrors `nc_member_state`.
-pub const MemberState = extern struct { trip_count: u32, breaker: CircuitBreaker.State, allows_request: bool };
+pub const MemberState = extern struct {
+    trip_count: u32,
+    breaker: CircuitBreaker.State,
+    allows_request: bool,
+};
 
 /// The result of health checks. Mirrors the constants in neurocache.h.
 pub const Health = enum(u8) { up, down, hung };
@@ -132,7 +136,10 @@ pub const OriginSet = struct {
     arena: std.heap.ArenaAllocator,
     next: ?*OriginSet = null,
 
-    pub fn create(options: *const Options, member_options: []const MemberOptions) error{OutOfMemory}!*OriginSet {
+    pub fn create(
+        options: *const Options,
+        member_options: []const MemberOptions,
+    ) error{OutOfMemory}!*OriginSet {
         std.debug.assert(member_options.len <= members_max);
         var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
         errdefer arena.deinit();
@@ -149,10 +156,18 @@ pub const OriginSet = struct {
                 .weight = given.weight,
                 .tier = given.tier,
                 .is_shield = given.is_shield,
-                .breaker = .{ .failures_max = options.breaker_failures, .open_ms = options.breaker_open_ms },
+                .breaker = .{
+                    .failures_max = options.breaker_failures,
+                    .open_ms = options.breaker_open_ms,
+                },
             };
         }
-        self.* = .{ .options = options.*, .members = members, .budget = .{ .percent = options.retry_budget_percent }, .arena = arena };
+        self.* = .{
+            .options = options.*,
+            .members = members,
+            .budget = .{ .percent = options.retry_budget_percent },
+            .arena = arena,
+        };
         return self;
     }
 
@@ -162,7 +177,8 @@ pub const OriginSet = struct {
     }
 
     /// Whether a request would probably wait for a timeout: a member hangs, and all others hang or
-    /// are down. Origins that only refuse connections do not count, since trying them takes no time.
+    /// are down. Origins that only refuse connections do not count, since trying them takes no
+    /// time.
     pub fn isUnresponsive(self: *OriginSet, now_ms: u64) bool {
         self.mutex.lock();
         defer self.mutex.unlock();
@@ -200,7 +216,11 @@ pub const OriginSet = struct {
         self.mutex.lock();
         defer self.mutex.unlock();
         const member = &self.members[index];
-        return .{ .trip_count = member.trip_count, .breaker = member.breaker.state(now_ms), .allows_request = member.breaker.allowsRequest(now_ms) };
+        return .{
+            .trip_count = member.trip_count,
+            .breaker = member.breaker.state(now_ms),
+            .allows_request = member.breaker.allowsRequest(now_ms),
+        };
     }
 
     /// Return the number of failures that a RETRIED event stands for, and enable the next event.
@@ -262,7 +282,8 @@ pub const Attempts = struct {
         self.record(.response, 200, now_ms);
     }
 
-    /// Record a failed fetch or a failure status. Returns the next member if another attempt is allowed.
+    /// Record a failed fetch or a failure status. Returns the next member if another attempt is
+    /// allowed.
     pub fn retry(self: *Attempts, fetch: *const Fetch, now_ms: u64) ?*const Member {
         const outcome = Outcome.of(fetch);
         const status = if (outcome == .response) fetch.reading.head.status else 0;
@@ -377,7 +398,9 @@ pub const Attempts = struct {
         const is_failover = candidates & tried == 0;
         // The kernel has already repeated the SYN during the connect timeout.
         if (outcome == .connect_timeout and !is_failover) return null;
-        if (self.retry_count >= self.set.options.retries_max or origin.is_closed.load(.monotonic)) return null;
+        if (self.retry_count >= self.set.options.retries_max or origin.is_closed.load(.monotonic)) {
+            return null;
+        }
         // A request that reached no origin adds no load by going to another one.
         const is_free = is_failover and outcome.isUnreachable();
         if (!is_free and !self.set.budget.trySpend()) {
@@ -409,7 +432,10 @@ pub const Attempts = struct {
         const usable = prefer(allowed, healthy);
         const untried = prefer(usable & ~tried, ~self.avoided);
         // A shield that detected a loop would detect it again.
-        return prefer(self.keepLowestTier(if (untried != 0) untried else usable & ~shields), ~self.full);
+        return prefer(
+            self.keepLowestTier(if (untried != 0) untried else usable & ~shields),
+            ~self.full,
+        );
     }
 
     fn keepLowestTier(self: *const Attempts, candidates: Mask) Mask {

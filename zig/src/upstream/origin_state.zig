@@ -58,7 +58,10 @@ pub const Stats = extern struct {
 
     pub fn recordHead(self: *Stats, status: u16, duration_us: u64) void {
         abi_types.bump(&self.status_class[status / 100], 1);
-        abi_types.bump(&self.first_byte[@min(64 - @as(usize, @clz(duration_us)), first_byte_buckets - 1)], 1);
+        abi_types.bump(
+            &self.first_byte[@min(64 - @as(usize, @clz(duration_us)), first_byte_buckets - 1)],
+            1,
+        );
         abi_types.bump(&self.first_byte_sum_us, duration_us);
     }
 };
@@ -94,7 +97,10 @@ pub const Origin = struct {
     pub fn create(options: *const Options, thread_count: usize) error{OutOfMemory}!*Origin {
         const self = try std.heap.c_allocator.create(Origin);
         errdefer std.heap.c_allocator.destroy(self);
-        self.* = .{ .options = options.*, .per_thread = try std.heap.c_allocator.alloc(ThreadState, thread_count) };
+        self.* = .{
+            .options = options.*,
+            .per_thread = try std.heap.c_allocator.alloc(ThreadState, thread_count),
+        };
         @memset(self.per_thread, .{});
         return self;
     }
@@ -114,8 +120,8 @@ pub const Origin = struct {
         return self.open_count.load(.monotonic) -| self.idle_count.load(.monotonic);
     }
 
-    /// Whether slow clients must give up their connections. Requests for a peer do not queue, so a quarter
-    /// of its connections is kept free for them.
+    /// Whether slow clients must give up their connections. Requests for a peer do not queue, so a
+    /// quarter of its connections is kept free for them.
     pub fn isScarce(self: *const Origin) bool {
         if (self.options.is_peer == 0) return self.is_scarce.load(.monotonic);
         return self.countBusyConnections() > self.options.connections_max / 4 * 3;
@@ -123,7 +129,8 @@ pub const Origin = struct {
 
     /// Return the limit on live streams. Those from a peer also count toward its connections.
     pub fn streamsMax(self: *const Origin) u32 {
-        return if (self.options.is_peer == 0) self.options.connections_max else self.options.connections_max / 2;
+        if (self.options.is_peer == 0) return self.options.connections_max;
+        return self.options.connections_max / 2;
     }
 
     /// Increment a counter from any thread.
@@ -132,7 +139,10 @@ pub const Origin = struct {
     }
 
     pub fn readStats(self: *const Origin, out: *Stats) void {
-        out.* = .{ .connections_open = self.open_count.load(.monotonic), .connections_idle = self.idle_count.load(.monotonic) };
+        out.* = .{
+            .connections_open = self.open_count.load(.monotonic),
+            .connections_idle = self.idle_count.load(.monotonic),
+        };
         abi_types.addCounters(Stats, out, &self.shared_stats);
         for (self.per_thread) |*thread| abi_types.addCounters(Stats, out, &thread.stats);
     }

@@ -31,7 +31,9 @@ pub const Pools = struct {
     sets: ?*OriginSet = null,
 
     pub fn deinit(self: *Pools) void {
-        while (self.free.pop()) |node| std.heap.c_allocator.destroy(@as(*Connection, @fieldParentPtr("in_origin", node)));
+        while (self.free.pop()) |node| {
+            std.heap.c_allocator.destroy(@as(*Connection, @fieldParentPtr("in_origin", node)));
+        }
         while (self.sets) |set| {
             self.sets = set.next;
             set.destroy();
@@ -47,7 +49,10 @@ pub const Pools = struct {
         self.mutex.lock();
         const node = self.free.pop();
         self.mutex.unlock();
-        const connection: *Connection = if (node) |one| @fieldParentPtr("in_origin", one) else made: {
+        const connection: *Connection = if (node) |one| @fieldParentPtr(
+            "in_origin",
+            one,
+        ) else made: {
             const made = std.heap.c_allocator.create(Connection) catch return null;
             made.* = .{};
             break :made made;
@@ -112,7 +117,12 @@ pub const Pool = struct {
     /// it.
     pub fn adopt(self: *Pool, connection: *Connection) bool {
         connection.holder.store(self.holder(.used), .release);
-        return sys.watch(self.epoll, connection.transport.fd, upstream_connection.watched, @intFromPtr(connection) | upstream_connection.mark);
+        return sys.watch(
+            self.epoll,
+            connection.transport.fd,
+            upstream_connection.watched,
+            @intFromPtr(connection) | upstream_connection.mark,
+        );
     }
 
     /// Return a connection to this thread's pool, or close it if it is too old or its origin is
@@ -121,7 +131,8 @@ pub const Pool = struct {
         const transport = &connection.transport;
         const origin = transport.origin;
         // The origin's host name may resolve to a different address by now.
-        const is_old = origin.options.life_ms != 0 and now_ms -| transport.made_ms > origin.options.life_ms;
+        const is_old = origin.options.life_ms != 0 and
+            now_ms -| transport.made_ms > origin.options.life_ms;
         transport.user = null;
         transport.is_reused = true;
         transport.idle_since_ms = now_ms;
@@ -139,7 +150,8 @@ pub const Pool = struct {
         if (connection.holder.load(.acquire) == self.holder(.used)) return connection;
         if (ready == linux.EPOLL.OUT) return null;
         self.mutex.lock();
-        const is_unusable = connection.holder.load(.acquire) == self.holder(.idle) and !self.isSilent(connection);
+        const is_unusable = connection.holder.load(.acquire) == self.holder(.idle) and
+            !self.isSilent(connection);
         if (is_unusable) self.unlink(connection);
         self.mutex.unlock();
         if (is_unusable) self.all.destroy(connection);
@@ -157,8 +169,13 @@ pub const Pool = struct {
             const connection: *Connection = @fieldParentPtr("in_pool", node);
             const origin = connection.transport.origin;
             const is_surplus = origin.idle_count.load(.monotonic) > origin.options.idle_max;
-            const limit_ms = if (is_surplus) @min(sweep_interval_ms, origin.options.idle_ms) else origin.options.idle_ms;
-            if (now_ms) |now| if (now -| connection.transport.idle_since_ms < limit_ms) continue;
+            const limit_ms = if (is_surplus)
+                @min(sweep_interval_ms, origin.options.idle_ms)
+            else
+                origin.options.idle_ms;
+            if (now_ms) |now| {
+                if (now -| connection.transport.idle_since_ms < limit_ms) continue;
+            }
             self.unlink(connection);
             self.all.destroy(connection);
         }
@@ -171,7 +188,12 @@ pub const Pool = struct {
 
     fn isSilent(self: *const Pool, connection: *Connection) bool {
         const received = connection.transport.probe();
-        if (received == .bytes) abi_types.bump(&connection.transport.origin.per_thread[self.number].stats.unsolicited, 1);
+        if (received == .bytes) {
+            abi_types.bump(
+                &connection.transport.origin.per_thread[self.number].stats.unsolicited,
+                1,
+            );
+        }
         return received == .nothing;
     }
 

@@ -1,5 +1,5 @@
-//! The control plane's own GET and HEAD requests, and its replies to a connection attempt that needs
-//! addresses or a certificate check.
+//! The control plane's own GET and HEAD requests, and its replies to a connection attempt that
+//! needs addresses or a certificate check.
 //!
 //! Python's side is neuro/upstream/client.py. A fetch is destroyed with its last event, and later
 //! commands for it are dropped.
@@ -18,7 +18,9 @@ const Outcome = @import("origin_set.zig").Outcome;
 const event_bytes_min = 64;
 
 pub fn execute(fetches: *Fetches, command: *Command) void {
-    if (command.fetch_command == .begin) return begin(fetches, command) catch @panic("out of memory starting a fetch");
+    if (command.fetch_command == .begin) {
+        return begin(fetches, command) catch @panic("out of memory starting a fetch");
+    }
     const fetch = fetches.by_id.get(command.request) orelse return;
     switch (command.fetch_command) {
         .proceed => (fetch.dial orelse return).proceed(command.count != 0),
@@ -41,7 +43,11 @@ fn begin(fetches: *Fetches, command: *Command) error{OutOfMemory}!void {
     const fetch = try fetches.create(@ptrFromInt(command.handle), notify);
     try fetches.enter(fetch, command.request);
     try fetch.write(command.data());
-    fetch.start(.{ .is_probe = command.length == 0, .is_head_method = std.mem.startsWith(u8, command.data(), "HEAD "), .is_repeatable = true });
+    fetch.start(.{
+        .is_probe = command.length == 0,
+        .is_head_method = std.mem.startsWith(u8, command.data(), "HEAD "),
+        .is_repeatable = true,
+    });
 }
 
 fn notify(fetch: *Fetch) void {
@@ -54,8 +60,18 @@ fn emitEvents(fetch: *Fetch) error{OutOfMemory}!void {
     const loop = fetch.fetches.loop;
     const reading = &fetch.reading;
     while (reading.interims.items.len > 0) reading.dropInterim();
-    if (fetch.hasHead() and (!fetch.is_head_reported or reading.body.items.len > 0 or fetch.phase == .done)) try emitResponse(fetch);
-    if (fetch.flags.is_probe and fetch.phase == .done) try request_events.pushFetchEvent(loop, .{ .fetch_event = .body, .fetch = fetch.name, .flags = abi_types.EventFlag.last });
+    if (fetch.hasHead() and
+        (!fetch.is_head_reported or reading.body.items.len > 0 or fetch.phase == .done))
+    {
+        try emitResponse(fetch);
+    }
+    if (fetch.flags.is_probe and fetch.phase == .done) {
+        try request_events.pushFetchEvent(loop, .{
+            .fetch_event = .body,
+            .fetch = fetch.name,
+            .flags = abi_types.EventFlag.last,
+        });
+    }
     if (fetch.phase != .failed) return;
     try request_events.pushFetchEvent(loop, .{
         .fetch_event = .failed,
@@ -71,7 +87,11 @@ fn emitResponse(fetch: *Fetch) error{OutOfMemory}!void {
     const Flag = abi_types.EventFlag;
     const reading = &fetch.reading;
     const head = &reading.head;
-    var event = request_events.FetchEvent{ .fetch_event = .body, .fetch = fetch.name, .data = reading.body.items };
+    var event = request_events.FetchEvent{
+        .fetch_event = .body,
+        .fetch = fetch.name,
+        .data = reading.body.items,
+    };
     if (!fetch.is_head_reported) {
         fetch.is_head_reported = true;
         event.fetch_event = .head;

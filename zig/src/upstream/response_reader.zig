@@ -92,32 +92,46 @@ pub const ResponseReader = struct {
     fn parseHead(self: *ResponseReader, bytes: []const u8, options: *const Options) Error!void {
         const buffer = try memory.alloc(u8, 2 * bytes.len);
         defer memory.free(buffer);
-        var head = try response_parser.parse(bytes, .{ .field_count_max = options.field_count_max, .is_lenient = options.is_lenient != 0 }, buffer);
+        var head = try response_parser.parse(
+            bytes,
+            .{ .field_count_max = options.field_count_max, .is_lenient = options.is_lenient != 0 },
+            buffer,
+        );
         const is_interim = head.status < 200 and head.status != 101;
         if (is_interim) {
             self.interim_count += 1;
             if (head.status == 100) self.has_continue = true;
-            if (head.status == 102 and bytes.len <= processing_bytes_max) self.processing_count += 1;
+            if (head.status == 102 and bytes.len <= processing_bytes_max) {
+                self.processing_count += 1;
+            }
             // A peer sends heartbeats until its own timeout for the origin ends.
             const is_limited = options.is_peer == 0;
             if (is_limited and self.processing_count > processing_count_max) return error.Interims;
-            if (self.interim_count - self.processing_count > interim_count_max) return error.Interims;
+            if (self.interim_count - self.processing_count > interim_count_max) {
+                return error.Interims;
+            }
             try self.interims.ensureUnusedCapacity(memory, 1);
-        } else try self.frame(&head);
+        } else {
+            try self.frame(&head);
+        }
         errdefer self.state = .head;
         head.lines = try memory.dupe(u8, head.lines);
         if (is_interim) self.interims.appendAssumeCapacity(head) else self.head = head;
     }
 
     fn frame(self: *ResponseReader, head: *response_parser.Head) Error!void {
-        self.keeps_alive = head.minor_version == 1 and !head.has_connection_close and !self.may_upgrade;
+        self.keeps_alive = head.minor_version == 1 and
+            !head.has_connection_close and
+            !self.may_upgrade;
         if (head.status == 101) {
             if (!self.may_upgrade or !head.has_websocket_upgrade) return error.Switch;
             head.content_length = null;
             head.is_chunked = false;
         } else if (self.is_head_method or head.status == 204 or head.status == 304) {
             // This response has no body, but an origin that declares one might send it.
-            if (head.is_chunked or (head.status == 204 and head.content_length orelse 0 != 0)) self.keeps_alive = false;
+            if (head.is_chunked or (head.status == 204 and head.content_length orelse 0 != 0)) {
+                self.keeps_alive = false;
+            }
             self.state = .body;
             return;
         }
@@ -142,7 +156,9 @@ pub const ResponseReader = struct {
             const step = self.decoder.next(rest, std.math.maxInt(u64)) catch return error.Chunk;
             // Most bodies arrive in one piece, and an exact size keeps small ones on the
             // allocator's fast path.
-            if (self.body.capacity == 0) try self.body.ensureTotalCapacityPrecise(memory, step.data.len);
+            if (self.body.capacity == 0) {
+                try self.body.ensureTotalCapacityPrecise(memory, step.data.len);
+            }
             try self.body.appendSlice(memory, step.data);
             rest = rest[step.consumed..];
         }
@@ -155,24 +171,41 @@ const testing = std.testing;
 
 test "a response is the same wherever it is split" {
     const options = std.mem.zeroInit(Options, .{ .head_bytes_max = 200, .field_count_max = 9 });
-    const Case = struct { text: []const u8, body: []const u8 = "hello", keeps_alive: bool = true, interims: usize = 0 };
+    const Case = struct {
+        text: []const u8,
+        body: []const u8 = "hello",
+        keeps_alive: bool = true,
+        interims: usize = 0,
+    };
     for ([_]Case{
         .{ .text = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello" },
-        .{ .text = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;a=b\r\nhe\r\n3\r\nllo\r\n0\r\nA: b\r\n\r\n" },
-        .{ .text = "HTTP/1.1 200 OK\nConnection: close\nContent-Length: 5\n\nhello", .keeps_alive = false },
+        .{
+            .text = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;a=b\r\nhe\r\n3\r\n" ++
+                "llo\r\n0\r\nA: b\r\n\r\n",
+        },
+        .{
+            .text = "HTTP/1.1 200 OK\nConnection: close\nContent-Length: 5\n\nhello",
+            .keeps_alive = false,
+        },
         .{ .text = "HTTP/1.0 200 OK\r\nContent-Length: 5\r\n\r\nhello", .keeps_alive = false },
         .{ .text = "HTTP/1.1 200 OK\r\nTransfer-Encoding: odd\r\n\r\nhello", .keeps_alive = false },
         .{ .text = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhelloEXTRA", .keeps_alive = false },
-        .{ .text = "HTTP/1.1 100 C\r\n\r\nHTTP/1.1 103\r\nLink: a\r\n\r\nHTTP/1.1 204 N\r\n\r\n", .body = "", .interims = 2 },
-    }) |case| for (1..case.text.len + 1) |step| {
-        var reading = ResponseReader{};
-        defer reading.deinit();
-        var pieces = std.mem.window(u8, case.text, step, step);
-        while (pieces.next()) |piece| try reading.take(piece, &options);
-        reading.takeEnd();
-        try testing.expectEqual(.done, reading.state);
-        try testing.expectEqualStrings(case.body, reading.body.items);
-        try testing.expectEqual(case.keeps_alive, reading.keeps_alive);
-        try testing.expectEqual(case.interims, reading.interims.items.len);
-    };
+        .{
+            .text = "HTTP/1.1 100 C\r\n\r\nHTTP/1.1 103\r\nLink: a\r\n\r\nHTTP/1.1 204 N\r\n\r\n",
+            .body = "",
+            .interims = 2,
+        },
+    }) |case| {
+        for (1..case.text.len + 1) |step| {
+            var reading = ResponseReader{};
+            defer reading.deinit();
+            var pieces = std.mem.window(u8, case.text, step, step);
+            while (pieces.next()) |piece| try reading.take(piece, &options);
+            reading.takeEnd();
+            try testing.expectEqual(.done, reading.state);
+            try testing.expectEqualStrings(case.body, reading.body.items);
+            try testing.expectEqual(case.keeps_alive, reading.keeps_alive);
+            try testing.expectEqual(case.interims, reading.interims.items.len);
+        }
+    }
 }

@@ -1,4 +1,5 @@
-//! The S3 protocol for reading objects: object keys, signed requests and error codes. It does no I/O.
+//! The S3 protocol for reading objects: object keys, signed requests and error codes. It does no
+//! I/O.
 //!
 //! A path is decoded once and encoded once, and is sent exactly as it was signed.
 //! Source: Amazon S3 API Reference, "Authenticating Requests (AWS Signature Version 4)".
@@ -33,22 +34,44 @@ pub const Bucket = struct {
 
 /// Return the object key for a request target, or null if the bucket must not get such a request.
 /// An empty key would list the bucket, and some servers resolve `..` after verifying the signature.
-pub fn findKey(scratch: *Scratch, prefix: []const u8, index: []const u8, target: []const u8) Scratch.Error!?[]const u8 {
+pub fn findKey(
+    scratch: *Scratch,
+    prefix: []const u8,
+    index: []const u8,
+    target: []const u8,
+) Scratch.Error!?[]const u8 {
     const encoded = std.mem.sliceTo(target, '?');
     if (!std.mem.startsWith(u8, encoded, "/") or encoded.len > 1 + 3 * key_bytes_max) return null;
     const path = rules_path.decode(encoded, try scratch.alloc(u8, encoded.len));
-    const key = try scratch.concat(&.{ prefix, path[1..], if (std.mem.endsWith(u8, path, "/")) index else "" });
+    const key = try scratch.concat(&.{
+        prefix,
+        path[1..],
+        if (std.mem.endsWith(u8, path, "/")) index else "",
+    });
     if (key.len > key_bytes_max or !std.unicode.utf8ValidateSlice(key)) return null;
-    for (key) |byte| if (std.ascii.isControl(byte) or byte == '\\') return null;
+    for (key) |byte| {
+        if (std.ascii.isControl(byte) or byte == '\\') return null;
+    }
     var segments = std.mem.splitScalar(u8, key, '/');
     while (segments.next()) |segment| {
-        if (segment.len > segment_bytes_max or http_headers.indexOf(&.{ "", ".", ".." }, std.mem.trim(u8, segment, " ")) != null) return null;
+        if (segment.len > segment_bytes_max or
+            http_headers.indexOf(&.{ "", ".", ".." }, std.mem.trim(u8, segment, " ")) != null)
+        {
+            return null;
+        }
     }
     return key;
 }
 
 /// Return the head of a signed request for an object. `unsigned` has further header lines.
-pub fn signRequest(scratch: *Scratch, bucket: Bucket, method: []const u8, key: []const u8, unsigned: []const u8, now_s: u64) Scratch.Error![]const u8 {
+pub fn signRequest(
+    scratch: *Scratch,
+    bucket: Bucket,
+    method: []const u8,
+    key: []const u8,
+    unsigned: []const u8,
+    now_s: u64,
+) Scratch.Error![]const u8 {
     const path = try encodePath(scratch, try scratch.concat(&.{ if (bucket.name.len > 0) "/" else "", bucket.name, "/", key }));
     const time = try formatTime(scratch, now_s);
     const sorted = [_]http_headers.Header{
@@ -57,7 +80,9 @@ pub fn signRequest(scratch: *Scratch, bucket: Bucket, method: []const u8, key: [
         .{ .name = "x-amz-date", .value = time },
         .{ .name = "x-amz-security-token", .value = bucket.token },
     };
-    const signed = http_headers.Headers{ .lines = sorted[0 .. sorted.len - @intFromBool(bucket.token.len == 0)] };
+    const signed = http_headers.Headers{
+        .lines = sorted[0 .. sorted.len - @intFromBool(bucket.token.len == 0)],
+    };
 
     var canonical = Sha256.init(.{});
     for ([_][]const u8{ method, "\n", path, "\n\n" }) |part| canonical.update(part);
@@ -68,14 +93,37 @@ pub fn signRequest(scratch: *Scratch, bucket: Bucket, method: []const u8, key: [
     }
     for ([_][]const u8{ "\n", names, "\n", empty_body_hash }) |part| canonical.update(part);
 
-    const scope_parts = [_][]const u8{ time[0.."YYYYMMDD".len], bucket.region, "s3", "aws4_request" };
+    const scope_parts = [_][]const u8{
+        time[0.."YYYYMMDD".len],
+        bucket.region,
+        "s3",
+        "aws4_request",
+    };
     const scope = try scratch.join("/", &scope_parts);
     var signing_key: []const u8 = try scratch.concat(&.{ "AWS4", bucket.secret });
     for (scope_parts) |part| signing_key = try hmac(scratch, signing_key, part);
-    const string_to_sign = try scratch.print(algorithm ++ "\n{s}\n{s}\n{x}", .{ time, scope, &canonical.finalResult() });
+    const string_to_sign = try scratch.print(algorithm ++ "\n{s}\n{s}\n{x}", .{
+        time,
+        scope,
+        &canonical.finalResult(),
+    });
     const signature = try hmac(scratch, signing_key, string_to_sign);
-    const authorization = try scratch.print(algorithm ++ " Credential={s}/{s}, SignedHeaders={s}, Signature={x}", .{ bucket.key_id, scope, names, signature });
-    return scratch.concat(&.{ method, " ", path, " HTTP/1.1\r\n", try signed.serialize(scratch), "authorization: ", authorization, "\r\n", unsigned, "\r\n" });
+    const authorization = try scratch.print(
+        algorithm ++ " Credential={s}/{s}, SignedHeaders={s}, Signature={x}",
+        .{ bucket.key_id, scope, names, signature },
+    );
+    return scratch.concat(&.{
+        method,
+        " ",
+        path,
+        " HTTP/1.1\r\n",
+        try signed.serialize(scratch),
+        "authorization: ",
+        authorization,
+        "\r\n",
+        unsigned,
+        "\r\n",
+    });
 }
 
 /// Return the code of an XML error response, such as `NoSuchKey`, or an empty string. Only the code
@@ -83,7 +131,9 @@ pub fn signRequest(scratch: *Scratch, bucket: Bucket, method: []const u8, key: [
 pub fn findErrorCode(body: []const u8) []const u8 {
     const start = (std.mem.indexOf(u8, body, "<Code>") orelse return "") + "<Code>".len;
     const code = std.mem.sliceTo(body[start..], '<');
-    for (code) |byte| if (!std.ascii.isAlphanumeric(byte)) return "";
+    for (code) |byte| {
+        if (!std.ascii.isAlphanumeric(byte)) return "";
+    }
     return if (code.len > error_code_bytes_max) "" else code;
 }
 
@@ -109,5 +159,12 @@ fn formatTime(scratch: *Scratch, unix_s: u64) Scratch.Error![]const u8 {
     const year = epoch.getEpochDay().calculateYearDay();
     const month = year.calculateMonthDay();
     const day = epoch.getDaySeconds();
-    return scratch.print("{d:0>4}{d:0>2}{d:0>2}T{d:0>2}{d:0>2}{d:0>2}Z", .{ year.year, month.month.numeric(), month.day_index + 1, day.getHoursIntoDay(), day.getMinutesIntoHour(), day.getSecondsIntoMinute() });
+    return scratch.print("{d:0>4}{d:0>2}{d:0>2}T{d:0>2}{d:0>2}{d:0>2}Z", .{
+        year.year,
+        month.month.numeric(),
+        month.day_index + 1,
+        day.getHoursIntoDay(),
+        day.getMinutesIntoHour(),
+        day.getSecondsIntoMinute(),
+    });
 }

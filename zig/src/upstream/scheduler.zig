@@ -46,9 +46,18 @@ pub const Fetches = struct {
         _ = self.pool.sweep(null);
     }
 
-    pub fn create(self: *Fetches, origin: *Origin, listener: *const fn (*Fetch) void) error{OutOfMemory}!*Fetch {
+    pub fn create(
+        self: *Fetches,
+        origin: *Origin,
+        listener: *const fn (*Fetch) void,
+    ) error{OutOfMemory}!*Fetch {
         const fetch = try memory.create(Fetch);
-        fetch.* = .{ .fetches = self, .origin = origin, .listener = listener, .connect_ms = origin.options.connect_ms };
+        fetch.* = .{
+            .fetches = self,
+            .origin = origin,
+            .listener = listener,
+            .connect_ms = origin.options.connect_ms,
+        };
         self.all.append(&fetch.in_all);
         self.count += 1;
         return fetch;
@@ -68,7 +77,9 @@ pub const Fetches = struct {
 
     pub fn keep(self: *Fetches, connection: *Connection) void {
         self.pool.keep(connection, self.loop.now_ms);
-        if (self.next_sweep_ms == never) self.next_sweep_ms = self.loop.now_ms + upstream_pool.sweep_interval_ms;
+        if (self.next_sweep_ms == never) {
+            self.next_sweep_ms = self.loop.now_ms + upstream_pool.sweep_interval_ms;
+        }
     }
 
     /// Record an epoll event and schedule its fetch. The work is deferred so that clients are
@@ -94,7 +105,12 @@ pub const Fetches = struct {
             fetch.step();
         }
         if (now_ms >= self.next_scan_ms) self.scan(now_ms);
-        if (now_ms >= self.next_sweep_ms) self.next_sweep_ms = if (self.pool.sweep(now_ms)) now_ms + upstream_pool.sweep_interval_ms else never;
+        if (now_ms >= self.next_sweep_ms) {
+            self.next_sweep_ms = if (self.pool.sweep(now_ms))
+                now_ms + upstream_pool.sweep_interval_ms
+            else
+                never;
+        }
     }
 
     /// Return the bytes that all fetches hold in the engine, in the kernel and in Python's queues.
@@ -103,18 +119,23 @@ pub const Fetches = struct {
         var next = self.all.first;
         while (next) |node| : (next = node.next) {
             const fetch: *const Fetch = @fieldParentPtr("in_all", node);
-            sum += fetch.request.capacity + fetch.reading.partial_head.capacity + fetch.reading.body.capacity;
+            sum += fetch.request.capacity + fetch.reading.partial_head.capacity +
+                fetch.reading.body.capacity;
             // For a miss, unforwarded bytes are in the client's queue and are counted there.
             if (fetch.context == null) sum += fetch.unforwarded_bytes;
             if (fetch.spill) |spill| sum += spill.memoryBytes();
-            if (fetch.connection) |connection| sum += sys.queuedMemory(connection.transport.fd).total();
+            if (fetch.connection) |connection| {
+                sum += sys.queuedMemory(connection.transport.fd).total();
+            }
         }
         return sum;
     }
 
     /// Whether more responses are expected within microseconds and no fetch is runnable now.
     pub fn isBurst(self: *const Fetches) bool {
-        return self.due.first == null and self.count >= burst_fetches and self.step_counts[0] >= burst_steps;
+        return self.due.first == null and
+            self.count >= burst_fetches and
+            self.step_counts[0] >= burst_steps;
     }
 
     /// Return how long the thread may sleep before a fetch needs attention, or null for no limit.
@@ -125,7 +146,10 @@ pub const Fetches = struct {
     }
 
     pub fn scheduleScan(self: *Fetches, at_ms: u64) void {
-        self.next_scan_ms = @min(self.next_scan_ms, @max(at_ms, self.loop.now_ms + scan_interval_ms_min));
+        self.next_scan_ms = @min(
+            self.next_scan_ms,
+            @max(at_ms, self.loop.now_ms + scan_interval_ms_min),
+        );
     }
 
     /// Fire expired timeouts and alarms. A listener may destroy only its own fetch.
@@ -144,7 +168,11 @@ pub const Fetches = struct {
                 self.scheduleScan(at_ms);
                 continue;
             }
-            if (now_ms >= deadline.at_ms) fetch.fail(deadline.failure) else self.scheduleScan(deadline.at_ms);
+            if (now_ms >= deadline.at_ms) {
+                fetch.fail(deadline.failure);
+            } else {
+                self.scheduleScan(deadline.at_ms);
+            }
             fetch.alarm_ms = never;
             fetch.listener(fetch);
         }

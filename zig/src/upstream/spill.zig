@@ -59,7 +59,12 @@ pub const Spill = struct {
     is_read_ok: bool = false,
 
     /// Start to create a file. Returns null if the client may not have another.
-    pub fn create(loop: *LoopContext, client_hash: u64, owner: *anyopaque, notify: *const fn (*anyopaque) void) ?*Spill {
+    pub fn create(
+        loop: *LoopContext,
+        client_hash: u64,
+        owner: *anyopaque,
+        notify: *const fn (*anyopaque) void,
+    ) ?*Spill {
         const space = &loop.shared.spill_space;
         if (!space.reserve(.file, client_hash)) return null;
         const self = memory.create(Spill) catch {
@@ -92,7 +97,10 @@ pub const Spill = struct {
     }
 
     pub fn memoryBytes(self: *const Spill) usize {
-        const writing = if (self.change != null and self.change.? == .write) self.change.?.write.bytes.len else 0;
+        const writing = if (self.change != null and self.change.? == .write)
+            self.change.?.write.bytes.len
+        else
+            0;
         return self.tail.capacity + self.read_buffer.len + writing;
     }
 
@@ -110,22 +118,30 @@ pub const Spill = struct {
             try out.appendSlice(memory, self.tail.items[0..count]);
             self.taken += count;
             self.dropTailBefore(self.taken);
-        } else switch (self.read_state) {
-            .idle => {
-                self.read_buffer = try memory.alloc(u8, @min(self.tail_start - self.taken, piece_bytes));
-                self.read_state = .running;
-                self.loop.shared.spill_space.readers.submit(&self.read_job, &self.loop.completions);
-                return false;
-            },
-            .running => return false,
-            .finished => {
-                if (!self.is_read_ok) return error.ReadFailed;
-                try out.appendSlice(memory, self.read_buffer);
-                self.taken += self.read_buffer.len;
-                memory.free(self.read_buffer);
-                self.read_buffer = &.{};
-                self.read_state = .idle;
-            },
+        } else {
+            switch (self.read_state) {
+                .idle => {
+                    self.read_buffer = try memory.alloc(
+                        u8,
+                        @min(self.tail_start - self.taken, piece_bytes),
+                    );
+                    self.read_state = .running;
+                    self.loop.shared.spill_space.readers.submit(
+                        &self.read_job,
+                        &self.loop.completions,
+                    );
+                    return false;
+                },
+                .running => return false,
+                .finished => {
+                    if (!self.is_read_ok) return error.ReadFailed;
+                    try out.appendSlice(memory, self.read_buffer);
+                    self.taken += self.read_buffer.len;
+                    memory.free(self.read_buffer);
+                    self.read_buffer = &.{};
+                    self.read_state = .idle;
+                },
+            }
         }
         self.proceed();
         return true;
@@ -141,13 +157,25 @@ pub const Spill = struct {
     /// Start the next change to the file, if one is due.
     fn proceed(self: *Spill) void {
         if (self.change != null) return;
-        if (self.owner == null) return if (self.read_state != .running) self.startChange(.close);
+        if (self.owner == null) {
+            return if (self.read_state != .running) self.startChange(.close);
+        }
         if (self.fd < 0) return;
         const current_block = self.taken / block_bytes;
-        if (self.may_punch and current_block > self.first_block) return self.startChange(.{ .punch = current_block });
-        if (self.hasRoom() or !self.may_write or !self.reserveUpTo(self.tail_start + self.tail.items.len)) return;
+        if (self.may_punch and current_block > self.first_block) {
+            return self.startChange(.{ .punch = current_block });
+        }
+        if (self.hasRoom() or
+            !self.may_write or
+            !self.reserveUpTo(self.tail_start + self.tail.items.len))
+        {
+            return;
+        }
         // The job gets a copy, so that the tail can be taken even if the write never returns.
-        self.startChange(.{ .write = .{ .offset = self.tail_start, .bytes = memory.dupe(u8, self.tail.items) catch return } });
+        self.startChange(.{ .write = .{
+            .offset = self.tail_start,
+            .bytes = memory.dupe(u8, self.tail.items) catch return,
+        } });
     }
 
     fn reserveUpTo(self: *Spill, end: u64) bool {
@@ -173,12 +201,16 @@ pub const Spill = struct {
         const self: *Spill = @fieldParentPtr("change_job", job);
         const change = self.change.?;
         self.change = null;
-        if (!self.is_change_ok and change != .punch) abi_types.bump(&self.loop.stats.spill_errors, 1);
+        if (!self.is_change_ok and change != .punch) {
+            abi_types.bump(&self.loop.stats.spill_errors, 1);
+        }
         switch (change) {
             .create => {},
             .write => |write| {
                 self.may_write = self.is_change_ok;
-                if (self.is_change_ok and self.owner != null) self.dropTailBefore(write.offset + write.bytes.len);
+                if (self.is_change_ok and self.owner != null) {
+                    self.dropTailBefore(write.offset + write.bytes.len);
+                }
                 memory.free(write.bytes);
             },
             .punch => |block| if (self.is_change_ok) {

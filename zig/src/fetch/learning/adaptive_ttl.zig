@@ -12,9 +12,16 @@ const HitCount = extern struct { expires_s: u64, hits: u64, since_ms: u64 };
 /// Return the requests per second for the response that the miss replaces, or 0 if that is unknown.
 pub fn findRequestRate(miss: *const Miss, scratch: *Scratch) Scratch.Error!f64 {
     const stale = miss.stale orelse return 0;
-    if (!miss.snapshot.settings.has_adaptive_ttl or !reuse.isHeuristic(metadata.readFreshnessSource(stale.meta()) catch "")) return 0;
+    if (!miss.snapshot.settings.has_adaptive_ttl or
+        !reuse.isHeuristic(metadata.readFreshnessSource(stale.meta()) catch ""))
+    {
+        return 0;
+    }
     const loop = miss.loop();
-    const value = try loop.shared.learned.hit_counts.get(loop.slab.hashKey(stale.key()), scratch.fixed.allocator());
+    const value = try loop.shared.learned.hit_counts.get(
+        loop.slab.hashKey(stale.key()),
+        scratch.fixed.allocator(),
+    );
     if (value.len != @sizeOf(HitCount)) return 0;
     const count = std.mem.bytesToValue(HitCount, value);
     const elapsed_ms = loop.wallUs() / std.time.us_per_ms -| count.since_ms;

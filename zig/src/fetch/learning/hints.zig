@@ -1,4 +1,5 @@
-//! Sends browser hints: 103 Early Hints (RFC 8297), and a page's `Link` and `Speculation-Rules` headers.
+//! Sends browser hints: 103 Early Hints (RFC 8297), and a page's `Link` and `Speculation-Rules`
+//! headers.
 //!
 //! neuro/prefetch/early_hints.py publishes the links and serves the speculation rules.
 
@@ -16,7 +17,13 @@ const rules_path = "/.neurocache/next/";
 
 /// Let a browser load a page's styles and scripts while the origin generates the page.
 pub fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-    if (!miss.snapshot.settings.has_early_hints or !miss.uses_cache or !miss.hasClient() or miss.isForPeer()) return;
+    if (!miss.snapshot.settings.has_early_hints or
+        !miss.uses_cache or
+        !miss.hasClient() or
+        miss.isForPeer())
+    {
+        return;
+    }
     if (!miss.request.message.headers.hasMember("sec-fetch-mode", "navigate")) return;
     const links = try findLinks(miss, scratch);
     if (links.len == 0) return;
@@ -26,24 +33,42 @@ pub fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     _ = miss.loop().shared.learned.early_hints_sent.fetchAdd(1, .monotonic);
 }
 
-/// Return the headers to add to a response that is about to be stored. Those of the origin take precedence.
-pub fn pageHeaders(miss: *const Miss, scratch: *Scratch, status: u16, entry: *const Entry) Scratch.Error![]const http_headers.Header {
+/// Return the headers to add to a response that is about to be stored. Those of the origin take
+/// precedence.
+pub fn pageHeaders(
+    miss: *const Miss,
+    scratch: *Scratch,
+    status: u16,
+    entry: *const Entry,
+) Scratch.Error![]const http_headers.Header {
     const settings = miss.snapshot.settings;
     const has_speculation_rules = miss.snapshot.site.flags & SiteFlag.speculation_rules != 0;
     if (!settings.has_early_hints and !has_speculation_rules) return &.{};
-    const is_page = status == 200 and http_headers.startsWithAny(entry.headers.first("content-type") orelse "", &.{"text/html"});
-    if (!is_page or entry.freshness.expiresS() <= miss.loop().wall_s or miss.request.message.has_implicit_vary) return &.{};
+    const is_page = status == 200 and
+        http_headers.startsWithAny(entry.headers.first("content-type") orelse "", &.{"text/html"});
+    if (!is_page or
+        entry.freshness.expiresS() <= miss.loop().wall_s or
+        miss.request.message.has_implicit_vary)
+    {
+        return &.{};
+    }
     const url = miss.primaryKey();
     if (try sensitive_urls.find(scratch, url) != null) return &.{};
 
     const links = try Headers.parse(scratch, if (settings.has_early_hints and !entry.headers.has("link")) try findLinks(miss, scratch) else "");
     if (!has_speculation_rules or entry.headers.has("speculation-rules")) return links.lines;
     const target = url[std.mem.indexOfScalarPos(u8, url, "https://".len, '/') orelse url.len ..];
-    const value = try scratch.print("\"" ++ rules_path ++ "{f}\"", .{std.fmt.alt(std.Uri.Component{ .raw = target }, .formatEscaped)});
+    const value = try scratch.print(
+        "\"" ++ rules_path ++ "{f}\"",
+        .{std.fmt.alt(std.Uri.Component{ .raw = target }, .formatEscaped)},
+    );
     return (try links.extend(scratch, &.{.{ .name = "Speculation-Rules", .value = value }})).lines;
 }
 
 fn findLinks(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
     const loop = miss.loop();
-    return loop.shared.learned.preload_links.get(loop.slab.hashKey(miss.primaryKey()), scratch.fixed.allocator());
+    return loop.shared.learned.preload_links.get(
+        loop.slab.hashKey(miss.primaryKey()),
+        scratch.fixed.allocator(),
+    );
 }

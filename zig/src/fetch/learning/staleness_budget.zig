@@ -1,8 +1,9 @@
 //! The engine's side of the staleness budget (neuro/stale), which serves expired responses at once.
 //!
-//! A request for an eligible expired response queries Python. If the budget pays for it, the response is
-//! served and revalidated in the background. Otherwise, or without a reply, the client waits for the
-//! origin as usual. When a fetch ends, Python is notified whether the content had changed.
+//! A request for an eligible expired response queries Python. If the budget pays for it, the
+//! response is served and revalidated in the background. Otherwise, or without a reply, the client
+//! waits for the origin as usual. When a fetch ends, Python is notified whether the content had
+//! changed.
 //!
 //! RFC 9111 section 4.2.4 allows stale responses by configuration.
 
@@ -60,49 +61,102 @@ const Finding = enum { unknown, unchanged, changed };
 // ---------------------------------------------------------------- eligibility
 
 /// The members of a stored object that decide whether it is eligible.
-pub const Stored = struct { status: u16, flags: u32, born_s: u32, expires_s: u32, header_lines: []const u8, meta: []const u8 };
+pub const Stored = struct {
+    status: u16,
+    flags: u32,
+    born_s: u32,
+    expires_s: u32,
+    header_lines: []const u8,
+    meta: []const u8,
+};
 
-/// Whether a budget applies to a response: it is complete, had a TTL, and its origin allows stale use.
-pub fn coversResponse(scratch: *Scratch, stored: Stored, rules_digest: []const u8) Scratch.Error!bool {
+/// Whether a budget applies to a response: it is complete, had a TTL, and its origin allows stale
+/// use.
+pub fn coversResponse(
+    scratch: *Scratch,
+    stored: Stored,
+    rules_digest: []const u8,
+) Scratch.Error!bool {
     if (stored.status != 200 or stored.expires_s <= stored.born_s) return false;
-    if (stored.flags & (object_layout.flag_soft_purged | object_layout.flag_no_direct_hit) != 0) return false;
+    if (stored.flags & (object_layout.flag_soft_purged | object_layout.flag_no_direct_hit) != 0) {
+        return false;
+    }
     const meta = try metadata.decode(scratch, stored.meta) orelse return false;
     if (!meta.may_serve_stale or !std.mem.eql(u8, meta.rules_digest, rules_digest)) return false;
     // These directives count even if a TTL rule has overridden them.
     var headers = try Headers.parse(scratch, stored.header_lines);
-    if (meta.surrogate_control.len > 0) headers = try headers.extend(scratch, &.{.{ .name = "Surrogate-Control", .value = meta.surrogate_control }});
-    const directives = try cache_control.ofResponse(scratch, headers, cache_control.default_targets);
-    for ([_]cache_control.Name{ .must_revalidate, .proxy_revalidate, .no_cache, .no_store, .private }) |name| if (directives.has(name)) return false;
+    if (meta.surrogate_control.len > 0) {
+        headers = try headers.extend(
+            scratch,
+            &.{.{ .name = "Surrogate-Control", .value = meta.surrogate_control }},
+        );
+    }
+    const directives = try cache_control.ofResponse(
+        scratch,
+        headers,
+        cache_control.default_targets,
+    );
+    for ([_]cache_control.Name{
+        .must_revalidate,
+        .proxy_revalidate,
+        .no_cache,
+        .no_store,
+        .private,
+    }) |name| {
+        if (directives.has(name)) return false;
+    }
     return true;
 }
 
 /// Whether a budget applies to a request: it has no session and is not a reload.
 pub fn coversRequest(scratch: *Scratch, request: caching_types.Request) Scratch.Error!bool {
-    return !request.isPersonal() and (try cache_control.ofRequest(scratch, request.headers)).is_empty;
+    return !request.isPersonal() and
+        (try cache_control.ofRequest(scratch, request.headers)).is_empty;
 }
 
 fn coversObject(miss: *const Miss, scratch: *Scratch, object: *const Object) Scratch.Error!bool {
-    const stored = Stored{ .status = object.status(), .flags = object.flags(), .born_s = object.born(), .expires_s = object.expires(), .header_lines = object.headers(), .meta = object.meta() };
+    const stored = Stored{
+        .status = object.status(),
+        .flags = object.flags(),
+        .born_s = object.born(),
+        .expires_s = object.expires(),
+        .header_lines = object.headers(),
+        .meta = object.meta(),
+    };
     return coversResponse(scratch, stored, miss.snapshot.settings.rules_digest);
 }
 
 /// Peers have their own budgets.
 fn coversClient(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
-    return !miss.is_background and !miss.isForPeer() and try coversRequest(scratch, miss.request.message);
+    return !miss.is_background and
+        !miss.isForPeer() and
+        try coversRequest(scratch, miss.request.message);
 }
 
 // ---------------------------------------------------------------- serving stale
 
-/// Decide about an expired response for which the client would have to wait. After `.query`, the lookup
-/// runs again, so that a purge or revalidation in the meantime takes effect.
-pub fn decide(miss: *Miss, scratch: *Scratch, object: *Object) Scratch.Error!enum { revalidate, query, serve } {
+/// Decide about an expired response for which the client would have to wait. After `.query`, the
+/// lookup runs again, so that a purge or revalidation in the meantime takes effect.
+pub fn decide(
+    miss: *Miss,
+    scratch: *Scratch,
+    object: *Object,
+) Scratch.Error!enum { revalidate, query, serve } {
     const settings = miss.snapshot.settings;
     const state = &miss.staleness;
     const slab = miss.loop().slab;
     if (!settings.has_staleness_budget or slab.needsRevalidation(object)) return .revalidate;
-    if (!try coversClient(miss, scratch) or !try coversObject(miss, scratch, object)) return .revalidate;
+    if (!try coversClient(miss, scratch) or !try coversObject(miss, scratch, object)) {
+        return .revalidate;
+    }
     if (state.queried) |queried| {
-        return if (state.is_granted and queried.handle == slab.handleOf(object) and queried.born_s == object.born()) .serve else .revalidate;
+        if (state.is_granted and
+            queried.handle == slab.handleOf(object) and
+            queried.born_s == object.born())
+        {
+            return .serve;
+        }
+        return .revalidate;
     }
     if (!try canRevalidateInBackground(miss, scratch)) return .revalidate;
     state.queried = .{ .handle = slab.handleOf(object), .born_s = object.born() };
@@ -123,14 +177,22 @@ fn onReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
 
 // ---------------------------------------------------------------- learning
 
-/// Decide whether a fetch that is about to start is reported, and remember the response that it replaces.
+/// Decide whether a fetch that is about to start is reported, and remember the response that it
+/// replaces.
 pub fn beginFetch(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     if (!miss.uses_cache) return;
     const loop = miss.loop();
     const state = &miss.staleness;
     const interval_ms = sample_interval_ms * loop.shared.options.thread_count;
-    const rate = report.Rate{ .interval_ms = interval_ms, .interval_ms_max = interval_ms, .burst_count = sample_burst };
-    state.weight = if (miss.snapshot.settings.has_staleness_budget) 1 else miss.context.samplers.staleness.sampleAt(rate, loop.now_ms);
+    const rate = report.Rate{
+        .interval_ms = interval_ms,
+        .interval_ms_max = interval_ms,
+        .burst_count = sample_burst,
+    };
+    state.weight = if (miss.snapshot.settings.has_staleness_budget)
+        1
+    else
+        miss.context.samplers.staleness.sampleAt(rate, loop.now_ms);
     state.is_personal = miss.request.message.isPersonal();
     state.previous = null;
     const stale = miss.stale orelse return;
@@ -140,7 +202,10 @@ pub fn beginFetch(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     const memory = miss.arena.allocator();
     state.previous = .{
         .key = try memory.dupe(u8, stale.key()),
-        .content_type = if (response_parser.Lines.find(stale.headers(), "content-type")) |line| try memory.dupe(u8, line.value) else "",
+        .content_type = if (response_parser.Lines.find(stale.headers(), "content-type")) |line|
+            try memory.dupe(u8, line.value)
+        else
+            "",
         .handle = loop.slab.handleOf(stale),
         .born_s = stale.born(),
         .expires_s = stale.expires(),
@@ -151,7 +216,9 @@ pub fn beginFetch(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
 
 /// Record that the response is stored in `object`, or is being stored.
 pub fn recordStored(miss: *Miss, object: *const Object) void {
-    if (miss.staleness.weight > 0) miss.staleness.stored_key = miss.arena.allocator().dupe(u8, object.key()) catch null;
+    if (miss.staleness.weight > 0) {
+        miss.staleness.stored_key = miss.arena.allocator().dupe(u8, object.key()) catch null;
+    }
 }
 
 /// Report the result. Call while the miss has its fetch. Idempotent.
@@ -191,15 +258,28 @@ fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding 
     const status = response_status orelse return .unknown;
     if (state.stored_key == null) {
         if (miss.store_refusal != null or miss.fetch.?.phase == .failed) return .unknown;
-        const is_gone_or_private = background.isSpecificToUrl(status) and status != 206 and status != 304;
-        return if (is_gone_or_private and !state.has_unkeyed_headers and !isFromPeer(miss)) .changed else .unknown;
+        const is_gone_or_private = background.isSpecificToUrl(status) and
+            status != 206 and
+            status != 304;
+        if (is_gone_or_private and !state.has_unkeyed_headers and !isFromPeer(miss)) {
+            return .changed;
+        }
+        return .unknown;
     }
     const object = current orelse return .unknown;
     // A peer or an upstream cache may have nothing newer.
     if (isFromPeer(miss) and object.born() <= previous.born_s) return .unknown;
     if (status == 304) return .unchanged;
-    if (miss.loop().slab.handleOf(object) == previous.handle or object.born() < previous.born_s) return .unknown;
-    return if (object.status() == 200 and object.bodyLength() == previous.body_bytes and object.body_crc32c == previous.body_crc32c) .unchanged else .changed;
+    if (miss.loop().slab.handleOf(object) == previous.handle or object.born() < previous.born_s) {
+        return .unknown;
+    }
+    if (object.status() == 200 and
+        object.bodyLength() == previous.body_bytes and
+        object.body_crc32c == previous.body_crc32c)
+    {
+        return .unchanged;
+    }
+    return .changed;
 }
 
 fn isFromPeer(miss: *const Miss) bool {

@@ -1,8 +1,8 @@
 //! Sends a miss to the peers that sources.zig chooses, one after another, and then to the origin.
 //! response.zig handles what a peer sends.
 //!
-//! A peer gets the client's own request and applies the site's rules itself. Requests whose response
-//! cannot be shared go to a peer only if this node cannot reach the origin.
+//! A peer gets the client's own request and applies the site's rules itself. Requests whose
+//! response cannot be shared go to a peer only if this node cannot reach the origin.
 //!
 //! The peer also applies the site's timeouts, and sends heartbeats while it waits. This node gives
 //! up only on a peer that falls silent, because the origin would otherwise get the request twice.
@@ -34,12 +34,18 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
 
-/// A stale copy up to this size is replaced from its owner. For a larger one, the origin's 304 is cheaper.
+/// A stale copy up to this size is replaced from its owner. For a larger one, the origin's 304 is
+/// cheaper.
 const revalidation_bytes_max = 256 << 10;
 const peer_header_bytes_max = 192;
 /// No client waits for a background request, so it can wait for a busy control plane.
 const background_directory_timeout_ms = 15_000;
-const replaced_headers = http_headers.staticNames(&.{ "host", "content-length", "expect", peer_protocol.lowercase_name });
+const replaced_headers = http_headers.staticNames(&.{
+    "host",
+    "content-length",
+    "expect",
+    peer_protocol.lowercase_name,
+});
 
 pub const State = struct {
     sources: peers_sources.Sources = .{},
@@ -61,18 +67,28 @@ pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
     if (!mayUsePeers(miss)) return origin_request.send(miss, scratch);
     try origin_request.keepRequest(miss);
     // Peers revalidate against the owner, so no holder has a newer copy.
-    if (!isShareable(miss) or miss.stale != null or !mayBeListed(miss)) return chooseSources(miss, scratch, null);
+    if (!isShareable(miss) or miss.stale != null or !mayBeListed(miss)) {
+        return chooseSources(miss, scratch, null);
+    }
     const rules = &miss.loop().cluster.rules;
     const timeout_ms =
         if (miss.is_background) background_directory_timeout_ms else rules.directory_timeout_ms;
     try control_plane.query(miss, "directory", "", timeout_ms, chooseSources);
 }
 
-/// Try the peers that may reach an origin that this node does not. Without any, respond with the error.
+/// Try the peers that may reach an origin that this node does not. Without any, respond with the
+/// error.
 pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void {
     const self = &miss.peer;
-    const may_resend = if (miss.fetch) |fetch| fetch.flags.is_repeatable or fetch.sent == 0 else true;
-    if (!cause.isUnreachable() or !may_resend or self.has_used_fallbacks or miss.isForPeer() or miss.slices.transfer != null or !mayUsePeers(miss)) return failure.respond(miss, scratch, cause);
+    const may_resend = if (miss.fetch) |fetch|
+        fetch.flags.is_repeatable or fetch.sent == 0
+    else
+        true;
+    if (!cause.isUnreachable() or !may_resend or self.has_used_fallbacks or miss.isForPeer() or
+        miss.slices.transfer != null or !mayUsePeers(miss))
+    {
+        return failure.respond(miss, scratch, cause);
+    }
     miss.endFetch();
     self.origin_failure = cause;
     self.sources = .{};
@@ -81,10 +97,14 @@ pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void
 }
 
 pub fn routeOf(miss: *const Miss) *const cluster.Route {
-    return miss.loop().cluster.findRoute(origin_request.routeOf(miss).origin_set, miss.snapshot.settings.is_cluster_wide);
+    return miss.loop().cluster.findRoute(
+        origin_request.routeOf(miss).origin_set,
+        miss.snapshot.settings.is_cluster_wide,
+    );
 }
 
-/// Whether there are peers, and this node knows of all purges. A peer may have missed the same ones.
+/// Whether there are peers, and this node knows of all purges. A peer may have missed the same
+/// ones.
 fn mayUsePeers(miss: *const Miss) bool {
     const loop = miss.loop();
     if (loop.cluster.peers.len == 0 or loop.slab.revalidation.isActive()) return false;
@@ -95,9 +115,13 @@ fn mayUsePeers(miss: *const Miss) bool {
 fn isShareable(miss: *const Miss) bool {
     if (!miss.uses_cache or miss.request.message.headers.has("authorization")) return false;
     const stale = miss.stale orelse return miss.may_collapse or
-        (isForRange(miss) and miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) == 0);
-    const is_without_origin = miss.peer.origin_failure != null or routeOf(miss).is_origin_unreachable;
-    return miss.may_collapse and SliceLayout.of(stale) == null and (stale.bodyLength() <= revalidation_bytes_max or is_without_origin);
+        (isForRange(miss) and
+            miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) == 0);
+    const is_without_origin = miss.peer.origin_failure != null or
+        routeOf(miss).is_origin_unreachable;
+    return miss.may_collapse and
+        SliceLayout.of(stale) == null and
+        (stale.bodyLength() <= revalidation_bytes_max or is_without_origin);
 }
 
 pub fn isForRange(miss: *const Miss) bool {
@@ -116,7 +140,9 @@ fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!voi
     const loop = miss.loop();
     const route = routeOf(miss);
     const is_warming = miss.background.kind == .peer_copy;
-    var reader = binary_reader.Reader{ .bytes = try miss.arena.allocator().dupe(u8, listing orelse "") };
+    var reader = binary_reader.Reader{
+        .bytes = try miss.arena.allocator().dupe(u8, listing orelse ""),
+    };
     self.listing = reader.value(peers_sources.Listing, miss.arena.allocator()) catch .{};
     self.sources = if (!isShareable(miss)) .{} else .choose(&.{
         .key = miss.primaryKey(),
@@ -126,20 +152,27 @@ fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!voi
         .requester = miss.from_peer.node,
         // A range may be part of a huge file, which this node fetches in slices.
         .may_fetch = !is_warming and !isForRange(miss),
-        .is_new = miss.stale == null and loop.shared.cluster.previous_owners.areQueried(loop.now_ms),
+        .is_new = miss.stale == null and
+            loop.shared.cluster.previous_owners.areQueried(loop.now_ms),
         .accepts_slow = is_warming,
     });
     const origins: *origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
     // A streamed upload could not go to the origin after a peer has failed.
-    const prefers_peers = route.is_origin_unreachable or (miss.upload.inlineBody() != null and origins.isCutOff(loop.now_ms));
+    const prefers_peers = route.is_origin_unreachable or
+        (miss.upload.inlineBody() != null and origins.isCutOff(loop.now_ms));
     if (prefers_peers and !is_warming and !miss.isForPeer()) addFallbacks(miss);
     try sendToNext(miss, scratch);
 }
 
 fn addFallbacks(miss: *Miss) void {
     miss.peer.has_used_fallbacks = true;
-    const operation: peer_protocol.Operation = if (isShareable(miss) and !isForRange(miss)) .fallback else .relay;
-    if (operation == .fallback or !miss.is_background) miss.peer.sources.addFallbacks(routeOf(miss), operation);
+    const operation: peer_protocol.Operation = if (isShareable(miss) and !isForRange(miss))
+        .fallback
+    else
+        .relay;
+    if (operation == .fallback or !miss.is_background) {
+        miss.peer.sources.addFallbacks(routeOf(miss), operation);
+    }
 }
 
 // ---------------------------------------------------------------- sending
@@ -151,7 +184,9 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
         if (try trySend(miss, scratch, source)) return;
         state.count(.sent_skipped, 1);
     }
-    if (self.sources.are_previous_owners and self.sources.count > 0) state.previous_owners.record(false);
+    if (self.sources.are_previous_owners and self.sources.count > 0) {
+        state.previous_owners.record(false);
+    }
     if (self.origin_failure) |cause| return failure.respond(miss, scratch, cause);
     miss.stage = .preparing;
     try origin_request.send(miss, scratch);
@@ -180,7 +215,12 @@ fn trySend(miss: *Miss, scratch: *Scratch, source: peers_sources.Source) Error!b
     return true;
 }
 
-fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: peer_protocol.Operation) Error![]const u8 {
+fn serialize(
+    miss: *Miss,
+    scratch: *Scratch,
+    method: []const u8,
+    operation: peer_protocol.Operation,
+) Error![]const u8 {
     const request = &miss.snapshot.request;
     const settings = miss.snapshot.settings;
     const loop = miss.loop();
@@ -191,21 +231,47 @@ fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: peer
         .purge_position = loop.shared.cluster.known_position.load(.seq_cst),
         .digest = peer_protocol.digest(settings.rules_digest, miss.primaryKey()),
         .scheme = request.scheme,
-        .is_relayed = !miss.is_background and miss.event.event.flags & abi_types.EventFlag.relayed != 0,
-        .client_address = if (miss.is_background) request_rules.anonymous_address else try origin_request.clientAddress(miss, scratch),
+        .is_relayed = !miss.is_background and
+            miss.event.event.flags & abi_types.EventFlag.relayed != 0,
+        .client_address = if (miss.is_background)
+            request_rules.anonymous_address
+        else
+            try origin_request.clientAddress(miss, scratch),
     };
     writes.describe(miss, &header);
     peer_protocol.write(header, &value) catch unreachable;
 
-    var headers = if (miss.is_background) miss.request.message.headers else try hop_by_hop.remove(scratch, try origin_request.clientHeaders(miss, scratch));
+    var headers = if (miss.is_background)
+        miss.request.message.headers
+    else
+        try hop_by_hop.remove(scratch, try origin_request.clientHeaders(miss, scratch));
     headers = try headers.without(scratch, .{replaced_headers});
-    if (operation != .relay) headers = try headers.without(scratch, .{origin_request.client_conditionals});
+    if (operation != .relay) {
+        headers = try headers.without(scratch, .{origin_request.client_conditionals});
+    }
     // The peer's origin may be this node, as its shield.
-    if (!miss.is_background) headers = try headers.extend(scratch, &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }});
+    if (!miss.is_background) {
+        headers = try headers.extend(
+            scratch,
+            &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }},
+        );
+    }
     if (request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
-    if (miss.trace != null) headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
+    if (miss.trace != null) {
+        headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
+    }
     headers = try upload.addFraming(miss, scratch, method, headers);
-    return scratch.print("{s} {s} HTTP/1.1\r\nHost: {s}\r\n" ++ peer_protocol.header_name ++ ":{s}\r\n{s}{s}\r\n", .{ method, request.target, request.authority.slice(), value.buffered(), try headers.serialize(scratch), try tracing.beginAttempt(miss) });
+    return scratch.print(
+        "{s} {s} HTTP/1.1\r\nHost: {s}\r\n" ++ peer_protocol.header_name ++ ":{s}\r\n{s}{s}\r\n",
+        .{
+            method,
+            request.target,
+            request.authority.slice(),
+            value.buffered(),
+            try headers.serialize(scratch),
+            try tracing.beginAttempt(miss),
+        },
+    );
 }
 
 // ---------------------------------------------------------------- waiting
@@ -214,7 +280,9 @@ fn serialize(miss: *Miss, scratch: *Scratch, method: []const u8, operation: peer
 pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
     while (fetch.reading.interims.items.len > 0) fetch.reading.dropInterim();
-    if (fetch.phase == .failed and !miss.peer.progress.is_accepted) return fail(miss, scratch, @tagName(fetch.failure));
+    if (fetch.phase == .failed and !miss.peer.progress.is_accepted) {
+        return fail(miss, scratch, @tagName(fetch.failure));
+    }
     fetch.alarm_ms = upstream_fetch.never;
     if (fetch.hasHead() and try response.handle(miss, scratch)) return;
     const left_ms = findDeadlineMs(miss) -| miss.loop().now_ms;
@@ -249,7 +317,9 @@ pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Error!void {
     const self = &miss.peer;
     const fetch = miss.fetch.?;
     // After a heartbeat or the headers, the origin or the client is the more likely cause.
-    if (fetch.reading.interim_count == 0 and !fetch.hasHead() and self.attempt.is_open) self.attempt.fail(miss.loop().now_ms);
+    if (fetch.reading.interim_count == 0 and !fetch.hasHead() and self.attempt.is_open) {
+        self.attempt.fail(miss.loop().now_ms);
+    }
     miss.loop().shared.cluster.count(.sent_failed, 1);
     report.send(miss, "peer-failed", &.{self.source.?.node}, &.{reason});
     if (fetch.flags.is_repeatable or fetch.sent == 0) return tryNext(miss, scratch);
@@ -258,7 +328,9 @@ pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Error!void {
 
 /// Discard the peer's response, and try the next source.
 pub fn tryNext(miss: *Miss, scratch: *Scratch) Error!void {
-    if (miss.peer.is_body_streamed and miss.upload.state != .connecting) return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
+    if (miss.peer.is_body_streamed and miss.upload.state != .connecting) {
+        return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
+    }
     miss.body.deinit();
     miss.endFetch();
     try sendToNext(miss, scratch);
@@ -269,6 +341,8 @@ pub fn endFetch(miss: *Miss) void {
     const self = &miss.peer;
     if (self.source == null) return;
     self.attempt.cancel();
-    if (self.progress.is_accepted and miss.fetch.?.phase == .failed) miss.loop().shared.cluster.count(.sent_failed, 1);
+    if (self.progress.is_accepted and miss.fetch.?.phase == .failed) {
+        miss.loop().shared.cluster.count(.sent_failed, 1);
+    }
     self.source, self.progress = .{ null, .{} };
 }

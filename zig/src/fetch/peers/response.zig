@@ -1,7 +1,8 @@
 //! Verifies a peer's response, and stores a copy of it or passes it to the client.
 //!
-//! The peer has already applied the site's rules and the caching rules. A copy keeps the headers, the
-//! times and the tags of the original, so it expires at the same moment and matches the same purges.
+//! The peer has already applied the site's rules and the caching rules. A copy keeps the headers,
+//! the times and the tags of the original, so it expires at the same moment and matches the same
+//! purges.
 //!
 //! A small body is verified before it is used, so that the next source can replace it. The end of a
 //! large body is withheld if it fails verification. A body that the peer is still fetching is
@@ -38,9 +39,11 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
 
 const small_bytes_max = 256 << 10;
-/// Smaller differences between two clocks may be ticks during the transfer, and do not shift any times.
+/// Smaller differences between two clocks may be ticks during the transfer, and do not shift any
+/// times.
 const clock_tolerance_s = 2;
-const framing_headers = http_headers.staticNames(&.{ "content-length", peer_protocol.lowercase_name });
+const framing_headers =
+    http_headers.staticNames(&.{ "content-length", peer_protocol.lowercase_name });
 
 /// The state of one peer response.
 pub const Progress = struct {
@@ -66,7 +69,10 @@ const Copy = struct {
     }
 
     fn audience(self: *const Copy) Audience {
-        return .{ .allows_authorized = self.entry.flags & object_layout.flag_authorized_ok != 0, .allows_any_cookie = self.entry.flags & object_layout.flag_any_cookie != 0 };
+        return .{
+            .allows_authorized = self.entry.flags & object_layout.flag_authorized_ok != 0,
+            .allows_any_cookie = self.entry.flags & object_layout.flag_any_cookie != 0,
+        };
     }
 };
 
@@ -76,7 +82,10 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
     const received = try Headers.parse(scratch, fetch.reading.head.lines);
     const word, const rest = http_headers.partition(if (findLast(received, peer_protocol.lowercase_name)) |index| received.lines[index].value else "", ' ');
     // The head of a tunnel has no peer header.
-    const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(peer_protocol.Result, word) orelse {
+    const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(
+        peer_protocol.Result,
+        word,
+    ) orelse {
         try request.fail(miss, scratch, "not a peer response");
         return true;
     };
@@ -92,7 +101,11 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
             fetch.window = small_bytes_max + 1;
             return false;
         }
-        if (try readCopy(miss, scratch, entry, headers)) |*copy| try useCopy(miss, scratch, copy) else try discard(miss, scratch, .sent_wrong);
+        if (try readCopy(miss, scratch, entry, headers)) |*copy| {
+            try useCopy(miss, scratch, copy);
+        } else {
+            try discard(miss, scratch, .sent_wrong);
+        }
     } else if (result == .declined or operation == .lookup) {
         try discard(miss, scratch, .sent_miss);
     } else if (result == .failed) {
@@ -108,7 +121,9 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
             miss.loop().shared.cluster.count(.sent_plain, 1);
             background.reject(miss);
         }
-    } else try passPlain(miss, scratch, headers, result == .uncacheable);
+    } else {
+        try passPlain(miss, scratch, headers, result == .uncacheable);
+    }
     return true;
 }
 
@@ -119,7 +134,9 @@ fn restart(miss: *Miss, scratch: *Scratch) Error!void {
 
 fn findLast(headers: Headers, name: []const u8) ?usize {
     var index = headers.lines.len;
-    while (index > 0) : (index -= 1) if (headers.lines[index - 1].is(name)) return index - 1;
+    while (index > 0) : (index -= 1) {
+        if (headers.lines[index - 1].is(name)) return index - 1;
+    }
     return null;
 }
 
@@ -128,7 +145,8 @@ fn discard(miss: *Miss, scratch: *Scratch, counter: Counter) Error!void {
     try request.tryNext(miss, scratch);
 }
 
-/// Commit to this response. `peer_now_s` is 0 unless it is an entry; otherwise `reason` says why not.
+/// Commit to this response. `peer_now_s` is 0 unless it is an entry; otherwise `reason` says why
+/// not.
 fn accept(miss: *Miss, peer_now_s: u32, reason: []const u8) void {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
@@ -140,7 +158,12 @@ fn accept(miss: *Miss, peer_now_s: u32, reason: []const u8) void {
         fetch.body_timeout_ms = request.findSiteTimeoutMs(miss, "between_bytes_ms");
     }
     if (miss.context.samplers.peer_responses.sample(loop.now_ms) == 0) return;
-    report.send(miss, "peer-response", &.{ miss.peer.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s }, &.{reason});
+    report.send(
+        miss,
+        "peer-response",
+        &.{ miss.peer.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
+        &.{reason},
+    );
 }
 
 fn reasonOf(miss: *Miss, scratch: *Scratch) Scratch.Error![]const u8 {
@@ -148,7 +171,12 @@ fn reasonOf(miss: *Miss, scratch: *Scratch) Scratch.Error![]const u8 {
 }
 
 fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
-    try passthrough.begin(miss, scratch, &.{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged }, try reasonOf(miss, scratch));
+    try passthrough.begin(
+        miss,
+        scratch,
+        &.{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged },
+        try reasonOf(miss, scratch),
+    );
 }
 
 // ---------------------------------------------------------------- responses for one client
@@ -159,25 +187,43 @@ fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: 
     var reason: []const u8 = "";
     // The cluster appears as one cache.
     if (findLast(received, "cache-status")) |index| {
-        headers = try Headers.extend(.{ .lines = received.lines[0..index] }, scratch, received.lines[index + 1 ..]);
+        headers = try Headers.extend(
+            .{ .lines = received.lines[0..index] },
+            scratch,
+            received.lines[index + 1 ..],
+        );
         const value = received.lines[index].value;
-        if (std.mem.indexOf(u8, value, "; fwd-status=") != null) if (std.mem.cut(u8, value, "; detail=")) |parts| {
-            if (!std.mem.startsWith(u8, parts[1], "overload-")) reason = parts[1];
-        };
+        if (std.mem.indexOf(u8, value, "; fwd-status=") != null) {
+            if (std.mem.cut(u8, value, "; detail=")) |parts| {
+                if (!std.mem.startsWith(u8, parts[1], "overload-")) reason = parts[1];
+            }
+        }
     }
     if (!miss.peer.progress.is_accepted) accept(miss, 0, reason);
-    if (miss.fetch.?.reading.head.status == 101) return long_lived.openTunnel(miss, scratch, headers);
+    if (miss.fetch.?.reading.head.status == 101) {
+        return long_lived.openTunnel(miss, scratch, headers);
+    }
     if (try failure.tryReplaceError(miss, scratch)) return;
-    if (!miss.uses_cache and !miss.invalidation.has_started) try invalidation.start(miss, scratch, headers);
+    if (!miss.uses_cache and !miss.invalidation.has_started) {
+        try invalidation.start(miss, scratch, headers);
+    }
     if (miss.invalidation.pending != null) return;
-    if (is_uncacheable and miss.uses_cache) loop.shared.cache_locks.rememberUncacheable(miss.lock_key, loop.now_ms);
+    if (is_uncacheable and miss.uses_cache) {
+        loop.shared.cache_locks.rememberUncacheable(miss.lock_key, loop.now_ms);
+    }
     try pass(miss, scratch, headers);
 }
 
 // ---------------------------------------------------------------- cached responses
 
-/// Returns null if the entry is malformed, or is not a complete response that may serve this request.
-fn readCopy(miss: *const Miss, scratch: *Scratch, parsed: ?peer_protocol.Entry, headers: Headers) Scratch.Error!?Copy {
+/// Returns null if the entry is malformed, or is not a complete response that may serve this
+/// request.
+fn readCopy(
+    miss: *const Miss,
+    scratch: *Scratch,
+    parsed: ?peer_protocol.Entry,
+    headers: Headers,
+) Scratch.Error!?Copy {
     const base64 = std.base64.standard.Decoder;
     const entry = parsed orelse return null;
     const encoded = try scratch.alloc(u8, base64.calcSizeForSlice(entry.metadata) catch return null);
@@ -190,17 +236,36 @@ fn readCopy(miss: *const Miss, scratch: *Scratch, parsed: ?peer_protocol.Entry, 
         .skew_s = if (@abs(skew_s) > clock_tolerance_s) skew_s else 0,
     };
     const meta = &copy.meta;
-    meta.request_time_s, meta.response_time_s = .{ copy.shift(meta.request_time_s), copy.shift(meta.response_time_s) };
+    meta.request_time_s, meta.response_time_s = .{
+        copy.shift(meta.request_time_s),
+        copy.shift(meta.response_time_s),
+    };
     // A slow transfer looks like skew, and must not make the copy appear newer than a write.
-    if (copy.skew_s != 0) meta.request_time_s -|= (miss.loop().now_us -| miss.fetch.?.started_us) / std.time.us_per_s;
+    if (copy.skew_s != 0) {
+        meta.request_time_s -|= (miss.loop().now_us -| miss.fetch.?.started_us) / std.time.us_per_s;
+    }
 
     const status = miss.fetch.?.reading.head.status;
     const message = &miss.request.message;
-    if (status == 206 or status == 304 or meta.is_marker or meta.complete_length != 0 or meta.slice_bytes != 0) return null;
-    if (!copy.audience().includes(false, message.has_session_cookie) or meta.vary_values.len != meta.vary_names.len) return null;
+    if (status == 206 or
+        status == 304 or
+        meta.is_marker or
+        meta.complete_length != 0 or
+        meta.slice_bytes != 0)
+    {
+        return null;
+    }
+    if (!copy.audience().includes(false, message.has_session_cookie) or
+        meta.vary_values.len != meta.vary_names.len)
+    {
+        return null;
+    }
     if (try vary.matches(scratch, meta.vary_names, meta.vary_values, message.headers)) return copy;
     const language = headers.single("content-language") orelse return null;
-    return if (try vary.matchesByLanguage(scratch, meta.vary_names, meta.vary_values, message.headers, language)) copy else null;
+    if (try vary.matchesByLanguage(scratch, meta.vary_names, meta.vary_values, message.headers, language)) {
+        return copy;
+    }
+    return null;
 }
 
 fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
@@ -209,8 +274,13 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
     const fetch = miss.fetch.?;
     if (!self.progress.is_accepted) {
         // Only the node that has contacted the origin can decide that a stale response will do.
-        const is_stale_lookup = self.source.?.operation == .lookup and copy.entry.expires_s <= copy.entry.now_s;
-        if (is_stale_lookup or !std.mem.eql(u8, copy.meta.rules_digest, miss.snapshot.settings.rules_digest)) return discard(miss, scratch, .sent_miss);
+        const is_stale_lookup = self.source.?.operation == .lookup and
+            copy.entry.expires_s <= copy.entry.now_s;
+        if (is_stale_lookup or
+            !std.mem.eql(u8, copy.meta.rules_digest, miss.snapshot.settings.rules_digest))
+        {
+            return discard(miss, scratch, .sent_miss);
+        }
         if (try writes.detectInvalidatedGroup(miss, scratch, &copy.meta)) {
             self.sources.repeat();
             return discard(miss, scratch, .sent_miss);
@@ -225,7 +295,9 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
         loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
         if (self.sources.are_previous_owners) loop.shared.cluster.previous_owners.record(true);
     }
-    if (self.progress.should_store and miss.store_refusal == null) return store(miss, scratch, copy);
+    if (self.progress.should_store and miss.store_refusal == null) {
+        return store(miss, scratch, copy);
+    }
     if (!miss.hasClient()) return miss.finish();
     if (request.isForRange(miss)) return request.tryNext(miss, scratch);
     miss.releaseLock(.retry_lookup);
@@ -238,14 +310,26 @@ fn shouldStore(miss: *const Miss) bool {
     const loop = miss.loop();
     const fetch = miss.fetch.?;
     const count = loop.shared.cluster.popularity.increment(miss.event.event.hash[0]);
-    const size_bytes = if (fetch.phase == .done) fetch.reading.body.items.len else fetch.reading.head.content_length;
-    if (size_bytes orelse 0 > miss.snapshot.settings.policy.object_bytes_max or (size_bytes == null and request.isForRange(miss))) return false;
-    const is_repeated = miss.stale != null or collapsing.hasWaiters(miss) or miss.request.message.headers.has("if-modified-since");
+    const size_bytes = if (fetch.phase == .done)
+        fetch.reading.body.items.len
+    else
+        fetch.reading.head.content_length;
+    if (size_bytes orelse 0 > miss.snapshot.settings.policy.object_bytes_max or
+        (size_bytes == null and request.isForRange(miss)))
+    {
+        return false;
+    }
+    const is_repeated = miss.stale != null or
+        collapsing.hasWaiters(miss) or
+        miss.request.message.headers.has("if-modified-since");
     return loop.cluster.rules.shouldCopy(.{
         .size_bytes = size_bytes,
         .request_count = count,
         .is_predicted = miss.is_background,
-        .is_needed = is_repeated or miss.peer.sources.is_owner or request.isForRange(miss) or writes.isWithinMargin(miss),
+        .is_needed = is_repeated or
+            miss.peer.sources.is_owner or
+            request.isForRange(miss) or
+            writes.isWithinMargin(miss),
         .is_far = sources.contains(request.routeOf(miss).far, miss.peer.source.?.node),
     });
 }
@@ -254,18 +338,43 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
     const status = miss.fetch.?.reading.head.status;
     var meta = copy.meta;
     var objects = try cache_entry.place(miss, scratch, &meta, copy.headers);
-    try cache_entry.describeHead(miss, scratch, &objects, status, copy.headers, copy.audience(), &meta);
+    try cache_entry.describeHead(
+        miss,
+        scratch,
+        &objects,
+        status,
+        copy.headers,
+        copy.audience(),
+        &meta,
+    );
     objects.restart = restart;
     try miss.body.open(miss, .unchanged);
     // The peer checks the origin's digest only at the end of its own fill.
     if (copy.entry.checksum == null) try miss.body.verifyDigest(miss, scratch);
     const spec = &objects.response;
     spec.body_length = miss.body.length orelse abi_types.length_unknown;
-    spec.born, spec.expires = .{ @max(1, copy.shift(copy.entry.born_s)), copy.shift(copy.entry.expires_s) };
-    spec.stale_while_revalidate, spec.stale_if_error = .{ copy.entry.stale_while_revalidate_s, copy.entry.stale_if_error_s };
+    spec.born, spec.expires = .{
+        @max(1, copy.shift(copy.entry.born_s)),
+        copy.shift(copy.entry.expires_s),
+    };
+    spec.stale_while_revalidate, spec.stale_if_error = .{
+        copy.entry.stale_while_revalidate_s,
+        copy.entry.stale_if_error_s,
+    };
     const reason = try reasonOf(miss, scratch);
     const parameters = try scratch.concat(&.{ "; stored; detail=", reason });
-    const head = try client_response.conditionalHead(miss, scratch, .MISS, .{ .status = status, .headers = copy.headers, .born_s = spec.born, .length = miss.body.length }, parameters);
+    const head = try client_response.conditionalHead(
+        miss,
+        scratch,
+        .MISS,
+        .{
+            .status = status,
+            .headers = copy.headers,
+            .born_s = spec.born,
+            .length = miss.body.length,
+        },
+        parameters,
+    );
     try cache_fill.begin(miss, &objects, null, head, reason);
 }
 
@@ -276,15 +385,17 @@ fn beginVerification(miss: *Miss, copy: *const Copy) error{OutOfMemory}!void {
     const listing = &self.listing;
     self.progress.expected_checksum = copy.entry.checksum;
     // The directory may describe an older response, or another node's.
-    const is_listed = sources.contains(listing.holders, self.source.?.node) and copy.meta.vary_names.len == 0 and
-        listing.size_bytes == miss.fetch.?.reading.head.content_length and listing.expires_s == copy.entry.expires_s;
+    const is_listed = sources.contains(listing.holders, self.source.?.node) and
+        copy.meta.vary_names.len == 0 and
+        listing.size_bytes == miss.fetch.?.reading.head.content_length and
+        listing.expires_s == copy.entry.expires_s;
     if (!is_listed or listing.sha256.len == 0) return;
     self.progress.hasher = try miss.arena.allocator().create(Sha256);
     self.progress.hasher.?.* = .init();
 }
 
-/// Add the buffered bytes to the checks of a peer's body; the caller must then consume them. Returns
-/// false if they complete a wrong body.
+/// Add the buffered bytes to the checks of a peer's body; the caller must then consume them.
+/// Returns false if they complete a wrong body.
 pub fn verify(miss: *Miss) bool {
     const progress = &miss.peer.progress;
     const fetch = miss.fetch.?;
@@ -293,7 +404,10 @@ pub fn verify(miss: *Miss) bool {
     if (progress.hasher) |hasher| hasher.update(fetch.reading.body.items);
     if (fetch.phase != .done) return true;
     progress.expected_checksum = null;
-    const has_right_hash = if (progress.hasher) |hasher| std.mem.eql(u8, &hasher.peek(), miss.peer.listing.sha256) else true;
+    const has_right_hash = if (progress.hasher) |hasher|
+        std.mem.eql(u8, &hasher.peek(), miss.peer.listing.sha256)
+    else
+        true;
     if (has_right_hash and progress.checksum == expected) return true;
     miss.loop().shared.cluster.count(.sent_wrong, 1);
     return false;

@@ -35,7 +35,8 @@ pub fn disagrees(miss: *const Miss) bool {
 
 /// Decline the request if this node must not fetch what its cache lacks, and return whether it did.
 pub fn declineIfCacheOnly(miss: *Miss) error{OutOfMemory}!bool {
-    const is_cache_only = (miss.from_peer.operation orelse return false) == .lookup or request.routeOf(miss).is_origin_unreachable;
+    const is_cache_only = (miss.from_peer.operation orelse return false) == .lookup or
+        request.routeOf(miss).is_origin_unreachable;
     if (is_cache_only) try decline(miss);
     return is_cache_only;
 }
@@ -48,7 +49,10 @@ pub fn decline(miss: *Miss) error{OutOfMemory}!void {
 
 fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
     const command = try miss.command(.respond, "");
-    command.response = std.mem.zeroInit(abi_types.Response, .{ .status = peer_requests.declined_status, .outcome = abi_types.Outcome.err });
+    command.response = std.mem.zeroInit(abi_types.Response, .{
+        .status = peer_requests.declined_status,
+        .outcome = abi_types.Outcome.err,
+    });
     setResult(miss, .declined);
     miss.execute(command);
 }
@@ -61,25 +65,38 @@ pub fn setResult(miss: *const Miss, result: peer_protocol.Result) void {
 /// Record that the response comes from the origin or from the cache.
 pub fn recordResponse(miss: *const Miss) void {
     if (!miss.isForPeer()) return;
-    const is_uncacheable = miss.uses_cache and miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) > 0;
+    const is_uncacheable = miss.uses_cache and
+        miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) > 0;
     setResult(miss, if (is_uncacheable or miss.from_peer.is_uncacheable) .uncacheable else .plain);
 }
 
-/// Send a plain response instead of an entry if the origin has addressed any of `headers` to this client.
-pub fn keepPrivateHeaders(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.Error!void {
+/// Send a plain response instead of an entry if the origin has addressed any of `headers` to this
+/// client.
+pub fn keepPrivateHeaders(
+    miss: *const Miss,
+    scratch: *Scratch,
+    headers: Headers,
+) Scratch.Error!void {
     if (!miss.isForPeer() or !miss.hasClient() or background.isAnonymous(miss)) return;
-    const directives = try cache_control.ofResponse(scratch, headers, miss.snapshot.settings.policy.targets);
-    miss.exchange.?.from_peer.has_own_headers = headers.has("set-cookie") or headers.hasAny(try directives.unstorableNames(scratch));
+    const directives = try cache_control.ofResponse(
+        scratch,
+        headers,
+        miss.snapshot.settings.policy.targets,
+    );
+    miss.exchange.?.from_peer.has_own_headers = headers.has("set-cookie") or
+        headers.hasAny(try directives.unstorableNames(scratch));
 }
 
-/// Send the heartbeats that are due, and decline the requests for which this node cannot connect to the
-/// origin. Their fetches continue to connect, to find out whether the origin is down.
+/// Send the heartbeats that are due, and decline the requests for which this node cannot connect to
+/// the origin. Their fetches continue to connect, to find out whether the origin is down.
 pub fn checkWaiting(context: *Context) void {
     const loop = &context.worker.loop;
     var next = if (loop.cluster.own != 0) context.all.first else null;
     while (next) |node| : (next = node.next) {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
-        if (!miss.isForPeer() or !miss.hasClient() or miss.exchange.?.state != .dispatched) continue;
+        if (!miss.isForPeer() or !miss.hasClient() or miss.exchange.?.state != .dispatched) {
+            continue;
+        }
         if (miss.from_peer.operation != .relay and isStuckConnecting(miss)) {
             // The peer now sends the request itself, so only other requests can need this one.
             miss.from_peer.is_withdrawn = !collapsing.hasWaiters(miss);
@@ -96,6 +113,12 @@ pub fn checkWaiting(context: *Context) void {
 fn isStuckConnecting(miss: *const Miss) bool {
     const fetch = miss.fetch orelse return false;
     const loop = miss.loop();
-    if (miss.stage != .fetching or fetch.received_bytes > 0 or (loop.now_us -| fetch.started_us) / std.time.us_per_ms < loop.cluster.rules.connect_timeout_ms) return false;
-    return if (fetch.connection) |connection| sys.isRetransmitting(connection.transport.fd) else fetch.phase == .dialing;
+    if (miss.stage != .fetching or
+        fetch.received_bytes > 0 or
+        (loop.now_us -| fetch.started_us) / std.time.us_per_ms < loop.cluster.rules.connect_timeout_ms)
+    {
+        return false;
+    }
+    if (fetch.connection) |connection| return sys.isRetransmitting(connection.transport.fd);
+    return fetch.phase == .dialing;
 }

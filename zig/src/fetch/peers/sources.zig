@@ -1,8 +1,8 @@
 //! Chooses the peers that a miss tries, in order, before or instead of the origin.
 //!
-//! Rendezvous hashing assigns each key to an owner, which fetches it for the other nodes. The object
-//! directory also lists holders of large and popular objects. A request is never forwarded twice: a
-//! holder serves only from its cache, and an owner queries only holders.
+//! Rendezvous hashing assigns each key to an owner, which fetches it for the other nodes. The
+//! object directory also lists holders of large and popular objects. A request is never forwarded
+//! twice: a holder serves only from its cache, and an owner queries only holders.
 
 const std = @import("std");
 const cluster = @import("../../shared/cluster.zig");
@@ -51,7 +51,9 @@ pub const Sources = struct {
         if (self.is_owner) {
             self.addLookups(input, input.holders, 0, lookups_max);
             self.are_previous_owners = self.count == 0 and input.is_new;
-            if (self.are_previous_owners) self.addLookups(input, input.route.owners, 0, lookups_max);
+            if (self.are_previous_owners) {
+                self.addLookups(input, input.route.owners, 0, lookups_max);
+            }
             return self;
         }
         self.addLookups(input, input.holders, owner, 1);
@@ -61,7 +63,9 @@ pub const Sources = struct {
     }
 
     pub fn addFallbacks(self: *Sources, route: *const cluster.Route, operation: Operation) void {
-        for (route.fallbacks[0..@min(route.fallbacks.len, fallbacks_max)]) |node| self.add(node, operation);
+        for (route.fallbacks[0..@min(route.fallbacks.len, fallbacks_max)]) |node| {
+            self.add(node, operation);
+        }
     }
 
     pub fn next(self: *Sources) ?Source {
@@ -81,12 +85,22 @@ pub const Sources = struct {
     }
 
     /// Add the highest ranked candidates, the near ones first.
-    fn addLookups(self: *Sources, input: *const Input, candidates: []const NodeId, excluded: NodeId, count: usize) void {
+    fn addLookups(
+        self: *Sources,
+        input: *const Input,
+        candidates: []const NodeId,
+        excluded: NodeId,
+        count: usize,
+    ) void {
         var added: [lookups_max]NodeId = @splat(0);
         const others = [_]NodeId{ input.own, input.requester, excluded };
         for (added[0..count]) |*node| {
             node.* = findBest(input.key, candidates, &.{ &others, &added, input.route.far }) orelse
-                findBest(input.key, candidates, &.{ &others, &added, if (input.accepts_slow) &.{} else input.route.slow }) orelse return;
+                findBest(input.key, candidates, &.{
+                    &others,
+                    &added,
+                    if (input.accepts_slow) &.{} else input.route.slow,
+                }) orelse return;
             self.add(node.*, .lookup);
         }
     }
@@ -101,7 +115,9 @@ fn findBest(key: []const u8, candidates: []const NodeId, excluded: []const []con
     var best: ?NodeId = null;
     var best_score: u64 = 0;
     candidates: for (candidates) |node| {
-        for (excluded) |nodes| if (contains(nodes, node)) continue :candidates;
+        for (excluded) |nodes| {
+            if (contains(nodes, node)) continue :candidates;
+        }
         const score = if (candidates.len == 1) 0 else scoreOf(node, key);
         if (score >= best_score) best, best_score = .{ node, score };
     }
@@ -112,7 +128,11 @@ fn findBest(key: []const u8, candidates: []const NodeId, excluded: []const []con
 pub fn scoreOf(node: NodeId, key: []const u8) u64 {
     var name: ["65535".len]u8 = undefined;
     var digest: [8]u8 = undefined;
-    std.crypto.hash.blake2.Blake2b(64).hash(key, &digest, .{ .key = std.fmt.bufPrint(&name, "{d}", .{node}) catch unreachable });
+    std.crypto.hash.blake2.Blake2b(64).hash(
+        key,
+        &digest,
+        .{ .key = std.fmt.bufPrint(&name, "{d}", .{node}) catch unreachable },
+    );
     return std.mem.readInt(u64, &digest, .big);
 }
 
@@ -127,9 +147,21 @@ test "peer sources are a holder and the owner, and a request is never forwarded 
     const near = Source{ .node = 3, .operation = .lookup };
     const far = Source{ .node = 4, .operation = .lookup };
     try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 1, 5 } }, &.{owner});
-    try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 3, 4 } }, &.{ near, owner });
-    try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 2, 3 } }, &.{ owner, near });
-    try expectSources(.{ .key = "k", .own = 2, .route = &route, .holders = &.{ 3, 4, 5 } }, &.{ near, far });
-    try expectSources(.{ .key = "k", .own = 1, .route = &route, .holders = &.{ 3, 4 }, .requester = 3 }, &.{far});
+    try expectSources(
+        .{ .key = "k", .own = 1, .route = &route, .holders = &.{ 3, 4 } },
+        &.{ near, owner },
+    );
+    try expectSources(
+        .{ .key = "k", .own = 1, .route = &route, .holders = &.{ 2, 3 } },
+        &.{ owner, near },
+    );
+    try expectSources(
+        .{ .key = "k", .own = 2, .route = &route, .holders = &.{ 3, 4, 5 } },
+        &.{ near, far },
+    );
+    try expectSources(
+        .{ .key = "k", .own = 1, .route = &route, .holders = &.{ 3, 4 }, .requester = 3 },
+        &.{far},
+    );
     try expectSources(.{ .key = "k", .own = 1, .route = &.{} }, &.{});
 }

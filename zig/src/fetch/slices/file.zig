@@ -21,7 +21,9 @@ pub fn otherOrigins(set: *const origin_set.OriginSet, nonce: u64) origin_set.Mas
     if (source >= set.members.len) return 0;
     var others: origin_set.Mask = 0;
     for (set.members, 0..) |*member, index| {
-        if (index != source and member.tier >= set.members[source].tier) others |= @as(origin_set.Mask, 1) << @intCast(index);
+        if (index != source and member.tier >= set.members[source].tier) {
+            others |= @as(origin_set.Mask, 1) << @intCast(index);
+        }
     }
     return others;
 }
@@ -37,7 +39,14 @@ pub const File = struct {
     }
 
     pub fn spanOf(self: File, number: u64) Span {
-        return .{ .offset = number * self.layout.slice_bytes, .length = slice_layout.lengthOf(number, self.layout.slice_bytes, self.layout.total_bytes) };
+        return .{
+            .offset = number * self.layout.slice_bytes,
+            .length = slice_layout.lengthOf(
+                number,
+                self.layout.slice_bytes,
+                self.layout.total_bytes,
+            ),
+        };
     }
 
     pub fn writeKey(self: File, number: u64, out: *[object_layout.key_bytes_max]u8) ?[]const u8 {
@@ -50,7 +59,12 @@ pub const File = struct {
         var buffer: [object_layout.key_bytes_max]u8 = undefined;
         const key = self.writeKey(number, &buffer) orelse return null;
         // A fill is indexed before it is unlisted, so this order cannot miss it.
-        const fill = self.loop.shared.active_fills.find(slab, &self.loop.shared.purge_history, slab.hashKey(key), key);
+        const fill = self.loop.shared.active_fills.find(
+            slab,
+            &self.loop.shared.purge_history,
+            slab.hashKey(key),
+            key,
+        );
         if (fill) |pinned| slab.unpin(pinned);
         const slice = self.layout.find(slab, self.manifest, number) orelse return fill;
         return if (slice.isDamaged()) fill else slice;
@@ -63,7 +77,8 @@ pub const File = struct {
         return (Layout.of(present) orelse return false).nonce == self.layout.nonce;
     }
 
-    /// Delete the manifest, which makes the slices unreachable. Returns false if it was gone already.
+    /// Delete the manifest, which makes the slices unreachable. Returns false if it was gone
+    /// already.
     pub fn remove(self: File) bool {
         if (!self.isCurrent()) return false;
         object_registration.delete(self.loop.slab, self.manifest.key()) catch return false;

@@ -14,17 +14,27 @@ pub const Gap = struct { number: u64, at: u64, end: u64 };
 
 fn gapAt(transfer: *const Transfer, number: u64, span: Span) ?Gap {
     if (transfer.find(number) != null) return null;
-    return .{ .number = number, .at = @max(span.offset, transfer.file.spanOf(number).offset), .end = span.end() };
+    return .{
+        .number = number,
+        .at = @max(span.offset, transfer.file.spanOf(number).offset),
+        .end = span.end(),
+    };
 }
 
 /// Return the first gap that no open response covers. Clients often abandon a range, so only its
 /// start counts.
 pub fn findFirst(transfer: *const Transfer) ?Gap {
-    var left: u64 = if (transfer.head.?.response.status == 200) checked_slices_max else transfer.parts.len + transfer.file.numberAt(read_ahead_bytes_max);
+    var left: u64 = if (transfer.head.?.response.status == 200)
+        checked_slices_max
+    else
+        transfer.parts.len + transfer.file.numberAt(read_ahead_bytes_max);
     for (transfer.parts) |part| {
         var covered_end: u64 = 0;
         var number = transfer.file.numberAt(part.span.offset);
-        while (left > 0 and part.span.length > 0 and transfer.file.spanOf(number).offset < part.span.end()) : (number += 1) {
+        while (left > 0 and
+            part.span.length > 0 and
+            transfer.file.spanOf(number).offset < part.span.end()) : (number += 1)
+        {
             left -= 1;
             const gap = gapAt(transfer, number, part.span) orelse continue;
             if (isComing(transfer, gap) or gap.at < covered_end) continue;
@@ -43,19 +53,28 @@ pub fn findNext(transfer: *Transfer) ?Gap {
         // Store the rest of the open response before another request replaces it.
         const stream = transfer.stream orelse return transfer.first_gap;
         const number = transfer.file.numberAt(stream.at);
-        return if (transfer.canStore(number)) .{ .number = number, .at = stream.at, .end = stream.end } else transfer.first_gap;
+        if (transfer.canStore(number)) {
+            return .{ .number = number, .at = stream.at, .end = stream.end };
+        }
+        return transfer.first_gap;
     }
     const span = transfer.parts[0].span;
     if (span.length == 0) return null;
     const current = transfer.file.numberAt(span.offset);
-    if (transfer.isWritable()) if (gapAt(transfer, current, span)) |gap| {
-        // If the slice has been evicted since it was found, the cache has no space for the read-ahead.
-        if (current < transfer.checked_number) transfer.read_ahead_bytes = 0;
-        transfer.checked_number = current;
-        return gap;
-    };
+    if (transfer.isWritable()) {
+        if (gapAt(transfer, current, span)) |gap| {
+            // If the slice has been evicted since it was found, the cache has no space for the
+            // read-ahead.
+            if (current < transfer.checked_number) transfer.read_ahead_bytes = 0;
+            transfer.checked_number = current;
+            return gap;
+        }
+    }
     if (transfer.is_read_ahead_paused) return null;
-    const last = @min(transfer.file.numberAt(span.end() - 1), transfer.file.numberAt(span.offset + transfer.read_ahead_bytes) + 1);
+    const last = @min(
+        transfer.file.numberAt(span.end() - 1),
+        transfer.file.numberAt(span.offset + transfer.read_ahead_bytes) + 1,
+    );
     transfer.checked_number = @max(transfer.checked_number, current);
     while (transfer.checked_number <= last) : (transfer.checked_number += 1) {
         if (gapAt(transfer, transfer.checked_number, span)) |gap| return gap;
@@ -63,7 +82,8 @@ pub fn findNext(transfer: *Transfer) ?Gap {
     return null;
 }
 
-/// Return the lock to wait for. A response that has the gap may be paused a few cached slices before it.
+/// Return the lock to wait for. A response that has the gap may be paused a few cached slices
+/// before it.
 pub fn findLock(transfer: *const Transfer, gap: Gap) SliceLock {
     for (0..@min(gap.number, transfer.file.numberAt(skip_bytes_max)) + 1) |distance| {
         const lock = transfer.lockOf(gap.number - distance);
@@ -82,8 +102,10 @@ pub fn isComing(transfer: *const Transfer, gap: Gap) bool {
 /// Whether the response cannot proceed without the slice at this position.
 pub fn isStalledAt(transfer: *const Transfer, position: u64) bool {
     if (!transfer.isReading()) return false;
-    const is_next = transfer.file.numberAt(position) == transfer.file.numberAt(transfer.parts[0].span.offset);
-    return if (transfer.head) |head| is_next or head.response.status == 200 else is_next and transfer.isWritable();
+    const is_next =
+        transfer.file.numberAt(position) == transfer.file.numberAt(transfer.parts[0].span.offset);
+    if (transfer.head) |head| return is_next or head.response.status == 200;
+    return is_next and transfer.isWritable();
 }
 
 test "slices: a gap that can no longer be stored is not sent before the response head" {
@@ -91,9 +113,22 @@ test "slices: a gap that can no longer be stored is not sent before the response
     const Miss = @import("../miss.zig").Miss;
     var worker: @import("../../downstream/thread_state.zig").Worker = undefined;
     worker.exchanges, worker.loop.now_ms, worker.loop.now_us = .{ .{}, 0, 0 };
-    var context = @import("../miss.zig").Context{ .worker = &worker, .fetches = undefined, .nonce = 0, .scratch_buffer = &.{} };
+    var context = @import("../miss.zig").Context{
+        .worker = &worker,
+        .fetches = undefined,
+        .nonce = 0,
+        .scratch_buffer = &.{},
+    };
     var exchange = @import("../../proxy/exchange.zig").Exchange{ .request = 1 };
-    var miss = Miss{ .context = &context, .id = 1, .exchange = &exchange, .request_id = 1, .is_background = false, .event = undefined, .snapshot = undefined };
+    var miss = Miss{
+        .context = &context,
+        .id = 1,
+        .exchange = &exchange,
+        .request_id = 1,
+        .is_background = false,
+        .event = undefined,
+        .snapshot = undefined,
+    };
     var received = "abcd".*;
     miss.body.output = .fromOwnedSlice(&received);
     const head = try miss.command(.respond, "");
@@ -103,7 +138,11 @@ test "slices: a gap that can no longer be stored is not sent before the response
     var parts = [_]@import("../../http/caching/reply.zig").Part{.{ .framing = "", .span = whole }};
     var transfer = Transfer{
         .miss = &miss,
-        .file = .{ .loop = &worker.loop, .manifest = undefined, .layout = .{ .total_bytes = 8, .slice_bytes = 4, .nonce = 0 } },
+        .file = .{
+            .loop = &worker.loop,
+            .manifest = undefined,
+            .layout = .{ .total_bytes = 8, .slice_bytes = 4, .nonce = 0 },
+        },
         .head = head,
         .parts = &parts,
         .stream = .{ .at = 0, .end = 4 },

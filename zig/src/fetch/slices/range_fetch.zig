@@ -1,8 +1,9 @@
-//! Requests bytes of one version of a file, checks that the response has that version, and reads it.
+//! Requests bytes of one version of a file, checks that the response has that version, and reads
+//! it.
 //!
-//! The servers of a site may have different validators for the same file, or be one deployment apart.
-//! The origin that supplied the manifest is tried first, and the file counts as changed only if
-//! several attempts return another version.
+//! The servers of a site may have different validators for the same file, or be one deployment
+//! apart. The origin that supplied the manifest is tried first, and the file counts as changed only
+//! if several attempts return another version.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -17,7 +18,8 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Span = range.Span;
 
-/// Attempts for a client that has received part of the version. One address may have several servers.
+/// Attempts for a client that has received part of the version. One address may have several
+/// servers.
 const attempts_max = 10;
 /// Attempts while the client can still start over. Every origin is tried in any case.
 const early_attempts_max = 2;
@@ -34,7 +36,10 @@ pub const Content = struct {
     pub fn ofPartial(headers: Headers, body_length: ?u64) ?Content {
         const parsed = range.ContentRange.parse(headers.single("content-range") orelse return null) orelse return null;
         const total_bytes = parsed.total orelse return null;
-        return if (body_length == parsed.span.length and total_bytes <= bytes_max) .{ .span = parsed.span, .total_bytes = total_bytes } else null;
+        if (body_length == parsed.span.length and total_bytes <= bytes_max) {
+            return .{ .span = parsed.span, .total_bytes = total_bytes };
+        }
+        return null;
     }
 };
 
@@ -49,13 +54,17 @@ pub const Version = struct {
         const validators = validation.Validators.of(headers, @intCast(now_s));
         return .{
             .validator = validators.etag orelse headers.first("last-modified") orelse "",
-            .is_strong = if (validators.etag) |tag| !entity_tag.isWeak(tag) else validators.isDateStrong(),
+            .is_strong = if (validators.etag) |tag|
+                !entity_tag.isWeak(tag)
+            else
+                validators.isDateStrong(),
             .total_bytes = total_bytes,
         };
     }
 
     pub fn equals(self: Version, other: Version) bool {
-        return self.total_bytes == other.total_bytes and std.mem.eql(u8, self.validator, other.validator);
+        return self.total_bytes == other.total_bytes and
+            std.mem.eql(u8, self.validator, other.validator);
     }
 };
 
@@ -77,13 +86,34 @@ pub const RangeRequest = struct {
     tried: origin_set.Mask = 0,
     conflicting: origin_set.Mask = 0,
 
-    pub fn addHeaders(self: RangeRequest, scratch: *Scratch, headers: Headers, version: Version) Scratch.Error!Headers {
-        const last = if (self.span.end() == version.total_bytes) "" else try scratch.print("{d}", .{self.span.end() - 1});
-        const ranged = try headers.replace(scratch, .{ .name = "Range", .value = try scratch.print("bytes={d}-{s}", .{ self.span.offset, last }) });
-        return if (version.is_strong) ranged.replace(scratch, .{ .name = "If-Range", .value = version.validator }) else ranged;
+    pub fn addHeaders(
+        self: RangeRequest,
+        scratch: *Scratch,
+        headers: Headers,
+        version: Version,
+    ) Scratch.Error!Headers {
+        const last = if (self.span.end() == version.total_bytes)
+            ""
+        else
+            try scratch.print("{d}", .{self.span.end() - 1});
+        const ranged = try headers.replace(scratch, .{
+            .name = "Range",
+            .value = try scratch.print("bytes={d}-{s}", .{ self.span.offset, last }),
+        });
+        if (version.is_strong) {
+            return ranged.replace(scratch, .{ .name = "If-Range", .value = version.validator });
+        }
+        return ranged;
     }
 
-    pub fn check(self: RangeRequest, file: File, version: Version, status: u16, response: Headers, body_length: ?u64) Check {
+    pub fn check(
+        self: RangeRequest,
+        file: File,
+        version: Version,
+        status: u16,
+        response: Headers,
+        body_length: ?u64,
+    ) Check {
         const is_same = version.equals(.of(response, version.total_bytes, file.loop.wall_s));
         switch (status) {
             206 => {},
@@ -94,12 +124,18 @@ pub const RangeRequest = struct {
         const content = Content.ofPartial(response, body_length) orelse return .unsupported;
         if (!is_same or content.total_bytes != file.layout.total_bytes) return .changed;
         // Some origins limit the length of a range.
-        const is_useful = content.span.offset == self.span.offset and content.span.length >= @min(self.span.length, file.layout.slice_bytes);
+        const is_useful = content.span.offset == self.span.offset and
+            content.span.length >= @min(self.span.length, file.layout.slice_bytes);
         return if (is_useful) .{ .accepted = content.span } else .unsupported;
     }
 
     /// Record a response that was not accepted, and return whether to try again.
-    pub fn mayRetry(self: *RangeRequest, attempts: *const origin_set.Attempts, result: Check, has_started: bool) bool {
+    pub fn mayRetry(
+        self: *RangeRequest,
+        attempts: *const origin_set.Attempts,
+        result: Check,
+        has_started: bool,
+    ) bool {
         const member = @as(origin_set.Mask, 1) << attempts.index;
         self.attempt_count += 1;
         self.tried |= member | attempts.tried;
@@ -109,7 +145,8 @@ pub const RangeRequest = struct {
     }
 };
 
-/// The unread part [at, end) of an accepted response. The origin is paused while nothing is consumed.
+/// The unread part [at, end) of an accepted response. The origin is paused while nothing is
+/// consumed.
 pub const Stream = struct {
     at: u64,
     end: u64,
@@ -124,11 +161,15 @@ pub const Stream = struct {
         return .{ .at = span.offset, .end = span.end() };
     }
 
-    /// Return the bytes that have arrived, up to position `limit`. They stay valid until the next call.
+    /// Return the bytes that have arrived, up to position `limit`. They stay valid until the next
+    /// call.
     pub fn peek(self: *Stream, miss: *Miss, limit: u64) []const u8 {
         const body = &miss.body;
         if (self.consumed == body.output.items.len) {
-            miss.fetch.?.window = if (miss.loop().shared.buffer_budget.isUnderPressure()) upstream_fetch.window_bytes_first else upstream_fetch.window_bytes;
+            miss.fetch.?.window = if (miss.loop().shared.buffer_budget.isUnderPressure())
+                upstream_fetch.window_bytes_first
+            else
+                upstream_fetch.window_bytes;
             self.consumed = 0;
             body.clearOutput();
             body.read(miss);
@@ -145,6 +186,7 @@ pub const Stream = struct {
 
     /// Whether no more bytes will arrive.
     pub fn isExhausted(self: *const Stream, miss: *const Miss) bool {
-        return self.at == self.end or (miss.body.state != .open and self.consumed == miss.body.output.items.len);
+        return self.at == self.end or
+            (miss.body.state != .open and self.consumed == miss.body.output.items.len);
     }
 };

@@ -26,11 +26,21 @@ pub const SliceFill = struct {
     slot: ?*Slot = null,
 
     /// Returns null if the node's limits on fills are reached.
-    pub fn init(scratch: *Scratch, file: File, number: u64, tags: []const []const u8, fills_max: u32) error{OutOfMemory}!?SliceFill {
+    pub fn init(
+        scratch: *Scratch,
+        file: File,
+        number: u64,
+        tags: []const []const u8,
+        fills_max: u32,
+    ) error{OutOfMemory}!?SliceFill {
         const shared = file.loop.shared;
         const span = file.spanOf(number);
         if (shared.active_fills.count.load(.monotonic) >= fills_max) return null;
-        const encoded = try metadata.encode(scratch, &.{ .tags = tags, .part_offset = span.offset, .complete_length = file.layout.total_bytes });
+        const encoded = try metadata.encode(scratch, &.{
+            .tags = tags,
+            .part_offset = span.offset,
+            .complete_length = file.layout.total_bytes,
+        });
         const meta = try allocator.dupe(u8, encoded orelse return null);
         if (!shared.active_fills.charge(file.loop.slab, 0, span.length)) {
             allocator.free(meta);
@@ -57,7 +67,8 @@ pub const SliceFill = struct {
                 .born = self.file.manifest.born(),
                 // Only the manifest expires.
                 .expires = abi_types.time_never,
-                .flags = object_layout.flag_no_direct_hit | (self.file.manifest.flags() & object_layout.flag_tagged),
+                .flags = object_layout.flag_no_direct_hit |
+                    (self.file.manifest.flags() & object_layout.flag_tagged),
             }, blocking);
         }
         try fill.write(slab, self.object.?, bytes, blocking);

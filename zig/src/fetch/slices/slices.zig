@@ -1,11 +1,11 @@
 //! Caches large files in slices, so that a range request fetches little more than its range.
 //!
-//! A file is sliced if it is first requested with a range, or is too large for one object. Its key then
-//! holds a manifest: an ordinary cached response without a body, which is stored, revalidated and
-//! purged like any other. slab/slice_layout.zig has the format.
+//! A file is sliced if it is first requested with a range, or is too large for one object. Its key
+//! then holds a manifest: an ordinary cached response without a body, which is stored, revalidated
+//! and purged like any other. slab/slice_layout.zig has the format.
 //!
-//! This file decides what to request and whether the response becomes a manifest. A miss that serves
-//! a manifest continues in transfer.zig. See docs/development/decisions/0097-slices.md.
+//! This file decides what to request and whether the response becomes a manifest. A miss that
+//! serves a manifest continues in transfer.zig. See docs/development/decisions/0097-slices.md.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -44,7 +44,12 @@ const restarts_max = 2;
 /// Limit on the slices of a file whose origin returns less than the configured slice size.
 const short_slices_max = 16;
 /// These describe one message, not the responses that are later built from its bytes.
-const message_headers = http_headers.staticNames(&.{ "content-range", "content-length", "content-digest", "content-md5" });
+const message_headers = http_headers.staticNames(&.{
+    "content-range",
+    "content-length",
+    "content-digest",
+    "content-md5",
+});
 
 pub const State = struct {
     /// Whether the response may become a manifest.
@@ -80,20 +85,32 @@ pub fn retire(miss: *Miss, file: File, cause: range_fetch.Check) void {
     const loop = miss.loop();
     const url = miss.lock_key.url;
     const was_current = file.remove();
-    if (cause == .unsupported or (was_current and Mark.changed.isSet(loop.shared, url, loop.now_ms))) Mark.unsliceable.set(loop.shared, url, loop.now_ms);
+    if (cause == .unsupported or
+        (was_current and Mark.changed.isSet(loop.shared, url, loop.now_ms)))
+    {
+        Mark.unsliceable.set(loop.shared, url, loop.now_ms);
+    }
     if (was_current) Mark.changed.set(loop.shared, url, loop.now_ms);
 }
 
 // ---------------------------------------------------------------- the request
 
-/// Whether a lookup may return this object. Earlier releases stored a 206 under the key of its file.
+/// Whether a lookup may return this object. Earlier releases stored a 206 under the key of its
+/// file.
 pub fn isUsable(miss: *const Miss, object: *const Object) bool {
-    return object.status() != 206 and (miss.slices.restart_count < restarts_max or Layout.of(object) == null);
+    return object.status() != 206 and
+        (miss.slices.restart_count < restarts_max or Layout.of(object) == null);
 }
 
 /// Decide whether the fetch may lead to slices, and which range it requests. Call once
-/// `miss.may_collapse` and `miss.lock_key` are set. A range that is forwarded unchanged does not collapse.
-pub fn plan(miss: *Miss, scratch: *Scratch, stale: ?*Object, vary_names: []const []const u8) Error!void {
+/// `miss.may_collapse` and `miss.lock_key` are set. A range that is forwarded unchanged does not
+/// collapse.
+pub fn plan(
+    miss: *Miss,
+    scratch: *Scratch,
+    stale: ?*Object,
+    vary_names: []const []const u8,
+) Error!void {
     const self = &miss.slices;
     const loop = miss.loop();
     const snapshot = miss.snapshot;
@@ -102,21 +119,32 @@ pub fn plan(miss: *Miss, scratch: *Scratch, stale: ?*Object, vary_names: []const
     if (miss.image.is_requested) return;
     const headers = miss.request.message.headers;
     const slice_bytes = snapshot.settings.slice_bytes;
-    self.is_allowed = slice_bytes > 0 and miss.may_collapse and miss.forward != .bypass and self.restart_count < restarts_max and
+    self.is_allowed = slice_bytes > 0 and miss.may_collapse and miss.forward != .bypass and
+        self.restart_count < restarts_max and
         http_headers.containsAll(if (stale != null) vary_names else snapshot.site.key.selecting_names, miss.request.unkeyed) and
-        !Mark.unsliceable.isSet(loop.shared, miss.lock_key.url, loop.now_ms) and !Mark.unsliceable.isSet(loop.shared, miss.lock_key.collapse, loop.now_ms);
+        !Mark.unsliceable.isSet(loop.shared, miss.lock_key.url, loop.now_ms) and
+        !Mark.unsliceable.isSet(loop.shared, miss.lock_key.collapse, loop.now_ms);
     const layout = if (stale) |object| Layout.of(object) else null;
     // A complete object is revalidated as a whole.
-    if (stale != null and layout == null and (stale.?.etag().len > 0 or stale.?.lastModified() != 0)) return;
+    if (stale != null and
+        layout == null and
+        (stale.?.etag().len > 0 or stale.?.lastModified() != 0))
+    {
+        return;
+    }
     const needs_body = !miss.is_background and snapshot.request.method == .get;
     if (if (needs_body) !headers.has("range") else layout == null) return;
-    const wanted = range.firstSpec(if (needs_body) headers.single("range") orelse "" else "bytes=0-0");
+    const wanted =
+        range.firstSpec(if (needs_body) headers.single("range") orelse "" else "bytes=0-0");
     if (self.is_allowed and wanted != null) {
         self.range = try miss.keep(try alignRange(scratch, wanted.?, slice_bytes));
-    } else if (needs_body) miss.may_collapse = false;
+    } else if (needs_body) {
+        miss.may_collapse = false;
+    }
 }
 
-/// Extend a range to slice boundaries. Those of a suffix are unknown until the response has the length.
+/// Extend a range to slice boundaries. Those of a suffix are unknown until the response has the
+/// length.
 fn alignRange(scratch: *Scratch, wanted: range.Spec, slice_bytes: u64) Scratch.Error![]const u8 {
     if (wanted == .suffix_length) return scratch.print("bytes=-{d}", .{wanted.suffix_length});
     const first = wanted.from.first / slice_bytes * slice_bytes;
@@ -127,18 +155,34 @@ fn alignRange(scratch: *Scratch, wanted: range.Spec, slice_bytes: u64) Scratch.E
 
 /// Add the cache's own Range to the headers of an origin request.
 pub fn addRange(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
-    if (miss.slices.transfer) |transfer| return transfer.request.?.addHeaders(scratch, headers, transfer.version);
+    if (miss.slices.transfer) |transfer| {
+        return transfer.request.?.addHeaders(scratch, headers, transfer.version);
+    }
     // Range applies only to GET (RFC 9110 section 14.2), but some origins also apply it to HEAD.
-    if (miss.uses_cache and !miss.may_collapse and miss.snapshot.request.method == .head) return headers.without(scratch, .{http_headers.staticNames(&.{"range"})});
-    const ranged = try headers.replace(scratch, .{ .name = "Range", .value = miss.slices.range orelse return headers });
+    if (miss.uses_cache and !miss.may_collapse and miss.snapshot.request.method == .head) {
+        return headers.without(scratch, .{http_headers.staticNames(&.{"range"})});
+    }
+    const ranged = try headers.replace(scratch, .{
+        .name = "Range",
+        .value = miss.slices.range orelse return headers,
+    });
     // A client that has another version needs the whole file.
-    return ranged.replace(scratch, .{ .name = "If-Range", .value = miss.request.message.headers.first("if-range") orelse return ranged });
+    return ranged.replace(scratch, .{
+        .name = "If-Range",
+        .value = miss.request.message.headers.first("if-range") orelse return ranged,
+    });
 }
 
 /// Return the origins that are unlikely to have the version that the miss revalidates or sends.
 pub fn avoidedOrigins(miss: *const Miss, set: *const origin_set.OriginSet) origin_set.Mask {
-    const transfer = miss.slices.transfer orelse return slices_file.otherOrigins(set, (Layout.of(miss.stale orelse return 0) orelse return 0).nonce);
-    return if (transfer.request.?.tried != 0) transfer.request.?.tried else slices_file.otherOrigins(set, transfer.file.layout.nonce);
+    const transfer = miss.slices.transfer orelse {
+        return slices_file.otherOrigins(
+            set,
+            (Layout.of(miss.stale orelse return 0) orelse return 0).nonce,
+        );
+    };
+    if (transfer.request.?.tried != 0) return transfer.request.?.tried;
+    return slices_file.otherOrigins(set, transfer.file.layout.nonce);
 }
 
 fn hasSentRange(miss: *const Miss) bool {
@@ -164,13 +208,16 @@ pub fn interpret(miss: *Miss, scratch: *Scratch, response: *Transformed) Error!v
     const content = findContent(miss, response) orelse return;
     const is_complete = content.span.length == content.total_bytes;
     const version = Version.of(response.evaluated, content.total_bytes, miss.loop().wall_s);
-    const is_sliceable = self.is_allowed and (version.is_strong or (settings.combines_without_validator and !is_complete));
+    const is_sliceable = self.is_allowed and
+        (version.is_strong or (settings.combines_without_validator and !is_complete));
     if (is_sliceable and !(is_complete and content.total_bytes <= settings.slice_bytes)) {
         self.layout = try chooseLayout(miss, scratch, content, version);
         try adoptOriginsRange(miss, scratch, content);
         // Waiting requests must find the first slice locked as soon as they find the manifest.
         self.setLock(.of(miss.loop().shared, self.layout.?.nonce, content.span.offset / self.layout.?.slice_bytes));
-    } else if (!is_complete or content.total_bytes > settings.policy.object_bytes_max) return;
+    } else if (!is_complete or content.total_bytes > settings.policy.object_bytes_max) {
+        return;
+    }
     self.content = content;
     response.evaluated = try ofCompleteFile(miss, scratch, response.evaluated);
 }
@@ -179,15 +226,28 @@ pub fn interpret(miss: *Miss, scratch: *Scratch, response: *Transformed) Error!v
 fn findContent(miss: *const Miss, response: *const Transformed) ?Content {
     const head = &miss.fetch.?.reading.head;
     const headers = response.evaluated;
-    if (response.body != .unchanged or !std.mem.eql(u8, miss.origin_request.method, "GET")) return null;
-    if (head.status == 206) return if (hasSentRange(miss)) .ofPartial(headers, head.content_length) else null;
+    if (response.body != .unchanged or !std.mem.eql(u8, miss.origin_request.method, "GET")) {
+        return null;
+    }
+    if (head.status == 206) {
+        return if (hasSentRange(miss)) .ofPartial(headers, head.content_length) else null;
+    }
     const length = head.content_length orelse return null;
-    if (head.status != 200 or length <= miss.snapshot.settings.policy.object_bytes_max or length > Content.bytes_max) return null;
+    if (head.status != 200 or
+        length <= miss.snapshot.settings.policy.object_bytes_max or
+        length > Content.bytes_max)
+    {
+        return null;
+    }
     if (isRangeIgnored(miss)) return null;
-    if (range.ContentRange.parse(headers.first("content-range") orelse "")) |declared| if (declared.isIncomplete(length)) return null;
+    if (range.ContentRange.parse(headers.first("content-range") orelse "")) |declared| {
+        if (declared.isIncomplete(length)) return null;
+    }
     var units = char_scan.TokenList{ .rest = headers.first("accept-ranges") orelse return null };
     while (units.next()) |unit| {
-        if (char_scan.equalsIgnoringCase(unit, "bytes")) return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
+        if (char_scan.equalsIgnoringCase(unit, "bytes")) {
+            return .{ .span = .{ .offset = 0, .length = length }, .total_bytes = length };
+        }
     }
     return null;
 }
@@ -200,31 +260,61 @@ fn adoptOriginsRange(miss: *Miss, scratch: *Scratch, content: Content) Scratch.E
     if (!std.mem.eql(u8, own, miss.slices.range orelse return)) return;
     var spans: [range.ranges_max]range.Span = undefined;
     const span = content.span;
-    if (range.select(own, content.total_bytes, &spans) != .spans or (span.offset <= spans[0].offset and spans[0].offset < span.end())) return;
-    headers.* = try headers.replace(scratch, .{ .name = "Range", .value = try scratch.print("bytes={d}-{d}", .{ span.offset, span.end() - 1 }) });
+    if (range.select(own, content.total_bytes, &spans) != .spans or
+        (span.offset <= spans[0].offset and spans[0].offset < span.end()))
+    {
+        return;
+    }
+    headers.* = try headers.replace(scratch, .{
+        .name = "Range",
+        .value = try scratch.print("bytes={d}-{d}", .{ span.offset, span.end() - 1 }),
+    });
     try origin_request.keepRequest(miss);
 }
 
 fn isRangeIgnored(miss: *const Miss) bool {
-    return miss.slices.range != null and miss.fetch.?.reading.head.status == 200 and !miss.request.message.headers.has("if-range");
+    return miss.slices.range != null and
+        miss.fetch.?.reading.head.status == 200 and
+        !miss.request.message.headers.has("if-range");
 }
 
 fn chooseLayout(miss: *Miss, scratch: *Scratch, content: Content, version: Version) Error!Layout {
     var slice_bytes = miss.snapshot.settings.slice_bytes;
     const span = content.span;
-    if (span.offset == 0 and span.length < slice_bytes and content.total_bytes / span.length < short_slices_max) slice_bytes = span.length;
-    // If the origin has ignored the preconditions but the version is the same, its slices stay valid.
-    if (miss.stale) |stale| if (Layout.of(stale)) |previous| if (version.is_strong and previous.slice_bytes == slice_bytes) {
-        if (version.equals(.of(try .parse(scratch, stale.headers()), previous.total_bytes, miss.loop().wall_s))) return previous;
-    };
+    if (span.offset == 0 and
+        span.length < slice_bytes and
+        content.total_bytes / span.length < short_slices_max)
+    {
+        slice_bytes = span.length;
+    }
+    // If the origin has ignored the preconditions but the version is the same, its slices stay
+    // valid.
+    if (miss.stale) |stale| {
+        if (Layout.of(stale)) |previous| {
+            if (version.is_strong and previous.slice_bytes == slice_bytes) {
+                if (version.equals(.of(try .parse(scratch, stale.headers()), previous.total_bytes, miss.loop().wall_s))) {
+                    return previous;
+                }
+            }
+        }
+    }
     miss.context.nonce += 1;
     const source = if (miss.attempts) |*attempts| attempts.index else 0;
-    return .{ .total_bytes = content.total_bytes, .slice_bytes = slice_bytes, .nonce = slices_file.makeNonce(miss.context.nonce, source) };
+    return .{
+        .total_bytes = content.total_bytes,
+        .slice_bytes = slice_bytes,
+        .nonce = slices_file.makeNonce(miss.context.nonce, source),
+    };
 }
 
 /// Return the headers of the response as those of the 200 that is stored.
-pub fn ofCompleteFile(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
-    return if (miss.slices.content == null) headers else headers.without(scratch, .{message_headers});
+pub fn ofCompleteFile(
+    miss: *const Miss,
+    scratch: *Scratch,
+    headers: Headers,
+) Scratch.Error!Headers {
+    if (miss.slices.content == null) return headers;
+    return headers.without(scratch, .{message_headers});
 }
 
 /// Handle a response that is not stored. If it is not what the client has requested, repeat the
@@ -233,7 +323,9 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool 
     const self = &miss.slices;
     const loop = miss.loop();
     const status = miss.fetch.?.reading.head.status;
-    if (isRangeIgnored(miss) or (self.range != null and status == 206)) Mark.unsliceable.set(loop.shared, miss.lock_key.collapse, loop.now_ms);
+    if (isRangeIgnored(miss) or (self.range != null and status == 206)) {
+        Mark.unsliceable.set(loop.shared, miss.lock_key.collapse, loop.now_ms);
+    }
     const is_suitable = suitsClient(miss, response);
     self.reset();
     if (is_suitable) return false;
@@ -243,10 +335,20 @@ pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool 
     }
     const slab = loop.slab;
     if (miss.stale) |stale| {
-        if (!miss.request.message.isPersonal() and miss.request.unkeyed.len == 0 and !background.isAnonymous(miss)) object_registration.delete(slab, stale.key()) catch {};
+        if (!miss.request.message.isPersonal() and
+            miss.request.unkeyed.len == 0 and
+            !background.isAnonymous(miss))
+        {
+            object_registration.delete(slab, stale.key()) catch {};
+        }
         slab.unpin(stale);
     }
-    miss.stale, miss.may_collapse, miss.is_conditional, miss.reason = .{ null, false, false, "no-slices" };
+    miss.stale, miss.may_collapse, miss.is_conditional, miss.reason = .{
+        null,
+        false,
+        false,
+        "no-slices",
+    };
     miss.releaseLock(.retry_lookup);
     report.endAttempt(miss);
     miss.body.deinit();
@@ -272,7 +374,9 @@ fn suitsClient(miss: *const Miss, response: Headers) bool {
     const selection = range.select(own.?, http_headers.parseSaturating(u63, total_text) orelse return false, &spans);
     if (head.status == 416) return selection == .unsatisfiable;
     const content = Content.ofPartial(response, head.content_length) orelse return false;
-    return selection == .spans and selection.spans.len == 1 and std.meta.eql(selection.spans[0], content.span);
+    return selection == .spans and
+        selection.spans.len == 1 and
+        std.meta.eql(selection.spans[0], content.span);
 }
 
 // ---------------------------------------------------------------- serving a manifest
@@ -284,21 +388,37 @@ pub fn completeLength(object: *const Object) u64 {
 
 /// Whether `object` is a manifest, and the slice with which the response `head` begins is missing.
 pub fn lacksFirstSlice(miss: *const Miss, object: *Object, head: *const Command) bool {
-    const file = File{ .loop = miss.loop(), .manifest = object, .layout = Layout.of(object) orelse return false };
-    return hasBody(miss, head) and file.find(file.numberAt(if (miss.multipart.len > 0) miss.multipart[0].span.offset else head.response.offset)) == null;
+    const file = File{
+        .loop = miss.loop(),
+        .manifest = object,
+        .layout = Layout.of(object) orelse return false,
+    };
+    return hasBody(miss, head) and
+        file.find(file.numberAt(if (miss.multipart.len > 0) miss.multipart[0].span.offset else head.response.offset)) == null;
 }
 
 fn hasBody(miss: *const Miss, head: *const Command) bool {
-    return miss.hasClient() and miss.snapshot.request.method != .head and (head.response.status == 200 or head.response.status == 206);
+    return miss.hasClient() and
+        miss.snapshot.request.method != .head and
+        (head.response.status == 200 or head.response.status == 206);
 }
 
-/// Send `head`, whose object is a manifest, with a body from slices. The miss continues in a later step.
+/// Send `head`, whose object is a manifest, with a body from slices. The miss continues in a later
+/// step.
 pub fn respond(miss: *Miss, head: *Command) void {
     const manifest = head.object.?;
     defer miss.loop().slab.unpin(manifest);
     head.object, head.response.object = .{ null, 0 };
-    const single = [_]Part{.{ .framing = "", .span = .{ .offset = head.response.offset, .length = head.response.length } }};
-    const parts = if (!hasBody(miss, head)) &.{} else if (miss.multipart.len > 0) miss.multipart else &single;
+    const single = [_]Part{.{
+        .framing = "",
+        .span = .{ .offset = head.response.offset, .length = head.response.length },
+    }};
+    const parts = if (!hasBody(miss, head))
+        &.{}
+    else if (miss.multipart.len > 0)
+        miss.multipart
+    else
+        &single;
     begin(miss, manifest, head, parts);
 }
 
@@ -306,13 +426,19 @@ pub fn respond(miss: *Miss, head: *Command) void {
 pub fn tryResumeHit(miss: *Miss) bool {
     if (!miss.hasClient()) return false;
     const cursor = &(miss.exchange.?.source.walk orelse return false).cursor;
-    begin(miss, cursor.manifest, null, &.{.{ .framing = "", .span = .{ .offset = cursor.at, .length = cursor.end - cursor.at } }});
+    begin(
+        miss,
+        cursor.manifest,
+        null,
+        &.{.{ .framing = "", .span = .{ .offset = cursor.at, .length = cursor.end - cursor.at } }},
+    );
     return true;
 }
 
 fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) void {
     const loop = miss.loop();
-    const transfer = miss.arena.allocator().create(Transfer) catch @panic("out of memory starting a sliced response");
+    const transfer = miss.arena.allocator().create(Transfer) catch
+        @panic("out of memory starting a sliced response");
     loop.slab.pin(manifest);
     transfer.* = .{
         .miss = miss,
@@ -329,10 +455,16 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     miss.releaseLock(.retry_lookup);
     miss.stopUsingCache();
     const url = miss.event.event.hash[0];
-    miss.lock_key, miss.may_collapse, miss.is_conditional = .{ .{ .url = url, .collapse = url }, true, false };
+    miss.lock_key, miss.may_collapse, miss.is_conditional = .{
+        .{ .url = url, .collapse = url },
+        true,
+        false,
+    };
     miss.admission.is_continuation = true;
     miss.setTimer(0);
-    transfer.parts = miss.arena.allocator().dupe(Part, parts) catch return transfer.abort("out-of-memory");
+    transfer.parts = miss.arena.allocator().dupe(Part, parts) catch {
+        return transfer.abort("out-of-memory");
+    };
     origin_request.keepRequest(miss) catch transfer.abort("out-of-memory");
 }
 

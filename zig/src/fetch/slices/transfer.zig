@@ -1,9 +1,10 @@
 //! Sends a response from the slices of a file, and fetches those that are missing.
 //!
-//! A transfer alternates between two steps. `send` queues cached bytes for the client, by reference.
-//! `receive` finds the next gap within the read-ahead window and fills it. One origin request covers
-//! everything from the first gap to the end of the range, and its body is read only as slices are
-//! needed. A download therefore costs one request, and a client that leaves wastes little.
+//! A transfer alternates between two steps. `send` queues cached bytes for the client, by
+//! reference. `receive` finds the next gap within the read-ahead window and fills it. One origin
+//! request covers everything from the first gap to the end of the range, and its body is read only
+//! as slices are needed. A download therefore costs one request, and a client that leaves wastes
+//! little.
 //!
 //! A transfer holds the lock of the slice with which its origin response continues. Other
 //! requests for that slice wait for the lock, which makes the holder read on even if its own client
@@ -51,9 +52,11 @@ const broken_responses_max = 2;
 
 /// How long a 206 whose first slice is cached waits for the origin to confirm the version.
 const head_wait_ms = 500;
-/// How long a client waits for another request to begin a slice, as nginx's `proxy_cache_lock_timeout`.
+/// How long a client waits for another request to begin a slice, as nginx's
+/// `proxy_cache_lock_timeout`.
 const lock_timeout_ms = 5000;
-/// Retries pause at random, or two clients that need different servers could keep getting each other's.
+/// Retries pause at random, or two clients that need different servers could keep getting each
+/// other's.
 const retry_pause_ms_max = 20;
 /// How long an origin response stays paused for the client. Most servers time out after that.
 const pause_ms_max = 60_000;
@@ -109,8 +112,8 @@ pub const Transfer = struct {
     job: Job = undefined,
     unwritten: []const u8 = "",
     write_result: ?slice_fill.WriteError!void = null,
-    /// A pinned slice that this response may send although others may not: it has just been verified,
-    /// or it has been received but not stored.
+    /// A pinned slice that this response may send although others may not: it has just been
+    /// verified, or it has been received but not stored.
     held: ?struct { number: u64, slice: *Object } = null,
 
     fn start(self: *Transfer, scratch: *Scratch) Error!void {
@@ -119,26 +122,44 @@ pub const Transfer = struct {
         const meta = try lookup.readMetadata(scratch, manifest);
         self.has_started = true;
         self.tags = try miss.keepAll(meta.tags);
-        self.version = .of(try .parse(scratch, manifest.headers()), self.file.layout.total_bytes, miss.loop().wall_s);
+        self.version = .of(
+            try .parse(scratch, manifest.headers()),
+            self.file.layout.total_bytes,
+            miss.loop().wall_s,
+        );
         self.version.validator = try miss.keep(self.version.validator);
         const is_impersonal = !miss.request.message.isPersonal() and miss.request.unkeyed.len == 0;
-        self.accepts_replacement = !self.version.is_strong and is_impersonal and !miss.request.message.headers.has("range");
+        self.accepts_replacement = !self.version.is_strong and
+            is_impersonal and
+            !miss.request.message.headers.has("range");
         if (self.accepts_replacement) {
             // Invalidations must notice a fetch that may store the URL.
             miss.loop().shared.cache_locks.beginFetch(miss.lock_key);
             miss.uses_cache = true;
         }
         // Slices serve all clients, so nothing that is specific to this one may affect them.
-        miss.request.message.headers = try origin_request.withStoredCoding(scratch, miss.request.message.headers, &meta);
-        if (!self.accepts_replacement) miss.request = try request_rules.anonymize(scratch, miss.request, meta.vary_names);
+        miss.request.message.headers = try origin_request.withStoredCoding(
+            scratch,
+            miss.request.message.headers,
+            &meta,
+        );
+        if (!self.accepts_replacement) {
+            miss.request = try request_rules.anonymize(scratch, miss.request, meta.vary_names);
+        }
         try origin_request.keepRequest(miss);
         // The open fetch has a body if the manifest was made from it.
         if (std.meta.eql(miss.slices.layout, self.file.layout)) {
             const span = miss.slices.content.?.span;
             try self.openStream(scratch, span);
             const number = self.file.numberAt(span.offset);
-            if (self.canStore(number) and self.find(number) == null) try self.beginFill(scratch, number) else self.setLock(null);
-        } else self.closeStream();
+            if (self.canStore(number) and self.find(number) == null) {
+                try self.beginFill(scratch, number);
+            } else {
+                self.setLock(null);
+            }
+        } else {
+            self.closeStream();
+        }
         if (self.head != null) self.first_gap = gaps.findFirst(self);
     }
 
@@ -176,14 +197,18 @@ pub const Transfer = struct {
 
     /// Whether a sleeping transfer has work because of a slice lock.
     pub fn isWoken(self: *const Transfer) bool {
-        if (self.awaited) |lock| if (!lock.isAwaited()) return true;
+        if (self.awaited) |lock| {
+            if (!lock.isAwaited()) return true;
+        }
         return self.fill == null and self.isFollowed();
     }
 
     /// Whether the miss is in the thread pool or in another stage, or has ended this transfer.
     fn isSuspended(self: *const Transfer) bool {
         const miss = self.miss;
-        return miss.stage != .slicing or miss.slices.transfer != self or miss.queue == &miss.context.writing;
+        return miss.stage != .slicing or
+            miss.slices.transfer != self or
+            miss.queue == &miss.context.writing;
     }
 
     fn sleep(self: *Transfer) void {
@@ -191,18 +216,24 @@ pub const Transfer = struct {
         const now_ms = miss.loop().now_ms;
         if (self.stream != null and now_ms - self.used_ms >= self.idleLimitMs()) self.closeStream();
         if (self.stream == null and !self.isReading()) return miss.finish();
-        if (self.awaited != null or miss.slices.lock != null) miss.enqueue(&miss.context.slice_waiting);
+        if (self.awaited != null or miss.slices.lock != null) {
+            miss.enqueue(&miss.context.slice_waiting);
+        }
         if (self.isBurstUsed()) return miss.setTimer(1);
         if (self.retry_at_ms > now_ms) return miss.setTimer(self.retry_at_ms - now_ms);
-        if (miss.deadline_ms == null and (self.stream != null or self.awaited != null)) miss.setTimer(poll_interval_ms);
+        if (miss.deadline_ms == null and (self.stream != null or self.awaited != null)) {
+            miss.setTimer(poll_interval_ms);
+        }
     }
 
     fn idleLimitMs(self: *const Transfer) u64 {
         if (self.fill) |*fill| {
-            const has_reader = self.isReading() or self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
+            const has_reader = self.isReading() or
+                self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
             return if (has_reader) std.math.maxInt(u64) else unread_fill_ms_max;
         }
-        const is_passed = !self.isReading() or (self.parts.len == 1 and self.stream.?.at + skip_bytes_max < self.parts[0].span.offset);
+        const is_passed = !self.isReading() or
+            (self.parts.len == 1 and self.stream.?.at + skip_bytes_max < self.parts[0].span.offset);
         return if (is_passed or self.miss.fetch.?.origin.isScarce()) linger_ms else pause_ms_max;
     }
 
@@ -220,7 +251,8 @@ pub const Transfer = struct {
     }
 
     fn isBurstUsed(self: *const Transfer) bool {
-        return self.burst.iteration_us == self.file.loop.now_us and self.burst.bytes >= burst_bytes_max;
+        return self.burst.iteration_us == self.file.loop.now_us and
+            self.burst.bytes >= burst_bytes_max;
     }
 
     /// Queue what is cached, as far as the client takes it. Returns whether anything was queued.
@@ -232,20 +264,27 @@ pub const Transfer = struct {
                 const command = try self.miss.command(.write, part.framing);
                 part.framing = "";
                 self.queue(command, 0);
-            } else if (!try self.sendSlice(part.span)) break;
+            } else if (!try self.sendSlice(part.span)) {
+                break;
+            }
         }
         return has_sent;
     }
 
     fn sendHead(self: *Transfer) bool {
         const head = self.head orelse return false;
-        if (self.first_gap) |gap| if (self.find(gap.number) != null) {
-            self.first_gap = gaps.findFirst(self);
-        };
-        if (self.first_gap) |gap| if (!gaps.isComing(self, gap)) {
-            const is_late = self.is_read_ahead_paused or self.file.loop.now_ms >= self.started_ms + head_wait_ms;
-            if (!is_late or gaps.isStalledAt(self, gap.at)) return false;
-        };
+        if (self.first_gap) |gap| {
+            if (self.find(gap.number) != null) {
+                self.first_gap = gaps.findFirst(self);
+            }
+        }
+        if (self.first_gap) |gap| {
+            if (!gaps.isComing(self, gap)) {
+                const is_late = self.is_read_ahead_paused or
+                    self.file.loop.now_ms >= self.started_ms + head_wait_ms;
+                if (!is_late or gaps.isStalledAt(self, gap.at)) return false;
+            }
+        }
         self.head = null;
         self.miss.execute(head);
         return true;
@@ -258,22 +297,40 @@ pub const Transfer = struct {
         const is_own = self.fill != null and self.fill.?.number == number;
         const slice = (if (is_own) self.fill.?.object else self.find(number)) orelse return false;
         if (slice.state() == .live) {
-            if ((self.held == null or slice != self.held.?.slice) and !corruption_check.isServable(slab, slice, self.file.loop.stats.requests +% number)) {
+            if ((self.held == null or slice != self.held.?.slice) and
+                !corruption_check.isServable(slab, slice, self.file.loop.stats.requests +% number))
+            {
                 if (!slice.isDamaged() and self.miss.stage == .slicing) self.verify(number, slice);
                 return false;
             }
             slab.touch(slice);
         }
         const offset = span.offset - self.file.spanOf(number).offset;
-        // Only written bytes of the own fill are queued, so the response survives if that fill fails.
-        const count = @min(span.length, (if (is_own) slice.filled() else slice.bodyLength()) -| offset);
+        // Only written bytes of the own fill are queued, so the response survives if that fill
+        // fails.
+        const count = @min(
+            span.length,
+            (if (is_own) slice.filled() else slice.bodyLength()) -| offset,
+        );
         if (count == 0) return false;
         // The body source reads ahead from disk only within what is queued.
-        const ahead_bytes = @min(span.length - count, self.miss.exchange.?.source.read_ahead.window_bytes);
-        if (ahead_bytes > 0 and !is_own) if (self.find(number + 1)) |next| body_disk_reads.request(slab, next, 0, @min(ahead_bytes, next.filled()));
+        const ahead_bytes = @min(
+            span.length - count,
+            self.miss.exchange.?.source.read_ahead.window_bytes,
+        );
+        if (ahead_bytes > 0 and !is_own) {
+            if (self.find(number + 1)) |next| {
+                body_disk_reads.request(slab, next, 0, @min(ahead_bytes, next.filled()));
+            }
+        }
         const command = try self.miss.command(.write, "");
         slab.pin(slice);
-        command.object, command.handle, command.offset, command.length = .{ slice, slab.handleOf(slice), offset, count };
+        command.object, command.handle, command.offset, command.length = .{
+            slice,
+            slab.handleOf(slice),
+            offset,
+            count,
+        };
         self.queue(command, count);
         return true;
     }
@@ -285,7 +342,9 @@ pub const Transfer = struct {
         span.length -= count;
         if (span.length == 0) self.parts, self.checked_number = .{ self.parts[1..], 0 };
         self.read_ahead_bytes = @min(self.read_ahead_bytes + count, read_ahead_bytes_max);
-        if (self.burst.iteration_us != self.file.loop.now_us) self.burst = .{ .iteration_us = self.file.loop.now_us };
+        if (self.burst.iteration_us != self.file.loop.now_us) {
+            self.burst = .{ .iteration_us = self.file.loop.now_us };
+        }
         self.burst.bytes += count;
         self.stalled_since_ms = null;
         command.is_last = self.parts.len == 0;
@@ -298,13 +357,17 @@ pub const Transfer = struct {
         const is_incomplete = self.isReading() or self.head != null;
         if (is_incomplete) control_plane.notify(miss, "slices-interrupted", reason);
         miss.finish();
-        if (is_incomplete) miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+        if (is_incomplete) {
+            miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+        }
     }
 
     // ------------------------------------------------------------ cached slices
 
     pub fn find(self: *const Transfer, number: u64) ?*Object {
-        if (self.held) |held| if (held.number == number and !held.slice.isDamaged()) return held.slice;
+        if (self.held) |held| {
+            if (held.number == number and !held.slice.isDamaged()) return held.slice;
+        }
         return self.file.find(number);
     }
 
@@ -320,17 +383,22 @@ pub const Transfer = struct {
     fn receive(self: *Transfer, scratch: *Scratch) Error!bool {
         self.awaited = null;
         if (self.fill != null) return self.continueFill();
-        if (self.stream) |*stream| if (stream.isExhausted(self.miss)) return self.endStream();
+        if (self.stream) |*stream| {
+            if (stream.isExhausted(self.miss)) return self.endStream();
+        }
         if (self.stream != null and try self.supplyFollowers(scratch)) return true;
         if (gaps.findNext(self)) |gap| return self.fillGap(scratch, gap);
         if (self.stream == null) self.setLock(null);
         return false;
     }
 
-    /// Request the bytes of a gap, or take some from the open response. Returns false if that has to wait.
+    /// Request the bytes of a gap, or take some from the open response. Returns false if that has
+    /// to wait.
     pub fn fillGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!bool {
         const slice = self.file.spanOf(gap.number);
-        if (!gaps.isComing(self, gap) or slice.offset -| self.stream.?.at > skip_bytes_max) return self.requestGap(scratch, gap);
+        if (!gaps.isComing(self, gap) or slice.offset -| self.stream.?.at > skip_bytes_max) {
+            return self.requestGap(scratch, gap);
+        }
 
         const stream = &self.stream.?;
         const is_stored = self.canStore(gap.number);
@@ -357,14 +425,17 @@ pub const Transfer = struct {
     fn supplyFollowers(self: *Transfer, scratch: *Scratch) error{OutOfMemory}!bool {
         if (self.isFollowed()) {
             self.recordFollower();
-        } else if (!self.has_followers or self.miss.slices.lock != null) return false;
+        } else if (!self.has_followers or self.miss.slices.lock != null) {
+            return false;
+        }
         // Followers cannot wake a transfer that has no lock, so it reads on until it gets one.
         const number = self.file.numberAt(self.stream.?.at);
         if (self.canStore(number)) try self.beginFill(scratch, number) else self.setLock(null);
         return self.fill != null;
     }
 
-    /// Keep storing slices for a waiting request, which would otherwise need its own origin request.
+    /// Keep storing slices for a waiting request, which would otherwise need its own origin
+    /// request.
     fn recordFollower(self: *Transfer) void {
         self.has_followers = true;
         self.budget_bytes = @max(self.budget_bytes, read_ahead_bytes_max);
@@ -382,7 +453,9 @@ pub const Transfer = struct {
     /// Whether the open response has all of a slice, and it may be stored.
     pub fn canStore(self: *const Transfer, number: u64) bool {
         const slice = self.file.spanOf(number);
-        return self.stream.?.at <= slice.offset and slice.end() <= self.stream.?.end and self.mayStore();
+        return self.stream.?.at <= slice.offset and
+            slice.end() <= self.stream.?.end and
+            self.mayStore();
     }
 
     fn isFollowed(self: *const Transfer) bool {
@@ -392,25 +465,36 @@ pub const Transfer = struct {
     /// Replace the lock that this transfer holds. Another request may have the new one.
     fn setLock(self: *Transfer, number: ?u64) void {
         self.miss.slices.setLock(if (number) |one| self.lockOf(one) else null);
-        if (self.stream) |stream| if (self.miss.slices.lock) |lock| lock.responseEnd().store(stream.end, .seq_cst);
+        if (self.stream) |stream| {
+            if (self.miss.slices.lock) |lock| lock.responseEnd().store(stream.end, .seq_cst);
+        }
     }
 
     pub fn lockOf(self: *const Transfer, number: u64) SliceLock {
         return .of(self.file.loop.shared, self.file.layout.nonce, number);
     }
 
-    /// Wait for the request that has locked the slice of a gap. Returns false if there is none or it is late.
+    /// Wait for the request that has locked the slice of a gap. Returns false if there is none or
+    /// it is late.
     fn awaitHolder(self: *Transfer, gap: Gap) bool {
         const lock = gaps.findLock(self, gap);
         const now_ms = self.file.loop.now_ms;
-        if (std.meta.eql(self.miss.slices.lock, lock) or now_ms >= (self.stalled_since_ms orelse now_ms) + lock_timeout_ms or !lock.wait()) return false;
-        if (self.stalled_since_ms == null and gaps.isStalledAt(self, gap.at)) self.stalled_since_ms = now_ms;
+        if (std.meta.eql(self.miss.slices.lock, lock) or
+            now_ms >= (self.stalled_since_ms orelse now_ms) + lock_timeout_ms or
+            !lock.wait())
+        {
+            return false;
+        }
+        if (self.stalled_since_ms == null and gaps.isStalledAt(self, gap.at)) {
+            self.stalled_since_ms = now_ms;
+        }
         if (self.stream == null) self.setLock(null);
         self.awaited = lock;
         return true;
     }
 
-    /// Request everything from a gap to the end of its range, unless another request has its slice next.
+    /// Request everything from a gap to the end of its range, unless another request has its slice
+    /// next.
     fn requestGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!bool {
         const miss = self.miss;
         const loop = self.file.loop;
@@ -425,12 +509,19 @@ pub const Transfer = struct {
         if (self.find(gap.number) != null) return true;
 
         const first = if (is_stored) self.file.spanOf(gap.number).offset else gap.at;
-        const end = if (is_stored) self.file.spanOf(self.file.numberAt(gap.end - 1)).end() else gap.end;
+        const end = if (is_stored)
+            self.file.spanOf(self.file.numberAt(gap.end - 1)).end()
+        else
+            gap.end;
         const span = Span{ .offset = first, .length = end - first };
         if (self.request) |*previous| previous.span = span else self.request = .{ .span = span };
         if (self.head != null) miss.setTimer(self.started_ms + head_wait_ms -| loop.now_ms);
         miss.stage = .fetching;
-        if (try client_limit.tryEnter(miss)) try origin_request.send(miss, scratch) else try failure.reject(miss, scratch, 429, "rate-limited");
+        if (try client_limit.tryEnter(miss)) {
+            try origin_request.send(miss, scratch);
+        } else {
+            try failure.reject(miss, scratch, 429, "rate-limited");
+        }
         return true;
     }
 
@@ -439,17 +530,30 @@ pub const Transfer = struct {
         const miss = self.miss;
         const request = &self.request.?;
         const head = &miss.fetch.?.reading.head;
-        if (head.status == 200 and self.accepts_replacement and self.head != null) return slices.replace(miss, scratch, self.file);
-        const result = request.check(self.file, self.version, head.status, headers, head.content_length);
+        if (head.status == 200 and self.accepts_replacement and self.head != null) {
+            return slices.replace(miss, scratch, self.file);
+        }
+        const result = request.check(
+            self.file,
+            self.version,
+            head.status,
+            headers,
+            head.content_length,
+        );
         report.endAttempt(miss);
         miss.stage = .slicing;
         if (result == .accepted) {
             // One address has two versions, so no further range request can be relied on.
-            if (request.conflicting >> miss.attempts.?.index & 1 != 0) slices.retire(miss, self.file, .unsupported);
+            if (request.conflicting >> miss.attempts.?.index & 1 != 0) {
+                slices.retire(miss, self.file, .unsupported);
+            }
             try self.openStream(scratch, result.accepted);
         } else if (request.mayRetry(&miss.attempts.?, result, self.head == null)) {
             miss.endFetch();
-            if (self.head == null) self.retry_at_ms = miss.loop().now_ms + std.hash.int(miss.loop().now_us ^ miss.id) % retry_pause_ms_max;
+            if (self.head == null) {
+                self.retry_at_ms = miss.loop().now_ms +
+                    std.hash.int(miss.loop().now_us ^ miss.id) % retry_pause_ms_max;
+            }
         } else if (result == .failed) {
             if (self.head != null and slices.tryRestartWithLogin(miss, head.status)) return;
             return failure.respond(miss, scratch, .invalid);
@@ -460,9 +564,13 @@ pub const Transfer = struct {
         try self.advance();
     }
 
-    /// Handle a request that failed or was rejected. Returns false if the client must get the error.
+    /// Handle a request that failed or was rejected. Returns false if the client must get the
+    /// error.
     pub fn onFailure(self: *Transfer, reason: []const u8) bool {
-        const is_stalled = if (self.request) |request| gaps.isStalledAt(self, request.span.offset) else true;
+        const is_stalled = if (self.request) |request|
+            gaps.isStalledAt(self, request.span.offset)
+        else
+            true;
         if (is_stalled and self.head != null) return false;
         if (is_stalled or self.is_read_ahead_paused) {
             self.abort(reason);
@@ -507,7 +615,13 @@ pub const Transfer = struct {
     // ------------------------------------------------------------ storing slices
 
     fn beginFill(self: *Transfer, scratch: *Scratch, number: u64) error{OutOfMemory}!void {
-        self.fill = try .init(scratch, self.file, number, self.tags, self.miss.snapshot.settings.fills_max);
+        self.fill = try .init(
+            scratch,
+            self.file,
+            number,
+            self.tags,
+            self.miss.snapshot.settings.fills_max,
+        );
         self.budget_bytes -|= self.file.layout.slice_bytes;
         self.used_ms = self.file.loop.now_ms;
         if (self.fill == null) self.stopStoring();
@@ -526,7 +640,9 @@ pub const Transfer = struct {
         const slice = self.file.spanOf(fill.number);
         const result = self.write_result orelse written: {
             self.unwritten = stream.peek(self.miss, slice.end());
-            if (self.unwritten.len == 0 and fill.object != null) return stream.isExhausted(self.miss) and self.endStream();
+            if (self.unwritten.len == 0 and fill.object != null) {
+                return stream.isExhausted(self.miss) and self.endStream();
+            }
             break :written fill.write(&self.unwritten, .none);
         };
         self.write_result = null;
@@ -556,7 +672,9 @@ pub const Transfer = struct {
         self.miss.slices.lock = null;
         if (self.file.spanOf(fill.number).end() < self.stream.?.end) self.setLock(fill.number + 1);
         fill.notifyReaders();
-        if (previous) |lock| if (lock.release()) self.recordFollower();
+        if (previous) |lock| {
+            if (lock.release()) self.recordFollower();
+        }
     }
 
     // ------------------------------------------------------------ the thread pool
@@ -583,7 +701,11 @@ pub const Transfer = struct {
 
     fn runVerify(job: *Job) void {
         const slab, const slice = .{ of(job).file.loop.slab, of(job).held.?.slice };
-        if (body_disk_reads.load(slab, slice, 0, slice.filled())) _ = corruption_check.verify(slab, slice) else corruption_check.removeCorruptBody(slab, slice);
+        if (body_disk_reads.load(slab, slice, 0, slice.filled())) {
+            _ = corruption_check.verify(slab, slice);
+        } else {
+            corruption_check.removeCorruptBody(slab, slice);
+        }
     }
 
     fn endJob(job: *Job) void {

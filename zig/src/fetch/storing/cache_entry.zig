@@ -1,4 +1,5 @@
-//! Converts an evaluated response to the objects that the slab stores: the response and its Vary marker.
+//! Converts an evaluated response to the objects that the slab stores: the response and its Vary
+//! marker.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -51,21 +52,38 @@ pub const Objects = struct {
 /// Return the headers of a stored response as a hit would send them, with rebased dates.
 pub fn readHeaders(scratch: *Scratch, object: *const object_layout.Object) Scratch.Error!Headers {
     const lines = try scratch.concat(&.{object.headers()});
-    if (object.state() == .live and object.bodyLength() > date_rebase.moved_body_bytes) date_rebase.move(lines, object.born(), object.born());
+    if (object.state() == .live and object.bodyLength() > date_rebase.moved_body_bytes) {
+        date_rebase.move(lines, object.born(), object.born());
+    }
     return Headers.parse(scratch, lines);
 }
 
 /// Describe the objects for a new response. The caller sets the body length.
-pub fn create(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry) Error!Objects {
-    var meta = withEntry(.{ .rules_digest = miss.snapshot.settings.rules_digest, .vary_names = entry.vary_names }, response, entry);
-    if (miss.slices.layout) |layout| meta.complete_length, meta.slice_bytes, meta.slice_nonce = .{ layout.total_bytes, layout.slice_bytes, layout.nonce };
+pub fn create(
+    miss: *Miss,
+    scratch: *Scratch,
+    response: Response,
+    entry: *const Entry,
+) Error!Objects {
+    var meta = withEntry(
+        .{ .rules_digest = miss.snapshot.settings.rules_digest, .vary_names = entry.vary_names },
+        response,
+        entry,
+    );
+    if (miss.slices.layout) |layout| {
+        meta.complete_length, meta.slice_bytes, meta.slice_nonce = .{
+            layout.total_bytes,
+            layout.slice_bytes,
+            layout.nonce,
+        };
+    }
     var objects = try place(miss, scratch, &meta, entry.headers);
     try describe(miss, scratch, &objects, response.status, entry, &meta);
     return objects;
 }
 
-/// Choose the key and the Vary marker for a response that varies by `meta.vary_names`, and record them in
-/// `meta`. The caller completes `response`, which has only its key.
+/// Choose the key and the Vary marker for a response that varies by `meta.vary_names`, and record
+/// them in `meta`. The caller completes `response`, which has only its key.
 pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) Error!Objects {
     const key = miss.primaryKey();
     var objects = Objects{ .response = .{ .key = key, .body_length = 0 } };
@@ -75,8 +93,13 @@ pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) 
     const slab = miss.loop().slab;
     objects.marker_replaces = purge_history.generationAt(slab, key);
     var marker = try findMarker(slab, scratch, key);
-    if (marker != null and try isTooWide(miss, scratch, marker.?, meta.vary_names, headers)) marker = null;
-    const implicit_count = if (miss.request.message.has_implicit_vary) settings.policy.implicit_vary_names.len else 0;
+    if (marker != null and try isTooWide(miss, scratch, marker.?, meta.vary_names, headers)) {
+        marker = null;
+    }
+    const implicit_count = if (miss.request.message.has_implicit_vary)
+        settings.policy.implicit_vary_names.len
+    else
+        0;
     miss.context.nonce += 1;
     switch (try variant_placement.place(scratch, &.{
         .primary_key = key,
@@ -91,24 +114,45 @@ pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) 
     })) {
         .rejected => |reason| objects.rejection = reason.code(),
         .placed => |placement| {
-            meta.nonce, meta.vary_names, meta.vary_values = .{ placement.marker.nonce, placement.marker.names, placement.values };
+            meta.nonce, meta.vary_names, meta.vary_values = .{
+                placement.marker.nonce,
+                placement.marker.names,
+                placement.values,
+            };
             objects.response.key = try miss.keep(placement.key);
             objects.obsolete_keys = try miss.keepAll(placement.obsolete_keys);
-            if (placement.is_marker_changed) try addMarker(miss, scratch, &objects, placement.marker);
+            if (placement.is_marker_changed) {
+                try addMarker(miss, scratch, &objects, placement.marker);
+            }
         },
     }
     return objects;
 }
 
-fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: variant_placement.Marker) Error!void {
+fn addMarker(
+    miss: *Miss,
+    scratch: *Scratch,
+    objects: *Objects,
+    marker: variant_placement.Marker,
+) Error!void {
     const now_s = miss.loop().wall_s;
     const is_selected_as_sent = for (marker.names) |name| {
-        if (forwarding.isRewritten(name) or wildcard.matchesAny(miss.snapshot.settings.edited_names, .exact, name)) break false;
+        if (forwarding.isRewritten(name) or
+            wildcard.matchesAny(miss.snapshot.settings.edited_names, .exact, name))
+        {
+            break false;
+        }
     } else true;
     objects.marker_body = try miss.keep(try variant.markerBody(scratch, marker.nonce, marker.names, is_selected_as_sent));
     objects.marker = .{
         .key = miss.primaryKey(),
-        .meta = try encode(miss, scratch, objects, &.{ .is_marker = true, .response_time_s = now_s, .nonce = marker.nonce, .vary_names = marker.names, .variants = marker.variants }),
+        .meta = try encode(miss, scratch, objects, &.{
+            .is_marker = true,
+            .response_time_s = now_s,
+            .nonce = marker.nonce,
+            .vary_names = marker.names,
+            .variants = marker.variants,
+        }),
         .body_length = objects.marker_body.len,
         .born = @intCast(now_s),
         .expires = abi_types.time_never,
@@ -117,7 +161,14 @@ fn addMarker(miss: *Miss, scratch: *Scratch, objects: *Objects, marker: variant_
 }
 
 /// Describe `miss.stale` after a 304. Also returns whether more than its timestamps has changed.
-pub fn update(miss: *Miss, scratch: *Scratch, response: Response, entry: *const Entry, old: *const Metadata, old_headers: Headers) Error!struct { Objects, bool } {
+pub fn update(
+    miss: *Miss,
+    scratch: *Scratch,
+    response: Response,
+    entry: *const Entry,
+    old: *const Metadata,
+    old_headers: Headers,
+) Error!struct { Objects, bool } {
     const stale = miss.stale.?;
     var new = withEntry(old.*, response, entry);
     var objects = Objects{ .response = .{ .key = stale.key(), .body_length = 0 } };
@@ -152,23 +203,56 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
 }
 
 /// Complete `objects.response`, except for its body length.
-pub fn describe(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, entry: *const Entry, meta: *const Metadata) Error!void {
+pub fn describe(
+    miss: *Miss,
+    scratch: *Scratch,
+    objects: *Objects,
+    status: u16,
+    entry: *const Entry,
+    meta: *const Metadata,
+) Error!void {
     const freshness = &entry.freshness;
     var headers = entry.headers;
-    // The slab has no times before 1970. Such an age is stored as a header; see http/caching/reply.zig.
-    if (freshness.born_s <= 0) headers = try headers.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s}) }});
+    // The slab has no times before 1970. Such an age is stored as a header; see
+    // http/caching/reply.zig.
+    if (freshness.born_s <= 0) {
+        headers = try headers.extend(
+            scratch,
+            &.{.{
+                .name = "Age",
+                .value = try scratch.print(
+                    "{d}",
+                    .{@as(i64, @intCast(meta.response_time_s)) - freshness.born_s},
+                ),
+            }},
+        );
+    }
     try describeHead(miss, scratch, objects, status, headers, entry.audience, meta);
     const spec = &objects.response;
     if (freshness.born_s <= 0) spec.flags |= object_layout.flag_no_direct_hit;
     spec.born, spec.expires = .{ clampTime(freshness.born_s), clampTime(freshness.expiresS()) };
-    spec.stale_while_revalidate, spec.stale_if_error = .{ freshness.stale_while_revalidate_s, freshness.stale_if_error_s };
+    spec.stale_while_revalidate, spec.stale_if_error = .{
+        freshness.stale_while_revalidate_s,
+        freshness.stale_if_error_s,
+    };
 }
 
 /// Like `describe`, without the times.
-pub fn describeHead(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u16, headers: Headers, audience: Audience, meta: *const Metadata) Error!void {
+pub fn describeHead(
+    miss: *Miss,
+    scratch: *Scratch,
+    objects: *Objects,
+    status: u16,
+    headers: Headers,
+    audience: Audience,
+    meta: *const Metadata,
+) Error!void {
     try invalidation.joinGroups(miss, scratch, meta.groups);
     const lines = try miss.keep(try headers.serialize(scratch));
-    const etag = if (entity_tag.of(headers) != null) response_parser.Lines.find(lines, "etag").?.value else lines[0..0];
+    const etag = if (entity_tag.of(headers) != null)
+        response_parser.Lines.find(lines, "etag").?.value
+    else
+        lines[0..0];
     var flags: u32 = 0;
     if (audience.allows_authorized) flags |= object_layout.flag_authorized_ok;
     if (audience.allows_any_cookie) flags |= object_layout.flag_any_cookie;
@@ -189,7 +273,12 @@ pub fn describeHead(miss: *Miss, scratch: *Scratch, objects: *Objects, status: u
     };
 }
 
-fn encode(miss: *Miss, scratch: *Scratch, objects: *Objects, meta: *const Metadata) Scratch.Error![]const u8 {
+fn encode(
+    miss: *Miss,
+    scratch: *Scratch,
+    objects: *Objects,
+    meta: *const Metadata,
+) Scratch.Error![]const u8 {
     if (try metadata.encode(scratch, meta)) |encoded| return miss.keep(encoded);
     objects.rejection = "too-large";
     return "";
@@ -202,19 +291,35 @@ pub fn clampTime(time_s: i64) u32 {
 // ---------------------------------------------------------------- stored variants
 
 /// Whether the response at a primary key, or one of its variants, has this entity tag.
-pub fn hasEntityTag(slab: *Slab, scratch: *Scratch, key: []const u8, etag: []const u8) Scratch.Error!bool {
+pub fn hasEntityTag(
+    slab: *Slab,
+    scratch: *Scratch,
+    key: []const u8,
+    etag: []const u8,
+) Scratch.Error!bool {
     var temporary = scratch.*;
-    const marker = try findMarker(slab, &temporary, key) orelse return std.mem.eql(u8, (findHead(slab, key) orelse return false).etag(), etag);
-    for (try sampleVariants(slab, &temporary, key, marker)) |object| if (std.mem.eql(u8, object.etag(), etag)) return true;
+    const marker = try findMarker(slab, &temporary, key) orelse {
+        return std.mem.eql(u8, (findHead(slab, key) orelse return false).etag(), etag);
+    };
+    for (try sampleVariants(slab, &temporary, key, marker)) |object| {
+        if (std.mem.eql(u8, object.etag(), etag)) return true;
+    }
     return false;
 }
 
-/// Whether a marker selects by a header on which neither a new response nor a fresh variant depends.
+/// Whether a marker selects by a header on which neither a new response nor a fresh variant
+/// depends.
 ///
-/// Some origins list a header in Vary only if the request has it, so one response with a shorter list does
-/// not retire the header. A variant does not count if the origin has also sent the same representation
-/// with the shorter list: a 304 keeps the old list, and can keep it fresh forever.
-fn isTooWide(miss: *const Miss, scratch: *Scratch, marker: variant_placement.Marker, names: vary.Names, response: Headers) Scratch.Error!bool {
+/// Some origins list a header in Vary only if the request has it, so one response with a shorter
+/// list does not retire the header. A variant does not count if the origin has also sent the same
+/// representation with the shorter list: a 304 keeps the old list, and can keep it fresh forever.
+fn isTooWide(
+    miss: *const Miss,
+    scratch: *Scratch,
+    marker: variant_placement.Marker,
+    names: vary.Names,
+    response: Headers,
+) Scratch.Error!bool {
     if (http_headers.containsAll(names, marker.names)) return false;
     const variants = try sampleVariants(miss.loop().slab, scratch, miss.primaryKey(), marker);
     var narrow = std.ArrayList(u64).initBuffer(try scratch.alloc(u64, variants.len + 1));
@@ -224,34 +329,57 @@ fn isTooWide(miss: *const Miss, scratch: *Scratch, marker: variant_placement.Mar
         var temporary = scratch.*;
         const headers = try Headers.parse(&temporary, object.headers());
         const is_narrow = for (try vary.selectingNames(&temporary, headers, miss.request.message.has_implicit_vary, &miss.snapshot.settings.policy)) |name| {
-            if (http_headers.indexOf(marker.names, name) != null and http_headers.indexOf(names, name) == null) break false;
+            if (http_headers.indexOf(marker.names, name) != null and
+                http_headers.indexOf(names, name) == null)
+            {
+                break false;
+            }
         } else true;
         if (is_narrow) {
             narrow.appendAssumeCapacity(identify(headers) orelse continue);
-        } else if (object.expires() > miss.loop().wall_s) wide.appendAssumeCapacity(identify(headers) orelse return false);
+        } else if (object.expires() > miss.loop().wall_s) {
+            wide.appendAssumeCapacity(identify(headers) orelse return false);
+        }
     }
-    for (wide.items) |identity| if (std.mem.indexOfScalar(u64, narrow.items, identity) == null) return false;
+    for (wide.items) |identity| {
+        if (std.mem.indexOfScalar(u64, narrow.items, identity) == null) return false;
+    }
     return true;
 }
 
 /// Return a hash that identifies a representation, or null if it has no validator.
 fn identify(headers: Headers) ?u64 {
-    const validator = entity_tag.of(headers) orelse headers.first("last-modified") orelse return null;
+    const validator = entity_tag.of(headers) orelse headers.first("last-modified") orelse {
+        return null;
+    };
     // Object stores send the same validator with and without CORS headers.
     return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, validator), headers.first("access-control-allow-origin") orelse "");
 }
 
-fn sampleVariants(slab: *Slab, scratch: *Scratch, key: []const u8, marker: variant_placement.Marker) Scratch.Error![]const *object_layout.Object {
-    var sample = std.ArrayList(*object_layout.Object).initBuffer(try scratch.alloc(*object_layout.Object, 2 * variant_sample_half));
+fn sampleVariants(
+    slab: *Slab,
+    scratch: *Scratch,
+    key: []const u8,
+    marker: variant_placement.Marker,
+) Scratch.Error![]const *object_layout.Object {
+    var sample = std.ArrayList(*object_layout.Object).initBuffer(
+        try scratch.alloc(*object_layout.Object, 2 * variant_sample_half),
+    );
     for (marker.variants, 0..) |suffix, index| {
-        if (index >= variant_sample_half and index + variant_sample_half < marker.variants.len) continue;
+        if (index >= variant_sample_half and index + variant_sample_half < marker.variants.len) {
+            continue;
+        }
         var temporary = scratch.*;
         sample.appendAssumeCapacity(findHead(slab, try marker.keyOf(&temporary, key, suffix)) orelse continue);
     }
     return sample.items;
 }
 
-fn findMarker(slab: *Slab, scratch: *Scratch, key: []const u8) Scratch.Error!?variant_placement.Marker {
+fn findMarker(
+    slab: *Slab,
+    scratch: *Scratch,
+    key: []const u8,
+) Scratch.Error!?variant_placement.Marker {
     const object = findHead(slab, key) orelse return null;
     if (object.flags() & object_layout.flag_variants == 0) return null;
     const meta = try metadata.decode(scratch, object.meta()) orelse return null;
@@ -260,6 +388,7 @@ fn findMarker(slab: *Slab, scratch: *Scratch, key: []const u8) Scratch.Error!?va
 
 /// Return an object for reading its head in this iteration. It may be soft-purged or unverified.
 fn findHead(slab: *Slab, key: []const u8) ?*object_layout.Object {
-    const object = slab.pages.object((slab.findMatch(slab.hashKey(key), key) orelse return null).ref);
+    const object =
+        slab.pages.object((slab.findMatch(slab.hashKey(key), key) orelse return null).ref);
     return if (slab.purge.match(object) == .hard or object.isDamaged()) null else object;
 }

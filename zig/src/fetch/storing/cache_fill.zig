@@ -1,11 +1,11 @@
 //! Writes a response to the slab.
 //!
-//! A body that has arrived completely is stored before the client gets it. Any other body is streamed:
-//! the fill runs at the origin's speed, and all clients, including the first, read the growing object
-//! at their own speed. Writes that would wait for the disk run in the thread pool.
+//! A body that has arrived completely is stored before the client gets it. Any other body is
+//! streamed: the fill runs at the origin's speed, and all clients, including the first, read the
+//! growing object at their own speed. Writes that would wait for the disk run in the thread pool.
 //!
-//! A response that was purged during its fetch (slab/purge_history.zig) or fails its digest check is
-//! completed for its current readers, but not stored.
+//! A response that was purged during its fetch (slab/purge_history.zig) or fails its digest check
+//! is completed for its current readers, but not stored.
 
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const object_registration = @import("../../slab/object_registration.zig");
@@ -44,20 +44,38 @@ const WriteError = fill.BeginError || fill.BufferError || error{Corrupt};
 /// Start storing `objects`, with the body of `source` or else that of the fetch. Takes ownership of
 /// `head`, which is sent once the object can be read.
 ///
-/// A fill that cannot start consumes nothing and calls `objects.restart`, now or in a later step. Then
-/// `miss.store_refusal` has the reason, or is null if the response must be placed under a newer Vary marker.
-pub fn begin(miss: *Miss, objects: *const Objects, source: ?*Object, head: *Command, reason: []const u8) Error!void {
+/// A fill that cannot start consumes nothing and calls `objects.restart`, now or in a later step.
+/// Then `miss.store_refusal` has the reason, or is null if the response must be placed under a
+/// newer Vary marker.
+pub fn begin(
+    miss: *Miss,
+    objects: *const Objects,
+    source: ?*Object,
+    head: *Command,
+    reason: []const u8,
+) Error!void {
     const self = miss.arena.allocator().create(CacheFill) catch |err| {
         head.destroy();
         return err;
     };
-    self.* = .{ .miss = miss, .objects = objects.*, .source = source, .head = head, .reason = reason, .unwritten = miss.body.complete orelse "" };
+    self.* = .{
+        .miss = miss,
+        .objects = objects.*,
+        .source = source,
+        .head = head,
+        .reason = reason,
+        .unwritten = miss.body.complete orelse "",
+    };
     miss.fill = self;
     miss.stage = .filling;
     if (objects.rejection) |rejection| return self.restart(rejection);
     if (self.isStreamed()) {
-        if (miss.loop().shared.active_fills.count.load(.monotonic) >= miss.snapshot.settings.fills_max) return self.restart("too-many-fills");
-        if (isDiskBehind(miss) or !self.charge(miss.body.length orelse 0)) return self.restart("slab-full");
+        if (miss.loop().shared.active_fills.count.load(.monotonic) >= miss.snapshot.settings.fills_max) {
+            return self.restart("too-many-fills");
+        }
+        if (isDiskBehind(miss) or !self.charge(miss.body.length orelse 0)) {
+            return self.restart("slab-full");
+        }
     }
     try self.advance();
 }
@@ -65,25 +83,32 @@ pub fn begin(miss: *Miss, objects: *const Objects, source: ?*Object, head: *Comm
 /// Whether storing a large body now would slow its readers down to the speed of the disk.
 pub fn isDiskBehind(miss: *const Miss) bool {
     const oldest = Miss.firstIn(&miss.context.writing) orelse return false;
-    return (miss.body.length orelse 0) > small_bytes_max and miss.loop().now_ms > oldest.queued_ms + disk_behind_ms;
+    return (miss.body.length orelse 0) > small_bytes_max and
+        miss.loop().now_ms > oldest.queued_ms + disk_behind_ms;
 }
 
 /// Whether the complete body of the fetch has the length and the digest that the origin stated.
 pub fn isBodyIntact(miss: *const Miss) bool {
-    if (miss.body.verifier) |verifier| if (!verifier.matches()) {
-        control_plane.notify(miss, "digest-mismatch", @tagName(verifier.hash));
-        return false;
-    };
+    if (miss.body.verifier) |verifier| {
+        if (!verifier.matches()) {
+            control_plane.notify(miss, "digest-mismatch", @tagName(verifier.hash));
+            return false;
+        }
+    }
     return !miss.fetch.?.reading.has_extra_bytes;
 }
 
 /// Return the condition for storing what the miss has fetched.
 pub fn noPurgeSince(miss: *const Miss) Precondition {
-    return .{ .history = &miss.loop().shared.purge_history, .since = miss.purge_sequence, .rules_digest = miss.snapshot.settings.rules_digest };
+    return .{
+        .history = &miss.loop().shared.purge_history,
+        .since = miss.purge_sequence,
+        .rules_digest = miss.snapshot.settings.rules_digest,
+    };
 }
 
-/// Return the condition for refreshing or copying `miss.stale`. A copy would be too new for a purge that was
-/// pending during the lookup.
+/// Return the condition for refreshing or copying `miss.stale`. A copy would be too new for a purge
+/// that was pending during the lookup.
 pub fn noPurgeOfStale(miss: *const Miss) Precondition {
     var condition = noPurgeSince(miss);
     condition.since = miss.enforced_purge_sequence;
@@ -135,10 +160,15 @@ pub const CacheFill = struct {
         const miss = self.miss;
         if (miss.queue == &miss.context.writing) return;
         if (self.head != null) {
-            (self.write() orelse return) catch |err| return self.restart(if (err == error.TooLarge) "too-large" else "slab-full");
+            (self.write() orelse return) catch |err| {
+                return self.restart(if (err == error.TooLarge) "too-large" else "slab-full");
+            };
             if (self.isStreamed() and !self.list()) return self.restart("too-many-fills");
-            const may_store = self.condition().holds(miss.loop().slab, self.object.?) and (self.isStreamed() or self.source != null or isBodyIntact(miss));
-            if (may_store and !self.publishMarker()) return self.restart(if (miss.store_attempts < attempts_max) null else "too-many-fills");
+            const may_store = self.condition().holds(miss.loop().slab, self.object.?) and
+                (self.isStreamed() or self.source != null or isBodyIntact(miss));
+            if (may_store and !self.publishMarker()) {
+                return self.restart(if (miss.store_attempts < attempts_max) null else "too-many-fills");
+            }
             if (!self.isStreamed()) return self.publishComplete(may_store);
             self.openForReaders(may_store);
         }
@@ -197,7 +227,8 @@ pub const CacheFill = struct {
         phases.advance(self.miss);
     }
 
-    /// Allocate the objects and append the pending bytes. After an error it resumes where it stopped.
+    /// Allocate the objects and append the pending bytes. After an error it resumes where it
+    /// stopped.
     fn writeToSlab(self: *CacheFill, blocking: Blocking) WriteError!void {
         const slab = self.miss.loop().slab;
         if (self.object == null) {
@@ -209,7 +240,12 @@ pub const CacheFill = struct {
         }
         const object = self.object.?;
         if (self.source) |source| {
-            if (blocking == .none and (source.bodyLength() > small_bytes_max or !body_disk_reads.isInMemory(slab, source))) return error.WouldWait;
+            if (blocking == .none and
+                (source.bodyLength() > small_bytes_max or
+                    !body_disk_reads.isInMemory(slab, source)))
+            {
+                return error.WouldWait;
+            }
             return fill.copyBody(slab, source, object, blocking);
         }
         try fill.write(slab, object, &self.unwritten, blocking);
@@ -231,7 +267,9 @@ pub const CacheFill = struct {
             self.marker = null;
         }
         for (self.objects.obsolete_keys) |key| {
-            if (!object_registration.isDurablyAbsent(slab, slab.hashKey(key), key)) object_registration.delete(slab, key) catch {};
+            if (!object_registration.isDurablyAbsent(slab, slab.hashKey(key), key)) {
+                object_registration.delete(slab, key) catch {};
+            }
         }
         return true;
     }
@@ -240,7 +278,9 @@ pub const CacheFill = struct {
         const slab = self.miss.loop().slab;
         const object = self.object.?;
         const is_stored = may_store and fill.publishIf(slab, object, null, self.condition());
-        if (!is_stored) fill.completeUnindexed(slab, object) catch return self.restart("incomplete");
+        if (!is_stored) {
+            fill.completeUnindexed(slab, object) catch return self.restart("incomplete");
+        }
         self.object = null;
         self.respond(object);
         if (!is_stored) report.recordBrokenBody(self.miss, self.miss.primaryKey());
@@ -261,7 +301,9 @@ pub const CacheFill = struct {
     fn openForReaders(self: *CacheFill, may_store: bool) void {
         const loop = self.miss.loop();
         const object = self.object.?;
-        if (may_store and object.expires() > loop.wall_s) self.slot.?.readable.store(self.handle, .release);
+        if (may_store and object.expires() > loop.wall_s) {
+            self.slot.?.readable.store(self.handle, .release);
+        }
         self.watch.next_ms = loop.now_ms + watch_interval_ms;
         self.is_for_range = self.head.?.response.status == 206;
         self.respond(object);
@@ -279,15 +321,22 @@ pub const CacheFill = struct {
         const miss = self.miss;
         const body = &miss.body;
         const shared = miss.loop().shared;
-        miss.fetch.?.window = if (shared.buffer_budget.isUnderPressure()) upstream_fetch.window_bytes_first else upstream_fetch.window_bytes;
+        miss.fetch.?.window = if (shared.buffer_budget.isUnderPressure())
+            upstream_fetch.window_bytes_first
+        else
+            upstream_fetch.window_bytes;
         while (true) {
             if (self.job_result == null) {
                 body.read(miss);
                 self.unwritten = body.output.items;
                 if (self.unwritten.len == 0 and body.state == .open) return self.abortIfUnread();
-                if (body.length == null and !self.charge(self.charged_bytes + self.unwritten.len)) return self.continueWithoutCache();
+                if (body.length == null and !self.charge(self.charged_bytes + self.unwritten.len)) {
+                    return self.continueWithoutCache();
+                }
             }
-            (self.write() orelse return) catch |err| return if (err == error.Corrupt) self.abort() else self.continueWithoutCache();
+            (self.write() orelse return) catch |err| {
+                return if (err == error.Corrupt) self.abort() else self.continueWithoutCache();
+            };
             body.clearOutput();
             switch (body.state) {
                 .open => shared.notifyFill(self.handle),
@@ -300,7 +349,9 @@ pub const CacheFill = struct {
     fn publishStreamed(self: *CacheFill) void {
         const slab = self.miss.loop().slab;
         const object = self.object.?;
-        if (isBodyIntact(self.miss) and fill.publishIf(slab, object, self.compacted, self.condition())) {
+        if (isBodyIntact(self.miss) and
+            fill.publishIf(slab, object, self.compacted, self.condition()))
+        {
             slab.unpin(self.compacted orelse object);
             self.compacted = null;
         } else {
@@ -324,7 +375,9 @@ pub const CacheFill = struct {
         const miss = self.miss;
         const loop = miss.loop();
         loop.shared.cache_locks.rememberUncacheable(miss.lock_key, loop.now_ms);
-        if (!miss.hasClient() or self.is_for_range or miss.exchange.?.source.kind != .object) return self.abort();
+        if (!miss.hasClient() or self.is_for_range or miss.exchange.?.source.kind != .object) {
+            return self.abort();
+        }
         report.recordBrokenBody(miss, purge.primaryOf(self.object.?.key()));
         miss.exchange.?.source.continues_as_stream = true;
         const output = &miss.body.output;
@@ -345,12 +398,15 @@ pub const CacheFill = struct {
             const object = self.object.?;
             const is_unread = loop.slab.pinsOf(object).count() == 1;
             // A revalidation has no reader, and is wanted all the same.
-            const is_slow = miss.stale == null and object.filled() - watch.filled < slow_bytes_per_s;
+            const is_slow = miss.stale == null and
+                object.filled() - watch.filled < slow_bytes_per_s;
             watch.unread_s = if (is_unread) watch.unread_s + 1 else 0;
             watch.slow_s = if (is_unread and is_slow) watch.slow_s + 1 else 0;
             watch.filled = object.filled();
             watch.next_ms = loop.now_ms + watch_interval_ms;
-            if (watch.unread_s >= unread_s_max or watch.slow_s >= unread_slow_s_max) return self.abort();
+            if (watch.unread_s >= unread_s_max or watch.slow_s >= unread_slow_s_max) {
+                return self.abort();
+            }
         }
         if (!miss.fetch.?.hasAlarm()) miss.fetch.?.setAlarm(watch.next_ms - loop.now_ms);
     }

@@ -1,9 +1,9 @@
 //! Converts an origin's image on its way into the cache (`[site.images]`).
 //!
-//! The site's rules and the caching rules evaluate the original response. Only if they store it is the
-//! body converted, so the result has the TTL, tags and shareability of the original. Decoders are not
-//! trusted, so the conversion runs in a sandboxed process that Python manages (neuro/images). If it fails
-//! or takes too long, the original is served.
+//! The site's rules and the caching rules evaluate the original response. Only if they store it is
+//! the body converted, so the result has the TTL, tags and shareability of the original. Decoders
+//! are not trusted, so the conversion runs in a sandboxed process that Python manages
+//! (neuro/images). If it fails or takes too long, the original is served.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -30,7 +30,15 @@ const reply_margin_ms = 2000;
 
 const result_header = "NeuroCache-Image";
 const original_variant = "image/*;width=0";
-const body_headers = http_headers.staticNames(&.{ "content-type", "content-length", "content-digest", "content-md5", "digest", "repr-digest", "neurocache-image" });
+const body_headers = http_headers.staticNames(&.{
+    "content-type",
+    "content-length",
+    "content-digest",
+    "content-md5",
+    "digest",
+    "repr-digest",
+    "neurocache-image",
+});
 const validators = http_headers.staticNames(&.{ "etag", "last-modified" });
 
 /// Mirrors `Result` in neuro/images/converter.py.
@@ -67,28 +75,46 @@ pub fn prepareRequest(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
     const accept = snapshot.site.key.images.normalAccept(&snapshot.request, &buffer) orelse return;
     miss.image.is_requested = true;
     const request = &miss.request;
-    request.message.headers = try request.message.headers.replace(scratch, .{ .name = "Accept", .value = try scratch.concat(&.{accept}) });
+    request.message.headers = try request.message.headers.replace(scratch, .{
+        .name = "Accept",
+        .value = try scratch.concat(&.{accept}),
+    });
     // As an unkeyed header, Accept keeps requests for different variants from being collapsed.
     request.unkeyed = (try http_headers.NameSet.init(scratch, &.{ request.unkeyed, &.{"accept"} })).names;
 }
 
 /// Return the headers with which the origin sends the original.
-pub fn requestHeaders(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
-    return if (miss.image.is_requested) headers.replace(scratch, .{ .name = "Accept", .value = "*/*" }) else headers;
+pub fn requestHeaders(
+    miss: *const Miss,
+    scratch: *Scratch,
+    headers: Headers,
+) Scratch.Error!Headers {
+    if (miss.image.is_requested) {
+        return headers.replace(scratch, .{ .name = "Accept", .value = "*/*" });
+    }
+    return headers;
 }
 
-/// Make a response vary by Accept. A 304 describes the original, so adapt it to a converted `stored` response.
-pub fn adaptResponse(miss: *const Miss, scratch: *Scratch, response: *Transformed, stored: ?Headers) Scratch.Error!void {
+/// Make a response vary by Accept. A 304 describes the original, so adapt it to a converted
+/// `stored` response.
+pub fn adaptResponse(
+    miss: *const Miss,
+    scratch: *Scratch,
+    response: *Transformed,
+    stored: ?Headers,
+) Scratch.Error!void {
     if (!miss.image.is_requested) return;
     const is_converted = std.mem.eql(u8, (stored orelse Headers{}).first("neurocache-image") orelse "", @tagName(Result.converted));
     for ([_]*Headers{ &response.headers, &response.evaluated }) |headers| {
-        if (is_converted and miss.fetch.?.reading.head.status == 304) headers.* = try withoutBodyHeaders(scratch, headers.*);
+        if (is_converted and miss.fetch.?.reading.head.status == 304) {
+            headers.* = try withoutBodyHeaders(scratch, headers.*);
+        }
         headers.* = try vary.add(scratch, headers.*, &.{"Accept"});
     }
 }
 
-/// Turn a response that is about to be stored into the requested variant. Returns false if that takes
-/// time. `origin_response.storeOrPass` then runs again.
+/// Turn a response that is about to be stored into the requested variant. Returns false if that
+/// takes time. `origin_response.storeOrPass` then runs again.
 pub fn convert(miss: *Miss, scratch: *Scratch, response: *Transformed, entry: *Entry) Error!bool {
     if (!miss.image.is_requested) return true;
     if (miss.image.result == null) {
@@ -98,18 +124,25 @@ pub fn convert(miss: *Miss, scratch: *Scratch, response: *Transformed, entry: *E
         control_plane.notify(miss, "image-skipped", @tagName(miss.image.result.?));
     }
     const result = miss.image.result.?;
-    for ([_]*Headers{ &response.headers, &entry.headers }) |headers| headers.* = try describe(scratch, headers.*, result);
+    for ([_]*Headers{ &response.headers, &entry.headers }) |headers| {
+        headers.* = try describe(scratch, headers.*, result);
+    }
     if (result == .converted) response.body = .{ .replaced = result.converted.body };
     if (result.retryAfterS()) |after_s| {
         const age_s = @as(i64, @intCast(miss.loop().wall_s)) - entry.freshness.born_s;
-        entry.freshness.lifetime_s = @min(entry.freshness.lifetime_s, std.math.lossyCast(u32, age_s + after_s));
+        entry.freshness.lifetime_s = @min(
+            entry.freshness.lifetime_s,
+            std.math.lossyCast(u32, age_s + after_s),
+        );
     }
     return true;
 }
 
 /// Stop counting the original toward the node's limit. Idempotent.
 pub fn release(miss: *Miss) void {
-    if (miss.image.charged_bytes > 0) _ = miss.loop().shared.image_bytes.fetchSub(miss.image.charged_bytes, .monotonic);
+    if (miss.image.charged_bytes > 0) {
+        _ = miss.loop().shared.image_bytes.fetchSub(miss.image.charged_bytes, .monotonic);
+    }
     miss.image.charged_bytes = 0;
 }
 
@@ -124,15 +157,28 @@ fn variantOf(miss: *const Miss) []const u8 {
 }
 
 /// Whether the request selects a converted variant that could be reused.
-fn needsConversion(miss: *const Miss, scratch: *Scratch, response: *const Transformed, entry: *const Entry) Scratch.Error!bool {
+fn needsConversion(
+    miss: *const Miss,
+    scratch: *Scratch,
+    response: *const Transformed,
+    entry: *const Entry,
+) Scratch.Error!bool {
     const fetch = miss.fetch.?;
-    if (fetch.reading.head.status != 200 or fetch.flags.is_head_method or std.mem.eql(u8, variantOf(miss), original_variant)) return false;
+    if (fetch.reading.head.status != 200 or
+        fetch.flags.is_head_method or
+        std.mem.eql(u8, variantOf(miss), original_variant))
+    {
+        return false;
+    }
     if (response.body != .unchanged or entry.headers.has("content-encoding")) return false;
-    if (entry.freshness.expiresS() <= miss.loop().wall_s and !entry.headers.hasAny(validators)) return false;
+    if (entry.freshness.expiresS() <= miss.loop().wall_s and !entry.headers.hasAny(validators)) {
+        return false;
+    }
     return !(try cache_control.ofResponse(scratch, entry.headers, &.{})).has(.no_transform);
 }
 
-/// Buffer the original, and submit it once it is complete. Returns the result if it cannot be converted.
+/// Buffer the original, and submit it once it is complete. Returns the result if it cannot be
+/// converted.
 fn receive(miss: *Miss, scratch: *Scratch) Error!?Result {
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
@@ -142,14 +188,18 @@ fn receive(miss: *Miss, scratch: *Scratch) Error!?Result {
     if (miss.body.verifier) |verifier| verifier.update(body[miss.image.charged_bytes..]);
     release(miss);
     miss.image.charged_bytes = body.len;
-    if (miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic) + body.len > queue_bytes_max) return .busy;
+    if (miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic) + body.len > queue_bytes_max) {
+        return .busy;
+    }
     miss.stage = .buffering;
     if (miss.has_lock) miss.collapsing.lock.?.stopPromotions();
     switch (fetch.phase) {
         .failed => try failure.respond(miss, scratch, fetch.cause()),
         .done => {
             if (fetch.reading.has_extra_bytes) return .rejected;
-            if (miss.body.verifier) |verifier| if (!verifier.matches()) return .rejected;
+            if (miss.body.verifier) |verifier| {
+                if (!verifier.matches()) return .rejected;
+            }
             if (!try submit(miss, scratch, body)) return .busy;
         },
         else => if (fetch.window <= image_bytes_max) {
@@ -164,7 +214,11 @@ fn submit(miss: *Miss, scratch: *Scratch, original: []const u8) Error!bool {
     const timeout_ms = miss.snapshot.settings.image_timeout_ms;
     const options = try scratch.print("{s} {d} ", .{ variantOf(miss), timeout_ms });
     const query_id = miss.context.nextId();
-    if (!control_plane.isResponsive(miss) or !control_plane.send(miss, "image", query_id, &.{ options, original })) return false;
+    if (!control_plane.isResponsive(miss) or
+        !control_plane.send(miss, "image", query_id, &.{ options, original }))
+    {
+        return false;
+    }
     // Python releases these bytes, because its copy can outlive the miss.
     miss.image.charged_bytes = 0;
     miss.releaseOriginSlot();
@@ -183,10 +237,16 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
 fn describe(scratch: *Scratch, original: Headers, result: Result) Scratch.Error!Headers {
     var headers = original;
     if (result == .converted) {
-        headers = try (try withoutBodyHeaders(scratch, headers)).extend(scratch, &.{.{ .name = "Content-Type", .value = result.converted.media_type }});
+        headers = try (try withoutBodyHeaders(scratch, headers)).extend(
+            scratch,
+            &.{.{ .name = "Content-Type", .value = result.converted.media_type }},
+        );
     } else if (result.retryAfterS() != null) {
         // With a validator, a 304 would keep the original cached indefinitely.
-        headers = try headers.without(scratch, .{ validators, http_headers.staticNames(&.{ "expires", "cdn-cache-control" }) });
+        headers = try headers.without(scratch, .{
+            validators,
+            http_headers.staticNames(&.{ "expires", "cdn-cache-control" }),
+        });
         headers = try headers.replace(scratch, .{ .name = "Cache-Control", .value = "no-cache" });
     }
     return headers.replace(scratch, .{ .name = result_header, .value = @tagName(result) });

@@ -1,7 +1,8 @@
-//! Removes the stored responses that an unsafe request has changed (RFC 9111 section 4.4, RFC 9875).
+//! Removes the stored responses that an unsafe request has changed (RFC 9111 section 4.4, RFC
+//! 9875).
 //!
-//! Fetches in flight for those URLs are invalidated too. The client gets its response only after the
-//! removal has reached the disk, so that it reads its own write even after a crash.
+//! Fetches in flight for those URLs are invalidated too. The client gets its response only after
+//! the removal has reached the disk, so that it reads its own write even after a crash.
 
 const std = @import("std");
 const invalidation = @import("../../http/caching/invalidation.zig");
@@ -34,28 +35,49 @@ pub const State = struct {
     }
 };
 
-/// Apply what the response invalidates. If this sets `pending`, the miss advances when that has ended.
+/// Apply what the response invalidates. If this sets `pending`, the miss advances when that has
+/// ended.
 pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!void {
     miss.invalidation.has_started = true;
     const loop = miss.loop();
     const status = miss.fetch.?.reading.head.status;
-    const found = try invalidation.find(scratch, miss.request.method, miss.primaryKey(), miss.request.message.headers, status, response);
+    const found = try invalidation.find(
+        scratch,
+        miss.request.method,
+        miss.primaryKey(),
+        miss.request.message.headers,
+        status,
+        response,
+    );
     const current_etag = invalidation.currentEntityTag(miss.request.method, status, response);
     // This comes first, so that a peer fetch either states the write or is invalidated below.
-    if (!found.is_redirected) for (found.uris, 0..) |uri, index| peers_writes.record(miss, uri, if (index == 0) current_etag else null);
+    if (!found.is_redirected) {
+        for (found.uris, 0..) |uri, index| {
+            peers_writes.record(miss, uri, if (index == 0) current_etag else null);
+        }
+    }
     const keys = try listKeys(miss, scratch, found, current_etag);
     if (keys.len + found.groups.len == 0) return;
     var needs_flush = false;
     for (keys) |key| needs_flush = invalidateKey(loop.shared, loop.slab, key) or needs_flush;
     // The staleness budget takes any edit as a sign that other pages have changed too.
-    if (needs_flush or miss.snapshot.settings.has_staleness_budget) control_plane.notify(miss, "edit", try scratch.join("\n", keys));
+    if (needs_flush or miss.snapshot.settings.has_staleness_budget) {
+        control_plane.notify(miss, "edit", try scratch.join("\n", keys));
+    }
     if (found.groups.len == 0) {
         if (!needs_flush or !loop.slab.arena.isFile()) return;
         // All threads of the pool may be waiting for the thaw.
-        if (loop.slab.arena.probe.check() == .frozen) return control_plane.notify(miss, "invalidation-failed", "the file system is frozen");
+        if (loop.slab.arena.probe.check() == .frozen) {
+            return control_plane.notify(miss, "invalidation-failed", "the file system is frozen");
+        }
     }
 
-    var flush = Flush{ .miss = miss, .shared = loop.shared, .slab = loop.slab, .group_count = found.groups.len };
+    var flush = Flush{
+        .miss = miss,
+        .shared = loop.shared,
+        .slab = loop.slab,
+        .group_count = found.groups.len,
+    };
     for (found.groups, 0..) |name, index| {
         const group = try qualifyGroup(miss, scratch, name);
         peers_writes.record(miss, group, null);
@@ -69,43 +91,66 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
 }
 
 /// Add the request's URL to cache groups, before its response is stored.
-pub fn joinGroups(miss: *const Miss, scratch: *Scratch, names: []const []const u8) Scratch.Error!void {
+pub fn joinGroups(
+    miss: *const Miss,
+    scratch: *Scratch,
+    names: []const []const u8,
+) Scratch.Error!void {
     const loop = miss.loop();
     const key = miss.primaryKey();
     for (names) |name| {
         const group = try qualifyGroup(miss, scratch, name);
-        try loop.shared.cache_groups.add(loop.slab.hashKey(group).lo, loop.slab.hashKey(key).lo, key);
+        try loop.shared.cache_groups.add(
+            loop.slab.hashKey(group).lo,
+            loop.slab.hashKey(key).lo,
+            key,
+        );
         // An invalidation during the fetch could not know that the URL is a member.
-        if (loop.shared.purge_history.contains(loop.slab, .group, group, miss.purge_sequence)) loop.shared.recordPurge(loop.slab, .{ .keys = &.{key} });
+        if (loop.shared.purge_history.contains(loop.slab, .group, group, miss.purge_sequence)) {
+            loop.shared.recordPurge(loop.slab, .{ .keys = &.{key} });
+        }
     }
 }
 
 /// Prefix a group's name with the origin, which is its scope (RFC 9875 section 2.1).
-pub fn qualifyGroup(miss: *const Miss, scratch: *Scratch, name: []const u8) Scratch.Error![]const u8 {
+pub fn qualifyGroup(
+    miss: *const Miss,
+    scratch: *Scratch,
+    name: []const u8,
+) Scratch.Error![]const u8 {
     const uri = Reference.parse(miss.primaryKey());
     return scratch.concat(&.{ uri.scheme orelse "", "://", uri.authority orelse "", " ", name });
 }
 
 /// Return the primary keys of the URIs, under either scheme, with and without implicit Vary.
-fn listKeys(miss: *const Miss, scratch: *Scratch, found: invalidation.Invalidation, current_etag: ?[]const u8) Scratch.Error![]const []const u8 {
+fn listKeys(
+    miss: *const Miss,
+    scratch: *Scratch,
+    found: invalidation.Invalidation,
+    current_etag: ?[]const u8,
+) Scratch.Error![]const []const u8 {
     var keys: std.ArrayList([]const u8) = .empty;
     for (found.uris, 0..) |uri, index| {
         const scheme_end = std.mem.indexOf(u8, uri, "://") orelse continue;
         const rest = std.mem.trimEnd(u8, uri[scheme_end..], implicit_vary.key_suffix);
-        for ([_][]const u8{ "http", "https" }) |scheme| for ([_][]const u8{ "", implicit_vary.key_suffix }) |suffix| {
-            if (found.is_redirected and !std.mem.eql(u8, scheme, uri[0..scheme_end])) continue;
-            const key = try scratch.concat(&.{ scheme, rest, suffix });
-            const is_current = index == 0 and current_etag != null and try cache_entry.hasEntityTag(miss.loop().slab, scratch, key, current_etag.?);
-            if (!is_current) try scratch.append(&keys, key);
-        };
+        for ([_][]const u8{ "http", "https" }) |scheme| {
+            for ([_][]const u8{ "", implicit_vary.key_suffix }) |suffix| {
+                if (found.is_redirected and !std.mem.eql(u8, scheme, uri[0..scheme_end])) continue;
+                const key = try scratch.concat(&.{ scheme, rest, suffix });
+                const is_current = index == 0 and
+                    current_etag != null and
+                    try cache_entry.hasEntityTag(miss.loop().slab, scratch, key, current_etag.?);
+                if (!is_current) try scratch.append(&keys, key);
+            }
+        }
     }
     return keys.items;
 }
 
 /// Invalidate a primary key and its fetches. Returns whether the slab must be flushed.
 ///
-/// Fetches are checked first, because each stores its response before it ends. Other keys stay out of the
-/// purge history and the journal, so that a flood of POST requests fills neither.
+/// Fetches are checked first, because each stores its response before it ends. Other keys stay out
+/// of the purge history and the journal, so that a flood of POST requests fills neither.
 pub fn invalidateKey(shared: *Shared, slab: *Slab, key: []const u8) bool {
     const hash = slab.hashKey(key);
     if (shared.cache_locks.isFetching(.{ .collapse = hash.lo, .url = hash.lo })) {
@@ -152,7 +197,8 @@ const Flush = struct {
         const miss = self.miss orelse return;
         miss.invalidation.pending = null;
         // The origin has already acted, so the client gets its response even after a disk error.
-        self.result catch control_plane.notify(miss, "invalidation-failed", "the journal could not be synced");
+        self.result catch
+            control_plane.notify(miss, "invalidation-failed", "the journal could not be synced");
         phases.advance(miss);
     }
 };

@@ -1,5 +1,5 @@
-//! Reads and verifies a body that was restored after a restart, before its response starts. A corrupt
-//! body then causes a miss instead of an aborted response.
+//! Reads and verifies a body that was restored after a restart, before its response starts. A
+//! corrupt body then causes a miss instead of an aborted response.
 
 const std = @import("std");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
@@ -25,7 +25,8 @@ pub const Verification = union(enum) {
     }
 };
 
-/// Start verifying the object if it needs that. Returns whether the miss must wait to be advanced again.
+/// Start verifying the object if it needs that. Returns whether the miss must wait to be advanced
+/// again.
 pub fn mustWait(miss: *Miss, object: *Object) error{OutOfMemory}!bool {
     const slab = miss.loop().slab;
     if (miss.verification != .none) return miss.verification == .running;
@@ -47,7 +48,9 @@ const Task = struct {
     fn run(job: *Job) void {
         const self: *Task = @alignCast(@fieldParentPtr("job", job));
         if (!self.object.isUnverified()) return;
-        if (!body_disk_reads.load(self.slab, self.object, 0, self.object.filled())) return corruption_check.removeCorruptBody(self.slab, self.object);
+        if (!body_disk_reads.load(self.slab, self.object, 0, self.object.filled())) {
+            return corruption_check.removeCorruptBody(self.slab, self.object);
+        }
         _ = corruption_check.verify(self.slab, self.object);
     }
 

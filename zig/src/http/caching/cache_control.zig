@@ -13,7 +13,8 @@ const Scratch = @import("../scratch.zig").Scratch;
 
 pub const surrogate_control = "surrogate-control";
 pub const default_targets: []const []const u8 = &.{ "cdn-cache-control", surrogate_control };
-/// The internal targeted header in which a site's TTL rule states a lifetime (rules/origin/ttl.zig).
+/// The internal targeted header in which a site's TTL rule states a lifetime
+/// (rules/origin/ttl.zig).
 pub const rule_header = "neurocache-control";
 /// The internal header in which a TTL rule states stale windows, whatever sets the lifetime.
 pub const grace_header = "neurocache-grace";
@@ -41,7 +42,9 @@ pub const Name = enum {
     fn parse(text: []const u8) ?Name {
         var buffer: [@tagName(.stale_while_revalidate).len]u8 = undefined;
         if (text.len > buffer.len or std.mem.indexOfScalar(u8, text, '_') != null) return null;
-        for (text, buffer[0..text.len]) |byte, *out| out.* = if (byte == '-') '_' else char_scan.lower(byte);
+        for (text, buffer[0..text.len]) |byte, *out| {
+            out.* = if (byte == '-') '_' else char_scan.lower(byte);
+        }
         return std.meta.stringToEnum(Name, buffer[0..text.len]);
     }
 };
@@ -73,17 +76,23 @@ pub const Directives = struct {
         return if (self.has(name)) self.arguments_s.get(name) else null;
     }
 
-    /// Whether `no-cache` or `private` applies to the whole response (RFC 9111 sections 5.2.2.4 and 5.2.2.7).
+    /// Whether `no-cache` or `private` applies to the whole response (RFC 9111 sections 5.2.2.4 and
+    /// 5.2.2.7).
     pub fn isUnqualified(self: *const Directives, name: Name) bool {
         return self.unqualified.contains(name);
     }
 
-    /// Return the headers that the qualified forms of `no-cache` and `private` exclude from storage.
-    pub fn unstorableNames(self: *const Directives, scratch: *Scratch) Scratch.Error!http_headers.NameSet {
+    /// Return the headers that the qualified forms of `no-cache` and `private` exclude from
+    /// storage.
+    pub fn unstorableNames(
+        self: *const Directives,
+        scratch: *Scratch,
+    ) Scratch.Error!http_headers.NameSet {
         return .init(scratch, &.{ self.no_cache_names.items, self.private_names.items });
     }
 
-    /// Whether a targeted header is in effect, so that Expires must be ignored (RFC 9213 section 2.2).
+    /// Whether a targeted header is in effect, so that Expires must be ignored (RFC 9213 section
+    /// 2.2).
     pub fn isTargeted(self: *const Directives) bool {
         return self.source.len > 0 and !std.mem.eql(u8, self.source, "cache-control");
     }
@@ -93,7 +102,12 @@ pub const Directives = struct {
         return self.has(.must_revalidate) or self.has(.public) or self.has(.s_maxage);
     }
 
-    fn add(self: *Directives, scratch: *Scratch, text: []const u8, argument: Argument) Scratch.Error!void {
+    fn add(
+        self: *Directives,
+        scratch: *Scratch,
+        text: []const u8,
+        argument: Argument,
+    ) Scratch.Error!void {
         self.is_empty = false;
         const name = Name.parse(text) orelse return;
         const is_first = !self.has(name);
@@ -118,15 +132,23 @@ pub fn parseDeltaSeconds(text: []const u8) ?u32 {
 
 /// Return the directives in effect for a response: those of the first valid header in `targets`, or
 /// else those of Cache-Control (RFC 9213 section 2.2).
-pub fn ofResponse(scratch: *Scratch, headers: Headers, targets: []const []const u8) Scratch.Error!Directives {
-    for (targets) |target| if (try parseTargeted(scratch, headers, target)) |directives| return directives;
+pub fn ofResponse(
+    scratch: *Scratch,
+    headers: Headers,
+    targets: []const []const u8,
+) Scratch.Error!Directives {
+    for (targets) |target| {
+        if (try parseTargeted(scratch, headers, target)) |directives| return directives;
+    }
     return parseCacheControl(scratch, headers);
 }
 
 /// Return the directives of a request. `Pragma: no-cache` counts if there is no Cache-Control (RFC
 /// 9111 sections 5.2.1 and 5.4).
 pub fn ofRequest(scratch: *Scratch, headers: Headers) Scratch.Error!Directives {
-    if (headers.has("cache-control") or !headers.hasMember("pragma", "no-cache")) return parseCacheControl(scratch, headers);
+    if (headers.has("cache-control") or !headers.hasMember("pragma", "no-cache")) {
+        return parseCacheControl(scratch, headers);
+    }
     var directives = Directives{ .source = "pragma" };
     try directives.add(scratch, "no-cache", .none);
     return directives;
@@ -157,11 +179,15 @@ fn parseCacheControl(scratch: *Scratch, headers: Headers) Scratch.Error!Directiv
 /// Parse a token or a quoted string (RFC 9110 section 5.6.4).
 fn parseArgument(scratch: *Scratch, text: []const u8) Scratch.Error!Argument {
     if (char_scan.isToken(text)) return .{ .text = text };
-    if (!std.mem.startsWith(u8, text, "\"") or char_scan.valueEnd(text, 0) != text.len) return .malformed;
+    if (!std.mem.startsWith(u8, text, "\"") or char_scan.valueEnd(text, 0) != text.len) {
+        return .malformed;
+    }
     var unquoted = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, text.len));
     var is_escaped = false;
     for (text[1..], 2..) |byte, end| {
-        if (!is_escaped and byte == '"') return if (end == text.len) .{ .text = unquoted.items } else .malformed;
+        if (!is_escaped and byte == '"') {
+            return if (end == text.len) .{ .text = unquoted.items } else .malformed;
+        }
         is_escaped = !is_escaped and byte == '\\';
         if (!is_escaped) unquoted.appendAssumeCapacity(byte);
     }
@@ -171,19 +197,27 @@ fn parseArgument(scratch: *Scratch, text: []const u8) Scratch.Error!Argument {
 /// Parse a list of header names. If any is invalid, the result is empty.
 fn parseHeaderNames(scratch: *Scratch, text: []const u8) Scratch.Error![]const []const u8 {
     const names = try http_headers.collect(scratch, http_headers.ListIterator{ .rest = text });
-    for (names) |name| if (!char_scan.isToken(name)) return &.{};
+    for (names) |name| {
+        if (!char_scan.isToken(name)) return &.{};
+    }
     return names;
 }
 
 /// Parse a targeted header such as CDN-Cache-Control. Returns null if it is absent, empty or
 /// invalid (RFC 9213 section 2.1).
-pub fn parseTargeted(scratch: *Scratch, headers: Headers, target: []const u8) Scratch.Error!?Directives {
+pub fn parseTargeted(
+    scratch: *Scratch,
+    headers: Headers,
+    target: []const u8,
+) Scratch.Error!?Directives {
     if (std.mem.eql(u8, target, surrogate_control)) return parseSurrogateControl(scratch, headers);
     const value = try headers.combined(scratch, target) orelse return null;
     const members = try structured_fields.parseDictionary(scratch, value) orelse return null;
     if (members.len == 0) return null;
     var directives = Directives{ .source = target };
-    for (members) |member| try directives.add(scratch, member.key, try toArgument(scratch, member) orelse continue);
+    for (members) |member| {
+        try directives.add(scratch, member.key, try toArgument(scratch, member) orelse continue);
+    }
     return directives;
 }
 
@@ -209,24 +243,39 @@ fn toArgument(scratch: *Scratch, member: structured_fields.Member) Scratch.Error
 /// Translate Surrogate-Control into cache directives. Returns null if none applies to this cache.
 ///
 /// A directive that is targeted at this device replaces an untargeted one. Directives for other
-/// devices, and malformed or unknown ones, are ignored. The extension in `max-age=60+30` becomes both
-/// stale windows. Source: W3C Note "Edge Architecture Specification" 1.0, sections 2.2 and 2.3.
+/// devices, and malformed or unknown ones, are ignored. The extension in `max-age=60+30` becomes
+/// both stale windows. Source: W3C Note "Edge Architecture Specification" 1.0, sections 2.2 and
+/// 2.3.
 fn parseSurrogateControl(scratch: *Scratch, headers: Headers) Scratch.Error!?Directives {
     var directives = Directives{ .source = surrogate_control };
     var chosen: ?struct { lifetime: []const u8, extension: ?[]const u8, is_targeted: bool } = null;
     var members = headers.members(surrogate_control);
     while (members.next()) |member| {
         const directive, const device = http_headers.partition(member, ';');
-        if (device != null and !char_scan.equalsIgnoringCase(char_scan.trim(device.?), device_token)) continue;
+        if (device != null and
+            !char_scan.equalsIgnoringCase(char_scan.trim(device.?), device_token))
+        {
+            continue;
+        }
         const name, const argument = http_headers.partition(char_scan.trim(directive), '=');
         // `no-store-remote` addresses caches that are far from the origin, such as this one.
-        if (char_scan.equalsIgnoringCase(name, "no-store") or char_scan.equalsIgnoringCase(name, "no-store-remote")) {
+        if (char_scan.equalsIgnoringCase(name, "no-store") or
+            char_scan.equalsIgnoringCase(name, "no-store-remote"))
+        {
             try directives.add(scratch, "no-store", .none);
         } else if (char_scan.equalsIgnoringCase(name, "max-age")) {
             const lifetime, const extension = http_headers.partition(argument orelse "", '+');
-            if (parseDeltaSeconds(lifetime) == null or parseDeltaSeconds(extension orelse "0") == null) continue;
+            if (parseDeltaSeconds(lifetime) == null or
+                parseDeltaSeconds(extension orelse "0") == null)
+            {
+                continue;
+            }
             if (device == null and chosen != null and chosen.?.is_targeted) continue;
-            chosen = .{ .lifetime = lifetime, .extension = extension, .is_targeted = device != null };
+            chosen = .{
+                .lifetime = lifetime,
+                .extension = extension,
+                .is_targeted = device != null,
+            };
         }
     }
     if (chosen) |max_age| {

@@ -5,47 +5,90 @@ const http_headers = @import("../headers.zig");
 const char_scan = @import("../char_scan.zig");
 const Scratch = @import("../scratch.zig").Scratch;
 
-/// File extensions that caches are commonly configured to store, and the prefixes of their media types.
+/// File extensions that caches are commonly configured to store, and the prefixes of their media
+/// types.
 const static_files = [_]struct { extensions: []const u8, media_types: []const []const u8 }{
-    .{ .extensions = "avif bmp gif heic ico jpeg jpg png svg tif tiff webp", .media_types = &.{"image/"} },
-    .{ .extensions = "eot otf ttf woff woff2", .media_types = &.{ "font/", "application/font", "application/x-font", "application/vnd.ms-font" } },
-    .{ .extensions = "cjs js mjs", .media_types = &.{ "text/javascript", "application/javascript", "application/x-javascript" } },
-    .{ .extensions = "json map webmanifest", .media_types = &.{ "application/json", "application/manifest+json", "text/json" } },
-    .{ .extensions = "7z apk bz2 deb dmg exe gz iso jar msi rar rpm tgz xz zst", .media_types = &.{"application/"} },
+    .{
+        .extensions = "avif bmp gif heic ico jpeg jpg png svg tif tiff webp",
+        .media_types = &.{"image/"},
+    },
+    .{
+        .extensions = "eot otf ttf woff woff2",
+        .media_types = &.{
+            "font/",
+            "application/font",
+            "application/x-font",
+            "application/vnd.ms-font",
+        },
+    },
+    .{
+        .extensions = "cjs js mjs",
+        .media_types = &.{
+            "text/javascript",
+            "application/javascript",
+            "application/x-javascript",
+        },
+    },
+    .{
+        .extensions = "json map webmanifest",
+        .media_types = &.{ "application/json", "application/manifest+json", "text/json" },
+    },
+    .{
+        .extensions = "7z apk bz2 deb dmg exe gz iso jar msi rar rpm tgz xz zst",
+        .media_types = &.{"application/"},
+    },
     .{ .extensions = "m4v mkv mov ts", .media_types = &.{"video/"} },
     .{ .extensions = "flac m4a mp3 mp4 ogg wav webm", .media_types = &.{ "audio/", "video/" } },
     .{ .extensions = "css", .media_types = &.{"text/css"} },
-    .{ .extensions = "csv", .media_types = &.{ "text/csv", "application/csv", "application/vnd.ms-excel" } },
+    .{
+        .extensions = "csv",
+        .media_types = &.{ "text/csv", "application/csv", "application/vnd.ms-excel" },
+    },
     .{ .extensions = "pdf", .media_types = &.{"application/pdf"} },
     .{ .extensions = "txt", .media_types = &.{"text/plain"} },
     .{ .extensions = "wasm", .media_types = &.{"application/wasm"} },
     .{ .extensions = "zip", .media_types = &.{ "application/zip", "application/x-zip" } },
 };
 
-/// Return the media type prefixes for the extension of `path`, or null unless it is that of a static file.
+/// Return the media type prefixes for the extension of `path`, or null unless it is that of a
+/// static file.
 pub fn expectedFor(path: []const u8) ?[]const []const u8 {
     const extension = path[(std.mem.lastIndexOfScalar(u8, path, '.') orelse return null) + 1 ..];
     for (static_files) |file| {
         var known = std.mem.splitScalar(u8, file.extensions, ' ');
-        while (known.next()) |other| if (char_scan.equalsIgnoringCase(extension, other)) return file.media_types;
+        while (known.next()) |other| {
+            if (char_scan.equalsIgnoringCase(extension, other)) return file.media_types;
+        }
     }
     return null;
 }
 
 /// Whether the path has the extension of a static file, but the Content-Type says otherwise.
 ///
-/// In web cache deception, an attacker makes a victim open `/account/x.css`. The origin ignores the last
-/// segment and returns the account page, which the cache stores as a stylesheet. A missing Content-Type
-/// counts as deceptive, because browsers would sniff the content. `application/octet-stream` does not.
-pub fn isDeceptive(scratch: *Scratch, uri: []const u8, content_type: ?[]const u8) Scratch.Error!bool {
+/// In web cache deception, an attacker makes a victim open `/account/x.css`. The origin ignores the
+/// last segment and returns the account page, which the cache stores as a stylesheet. A missing
+/// Content-Type counts as deceptive, because browsers would sniff the content.
+/// `application/octet-stream` does not.
+pub fn isDeceptive(
+    scratch: *Scratch,
+    uri: []const u8,
+    content_type: ?[]const u8,
+) Scratch.Error!bool {
     const path = uri[0 .. std.mem.indexOfAny(u8, uri, "?#") orelse uri.len];
     const segment = path[if (std.mem.lastIndexOfScalar(u8, path, '/')) |slash| slash + 1 else 0..];
-    const expected = expectedFor(std.Uri.percentDecodeInPlace(try scratch.concat(&.{segment}))) orelse return false;
+    const expected = expectedFor(
+        std.Uri.percentDecodeInPlace(try scratch.concat(&.{segment})),
+    ) orelse return false;
     const media_type = char_scan.trim(std.mem.sliceTo(content_type orelse "", ';'));
-    return !char_scan.equalsIgnoringCase(media_type, "application/octet-stream") and !http_headers.startsWithAny(media_type, expected);
+    return !char_scan.equalsIgnoringCase(media_type, "application/octet-stream") and
+        !http_headers.startsWithAny(media_type, expected);
 }
 
-/// Whether a response is an endless stream, such as server-sent events. A recording is useless to later clients.
+/// Whether a response is an endless stream, such as server-sent events. A recording is useless to
+/// later clients.
 pub fn isLiveStream(headers: http_headers.Headers) bool {
-    return http_headers.startsWithAny(char_scan.trim(headers.first("content-type") orelse ""), &.{ "text/event-stream", "multipart/x-mixed-replace" });
+    return http_headers.startsWithAny(
+        char_scan.trim(headers.first("content-type") orelse ""),
+        &.{ "text/event-stream", "multipart/x-mixed-replace" },
+    );
 }

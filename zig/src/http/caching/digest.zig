@@ -1,4 +1,5 @@
-//! Finds the digest against which the content of a response can be verified before it is stored (RFC 9530).
+//! Finds the digest against which the content of a response can be verified before it is stored
+//! (RFC 9530).
 
 const std = @import("std");
 const sha2 = @import("../../sha2.zig");
@@ -13,14 +14,23 @@ pub const Digest = struct { algorithm: Algorithm, value: []const u8 };
 
 /// Return the strongest digest that a response states for its content, if any.
 ///
-/// Repr-Digest describes the whole representation, so it does not apply to a 206 (sections 2 and 3).
+/// Repr-Digest describes the whole representation, so it does not apply to a 206 (sections 2 and
+/// 3).
 pub fn find(scratch: *Scratch, status: u16, headers: Headers) Scratch.Error!?Digest {
-    const names: []const []const u8 = if (status == 206) &.{"content-digest"} else &.{ "content-digest", "repr-digest" };
+    const names: []const []const u8 = if (status == 206)
+        &.{"content-digest"}
+    else
+        &.{ "content-digest", "repr-digest" };
     for (names) |name| {
         const members = try structured_fields.parseDictionary(scratch, try headers.combined(scratch, name) orelse continue) orelse continue;
-        for ([_]Algorithm{ .sha_512, .sha_256 }, [_][]const u8{ "sha-512", "sha-256" }) |algorithm, key| {
+        for ([_]Algorithm{ .sha_512, .sha_256 }, [_][]const u8{
+            "sha-512",
+            "sha-256",
+        }) |algorithm, key| {
             for (members) |member| {
-                if (std.mem.eql(u8, member.key, key) and member.value == .bytes) return .{ .algorithm = algorithm, .value = member.value.bytes };
+                if (std.mem.eql(u8, member.key, key) and member.value == .bytes) {
+                    return .{ .algorithm = algorithm, .value = member.value.bytes };
+                }
             }
         }
     }

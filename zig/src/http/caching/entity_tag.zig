@@ -1,4 +1,5 @@
-//! Entity tags: syntax and comparison (RFC 9110 section 8.8.3). A tag includes its quotes and any `W/`.
+//! Entity tags: syntax and comparison (RFC 9110 section 8.8.3). A tag includes its quotes and any
+//! `W/`.
 
 const std = @import("std");
 const char_scan = @import("../char_scan.zig");
@@ -7,7 +8,9 @@ const Headers = @import("../headers.zig").Headers;
 pub fn isValid(text: []const u8) bool {
     const quoted = withoutWeakness(text);
     if (quoted.len < 2 or quoted[0] != '"' or quoted[quoted.len - 1] != '"') return false;
-    for (quoted[1 .. quoted.len - 1]) |byte| if (byte <= ' ' or byte == '"' or byte == 0x7f) return false;
+    for (quoted[1 .. quoted.len - 1]) |byte| {
+        if (byte <= ' ' or byte == '"' or byte == 0x7f) return false;
+    }
     return true;
 }
 
@@ -50,8 +53,8 @@ pub fn hasCodingSuffix(tag: []const u8) bool {
     return stem(tag).len != tag.len - 1;
 }
 
-/// Whether If-None-Match, given as an iterator over its lines, matches `tag` weakly (section 13.1.2).
-/// Malformed members match nothing, and "*" matches only as the sole member.
+/// Whether If-None-Match, given as an iterator over its lines, matches `tag` weakly (section
+/// 13.1.2). Malformed members match nothing, and "*" matches only as the sole member.
 pub fn listMatches(lines: anytype, tag: ?[]const u8) bool {
     var list = List{ .tag = tag };
     var rest = lines;
@@ -105,5 +108,10 @@ test "entity tag lists are compared weakly" {
         .{ "w/\"b\"", "\"b\"", false },
         .{ "\"b", "\"b\"", false },
         .{ "", "\"b\"", false },
-    }) |case| try std.testing.expectEqual(case[2], listMatches(std.mem.splitScalar(u8, case[0], '\n'), case[1]));
+    }) |case| {
+        try std.testing.expectEqual(
+            case[2],
+            listMatches(std.mem.splitScalar(u8, case[0], '\n'), case[1]),
+        );
+    }
 }

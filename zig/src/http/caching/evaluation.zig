@@ -1,5 +1,6 @@
-//! The HTTP caching rules. Start here: `evaluate` decides what to do with a response from an origin,
-//! and `evaluateUpdate` applies a 304. reuse.zig decides whether a stored response serves a request.
+//! The HTTP caching rules. Start here: `evaluate` decides what to do with a response from an
+//! origin, and `evaluateUpdate` applies a 304. reuse.zig decides whether a stored response serves a
+//! request.
 //!
 //! | Question                                     | File                             |
 //! |----------------------------------------------|----------------------------------|
@@ -11,9 +12,9 @@
 //! | Do preconditions match? Which bytes to send? | validation.zig, range.zig        |
 //! | What removes it from the cache?              | invalidation.zig, tags.zig       |
 //!
-//! Every function in this directory is pure: it does no I/O, reads no clock, and uses no memory but the
-//! caller's `Scratch`. Headers are untrusted, so no input may cause a panic (zig/test/caching_test.zig).
-//! Python calls the same functions through engine/caching_abi.zig.
+//! Every function in this directory is pure: it does no I/O, reads no clock, and uses no memory but
+//! the caller's `Scratch`. Headers are untrusted, so no input may cause a panic
+//! (zig/test/caching_test.zig). Python calls the same functions through engine/caching_abi.zig.
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
@@ -58,12 +59,19 @@ pub const Outcome = union(enum) {
 };
 
 /// Decide whether to store the response to a GET, and how.
-pub fn evaluate(scratch: *Scratch, request: Request, response: Response, policy: *const Policy) Scratch.Error!Outcome {
+pub fn evaluate(
+    scratch: *Scratch,
+    request: Request,
+    response: Response,
+    policy: *const Policy,
+) Scratch.Error!Outcome {
     const directives = try cache_control.ofResponse(scratch, response.headers, policy.targets);
     const decision = try decideStorability(scratch, request, response, &directives, policy);
     if (!decision.is_allowed) return .{ .pass = decision.reason };
     const entry = try makeEntry(scratch, request, response, &directives, policy);
-    if (try findObstacle(scratch, request, response, &entry, policy)) |reason| return .{ .pass = reason };
+    if (try findObstacle(scratch, request, response, &entry, policy)) |reason| {
+        return .{ .pass = reason };
+    }
     if (findPersonalReason(request, &entry, decision)) |reason| return .{ .pass = reason };
     return .{ .store = .{ .reason = decision.reason, .entry = entry } };
 }
@@ -82,23 +90,41 @@ pub const Update = struct {
     entry: Entry,
 };
 
-/// Update a stored response from a 304, or from a 200 to HEAD (RFC 9111 sections 3.2, 4.3.4 and 4.3.5).
-/// The caller has checked `validation.mayUpdate` or `validation.matchesHead`.
-pub fn evaluateUpdate(scratch: *Scratch, request: Request, stored: Stored, update: Response, policy: *const Policy) Scratch.Error!Update {
+/// Update a stored response from a 304, or from a 200 to HEAD (RFC 9111 sections 3.2, 4.3.4 and
+/// 4.3.5). The caller has checked `validation.mayUpdate` or `validation.matchesHead`.
+pub fn evaluateUpdate(
+    scratch: *Scratch,
+    request: Request,
+    stored: Stored,
+    update: Response,
+    policy: *const Policy,
+) Scratch.Error!Update {
     const received = try freshness.withDate(scratch, update.headers, update.response_time_s);
     var merged = try validation.merge(scratch, stored.headers, received, policy.targets);
     // Many origins omit Vary from a 304, so names are added and never removed.
-    merged = try vary.add(scratch, merged, try http_headers.collect(scratch, received.members("vary")));
+    merged = try vary.add(
+        scratch,
+        merged,
+        try http_headers.collect(scratch, received.members("vary")),
+    );
 
     // Restore what is stored apart from the headers, unless the update replaces it.
     var more: std.ArrayList(http_headers.Header) = .empty;
     if (stored.surrogate_control.len > 0 and !merged.has(cache_control.surrogate_control)) {
-        try scratch.append(&more, .{ .name = cache_control.surrogate_control, .value = stored.surrogate_control });
+        try scratch.append(&more, .{
+            .name = cache_control.surrogate_control,
+            .value = stored.surrogate_control,
+        });
     }
     if (!merged.has(tags.surrogate_key) and !merged.has(tags.cache_tag)) {
-        try scratch.append(&more, .{ .name = tags.surrogate_key, .value = try scratch.join(" ", stored.tags) });
+        try scratch.append(&more, .{
+            .name = tags.surrogate_key,
+            .value = try scratch.join(" ", stored.tags),
+        });
     }
-    for (received.lines) |line| if (line.is("age")) try scratch.append(&more, line);
+    for (received.lines) |line| {
+        if (line.is("age")) try scratch.append(&more, line);
+    }
 
     var response = update;
     response.status = stored.status;
@@ -124,40 +150,72 @@ fn findPersonalReason(request: Request, entry: *const Entry, decision: Decision)
     return if (sharing.mayStoreAuthorized(lifetime, is_public)) null else .authorization;
 }
 
-/// Whether a response that is not stored reports the state of its URL, so that it supersedes a stored one.
+/// Whether a response that is not stored reports the state of its URL, so that it supersedes a
+/// stored one.
 ///
-/// A server error does not, and neither does a response that the client has provoked. `is_forced` says that
-/// the client's directives caused the fetch; an error may then come from a firewall that rejects that client.
+/// A server error does not, and neither does a response that the client has provoked. `is_forced`
+/// says that the client's directives caused the fetch; an error may then come from a firewall that
+/// rejects that client.
 pub fn describesResource(status: u16, is_forced: bool) bool {
     if (is_forced and status >= 400) return status == 404 or status == 410;
-    return status < 500 and status != 405 and status != 414 and !classification.isClientSpecific(status);
+    return status < 500 and
+        status != 405 and
+        status != 414 and
+        !classification.isClientSpecific(status);
 }
 
-fn decideStorability(scratch: *Scratch, request: Request, response: Response, directives: *const Directives, policy: *const Policy) Scratch.Error!Decision {
+fn decideStorability(
+    scratch: *Scratch,
+    request: Request,
+    response: Response,
+    directives: *const Directives,
+    policy: *const Policy,
+) Scratch.Error!Decision {
     const decision = storability.decide(.{
         .has_authorization = request.headers.has("authorization"),
-        .has_request_no_store = policy.respects_request_directives and (try cache_control.ofRequest(scratch, request.headers)).has(.no_store),
+        .has_request_no_store = policy.respects_request_directives and
+            (try cache_control.ofRequest(scratch, request.headers)).has(.no_store),
         .stores_set_cookie = policy.stores_set_cookie,
         .stores_bad_request = policy.stores_bad_request,
     }, response.status, response.headers, directives);
-    return if (decision.is_allowed and response.headers.has(cache_control.rule_header)) .allow(.ttl_rule) else decision;
+    if (decision.is_allowed and response.headers.has(cache_control.rule_header)) {
+        return .allow(.ttl_rule);
+    }
+    return decision;
 }
 
 /// Return why a storable response is not worth storing, or null if it is.
-fn findObstacle(scratch: *Scratch, request: Request, response: Response, entry: *const Entry, policy: *const Policy) Scratch.Error!?types.Reason {
+fn findObstacle(
+    scratch: *Scratch,
+    request: Request,
+    response: Response,
+    entry: *const Entry,
+    policy: *const Policy,
+) Scratch.Error!?types.Reason {
     const headers = response.headers;
     if (content_type.isLiveStream(headers)) return .live_stream;
-    if (response.status == 200) if (range.ContentRange.parse(headers.first("content-range") orelse "")) |part| {
-        if (part.isIncomplete(response.body_length)) return .range_malformed;
-    };
-    if (policy.rejects_deceptive_types and try content_type.isDeceptive(scratch, request.uri, headers.first("content-type"))) return .content_type;
+    if (response.status == 200) {
+        if (range.ContentRange.parse(headers.first("content-range") orelse "")) |part| {
+            if (part.isIncomplete(response.body_length)) return .range_malformed;
+        }
+    }
+    if (policy.rejects_deceptive_types and
+        try content_type.isDeceptive(scratch, request.uri, headers.first("content-type")))
+    {
+        return .content_type;
+    }
     if ((response.body_length orelse 0) > policy.object_bytes_max) return .too_large;
 
-    const window_s = @max(entry.freshness.stale_while_revalidate_s, entry.freshness.stale_if_error_s);
+    const window_s = @max(
+        entry.freshness.stale_while_revalidate_s,
+        entry.freshness.stale_if_error_s,
+    );
     if (entry.freshness.expiresS() + window_s > response.response_time_s) return null;
     // The response is already stale, so it can only save a transfer after a revalidation.
     const validators = validation.Validators.of(entry.headers, response.response_time_s);
-    if (!policy.stores_for_validation or !validators.allowRevalidation()) return .no_freshness_no_validator;
+    if (!policy.stores_for_validation or !validators.allowRevalidation()) {
+        return .no_freshness_no_validator;
+    }
     return null;
 }
 
@@ -165,16 +223,31 @@ fn findObstacle(scratch: *Scratch, request: Request, response: Response, entry: 
 const regenerated = http_headers.staticNames(&.{ "age", "cache-status", "content-length" });
 /// Addressed to this cache, and never sent to clients.
 const internal = http_headers.staticNames(&.{
-    cache_control.surrogate_control, cache_control.rule_header, cache_control.grace_header, tags.surrogate_key, tags.cache_tag,
+    cache_control.surrogate_control,
+    cache_control.rule_header,
+    cache_control.grace_header,
+    tags.surrogate_key,
+    tags.cache_tag,
 });
 
-fn makeEntry(scratch: *Scratch, request: Request, response: Response, directives: *const Directives, policy: *const Policy) Scratch.Error!Entry {
+fn makeEntry(
+    scratch: *Scratch,
+    request: Request,
+    response: Response,
+    directives: *const Directives,
+    policy: *const Policy,
+) Scratch.Error!Entry {
     const headers = response.headers;
     const computed = try freshness.compute(scratch, request, response, directives, policy);
     const provenance = try describeProvenance(scratch, computed.source, directives, headers);
     // RFC 9111 section 3.1.
     const end_to_end = try hop_by_hop.remove(scratch, headers);
-    const kept = try end_to_end.without(scratch, .{ hop_by_hop.proxy_authentication, try directives.unstorableNames(scratch), regenerated, internal });
+    const kept = try end_to_end.without(scratch, .{
+        hop_by_hop.proxy_authentication,
+        try directives.unstorableNames(scratch),
+        regenerated,
+        internal,
+    });
     return .{
         .headers = try freshness.withDate(scratch, kept, response.response_time_s),
         .freshness = computed,
@@ -184,7 +257,8 @@ fn makeEntry(scratch: *Scratch, request: Request, response: Response, directives
         },
         .provenance = provenance,
         .vary_names = try vary.selectingNames(scratch, headers, request.has_implicit_vary, policy),
-        .surrogate_control = try headers.combined(scratch, cache_control.surrogate_control) orelse "",
+        .surrogate_control = try headers.combined(scratch, cache_control.surrogate_control) orelse
+            "",
         .tags = try tags.parseTags(scratch, headers),
         .groups = try tags.parseGroups(scratch, headers, "cache-groups"),
     };
@@ -201,7 +275,12 @@ fn lifetimeOf(provenance: []const u8, computed: freshness.Freshness) sharing.Lif
     };
 }
 
-fn describeProvenance(scratch: *Scratch, source: freshness.Source, directives: *const Directives, headers: Headers) Scratch.Error![]const u8 {
+fn describeProvenance(
+    scratch: *Scratch,
+    source: freshness.Source,
+    directives: *const Directives,
+    headers: Headers,
+) Scratch.Error![]const u8 {
     const rule: []const u8 = switch (source) {
         .s_maxage => try scratch.concat(&.{ "s-maxage in ", directives.source }),
         .max_age => try scratch.concat(&.{ "max-age in ", directives.source }),
@@ -210,5 +289,6 @@ fn describeProvenance(scratch: *Scratch, source: freshness.Source, directives: *
         .none, .expires, .heuristic, .default => @tagName(source),
     };
     const is_for_all = std.mem.indexOf(u8, headers.first(cache_control.rule_header) orelse "", sharing.any_cookie_directive) != null;
-    return if (is_for_all) try scratch.concat(&.{ rule, ", ", sharing.any_cookie_directive }) else rule;
+    if (is_for_all) return try scratch.concat(&.{ rule, ", ", sharing.any_cookie_directive });
+    return rule;
 }

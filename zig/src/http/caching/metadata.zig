@@ -50,7 +50,11 @@ pub fn encode(scratch: *Scratch, metadata: *const Metadata) Scratch.Error!?[]con
     if (metadata.tags.len > 0) {
         const joined = try scratch.join("\x00", metadata.tags);
         const length = std.math.cast(u16, joined.len + 1) orelse return null;
-        tag_block = try scratch.concat(&.{ joined, "\x00", &std.mem.toBytes(std.mem.nativeToLittle(u16, length)) });
+        tag_block = try scratch.concat(&.{
+            joined,
+            "\x00",
+            &std.mem.toBytes(std.mem.nativeToLittle(u16, length)),
+        });
     }
     // Nearly all metadata fits the first size.
     for ([_]usize{ 1024, bytes_max }) |size| {
@@ -61,7 +65,11 @@ pub fn encode(scratch: *Scratch, metadata: *const Metadata) Scratch.Error!?[]con
     return null;
 }
 
-fn write(out: msgpack.Writer, metadata: *const Metadata, tag_block: []const u8) std.Io.Writer.Error!void {
+fn write(
+    out: msgpack.Writer,
+    metadata: *const Metadata,
+    tag_block: []const u8,
+) std.Io.Writer.Error!void {
     const has_digest = metadata.rules_digest.len > 0;
     try out.arrayLength(member_names.len + @intFromBool(has_digest));
     try out.number(version);
@@ -85,8 +93,11 @@ fn write(out: msgpack.Writer, metadata: *const Metadata, tag_block: []const u8) 
 pub fn decode(scratch: *Scratch, bytes: []const u8) Scratch.Error!?Metadata {
     if (bytes.len > bytes_max) return null;
     var reader = msgpack.Reader{ .rest = bytes };
-    const metadata = read(scratch, &reader) catch |err| return if (err == error.Invalid) null else error.OutOfMemory;
-    const has_all_values = metadata.vary_values.len == 0 or metadata.vary_values.len == metadata.vary_names.len;
+    const metadata = read(scratch, &reader) catch |err| {
+        return if (err == error.Invalid) null else error.OutOfMemory;
+    };
+    const has_all_values = metadata.vary_values.len == 0 or
+        metadata.vary_values.len == metadata.vary_names.len;
     return if (reader.rest.len == 0 and has_all_values) metadata else null;
 }
 
@@ -103,14 +114,22 @@ const ReadError = msgpack.Error || Scratch.Error;
 fn read(scratch: *Scratch, reader: *msgpack.Reader) ReadError!Metadata {
     const count = try reader.arrayLength();
     const has_digest = count == member_names.len + 1;
-    if ((count != member_names.len and !has_digest) or try reader.number() != version) return error.Invalid;
+    if ((count != member_names.len and !has_digest) or try reader.number() != version) {
+        return error.Invalid;
+    }
     var metadata = Metadata{};
     inline for (regular_names) |name| {
-        @field(metadata, name) = try if (comptime isString(name)) reader.string() else readValue(@FieldType(Metadata, name), scratch, reader);
+        @field(metadata, name) = try if (comptime isString(name))
+            reader.string()
+        else
+            readValue(@FieldType(Metadata, name), scratch, reader);
     }
     if (has_digest) metadata.rules_digest = try readValue([]const u8, scratch, reader);
     const tag_block = try readValue([]const u8, scratch, reader);
-    metadata.tags = try http_headers.collect(scratch, std.mem.tokenizeScalar(u8, tag_block[0..tag_block.len -| 2], 0));
+    metadata.tags = try http_headers.collect(
+        scratch,
+        std.mem.tokenizeScalar(u8, tag_block[0..tag_block.len -| 2], 0),
+    );
     return metadata;
 }
 

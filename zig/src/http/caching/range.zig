@@ -6,7 +6,8 @@ const char_scan = @import("../char_scan.zig");
 
 /// A request with more ranges gets the complete response. PDF readers request about a dozen.
 pub const ranges_max = 64;
-/// Ranges are coalesced across a gap that costs no more than the head of another part (section 15.3.7.2).
+/// Ranges are coalesced across a gap that costs no more than the head of another part (section
+/// 15.3.7.2).
 const gap_bytes_max = 80;
 
 pub const Span = struct {
@@ -28,7 +29,11 @@ pub const Spec = union(enum) {
     fn parse(member: []const u8) ?Spec {
         const before, const rest = http_headers.partition(member, '-');
         const after = rest orelse return null;
-        if (before.len == 0) return .{ .suffix_length = http_headers.parseSaturating(u64, after) orelse return null };
+        if (before.len == 0) {
+            return .{
+                .suffix_length = http_headers.parseSaturating(u64, after) orelse return null,
+            };
+        }
         const first = http_headers.parseSaturating(u64, before) orelse return null;
         if (after.len == 0) return .{ .from = .{ .first = first, .last = null } };
         const last = http_headers.parseSaturating(u64, after) orelse return null;
@@ -47,7 +52,8 @@ fn members(value: []const u8) ?http_headers.ListIterator {
     return if (count > 0 and count <= ranges_max) list else null;
 }
 
-/// Return the first range of a Range value, for use before the length of the representation is known.
+/// Return the first range of a Range value, for use before the length of the representation is
+/// known.
 pub fn firstSpec(value: []const u8) ?Spec {
     var list = members(value) orelse return null;
     return .parse(list.next().?);
@@ -55,8 +61,8 @@ pub fn firstSpec(value: []const u8) ?Spec {
 
 /// Return the parts of `total` bytes that a Range value selects, in its order (section 14.2).
 ///
-/// Ranges that overlap or nearly touch are coalesced, so no byte is sent twice. Unsatisfiable ranges
-/// are left out. One malformed range invalidates the header.
+/// Ranges that overlap or nearly touch are coalesced, so no byte is sent twice. Unsatisfiable
+/// ranges are left out. One malformed range invalidates the header.
 pub fn select(value: []const u8, total: u64, out: *[ranges_max]Span) Selection {
     var list = members(value) orelse return .complete;
     var spans = std.ArrayList(Span).initBuffer(out);
@@ -66,7 +72,8 @@ pub fn select(value: []const u8, total: u64, out: *[ranges_max]Span) Selection {
             addCoalescing(&spans, .{ .offset = range.first, .length = last - range.first + 1 });
         },
         .suffix_length => |length| if (length > 0) {
-            // A suffix of an empty representation is satisfiable (section 14.1.2), but no 206 can express it.
+            // A suffix of an empty representation is satisfiable (section 14.1.2), but no 206 can
+            // express it.
             if (total == 0) return .complete;
             addCoalescing(&spans, .{ .offset = total -| length, .length = @min(length, total) });
         },
@@ -82,7 +89,11 @@ fn addCoalescing(spans: *std.ArrayList(Span), new: Span) void {
     while (index > 0) {
         index -= 1;
         const other = spans.items[index];
-        if (other.offset -| new.end() > gap_bytes_max or new.offset -| other.end() > gap_bytes_max) continue;
+        if (other.offset -| new.end() > gap_bytes_max or
+            new.offset -| other.end() > gap_bytes_max)
+        {
+            continue;
+        }
         const start = @min(merged.offset, other.offset);
         const length = @max(merged.end(), other.end()) - start;
         merged = .{ .offset = start, .length = length };
@@ -115,13 +126,15 @@ pub const ContentRange = struct {
         return if (digits.len <= 19) http_headers.parseSaturating(u64, digits) else null;
     }
 
-    /// Whether a 200 with this Content-Range is really a 206. `body_length` is its Content-Length, if any.
+    /// Whether a 200 with this Content-Range is really a 206. `body_length` is its Content-Length,
+    /// if any.
     ///
     /// Some origins, such as `rclone serve s3`, send the wrong status. Others misuse the header to
     /// paginate lists, so without a Range request the body length must confirm it.
     pub fn isMislabeledPart(self: ContentRange, body_length: ?u64, has_range: bool) bool {
         if (has_range) return self.total != (body_length orelse self.span.length);
-        return body_length == self.span.length and self.span.length != (self.total orelse self.span.end());
+        return body_length == self.span.length and
+            self.span.length != (self.total orelse self.span.end());
     }
 
     /// Whether bytes of the representation are missing from a 200 with this Content-Range.

@@ -14,7 +14,8 @@ const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 const Span = range.Span;
 
-const of_complete_content = http_headers.staticNames(&.{ "content-digest", "content-md5", "content-range" });
+const of_complete_content =
+    http_headers.staticNames(&.{ "content-digest", "content-md5", "content-range" });
 
 pub const Stored = struct {
     status: u16,
@@ -39,10 +40,20 @@ pub const Reply = struct {
 };
 
 /// Build the response, with Age. `boundary` must be unpredictable if Range has several members.
-pub fn build(scratch: *Scratch, method: []const u8, request: Headers, stored: Stored, now_s: u64, boundary: []const u8) Scratch.Error!Reply {
+pub fn build(
+    scratch: *Scratch,
+    method: []const u8,
+    request: Headers,
+    stored: Stored,
+    now_s: u64,
+    boundary: []const u8,
+) Scratch.Error!Reply {
     var reply = try select(scratch, method, request, stored, @intCast(now_s), boundary);
     const ageless = try reply.headers.without(scratch, .{http_headers.staticNames(&.{"age"})});
-    reply.headers = try ageless.extend(scratch, &.{.{ .name = "Age", .value = try scratch.print("{d}", .{currentAgeS(stored, now_s)}) }});
+    reply.headers = try ageless.extend(
+        scratch,
+        &.{.{ .name = "Age", .value = try scratch.print("{d}", .{currentAgeS(stored, now_s)}) }},
+    );
     return reply;
 }
 
@@ -52,16 +63,39 @@ fn currentAgeS(stored: Stored, now_s: u64) u64 {
     return @max(now_s, freshness.parseAge(stored.headers) + (now_s -| @max(0, date_s)));
 }
 
-fn select(scratch: *Scratch, method: []const u8, request: Headers, stored: Stored, now_s: i64, boundary: []const u8) Scratch.Error!Reply {
-    const complete = Reply{ .status = stored.status, .headers = stored.headers, .length = stored.length };
-    if (!classification.isCacheable(method) or !classification.isSuccessful(stored.status)) return complete;
-    if (!request.hasAny(http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "range" }))) return complete;
+fn select(
+    scratch: *Scratch,
+    method: []const u8,
+    request: Headers,
+    stored: Stored,
+    now_s: i64,
+    boundary: []const u8,
+) Scratch.Error!Reply {
+    const complete = Reply{
+        .status = stored.status,
+        .headers = stored.headers,
+        .length = stored.length,
+    };
+    if (!classification.isCacheable(method) or !classification.isSuccessful(stored.status)) {
+        return complete;
+    }
+    if (!request.hasAny(http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "range" }))) {
+        return complete;
+    }
     const validators = validation.Validators.of(stored.headers, now_s);
     var dated = validators;
     dated.date_s = validators.date_s orelse @intCast(stored.born_s);
-    if (validation.isNotModified(request, dated, now_s)) return .{ .status = 304, .headers = try validation.notModifiedHeaders(scratch, stored.headers), .length = 0 };
+    if (validation.isNotModified(request, dated, now_s)) {
+        return .{
+            .status = 304,
+            .headers = try validation.notModifiedHeaders(scratch, stored.headers),
+            .length = 0,
+        };
+    }
 
-    if (!std.mem.eql(u8, method, "GET") or (stored.status != 200 and stored.status != 206)) return complete;
+    if (!std.mem.eql(u8, method, "GET") or (stored.status != 200 and stored.status != 206)) {
+        return complete;
+    }
     const total = stored.length orelse return complete;
     var buffer: [range.ranges_max]Span = undefined;
     switch (range.select(validation.applicableRange(request, validators, now_s) orelse return complete, total, &buffer)) {
@@ -69,31 +103,70 @@ fn select(scratch: *Scratch, method: []const u8, request: Headers, stored: Store
         .unsatisfiable => {
             const now = try scratch.alloc(u8, date.imf_length);
             date.formatSigned(now[0..date.imf_length], now_s);
-            const lines = [_]http_headers.Header{ .{ .name = "Date", .value = now }, .{ .name = "Content-Range", .value = try scratch.print("bytes */{d}", .{total}) } };
-            return .{ .status = 416, .headers = try Headers.extend(.{}, scratch, &lines), .length = 0 };
+            const lines = [_]http_headers.Header{
+                .{ .name = "Date", .value = now },
+                .{ .name = "Content-Range", .value = try scratch.print("bytes */{d}", .{total}) },
+            };
+            return .{
+                .status = 416,
+                .headers = try Headers.extend(.{}, scratch, &lines),
+                .length = 0,
+            };
         },
         .spans => |spans| {
             const headers = try stored.headers.without(scratch, .{of_complete_content});
             if (spans.len > 1) return frameMultipart(scratch, headers, spans, total, boundary);
-            const line = http_headers.Header{ .name = "Content-Range", .value = try contentRange(scratch, spans[0], total) };
-            return .{ .status = 206, .headers = try headers.extend(scratch, &.{line}), .offset = spans[0].offset, .length = spans[0].length };
+            const line = http_headers.Header{
+                .name = "Content-Range",
+                .value = try contentRange(scratch, spans[0], total),
+            };
+            return .{
+                .status = 206,
+                .headers = try headers.extend(scratch, &.{line}),
+                .offset = spans[0].offset,
+                .length = spans[0].length,
+            };
         },
     }
 }
 
 /// Source: RFC 9110 sections 14.6 and 15.3.7.2, RFC 2046 section 5.1.
-fn frameMultipart(scratch: *Scratch, headers: Headers, spans: []const Span, total: u64, boundary: []const u8) Scratch.Error!Reply {
-    const type_line = if (headers.first("content-type")) |value| try scratch.print("Content-Type: {s}\r\n", .{value}) else "";
+fn frameMultipart(
+    scratch: *Scratch,
+    headers: Headers,
+    spans: []const Span,
+    total: u64,
+    boundary: []const u8,
+) Scratch.Error!Reply {
+    const type_line = if (headers.first("content-type")) |value|
+        try scratch.print("Content-Type: {s}\r\n", .{value})
+    else
+        "";
     const parts = try scratch.alloc(Part, spans.len + 1);
-    for (spans, 0..) |span, index| parts[index] = .{
-        .framing = try scratch.print("{s}--{s}\r\n{s}Content-Range: {s}\r\n\r\n", .{ if (index > 0) "\r\n" else "", boundary, type_line, try contentRange(scratch, span, total) }),
-        .span = span,
+    for (spans, 0..) |span, index| {
+        parts[index] = .{
+            .framing = try scratch.print("{s}--{s}\r\n{s}Content-Range: {s}\r\n\r\n", .{
+                if (index > 0) "\r\n" else "",
+                boundary,
+                type_line,
+                try contentRange(scratch, span, total),
+            }),
+            .span = span,
+        };
+    }
+    parts[spans.len] = .{
+        .framing = try scratch.print("\r\n--{s}--\r\n", .{boundary}),
+        .span = .{ .offset = 0, .length = 0 },
     };
-    parts[spans.len] = .{ .framing = try scratch.print("\r\n--{s}--\r\n", .{boundary}), .span = .{ .offset = 0, .length = 0 } };
     var length: u64 = 0;
     for (parts) |part| length +|= part.framing.len +| part.span.length;
     const media_type = try scratch.concat(&.{ "multipart/byteranges; boundary=", boundary });
-    return .{ .status = 206, .headers = try headers.replace(scratch, .{ .name = "Content-Type", .value = media_type }), .length = length, .parts = parts };
+    return .{
+        .status = 206,
+        .headers = try headers.replace(scratch, .{ .name = "Content-Type", .value = media_type }),
+        .length = length,
+        .parts = parts,
+    };
 }
 
 fn contentRange(scratch: *Scratch, span: Span, total: u64) Scratch.Error![]const u8 {

@@ -62,7 +62,11 @@ pub const Plan = struct {
     may_collapse: bool = true,
 };
 
-pub fn decide(scratch: *Scratch, input: *const Input, policy: *const types.Policy) Scratch.Error!Plan {
+pub fn decide(
+    scratch: *Scratch,
+    input: *const Input,
+    policy: *const types.Policy,
+) Scratch.Error!Plan {
     var plan = try decideReuse(scratch, input, policy);
     plan.may_collapse = !input.request.headers.has("authorization");
     if (plan.action.serves() or !policy.respects_request_directives) return plan;
@@ -72,14 +76,35 @@ pub fn decide(scratch: *Scratch, input: *const Input, policy: *const types.Polic
     return plan;
 }
 
-fn decideReuse(scratch: *Scratch, input: *const Input, policy: *const types.Policy) Scratch.Error!Plan {
+fn decideReuse(
+    scratch: *Scratch,
+    input: *const Input,
+    policy: *const types.Policy,
+) Scratch.Error!Plan {
     const request = &input.request;
-    const stored = if (input.stored) |*found| found else return fetch(if (input.has_marker) .@"vary-miss" else .@"uri-miss");
+    const stored = if (input.stored) |*found|
+        found
+    else
+        return fetch(if (input.has_marker) .@"vary-miss" else .@"uri-miss");
     if (!try isFullySelected(scratch, input, stored, policy)) return fetch(.@"vary-miss");
-    if (!stored.audience.includes(request.headers.has("authorization"), request.has_session_cookie)) return fetch(.bypass);
-    const decision = try reuse.decide(scratch, request.headers, stored.freshness, input.now_s, policy);
+    if (!stored.audience.includes(request.headers.has("authorization"), request.has_session_cookie)) {
+        return fetch(.bypass);
+    }
+    const decision = try reuse.decide(
+        scratch,
+        request.headers,
+        stored.freshness,
+        input.now_s,
+        policy,
+    );
     const reason = decision.reason.code();
-    if (!decision.is_allowed) return .{ .action = .revalidate, .forward = if (decision.reason == .stale) .stale else .request, .reason = reason };
+    if (!decision.is_allowed) {
+        return .{
+            .action = .revalidate,
+            .forward = if (decision.reason == .stale) .stale else .request,
+            .reason = reason,
+        };
+    }
     if (stored.needs_revalidation) return .{ .action = .revalidate, .reason = "purge-lag" };
     return .{ .reason = reason, .action = switch (decision.reason) {
         .fresh => .serve_fresh,
@@ -93,15 +118,23 @@ fn fetch(forward: Forward) Plan {
 }
 
 /// Whether the response was stored under all headers that select it now. A reload can add some.
-fn isFullySelected(scratch: *Scratch, input: *const Input, stored: *const Stored, policy: *const types.Policy) Scratch.Error!bool {
+fn isFullySelected(
+    scratch: *Scratch,
+    input: *const Input,
+    stored: *const Stored,
+    policy: *const types.Policy,
+) Scratch.Error!bool {
     const names = stored.meta.vary_names;
     if (input.is_image and http_headers.indexOf(names, "accept") == null) return false;
-    if (std.mem.eql(u8, stored.meta.rules_digest, input.rules_digest)) return http_headers.containsAll(names, policy.selecting_names);
+    if (std.mem.eql(u8, stored.meta.rules_digest, input.rules_digest)) {
+        return http_headers.containsAll(names, policy.selecting_names);
+    }
     return http_headers.containsAll(names, try vary.selectingNames(scratch, try .parse(scratch, stored.head), input.request.has_implicit_vary, policy));
 }
 
-/// Whether a revalidation may be conditional. After the site's rules have changed, a 304 would keep the
-/// result of the old rules forever. Sliced objects are too large to fetch again for that reason.
+/// Whether a revalidation may be conditional. After the site's rules have changed, a 304 would keep
+/// the result of the old rules forever. Sliced objects are too large to fetch again for that
+/// reason.
 pub fn maySendValidators(meta: *const Metadata, rules_digest: []const u8) bool {
     return meta.slice_bytes != 0 or std.mem.eql(u8, meta.rules_digest, rules_digest);
 }

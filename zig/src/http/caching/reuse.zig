@@ -1,5 +1,6 @@
 //! Decides whether a stored response may serve a request without the origin (RFC 9111 section 4,
-//! RFC 5861). The caller has already matched the key, the variant (vary.zig) and the audience (sharing.zig).
+//! RFC 5861). The caller has already matched the key, the variant (vary.zig) and the audience
+//! (sharing.zig).
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
@@ -35,7 +36,13 @@ pub fn findBypassReason(method: []const u8, headers: Headers, has_body: bool) ?t
 
 /// Decide whether to serve a stored response without waiting for a revalidation. With the reason
 /// `stale_while_revalidate`, the caller must start one in the background.
-pub fn decide(scratch: *Scratch, request: Headers, stored: Stored, now_s: i64, policy: *const types.Policy) Scratch.Error!Decision {
+pub fn decide(
+    scratch: *Scratch,
+    request: Headers,
+    stored: Stored,
+    now_s: i64,
+    policy: *const types.Policy,
+) Scratch.Error!Decision {
     const directives = try cache_control.ofRequest(scratch, request);
     const age_s = @max(0, now_s - stored.born_s);
     const stale_s = now_s - stored.expires_s;
@@ -49,14 +56,19 @@ pub fn decide(scratch: *Scratch, request: Headers, stored: Stored, now_s: i64, p
         if (max_age_s != null and age_s > max_age_s.?) return .deny(.request_max_age);
     }
     if (policy.respects_request_directives) {
-        if (directives.seconds(.min_fresh)) |min_fresh_s| if (-stale_s < min_fresh_s) return .deny(.request_min_fresh);
+        if (directives.seconds(.min_fresh)) |min_fresh_s| {
+            if (-stale_s < min_fresh_s) return .deny(.request_min_fresh);
+        }
     }
     if (is_heuristic and max_age_s == 0) return .deny(.request_max_age);
 
     if (stale_s < 0 and !stored.must_validate) return .allow(.fresh);
     if (!stored.may_serve_stale) return .deny(.stale);
-    if (policy.respects_request_directives and acceptsStale(&directives, stale_s)) return .allow(.max_stale);
-    return if (stale_s < stored.stale_while_revalidate_s) .allow(.stale_while_revalidate) else .deny(.stale);
+    if (policy.respects_request_directives and acceptsStale(&directives, stale_s)) {
+        return .allow(.max_stale);
+    }
+    if (stale_s < stored.stale_while_revalidate_s) return .allow(.stale_while_revalidate);
+    return .deny(.stale);
 }
 
 pub fn isHeuristic(provenance: []const u8) bool {
@@ -65,19 +77,36 @@ pub fn isHeuristic(provenance: []const u8) bool {
 
 /// Section 5.2.1.2: without an argument, `max-stale` accepts any staleness.
 fn acceptsStale(directives: *const Directives, stale_s: i64) bool {
-    return directives.bare.contains(.max_stale) or stale_s <= directives.seconds(.max_stale) orelse return false;
+    return directives.bare.contains(.max_stale) or
+        stale_s <= directives.seconds(.max_stale) orelse return false;
 }
 
 /// Decide whether to serve a stored response after the origin has failed. `status` is the origin's
 /// error, or null if it did not respond.
 ///
-/// Serving stale requires `stale-if-error`, or an origin that is unreachable, directly or behind its own
-/// gateway. A denial for `must_revalidate` must become a 504 (sections 4.2.4, 4.3.3 and 5.2.2.2).
-pub fn decideOnFailure(stored: Stored, status: ?u16, now_s: i64, policy: *const types.Policy) Decision {
-    if (!stored.may_serve_stale) return .deny(if (status == null) .must_revalidate else .origin_failed);
+/// Serving stale requires `stale-if-error`, or an origin that is unreachable, directly or behind
+/// its own gateway. A denial for `must_revalidate` must become a 504 (sections 4.2.4, 4.3.3 and
+/// 5.2.2.2).
+pub fn decideOnFailure(
+    stored: Stored,
+    status: ?u16,
+    now_s: i64,
+    policy: *const types.Policy,
+) Decision {
+    if (!stored.may_serve_stale) {
+        return .deny(if (status == null) .must_revalidate else .origin_failed);
+    }
     const stale_s = now_s - stored.expires_s;
     if (status == null and stale_s <= 0) return .allow(.origin_failed);
-    if ((status == null or classification.isServerFailure(status.?)) and stale_s < stored.stale_if_error_s) return .allow(.stale_if_error);
-    if ((status == null or classification.isGatewayFailure(status.?)) and stale_s < policy.stale_when_disconnected_s) return .allow(.disconnected);
+    if ((status == null or classification.isServerFailure(status.?)) and
+        stale_s < stored.stale_if_error_s)
+    {
+        return .allow(.stale_if_error);
+    }
+    if ((status == null or classification.isGatewayFailure(status.?)) and
+        stale_s < policy.stale_when_disconnected_s)
+    {
+        return .allow(.disconnected);
+    }
     return .deny(.origin_failed);
 }

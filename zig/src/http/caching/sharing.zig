@@ -1,11 +1,11 @@
 //! Decides whether a stored response may be shared with clients that have a session cookie or
 //! credentials (docs/development/decisions/0011).
 //!
-//! An origin that states a lifetime declares that all clients may share the response. With a heuristic
-//! or configured lifetime it has not, and the page may belong to a logged-in user. Requests with a
-//! session cookie therefore never cause such a response to be stored, whatever its type. They get
-//! one from the cache only if it is a static file, which an anonymous request has fetched.
-//! rules/ignored_cookies.zig identifies session cookies.
+//! An origin that states a lifetime declares that all clients may share the response. With a
+//! heuristic or configured lifetime it has not, and the page may belong to a logged-in user.
+//! Requests with a session cookie therefore never cause such a response to be stored, whatever its
+//! type. They get one from the cache only if it is a static file, which an anonymous request has
+//! fetched. rules/ignored_cookies.zig identifies session cookies.
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
@@ -38,7 +38,8 @@ pub const Lifetime = struct {
     /// Whether it is never fresh and has no stale window, but would be served during an outage.
     is_only_for_outages: bool,
 
-    /// If a TTL rule set the lifetime, return whether that rule allows sharing. Otherwise return null.
+    /// If a TTL rule set the lifetime, return whether that rule allows sharing. Otherwise return
+    /// null.
     fn isSharedByRule(self: Lifetime) ?bool {
         if (std.mem.indexOf(u8, self.provenance, cache_control.rule_header) == null) return null;
         return std.mem.endsWith(u8, self.provenance, any_cookie_directive);
@@ -60,8 +61,8 @@ pub fn mayStoreWithSession(lifetime: Lifetime) bool {
 /// Whether the response to a request with credentials may be stored with this lifetime.
 ///
 /// RFC 9111 section 3.5 accepts `must-revalidate` as permission to share, because the origin is
-/// consulted again when its own lifetime ends. That does not hold for a lifetime that it did not set.
-/// `public, max-age=0` is no permission either: Express sends it with every file by default.
+/// consulted again when its own lifetime ends. That does not hold for a lifetime that it did not
+/// set. `public, max-age=0` is no permission either: Express sends it with every file by default.
 pub fn mayStoreAuthorized(lifetime: Lifetime, is_public: bool) bool {
     return lifetime.isSharedByRule() orelse
         ((lifetime.is_explicit or is_public) and !lifetime.is_only_for_outages);
@@ -74,6 +75,7 @@ pub const Audience = struct {
 
     /// RFC 9111 section 3.5 for credentials.
     pub fn includes(self: Audience, has_authorization: bool, has_session_cookie: bool) bool {
-        return (!has_authorization or self.allows_authorized) and (!has_session_cookie or self.allows_any_cookie);
+        return (!has_authorization or self.allows_authorized) and
+            (!has_session_cookie or self.allows_any_cookie);
     }
 };

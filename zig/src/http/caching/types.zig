@@ -40,7 +40,8 @@ pub const Request = struct {
     uri: []const u8,
     /// The headers as the origin receives them, since it selects a response by those.
     headers: Headers,
-    /// Whether a cookie or a message signature may identify a user (rules/origin/request_rules.zig).
+    /// Whether a cookie or a message signature may identify a user
+    /// (rules/origin/request_rules.zig).
     has_session_cookie: bool = false,
     /// Whether this is an XHR, JSON or prefetch request (rules/implicit_vary.zig).
     has_implicit_vary: bool = false,

@@ -1,5 +1,6 @@
 //! Validation in both directions: evaluates a client's preconditions against a stored response, and
-//! updates a stored response from the origin's 304 (RFC 9110 section 13, RFC 9111 sections 3.2 and 4.3).
+//! updates a stored response from the origin's 304 (RFC 9110 section 13, RFC 9111 sections 3.2 and
+//! 4.3).
 
 const std = @import("std");
 const cache_control = @import("cache_control.zig");
@@ -26,7 +27,8 @@ pub const Validators = struct {
         };
     }
 
-    /// Last-Modified is a strong validator if it is at least one second before Date (RFC 9110 section 8.8.2.2).
+    /// Last-Modified is a strong validator if it is at least one second before Date (RFC 9110
+    /// section 8.8.2.2).
     pub fn isDateStrong(self: Validators) bool {
         return (self.date_s orelse return false) > (self.modified_s orelse return false);
     }
@@ -37,12 +39,15 @@ pub const Validators = struct {
     }
 };
 
-// -- Conditional requests from clients. `request` is `Headers`, or any type with its `has`, `single`
-// and `values`, so that a hit can use the request parser's index.
+// -- Conditional requests from clients. `request` is `Headers`, or any type with its `has`,
+// `single` and `values`, so that a hit can use the request parser's index.
 
-/// Whether a GET or HEAD for a stored 2xx gets a 304 (RFC 9110 section 13.2.2, RFC 9111 section 4.3.2).
+/// Whether a GET or HEAD for a stored 2xx gets a 304 (RFC 9110 section 13.2.2, RFC 9111 section
+/// 4.3.2).
 pub fn isNotModified(request: anytype, stored: Validators, now_s: i64) bool {
-    if (request.has("if-none-match")) return entity_tag.listMatches(request.values("if-none-match"), stored.etag);
+    if (request.has("if-none-match")) {
+        return entity_tag.listMatches(request.values("if-none-match"), stored.etag);
+    }
     const since_s = date.parseSigned(request.single("if-modified-since") orelse return false, now_s) orelse return false;
     return (stored.modified_s orelse stored.date_s orelse return false) <= since_s;
 }
@@ -54,7 +59,10 @@ pub fn applicableRange(request: anytype, stored: Validators, now_s: i64) ?[]cons
     if (!request.has("if-range")) return range;
     const condition = request.single("if-range") orelse return null;
     if (stored.etag != null and entity_tag.areStronglyEqual(condition, stored.etag.?)) return range;
-    return if (stored.isDateStrong() and date.parseSigned(condition, now_s) == stored.modified_s) range else null;
+    if (stored.isDateStrong() and date.parseSigned(condition, now_s) == stored.modified_s) {
+        return range;
+    }
+    return null;
 }
 
 const representation_metadata = http_headers.staticNames(&.{
@@ -66,7 +74,9 @@ const last_modified = http_headers.staticNames(&.{"last-modified"});
 /// Return the headers of a 304 for a stored response (RFC 9110 section 15.4.5).
 pub fn notModifiedHeaders(scratch: *Scratch, stored: Headers) Scratch.Error!Headers {
     // An entity tag makes Last-Modified redundant.
-    if (entity_tag.of(stored) != null) return stored.without(scratch, .{ representation_metadata, last_modified });
+    if (entity_tag.of(stored) != null) {
+        return stored.without(scratch, .{ representation_metadata, last_modified });
+    }
     return stored.without(scratch, .{representation_metadata});
 }
 
@@ -81,26 +91,37 @@ pub fn preconditions(scratch: *Scratch, stored: Headers, now_s: i64) Scratch.Err
     var lines = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, 2));
     if (entity_tag.of(stored)) |tag| {
         const sends_both = stored.has("content-encoding") and entity_tag.hasCodingSuffix(tag);
-        const value = if (sends_both) try scratch.concat(&.{ tag, ", ", entity_tag.stem(tag), "\"" }) else tag;
+        const value = if (sends_both)
+            try scratch.concat(&.{ tag, ", ", entity_tag.stem(tag), "\"" })
+        else
+            tag;
         lines.appendAssumeCapacity(.{ .name = "If-None-Match", .value = value });
     }
     if (stored.singleDate("last-modified", now_s) != null) {
-        lines.appendAssumeCapacity(.{ .name = "If-Modified-Since", .value = stored.first("last-modified").? });
+        lines.appendAssumeCapacity(.{
+            .name = "If-Modified-Since",
+            .value = stored.first("last-modified").?,
+        });
     }
     return .{ .lines = lines.items };
 }
 
-/// Decide whether a 304 may update the stored response whose preconditions were sent (RFC 9111 section
-/// 4.3.4). A content coding suffix in a tag is ignored, as it is by the server that added it.
+/// Decide whether a 304 may update the stored response whose preconditions were sent (RFC 9111
+/// section 4.3.4). A content coding suffix in a tag is ignored, as it is by the server that added
+/// it.
 pub fn mayUpdate(stored: Validators, response: Validators) Decision {
     if (response.etag) |tag| {
         const received = entity_tag.stem(tag);
         const known = entity_tag.stem(stored.etag orelse return .deny(.etag_mismatch));
-        const matches = if (entity_tag.isWeak(tag)) entity_tag.areWeaklyEqual(known, received) else entity_tag.areStronglyEqual(known, received);
+        const matches = if (entity_tag.isWeak(tag))
+            entity_tag.areWeaklyEqual(known, received)
+        else
+            entity_tag.areStronglyEqual(known, received);
         return if (matches) .allow(.etag) else .deny(.etag_mismatch);
     }
     if (response.modified_s == null or stored.modified_s == null) return .allow(.sole_candidate);
-    return if (response.modified_s == stored.modified_s) .allow(.last_modified) else .deny(.last_modified_mismatch);
+    if (response.modified_s == stored.modified_s) return .allow(.last_modified);
+    return .deny(.last_modified_mismatch);
 }
 
 /// Whether a 200 to HEAD describes the stored response, so that it may update it (RFC 9111 section
@@ -110,7 +131,9 @@ pub fn matchesHead(stored: Headers, stored_length: ?u64, response: Headers) bool
         if (!response.has(name)) continue;
         var known = stored.values(name);
         var received = response.values(name);
-        while (received.next()) |value| if (!std.mem.eql(u8, value, known.next() orelse return false)) return false;
+        while (received.next()) |value| {
+            if (!std.mem.eql(u8, value, known.next() orelse return false)) return false;
+        }
         if (known.next() != null) return false;
     }
     const length = response.first("content-length") orelse return true;
@@ -119,29 +142,48 @@ pub fn matchesHead(stored: Headers, stored_length: ?u64, response: Headers) bool
 
 /// These describe the stored bytes, so an update must not change them (RFC 9111 section 3.2).
 const kept_on_update = http_headers.staticNames(&.{
-    "content-encoding", "content-length", "content-md5", "content-range", "etag", "content-digest", "repr-digest", "vary",
+    "content-encoding", "content-length", "content-md5", "content-range",
+    "etag",             "content-digest", "repr-digest", "vary",
 });
 /// Age belongs to one exchange, and is recomputed for every response from the cache.
 const age = http_headers.staticNames(&.{"age"});
 
 /// Return the stored headers after an update, each header of which replaces all lines of its name
-/// (RFC 9111 section 3.2). Lines keep their position, so an update that changes nothing gives the same bytes.
-pub fn merge(scratch: *Scratch, stored: Headers, update: Headers, targets: []const []const u8) Scratch.Error!Headers {
+/// (RFC 9111 section 3.2). Lines keep their position, so an update that changes nothing gives the
+/// same bytes.
+pub fn merge(
+    scratch: *Scratch,
+    stored: Headers,
+    update: Headers,
+    targets: []const []const u8,
+) Scratch.Error!Headers {
     const directives = try cache_control.ofResponse(scratch, update, targets);
     const unstorable = try directives.unstorableNames(scratch);
     const end_to_end = try hop_by_hop.remove(scratch, update);
-    const new = try end_to_end.without(scratch, .{ hop_by_hop.proxy_authentication, unstorable, kept_on_update, age });
+    const new = try end_to_end.without(scratch, .{
+        hop_by_hop.proxy_authentication,
+        unstorable,
+        kept_on_update,
+        age,
+    });
     const old = try stored.without(scratch, .{ unstorable, age });
 
-    var merged = std.ArrayList(Header).initBuffer(try scratch.alloc(Header, old.lines.len + new.lines.len));
+    var merged =
+        std.ArrayList(Header).initBuffer(try scratch.alloc(Header, old.lines.len + new.lines.len));
     const names = try scratch.alloc([]const u8, new.lines.len);
     for (new.lines, names) |line, *name| name.* = line.name;
     const replaced = try http_headers.NameSet.init(scratch, &.{names});
     const unplaced = try new.groupBy(scratch, replaced);
-    for (old.lines) |line| if (replaced.find(line.name)) |index| {
-        merged.appendSliceAssumeCapacity(unplaced[index].items);
-        unplaced[index] = .empty;
-    } else merged.appendAssumeCapacity(line);
-    for (new.lines) |line| if (unplaced[replaced.find(line.name).?].items.len > 0) merged.appendAssumeCapacity(line);
+    for (old.lines) |line| {
+        if (replaced.find(line.name)) |index| {
+            merged.appendSliceAssumeCapacity(unplaced[index].items);
+            unplaced[index] = .empty;
+        } else {
+            merged.appendAssumeCapacity(line);
+        }
+    }
+    for (new.lines) |line| {
+        if (unplaced[replaced.find(line.name).?].items.len > 0) merged.appendAssumeCapacity(line);
+    }
     return .{ .lines = merged.items };
 }

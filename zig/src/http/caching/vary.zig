@@ -2,8 +2,8 @@
 //! (RFC 9111 section 4.1).
 //!
 //! Normalization must not merge requests that an origin could distinguish in a way that matters.
-//! Unknown headers therefore lose only the whitespace and line breaks that the RFC names. Normalized
-//! values are part of variant keys, so changing them orphans stored variants.
+//! Unknown headers therefore lose only the whitespace and line breaks that the RFC names.
+//! Normalized values are part of variant keys, so changing them orphans stored variants.
 //!
 //! Browsers list different codings and get the same body. A variant is therefore stored under the
 //! coding that it has, and serves all clients that accept it.
@@ -26,7 +26,9 @@ pub const Values = []const ?[]const u8;
 /// Whether Vary has "*" or a malformed name, so that no later request matches.
 pub fn neverMatches(response: Headers) bool {
     var members = response.members("vary");
-    while (members.next()) |name| if (std.mem.eql(u8, name, "*") or !char_scan.isToken(name)) return true;
+    while (members.next()) |name| {
+        if (std.mem.eql(u8, name, "*") or !char_scan.isToken(name)) return true;
+    }
     return false;
 }
 
@@ -47,16 +49,27 @@ pub fn add(scratch: *Scratch, response: Headers, names: []const []const u8) Scra
         try scratch.append(&all, name);
     }
     const count = all.items.len;
-    for (names) |name| if (try scratch.insert(&seen, try scratch.lower(name))) try scratch.append(&all, name);
+    for (names) |name| {
+        if (try scratch.insert(&seen, try scratch.lower(name))) try scratch.append(&all, name);
+    }
     if (all.items.len == count) return response;
-    return response.replace(scratch, .{ .name = "Vary", .value = try scratch.join(", ", all.items) });
+    return response.replace(scratch, .{
+        .name = "Vary",
+        .value = try scratch.join(", ", all.items),
+    });
 }
 
-/// Return the request headers that select a response: those in Vary, those that the response evidently
-/// depends on, and those that the site adds.
-pub fn selectingNames(scratch: *Scratch, response: Headers, has_implicit_vary: bool, policy: *const Policy) Scratch.Error!Names {
+/// Return the request headers that select a response: those in Vary, those that the response
+/// evidently depends on, and those that the site adds.
+pub fn selectingNames(
+    scratch: *Scratch,
+    response: Headers,
+    has_implicit_vary: bool,
+    policy: *const Policy,
+) Scratch.Error!Names {
     const declared = try parse(scratch, response) orelse &.{};
-    // nginx omits this by default (`gzip_vary`), which would send gzip to clients that cannot decode it.
+    // nginx omits this by default (`gzip_vary`), which would send gzip to clients that cannot
+    // decode it.
     const by_coding: Names = if (response.has("content-encoding")) &.{accept_encoding} else &.{};
     // A response that allows one origin would lock out the pages of all others.
     const allowed_origin = response.first("access-control-allow-origin") orelse "*";
@@ -65,7 +78,11 @@ pub fn selectingNames(scratch: *Scratch, response: Headers, has_implicit_vary: b
 
     var kept: std.ArrayList([]const u8) = .empty;
     for ([_]Names{ declared, by_coding, by_origin, implicit }) |names| {
-        for (names) |name| if (http_headers.indexOf(policy.handled_vary, name) == null) try scratch.append(&kept, name);
+        for (names) |name| {
+            if (http_headers.indexOf(policy.handled_vary, name) == null) {
+                try scratch.append(&kept, name);
+            }
+        }
     }
     return (try http_headers.NameSet.init(scratch, &.{ kept.items, policy.selecting_names })).names;
 }
@@ -80,24 +97,40 @@ pub fn selectingValues(scratch: *Scratch, names: Names, request: Headers) Scratc
 }
 
 /// Return the values of all variants that can serve the request, best first.
-pub fn acceptableValues(scratch: *Scratch, names: Names, request: Headers) Scratch.Error![]const Values {
+pub fn acceptableValues(
+    scratch: *Scratch,
+    names: Names,
+    request: Headers,
+) Scratch.Error![]const Values {
     const own = try selectingValues(scratch, names, request);
     const at = http_headers.indexOf(names, accept_encoding);
     var buffer: EncodingBuffer = undefined;
     const encodings = acceptableEncodings(if (at) |index| own[index] else null, &buffer);
     const variants = try scratch.alloc(Values, encodings.len);
-    for (encodings, variants) |encoding, *values| values.* = if (at) |index| try withValue(scratch, own, index, encoding) else own;
+    for (encodings, variants) |encoding, *values| {
+        values.* = if (at) |index| try withValue(scratch, own, index, encoding) else own;
+    }
     return variants;
 }
 
 /// Return the values under which the response to a request is stored.
-pub fn storageValues(scratch: *Scratch, names: Names, request: Headers, response: Headers) Scratch.Error!Values {
+pub fn storageValues(
+    scratch: *Scratch,
+    names: Names,
+    request: Headers,
+    response: Headers,
+) Scratch.Error!Values {
     const own = try selectingValues(scratch, names, request);
     const at = http_headers.indexOf(names, accept_encoding) orelse return own;
     return withValue(scratch, own, at, storageEncoding(own[at], try response.combined(scratch, "content-encoding") orelse ""));
 }
 
-fn withValue(scratch: *Scratch, values: Values, index: usize, value: ?[]const u8) Scratch.Error!Values {
+fn withValue(
+    scratch: *Scratch,
+    values: Values,
+    index: usize,
+    value: ?[]const u8,
+) Scratch.Error!Values {
     const changed = try scratch.alloc(?[]const u8, values.len);
     @memcpy(changed, values);
     changed[index] = value;
@@ -105,17 +138,30 @@ fn withValue(scratch: *Scratch, values: Values, index: usize, value: ?[]const u8
 }
 
 /// Whether the request selects the variant that is stored under `stored`.
-pub fn matches(scratch: *Scratch, names: Names, stored: Values, request: Headers) Scratch.Error!bool {
+pub fn matches(
+    scratch: *Scratch,
+    names: Names,
+    stored: Values,
+    request: Headers,
+) Scratch.Error!bool {
     return matchesExcept(try acceptableValues(scratch, names, request), stored, null);
 }
 
-/// Whether a variant whose Content-Language is `language` is in the request's preferred language, and
-/// all other selecting headers match. This assumes that the origin selects by weight (RFC 9110 section 12.5.4).
-pub fn matchesByLanguage(scratch: *Scratch, names: Names, stored: Values, request: Headers, language: []const u8) Scratch.Error!bool {
+/// Whether a variant whose Content-Language is `language` is in the request's preferred language,
+/// and all other selecting headers match. This assumes that the origin selects by weight (RFC 9110
+/// section 12.5.4).
+pub fn matchesByLanguage(
+    scratch: *Scratch,
+    names: Names,
+    stored: Values,
+    request: Headers,
+    language: []const u8,
+) Scratch.Error!bool {
     return (try LanguageMatcher.init(scratch, names, request) orelse return false).matches(stored, language);
 }
 
-/// `matchesByLanguage` for many variants. Parsing the request can be expensive, so it happens only once.
+/// `matchesByLanguage` for many variants. Parsing the request can be expensive, so it happens only
+/// once.
 pub const LanguageMatcher = struct {
     preferred: []const u8,
     acceptable: []const Values,
@@ -125,11 +171,16 @@ pub const LanguageMatcher = struct {
     pub fn init(scratch: *Scratch, names: Names, request: Headers) Scratch.Error!?LanguageMatcher {
         const index = http_headers.indexOf(names, accept_language) orelse return null;
         const preferred = try preferredLanguage(scratch, request) orelse return null;
-        return .{ .preferred = preferred, .acceptable = try acceptableValues(scratch, names, request), .language_index = index };
+        return .{
+            .preferred = preferred,
+            .acceptable = try acceptableValues(scratch, names, request),
+            .language_index = index,
+        };
     }
 
     pub fn matches(self: LanguageMatcher, stored: Values, language: []const u8) bool {
-        return char_scan.equalsIgnoringCase(char_scan.trim(language), self.preferred) and matchesExcept(self.acceptable, stored, self.language_index);
+        return char_scan.equalsIgnoringCase(char_scan.trim(language), self.preferred) and
+            matchesExcept(self.acceptable, stored, self.language_index);
     }
 };
 
@@ -138,24 +189,36 @@ fn matchesExcept(acceptable: []const Values, stored: Values, ignored: ?usize) bo
         if (stored.len != values.len) return false;
         for (values, stored, 0..) |one, other, index| {
             if (index != ignored and !areEqual(one, other)) break;
-        } else return true;
+        } else {
+            return true;
+        }
     }
     return false;
 }
 
 /// Whether two header values are equal, or both absent.
 pub fn areEqual(one: ?[]const u8, other: ?[]const u8) bool {
-    return if (one == null or other == null) one == null and other == null else std.mem.eql(u8, one.?, other.?);
+    if (one == null or other == null) return one == null and other == null;
+    return std.mem.eql(u8, one.?, other.?);
 }
 
-/// Return the lowercase language range with the highest weight in Accept-Language, unless there is a tie.
+/// Return the lowercase language range with the highest weight in Accept-Language, unless there is
+/// a tie.
 pub fn preferredLanguage(scratch: *Scratch, request: Headers) Scratch.Error!?[]const u8 {
-    const list = try WeightedList.parse(scratch, try http_headers.collect(scratch, request.members(accept_language)), .languages) orelse return null;
+    const list = try WeightedList.parse(
+        scratch,
+        try http_headers.collect(scratch, request.members(accept_language)),
+        .languages,
+    ) orelse return null;
     var best = Weighted{ .item = "*", .weight = 0 };
     var is_tied = false;
     for (list.members, 1..) |member, next| {
         // If a language is repeated, its last weight counts.
-        if (WeightedList.weightOf(.{ .members = list.members[next..] }, member.item) != null or member.weight < best.weight) continue;
+        if (WeightedList.weightOf(.{ .members = list.members[next..] }, member.item) != null or
+            member.weight < best.weight)
+        {
+            continue;
+        }
         is_tied = member.weight == best.weight;
         best = member;
     }
@@ -178,30 +241,41 @@ pub const EncodingBuffer = [shared_variants.len + 1]?[]const u8;
 pub fn acceptableEncodings(own: ?[]const u8, buffer: *EncodingBuffer) []const ?[]const u8 {
     var values = std.ArrayList(?[]const u8).initBuffer(buffer);
     var has_own = false;
-    if (own != null and isTypical(own.?)) for (shared_variants) |variant| {
-        if (std.mem.indexOf(u8, own.?, variant.coding) == null) continue;
-        values.appendAssumeCapacity(variant.value);
-        has_own = has_own or std.mem.eql(u8, own.?, variant.value);
-    };
+    if (own != null and isTypical(own.?)) {
+        for (shared_variants) |variant| {
+            if (std.mem.indexOf(u8, own.?, variant.coding) == null) continue;
+            values.appendAssumeCapacity(variant.value);
+            has_own = has_own or std.mem.eql(u8, own.?, variant.value);
+        }
+    }
     if (!has_own) values.appendAssumeCapacity(own);
     return values.items;
 }
 
-/// Return the Accept-Encoding value under which a response in `coding` is stored. A response without a
-/// coding, although gzip was offered, is what all clients that accept gzip get.
+/// Return the Accept-Encoding value under which a response in `coding` is stored. A response
+/// without a coding, although gzip was offered, is what all clients that accept gzip get.
 pub fn storageEncoding(own: ?[]const u8, coding: []const u8) ?[]const u8 {
-    if (own != null and isTypical(own.?)) for (shared_variants) |variant| {
-        const is_used = char_scan.equalsIgnoringCase(if (coding.len == 0) "gzip" else coding, variant.coding);
-        if (is_used and std.mem.indexOf(u8, own.?, variant.coding) != null) return variant.value;
-    };
+    if (own != null and isTypical(own.?)) {
+        for (shared_variants) |variant| {
+            const is_used = char_scan.equalsIgnoringCase(if (coding.len == 0) "gzip" else coding, variant.coding);
+            if (is_used and std.mem.indexOf(u8, own.?, variant.coding) != null) {
+                return variant.value;
+            }
+        }
+    }
     return own;
 }
 
-/// Whether a normalized Accept-Encoding is typical of browsers: gzip, and only common codings. Other
-/// requests share no variant, because the origin may have responded to what is unusual in them.
+/// Whether a normalized Accept-Encoding is typical of browsers: gzip, and only common codings.
+/// Other requests share no variant, because the origin may have responded to what is unusual in
+/// them.
 fn isTypical(value: []const u8) bool {
     var members = std.mem.splitScalar(u8, value, ',');
-    while (members.next()) |member| if (http_headers.indexOf(&.{ "br", "deflate", "gzip", "zstd" }, member) == null) return false;
+    while (members.next()) |member| {
+        if (http_headers.indexOf(&.{ "br", "deflate", "gzip", "zstd" }, member) == null) {
+            return false;
+        }
+    }
     return std.mem.indexOf(u8, value, "gzip") != null;
 }
 
@@ -209,15 +283,22 @@ fn isTypical(value: []const u8) bool {
 
 /// Return the normalized value of a request header, or null if it is absent.
 ///
-/// Accept-Encoding and Accept-Language are normalized by their meaning, unless they are malformed or
-/// repeat an item. Any other value is split at commas and joined again without whitespace.
+/// Accept-Encoding and Accept-Language are normalized by their meaning, unless they are malformed
+/// or repeat an item. Any other value is split at commas and joined again without whitespace.
 pub fn normalize(scratch: *Scratch, name: []const u8, request: Headers) Scratch.Error!?[]const u8 {
     if (!request.has(name)) return null;
     const members = try http_headers.collect(scratch, request.members(name));
-    const kind: ?WeightedList.Kind = if (std.mem.eql(u8, name, accept_encoding)) .codings else if (std.mem.eql(u8, name, accept_language)) .languages else null;
-    if (kind != null) if (try WeightedList.parse(scratch, members, kind.?)) |list| {
-        if (!list.hasDuplicates()) return try list.format(scratch, kind.?);
-    };
+    const kind: ?WeightedList.Kind = if (std.mem.eql(u8, name, accept_encoding))
+        .codings
+    else if (std.mem.eql(u8, name, accept_language))
+        .languages
+    else
+        null;
+    if (kind != null) {
+        if (try WeightedList.parse(scratch, members, kind.?)) |list| {
+            if (!list.hasDuplicates()) return try list.format(scratch, kind.?);
+        }
+    }
     return try scratch.join(",", members);
 }
 
@@ -233,48 +314,78 @@ pub const WeightedList = struct {
     pub const Kind = enum { codings, languages };
 
     /// Returns null if any member is malformed.
-    pub fn parse(scratch: *Scratch, texts: []const []const u8, kind: Kind) Scratch.Error!?WeightedList {
+    pub fn parse(
+        scratch: *Scratch,
+        texts: []const []const u8,
+        kind: Kind,
+    ) Scratch.Error!?WeightedList {
         const list = try parseLeniently(scratch, texts, kind);
         return if (list.is_malformed) null else list;
     }
 
     /// A malformed weight counts as 0, which refuses the item.
-    pub fn parseLeniently(scratch: *Scratch, texts: []const []const u8, kind: Kind) Scratch.Error!WeightedList {
+    pub fn parseLeniently(
+        scratch: *Scratch,
+        texts: []const []const u8,
+        kind: Kind,
+    ) Scratch.Error!WeightedList {
         var is_malformed = false;
         const members = try scratch.alloc(Weighted, texts.len);
         for (texts, members) |text, *member| {
             const item, const parameter = http_headers.partition(try scratch.lower(text), ';');
             member.item = char_scan.trim(item);
-            const weight = if (parameter) |given| parseWeight(char_scan.trim(given)) else weight_max;
+            const weight = if (parameter) |given|
+                parseWeight(char_scan.trim(given))
+            else
+                weight_max;
             member.weight = weight orelse 0;
             is_malformed = is_malformed or weight == null;
             // These are aliases (RFC 9110 sections 8.4.1.1 and 8.4.1.3).
-            if (kind == .codings and http_headers.indexOf(&.{ "x-gzip", "x-compress" }, member.item) != null) member.item = member.item[2..];
+            if (kind == .codings and
+                http_headers.indexOf(&.{ "x-gzip", "x-compress" }, member.item) != null)
+            {
+                member.item = member.item[2..];
+            }
         }
         return .{ .members = members, .is_malformed = is_malformed };
     }
 
     pub fn weightOf(self: WeightedList, item: []const u8) ?u16 {
-        for (self.members) |member| if (std.mem.eql(u8, member.item, item)) return member.weight;
+        for (self.members) |member| {
+            if (std.mem.eql(u8, member.item, item)) return member.weight;
+        }
         return null;
     }
 
     pub fn hasDuplicates(self: WeightedList) bool {
-        for (self.members, 1..) |member, next| if (weightOf(.{ .members = self.members[next..] }, member.item) != null) return true;
+        for (self.members, 1..) |member, next| {
+            if (weightOf(.{ .members = self.members[next..] }, member.item) != null) return true;
+        }
         return false;
     }
 
-    /// Return the list sorted and without default weights. A refused coding is left out if its absence
-    /// means the same: except for "identity", and if there is no "*" (RFC 9110 section 12.5.3).
+    /// Return the list sorted and without default weights. A refused coding is left out if its
+    /// absence means the same: except for "identity", and if there is no "*" (RFC 9110 section
+    /// 12.5.3).
     fn format(self: WeightedList, scratch: *Scratch, kind: Kind) Scratch.Error![]const u8 {
         const omits_refused = kind == .codings and self.weightOf("*") == null;
-        var texts = std.ArrayList([]const u8).initBuffer(try scratch.alloc([]const u8, self.members.len));
+        var texts =
+            std.ArrayList([]const u8).initBuffer(try scratch.alloc([]const u8, self.members.len));
         for (self.members) |member| {
-            if (member.weight == 0 and omits_refused and !std.mem.eql(u8, member.item, "identity")) continue;
+            if (member.weight == 0 and
+                omits_refused and
+                !std.mem.eql(u8, member.item, "identity"))
+            {
+                continue;
+            }
             texts.appendAssumeCapacity(switch (member.weight) {
                 weight_max => member.item,
                 0 => try scratch.concat(&.{ member.item, ";q=0" }),
-                else => std.mem.trimEnd(u8, try scratch.print("{s};q=0.{d:0>3}", .{ member.item, member.weight }), "0"),
+                else => std.mem.trimEnd(
+                    u8,
+                    try scratch.print("{s};q=0.{d:0>3}", .{ member.item, member.weight }),
+                    "0",
+                ),
             });
         }
         http_headers.sort(texts.items);

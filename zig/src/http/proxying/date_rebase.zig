@@ -16,11 +16,13 @@ pub const moved_body_bytes = 16384;
 const copied_body_bytes_max = 65536;
 
 /// Whether a revalidated object can keep its stored headers: they are unchanged, or rebasing
-/// reproduces the `updated` ones, apart from the time that the 304 took to arrive. Overwrites `stored`.
+/// reproduces the `updated` ones, apart from the time that the 304 took to arrive. Overwrites
+/// `stored`.
 pub fn mayKeepHead(stored: []u8, updated: []const u8, body_length: u64, born: u64) bool {
     if (std.mem.eql(u8, stored, updated)) return true;
     if (body_length <= copied_body_bytes_max) return false;
-    const date_s = date.parse((Lines.find(updated, "date") orelse return false).value, born) orelse return false;
+    const date_s = date.parse((Lines.find(updated, "date") orelse return false).value, born) orelse
+        return false;
     if (born > date_s) return false;
     move(stored, date_s, date_s);
     return std.mem.eql(u8, stored, updated);
@@ -54,13 +56,15 @@ fn find(head: []u8, name: []const u8) ?*[date.imf_length]u8 {
 }
 
 test "Date and Expires shift equally, and only forward" {
-    const text = "ETag: \"a\"\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\nexpires: Sun, 06 Nov 1994 08:59:37 GMT\r\n";
+    const text = "ETag: \"a\"\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n" ++
+        "expires: Sun, 06 Nov 1994 08:59:37 GMT\r\n";
     var head = text.*;
     move(&head, 784111777, 784112000);
     try std.testing.expectEqualStrings(text, &head);
     move(&head, 784111777 + 61, 784112000);
     try std.testing.expectEqualStrings(
-        "ETag: \"a\"\r\nDate: Sun, 06 Nov 1994 08:50:38 GMT\r\nexpires: Sun, 06 Nov 1994 09:00:38 GMT\r\n",
+        "ETag: \"a\"\r\nDate: Sun, 06 Nov 1994 08:50:38 GMT\r\n" ++
+            "expires: Sun, 06 Nov 1994 09:00:38 GMT\r\n",
         &head,
     );
     var odd = "Date: yesterday\r\n".*;

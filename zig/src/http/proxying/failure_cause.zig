@@ -37,14 +37,24 @@ pub const Cause = struct {
 
     /// Whether this node could not reach the origin, so that another one may.
     pub fn isUnreachable(self: Cause) bool {
-        return std.mem.eql(u8, self.code, "upstream_unreachable") or std.mem.eql(u8, self.proxy_error, "connection_timeout");
+        return std.mem.eql(u8, self.code, "upstream_unreachable") or
+            std.mem.eql(u8, self.proxy_error, "connection_timeout");
     }
 
     pub fn connectError(proxy_error: []const u8) Cause {
-        return .{ .code = "upstream_unreachable", .proxy_error = proxy_error, .text = "The origin server is unreachable" };
+        return .{
+            .code = "upstream_unreachable",
+            .proxy_error = proxy_error,
+            .text = "The origin server is unreachable",
+        };
     }
 
     pub fn timeout(proxy_error: []const u8, comptime phase: []const u8) Cause {
-        return .{ .status = 504, .code = "upstream_timeout", .proxy_error = proxy_error, .text = "The request to the origin server timed out (" ++ phase ++ ")" };
+        return .{
+            .status = 504,
+            .code = "upstream_timeout",
+            .proxy_error = proxy_error,
+            .text = "The request to the origin server timed out (" ++ phase ++ ")",
+        };
     }
 };

@@ -1,8 +1,8 @@
-//! The headers that a proxy adds and removes in both directions, and loop detection (RFC 9110 section
-//! 7.6, RFC 8586).
+//! The headers that a proxy adds and removes in both directions, and loop detection (RFC 9110
+//! section 7.6, RFC 8586).
 //!
-//! A client's own claims about its identity and the requested URL are removed. An origin that trusted
-//! them would let one client write into the cache of all.
+//! A client's own claims about its identity and the requested URL are removed. An origin that
+//! trusted them would let one client write into the cache of all.
 
 const std = @import("std");
 const header_classes = @import("header_classes.zig");
@@ -16,15 +16,17 @@ const Scratch = @import("../scratch.zig").Scratch;
 
 /// A request that has passed more proxies is in a loop, whatever their names.
 pub const hops_max = 64;
-/// Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every port
-/// of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
+/// Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
+/// port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 pub const own_cookie_prefix = "neurocache_";
 
 /// Headers to which this proxy appends itself.
 const traces = http_headers.staticNames(&.{ "cdn-loop", "via" });
-/// Framing and 100-continue belong to the sender, and Host must agree with the cache key. The surrogate
-/// capabilities of one client's proxies do not hold for all clients that get the response.
-const replaced = http_headers.staticNames(&.{ "content-length", "expect", "host", "surrogate-capability" });
+/// Framing and 100-continue belong to the sender, and Host must agree with the cache key. The
+/// surrogate capabilities of one client's proxies do not hold for all clients that get the
+/// response.
+const replaced =
+    http_headers.staticNames(&.{ "content-length", "expect", "host", "surrogate-capability" });
 
 /// This proxy, and the client of one request.
 pub const Hop = struct {
@@ -52,12 +54,14 @@ pub fn isClientClaim(name: []const u8) bool {
 
 /// Whether the origin receives a different value of this header than the client sent, or none.
 pub fn isRewritten(name: []const u8) bool {
-    inline for (.{ traces, replaced, hop_by_hop.names, hop_by_hop.proxy_authentication }) |set| if (set.has(name)) return true;
+    inline for (.{ traces, replaced, hop_by_hop.names, hop_by_hop.proxy_authentication }) |set| {
+        if (set.has(name)) return true;
+    }
     return char_scan.equalsIgnoringCase(name, "max-forwards") or isClientClaim(name);
 }
 
-/// Whether the request has already passed this proxy, or too many others (RFC 8586 section 2, RFC 9110
-/// section 7.6.3).
+/// Whether the request has already passed this proxy, or too many others (RFC 8586 section 2, RFC
+/// 9110 section 7.6.3).
 pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
     for (traces.keys()) |name| {
         var count: usize = 0;
@@ -66,7 +70,11 @@ pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
         if (count > hops_max) return true;
     }
     var members = request.members("cdn-loop");
-    while (members.next()) |member| if (std.ascii.eqlIgnoreCase(char_scan.trim(std.mem.sliceTo(member, ';')), cdn_id)) return true;
+    while (members.next()) |member| {
+        if (std.ascii.eqlIgnoreCase(char_scan.trim(std.mem.sliceTo(member, ';')), cdn_id)) {
+            return true;
+        }
+    }
     members = request.members("via");
     while (members.next()) |member| {
         var parts = std.mem.tokenizeAny(u8, member, " \t");
@@ -76,7 +84,8 @@ pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
     return false;
 }
 
-/// Return how many more proxies may forward the request, or null for any number (RFC 9110 section 7.6.2).
+/// Return how many more proxies may forward the request, or null for any number (RFC 9110 section
+/// 7.6.2).
 pub fn maxForwards(request: Headers) ?u32 {
     return http_headers.parseSaturating(u32, request.single("max-forwards") orelse return null);
 }
@@ -84,11 +93,25 @@ pub fn maxForwards(request: Headers) ?u32 {
 /// Return the request headers for the origin, without framing headers.
 pub fn requestHeaders(scratch: *Scratch, request: Headers, hop: Hop) Scratch.Error!Headers {
     var kept = try withoutOwnCookies(scratch, try hop_by_hop.remove(scratch, request));
-    kept = try kept.without(scratch, .{ hop_by_hop.proxy_authentication, replaced, header_classes.always_written, Untrusted{ .hop = &hop } });
-    if (maxForwards(kept)) |count| kept = try kept.replace(scratch, .{ .name = "Max-Forwards", .value = try scratch.print("{d}", .{count -| 1}) });
+    kept = try kept.without(scratch, .{
+        hop_by_hop.proxy_authentication,
+        replaced,
+        header_classes.always_written,
+        Untrusted{ .hop = &hop },
+    });
+    if (maxForwards(kept)) |count| {
+        kept = try kept.replace(scratch, .{
+            .name = "Max-Forwards",
+            .value = try scratch.print("{d}", .{count -| 1}),
+        });
+    }
     if (hop.is_relayed) kept = try overwriteProxyHeaders(scratch, kept, hop);
 
-    var all = try Headers.extend(.{}, scratch, &.{.{ .name = "Host", .value = hop.origin_host orelse hop.authority }});
+    var all = try Headers.extend(
+        .{},
+        scratch,
+        &.{.{ .name = "Host", .value = hop.origin_host orelse hop.authority }},
+    );
     all = try all.extend(scratch, (try kept.without(scratch, .{traces})).lines);
     return all.extend(scratch, &.{
         try viaLine(scratch, kept, hop.cdn_id, hop.minor_version),
@@ -106,27 +129,45 @@ const Untrusted = struct {
     pub fn has(self: Untrusted, name: []const u8) bool {
         if (header_classes.isCommon(name)) return false;
         if (self.hop.is_uncached and header_classes.isKeptIfUncached(name)) return false;
-        if (header_classes.isInternal(name) or (!self.hop.is_relayed and header_classes.isProxyHeader(name))) return true;
+        if (header_classes.isInternal(name) or
+            (!self.hop.is_relayed and header_classes.isProxyHeader(name)))
+        {
+            return true;
+        }
         return !self.hop.trusts_forwarded_host and header_classes.isMountHeader(name);
     }
 };
 
-/// Set the headers in which a trusted proxy describes the client to the values that this node knows.
-/// A proxy relays a client's header of a name that it does not write, and the two cannot be told apart.
+/// Set the headers in which a trusted proxy describes the client to the values that this node
+/// knows. A proxy relays a client's header of a name that it does not write, and the two cannot be
+/// told apart.
 fn overwriteProxyHeaders(scratch: *Scratch, headers: Headers, hop: Hop) Scratch.Error!Headers {
     const default_port = uri_reference.defaultPort(hop.scheme);
-    const port = if (uri_reference.splitAuthority(hop.scheme, hop.authority)) |parts| parts[1] else default_port;
+    const port = if (uri_reference.splitAuthority(hop.scheme, hop.authority)) |parts|
+        parts[1]
+    else
+        default_port;
     var result = headers;
     inline for (.{
         .{ header_classes.addresses, hop.client_address },
         .{ header_classes.schemes, hop.scheme },
-        .{ header_classes.tls_switches, @as([]const u8, if (std.mem.eql(u8, hop.scheme, "https")) "on" else "off") },
+        .{
+            header_classes.tls_switches,
+            @as([]const u8, if (std.mem.eql(u8, hop.scheme, "https")) "on" else "off"),
+        },
         .{ header_classes.ports, try scratch.print("{d}", .{port}) },
         .{ header_classes.hosts, hop.authority },
-        .{ http_headers.staticNames(&.{"cf-visitor"}), try scratch.concat(&.{ "{\"scheme\":\"", hop.scheme, "\"}" }) },
-    }) |known| for (known[0].keys()) |name| {
-        if (result.has(name)) result = try result.replace(scratch, .{ .name = name, .value = known[1] });
-    };
+        .{
+            http_headers.staticNames(&.{"cf-visitor"}),
+            try scratch.concat(&.{ "{\"scheme\":\"", hop.scheme, "\"}" }),
+        },
+    }) |known| {
+        for (known[0].keys()) |name| {
+            if (result.has(name)) {
+                result = try result.replace(scratch, .{ .name = name, .value = known[1] });
+            }
+        }
+    }
     return result;
 }
 
@@ -137,30 +178,69 @@ fn withoutOwnCookies(scratch: *Scratch, request: Headers) Scratch.Error!Headers 
     lines = request.values("cookie");
     while (lines.next()) |line| {
         var parts = std.mem.splitScalar(u8, line, ';');
-        while (parts.next()) |part| if (!std.mem.startsWith(u8, char_scan.trim(part), own_cookie_prefix)) try scratch.append(&kept, char_scan.trim(part));
+        while (parts.next()) |part| {
+            if (!std.mem.startsWith(u8, char_scan.trim(part), own_cookie_prefix)) {
+                try scratch.append(&kept, char_scan.trim(part));
+            }
+        }
     }
-    if (kept.items.len == 0) return request.without(scratch, .{http_headers.staticNames(&.{"cookie"})});
-    return request.replace(scratch, .{ .name = "Cookie", .value = try scratch.join("; ", kept.items) });
+    if (kept.items.len == 0) {
+        return request.without(scratch, .{http_headers.staticNames(&.{"cookie"})});
+    }
+    return request.replace(scratch, .{
+        .name = "Cookie",
+        .value = try scratch.join("; ", kept.items),
+    });
 }
 
-/// Return the end-to-end headers of an origin's interim or final response. Alt-Svc is removed too: it names
-/// ports of the origin, which are closed here or bypass the cache (RFC 7838 section 3).
+/// Return the end-to-end headers of an origin's interim or final response. Alt-Svc is removed too:
+/// it names ports of the origin, which are closed here or bypass the cache (RFC 7838 section 3).
 pub fn withoutOriginHop(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
-    return (try hop_by_hop.remove(scratch, response)).without(scratch, .{http_headers.staticNames(&.{"alt-svc"})});
+    return (try hop_by_hop.remove(scratch, response)).without(
+        scratch,
+        .{http_headers.staticNames(&.{"alt-svc"})},
+    );
 }
 
 /// Return the headers of an origin's final response for the client, with this proxy in Via.
-pub fn responseHeaders(scratch: *Scratch, response: Headers, cdn_id: []const u8, minor_version: u8) Scratch.Error!Headers {
+pub fn responseHeaders(
+    scratch: *Scratch,
+    response: Headers,
+    cdn_id: []const u8,
+    minor_version: u8,
+) Scratch.Error!Headers {
     const kept = try withoutOriginHop(scratch, response);
     const others = try kept.without(scratch, .{http_headers.staticNames(&.{"via"})});
     return others.extend(scratch, &.{try viaLine(scratch, kept, cdn_id, minor_version)});
 }
 
-fn viaLine(scratch: *Scratch, headers: Headers, cdn_id: []const u8, minor_version: u8) Scratch.Error!Header {
-    return .{ .name = "Via", .value = try appendMember(scratch, headers, "via", try scratch.print("1.{d} {s}", .{ minor_version, cdn_id })) };
+fn viaLine(
+    scratch: *Scratch,
+    headers: Headers,
+    cdn_id: []const u8,
+    minor_version: u8,
+) Scratch.Error!Header {
+    return .{
+        .name = "Via",
+        .value = try appendMember(
+            scratch,
+            headers,
+            "via",
+            try scratch.print("1.{d} {s}", .{ minor_version, cdn_id }),
+        ),
+    };
 }
 
 /// Return the value of the list header `name` with `member` added at its end.
-pub fn appendMember(scratch: *Scratch, headers: Headers, name: []const u8, member: []const u8) Scratch.Error![]const u8 {
-    return try scratch.concat(&.{ try headers.combined(scratch, name) orelse return member, ", ", member });
+pub fn appendMember(
+    scratch: *Scratch,
+    headers: Headers,
+    name: []const u8,
+    member: []const u8,
+) Scratch.Error![]const u8 {
+    return try scratch.concat(&.{
+        try headers.combined(scratch, name) orelse return member,
+        ", ",
+        member,
+    });
 }

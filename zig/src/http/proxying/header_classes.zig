@@ -3,8 +3,8 @@
 //! Any header that reaches an origin can affect its response, and most are not in the cache key. A
 //! denylist would never be complete, so this file has an allowlist of ignored headers. The response
 //! to a request with any other header is not shared, unless that header is in Vary or in the site's
-//! cache key. An origin whose response depends on an ignored header, such as User-Agent, must list it
-//! in Vary, as for any cache (RFC 9111 section 4.1).
+//! cache key. An origin whose response depends on an ignored header, such as User-Agent, must list
+//! it in Vary, as for any cache (RFC 9111 section 4.1).
 //!
 //! docs/reference/request-headers.md lists the headers that are removed.
 //! Header values are not examined here; see rules/implicit_vary.zig and rules/ignored_cookies.zig.
@@ -81,8 +81,8 @@ pub const always_written = nameSet(
     \\forwarded x-forwarded x-forwarded-for x-forwarded-host x-forwarded-proto
 );
 
-/// The remaining proxy headers. Vendor-specific ones are assumed not to affect a cacheable response;
-/// otherwise the site would serve the wrong responses even without an attack.
+/// The remaining proxy headers. Vendor-specific ones are assumed not to affect a cacheable
+/// response; otherwise the site would serve the wrong responses even without an attack.
 const other_proxy_headers = nameSet(
     \\x-client-port x-coming-from x-country-code x-custom-ip-authorization x-nginx-proxy x-real-port
 );
@@ -110,7 +110,8 @@ const credentials = nameSet(
     \\authorization cookie forwarded x-forwarded-for
 );
 
-/// Headers that common clients send to every URL, and that do not by themselves change the response.
+/// Headers that common clients send to every URL, and that do not by themselves change the
+/// response.
 const ignored = nameSet(
     // RFC 9110, 9111 and related. An origin that depends on one must list it in Vary.
     \\accept accept-charset accept-datetime accept-encoding accept-language age authorization cache-control
@@ -153,8 +154,8 @@ const common = nameSet(
     \\accept accept-encoding accept-language cookie priority referer upgrade-insecure-requests user-agent
 );
 
-/// Whether browsers send this header with most requests. Such a header is ignored and is in no other
-/// class, so testing this first saves searching the lists.
+/// Whether browsers send this header with most requests. Such a header is ignored and is in no
+/// other class, so testing this first saves searching the lists.
 pub fn isCommon(name: []const u8) bool {
     return std.ascii.startsWithIgnoreCase(name, "sec-") or common.has(name);
 }
@@ -195,7 +196,8 @@ pub fn isProxyHeader(name: []const u8) bool {
     const plain = PlainName.of(name);
     const text = plain.text();
     if (isOverwritten(text) or other_proxy_headers.has(text) or isIdentity(text)) return true;
-    return http_headers.startsWithAny(text, vendor_prefixes) or http_headers.startsWithAny(text, proxy_prefixes);
+    return http_headers.startsWithAny(text, vendor_prefixes) or
+        http_headers.startsWithAny(text, proxy_prefixes);
 }
 
 /// Whether a header gives the origin the public URL or path prefix at which it is mounted.
@@ -203,8 +205,11 @@ pub fn isMountHeader(name: []const u8) bool {
     const plain = PlainName.of(name);
     for ([_][]const u8{ "x-forwarded-", "x-original-", "x-envoy-original-" }) |prefix| {
         const rest = std.mem.cutPrefix(u8, plain.text(), prefix) orelse continue;
-        if (http_headers.indexOf(&.{ "authority", "prefix", "root", "uri", "url" }, rest) != null) return true;
-        return http_headers.startsWithAny(rest, &.{ "base", "context", "host", "path", "script" }) and !std.mem.eql(u8, rest, "host");
+        if (http_headers.indexOf(&.{ "authority", "prefix", "root", "uri", "url" }, rest) != null) {
+            return true;
+        }
+        return http_headers.startsWithAny(rest, &.{ "base", "context", "host", "path", "script" }) and
+            !std.mem.eql(u8, rest, "host");
     }
     return std.mem.eql(u8, plain.text(), "x-forward-port");
 }
@@ -217,18 +222,23 @@ pub fn identifiesClient(name: []const u8) bool {
 
 /// Whether a request header is known not to affect the response, which can then be shared.
 ///
-/// This includes proxy headers that this node overwrites, and vendor-specific ones. It excludes mount
-/// paths such as X-Forwarded-Prefix: many proxies relay the client's value, which would let a client
-/// control every link in the page.
+/// This includes proxy headers that this node overwrites, and vendor-specific ones. It excludes
+/// mount paths such as X-Forwarded-Prefix: many proxies relay the client's value, which would let a
+/// client control every link in the page.
 pub fn isIgnored(name: []const u8) bool {
-    if (ignored.has(name) or isOverwritten(name) or http_headers.startsWithAny(name, ignored_prefixes)) return true;
+    if (ignored.has(name) or
+        isOverwritten(name) or
+        http_headers.startsWithAny(name, ignored_prefixes))
+    {
+        return true;
+    }
     return !isIdentity(name) and http_headers.startsWithAny(name, vendor_prefixes);
 }
 
 /// Whether a header might affect the response to `request`.
 ///
-/// Some headers are ignored only together with the one that selects the kind of response. Legitimate
-/// clients never send them alone, and an origin might then return a page fragment.
+/// Some headers are ignored only together with the one that selects the kind of response.
+/// Legitimate clients never send them alone, and an origin might then return a page fragment.
 pub fn mayAffectResponse(name: []const u8, request: http_headers.Headers) bool {
     if (isCommon(name) or isIgnored(name)) return false;
     return !request.has(companion_of.get(name) orelse return true);
@@ -247,7 +257,9 @@ const companion_of = std.StaticStringMapWithEql([]const u8, std.static_string_ma
 const overwritten = .{ always_written, addresses, schemes, tls_switches, ports, hosts };
 
 fn isOverwritten(name: []const u8) bool {
-    inline for (overwritten) |set| if (set.has(name)) return true;
+    inline for (overwritten) |set| {
+        if (set.has(name)) return true;
+    }
     return false;
 }
 
@@ -255,15 +267,17 @@ fn isIdentity(name: []const u8) bool {
     return identities.has(name) or http_headers.startsWithAny(name, identity_prefixes);
 }
 
-/// A name as CGI-like origins read it: lowercase, with hyphens for underscores. It is truncated at a
-/// length that no listed name or prefix reaches.
+/// A name as CGI-like origins read it: lowercase, with hyphens for underscores. It is truncated at
+/// a length that no listed name or prefix reaches.
 const PlainName = struct {
     bytes: [64]u8 = undefined,
     length: usize,
 
     fn of(name: []const u8) PlainName {
         var self = PlainName{ .length = @min(name.len, 64) };
-        for (name[0..self.length], self.bytes[0..self.length]) |byte, *out| out.* = if (byte == '_') '-' else char_scan.lower(byte);
+        for (name[0..self.length], self.bytes[0..self.length]) |byte, *out| {
+            out.* = if (byte == '_') '-' else char_scan.lower(byte);
+        }
         return self;
     }
 
@@ -292,6 +306,8 @@ fn words(comptime text: []const u8) []const []const u8 {
 
 test "the shortcut for common headers agrees with the lists" {
     for (comptime common.keys() ++ [_][]const u8{"sec-fetch-mode"}) |name| {
-        try std.testing.expect(isIgnored(name) and !isInternal(name) and !isProxyHeader(name) and !isMountHeader(name));
+        try std.testing.expect(
+            isIgnored(name) and !isInternal(name) and !isProxyHeader(name) and !isMountHeader(name),
+        );
     }
 }

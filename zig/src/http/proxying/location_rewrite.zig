@@ -1,5 +1,5 @@
-//! Rewrites references to the origin in Location, Content-Location and Refresh, which a client could
-//! not follow, to the host that the client requested.
+//! Rewrites references to the origin in Location, Content-Location and Refresh, which a client
+//! could not follow, to the host that the client requested.
 //!
 //! The same host with another scheme is another location: a redirect from HTTP to HTTPS must not be
 //! turned back.
@@ -19,10 +19,15 @@ const Origin = struct {
     port: u32,
 
     fn init(scheme: []const u8, authority: []const u8) ?Origin {
-        if (!std.ascii.eqlIgnoreCase(scheme, "http") and !std.ascii.eqlIgnoreCase(scheme, "https")) return null;
+        if (!std.ascii.eqlIgnoreCase(scheme, "http") and
+            !std.ascii.eqlIgnoreCase(scheme, "https"))
+        {
+            return null;
+        }
         if (std.mem.indexOfScalar(u8, authority, '@') != null) return null;
         const host, const port = uri_reference.splitAuthority(scheme, authority) orelse return null;
-        return if (host.len == 0) null else .{ .scheme = scheme, .host = std.mem.trimEnd(u8, host, "."), .port = port };
+        if (host.len == 0) return null;
+        return .{ .scheme = scheme, .host = std.mem.trimEnd(u8, host, "."), .port = port };
     }
 
     fn parse(url: []const u8) ?Origin {
@@ -31,31 +36,49 @@ const Origin = struct {
     }
 
     fn equals(self: Origin, other: Origin) bool {
-        return self.port == other.port and std.ascii.eqlIgnoreCase(self.scheme, other.scheme) and std.ascii.eqlIgnoreCase(self.host, other.host);
+        return self.port == other.port and
+            std.ascii.eqlIgnoreCase(self.scheme, other.scheme) and
+            std.ascii.eqlIgnoreCase(self.host, other.host);
     }
 };
 
 /// Return the response headers with `public_url` in place of the origin.
 ///
-/// `origin_host` is the Host that the origin received, if it is not the client's. `public_url` is the
-/// scheme, "://" and the authority as the client wrote them.
-pub fn apply(scratch: *Scratch, response: Headers, origin_url: []const u8, origin_host: ?[]const u8, public_url: []const u8) Scratch.Error!Headers {
+/// `origin_host` is the Host that the origin received, if it is not the client's. `public_url` is
+/// the scheme, "://" and the authority as the client wrote them.
+pub fn apply(
+    scratch: *Scratch,
+    response: Headers,
+    origin_url: []const u8,
+    origin_host: ?[]const u8,
+    public_url: []const u8,
+) Scratch.Error!Headers {
     // A server on a Unix socket calls itself localhost.
-    const own = Origin.parse(origin_url) orelse Origin{ .scheme = "http", .host = "localhost", .port = 80 };
+    const own = Origin.parse(origin_url) orelse
+        Origin{ .scheme = "http", .host = "localhost", .port = 80 };
     var aliases = [_]?Origin{ own, Origin.init(own.scheme, origin_host orelse ""), null };
     // A server that receives the client's host appends the port on which it listens itself.
-    if (own.port != uri_reference.defaultPort(own.scheme)) if (Origin.parse(public_url)) |public| {
-        aliases[2] = .{ .scheme = own.scheme, .host = public.host, .port = own.port };
-    };
+    if (own.port != uri_reference.defaultPort(own.scheme)) {
+        if (Origin.parse(public_url)) |public| {
+            aliases[2] = .{ .scheme = own.scheme, .host = public.host, .port = own.port };
+        }
+    }
     const lines = try scratch.alloc(http_headers.Header, response.lines.len);
     for (response.lines, lines) |line, *out| {
         out.* = line;
-        if (rewritten.has(line.name)) out.value = try rewrite(scratch, line.value, &aliases, public_url);
+        if (rewritten.has(line.name)) {
+            out.value = try rewrite(scratch, line.value, &aliases, public_url);
+        }
     }
     return .{ .lines = lines };
 }
 
-fn rewrite(scratch: *Scratch, value: []const u8, aliases: []const ?Origin, public_url: []const u8) Scratch.Error![]const u8 {
+fn rewrite(
+    scratch: *Scratch,
+    value: []const u8,
+    aliases: []const ?Origin,
+    public_url: []const u8,
+) Scratch.Error![]const u8 {
     const url = skipRefreshDelay(value);
     const before = value[0 .. value.len - url.len];
     const end = originPart(url).len;
@@ -63,9 +86,15 @@ fn rewrite(scratch: *Scratch, value: []const u8, aliases: []const ?Origin, publi
     for (aliases) |optional| {
         const alias = optional orelse continue;
         // A reference without a scheme has the client's, whichever the origin uses.
-        const named = Origin.init(parts.scheme orelse alias.scheme, parts.authority orelse return value) orelse return value;
+        const named = Origin.init(
+            parts.scheme orelse alias.scheme,
+            parts.authority orelse return value,
+        ) orelse return value;
         if (!named.equals(alias)) continue;
-        const start = if (parts.scheme == null) std.mem.indexOf(u8, public_url, "//") orelse 0 else 0;
+        const start = if (parts.scheme == null)
+            std.mem.indexOf(u8, public_url, "//") orelse 0
+        else
+            0;
         return try scratch.concat(&.{ before, public_url[start..], url[end..] });
     }
     return value;
@@ -73,28 +102,53 @@ fn rewrite(scratch: *Scratch, value: []const u8, aliases: []const ?Origin, publi
 
 /// Return the response headers without a route's `base_path` in URLs that have no host or that of
 /// `public_url`. Call `apply` first.
-pub fn removeBasePath(scratch: *Scratch, response: Headers, base_path: []const u8, public_url: []const u8) Scratch.Error!Headers {
+pub fn removeBasePath(
+    scratch: *Scratch,
+    response: Headers,
+    base_path: []const u8,
+    public_url: []const u8,
+) Scratch.Error!Headers {
     const lines = try scratch.alloc(http_headers.Header, response.lines.len);
     for (response.lines, lines) |line, *out| {
         out.* = line;
-        if (rewritten.has(line.name)) out.value = try removeFrom(scratch, line.value, base_path, public_url);
+        if (rewritten.has(line.name)) {
+            out.value = try removeFrom(scratch, line.value, base_path, public_url);
+        }
     }
     return .{ .lines = lines };
 }
 
-fn removeFrom(scratch: *Scratch, value: []const u8, base_path: []const u8, public_url: []const u8) Scratch.Error![]const u8 {
+fn removeFrom(
+    scratch: *Scratch,
+    value: []const u8,
+    base_path: []const u8,
+    public_url: []const u8,
+) Scratch.Error![]const u8 {
     const url = skipRefreshDelay(value);
     var start = originPart(url);
     const rest = std.mem.cutPrefix(u8, url[start.len..], base_path) orelse return value;
-    if (base_path.len == 0 or (rest.len > 0 and std.mem.indexOfScalar(u8, "/?#\"'", rest[0]) == null)) return value;
-    if (start.len > 0 and !std.ascii.eqlIgnoreCase(authorityOf(start), authorityOf(public_url))) return value;
+    if (base_path.len == 0 or
+        (rest.len > 0 and std.mem.indexOfScalar(u8, "/?#\"'", rest[0]) == null))
+    {
+        return value;
+    }
+    if (start.len > 0 and !std.ascii.eqlIgnoreCase(authorityOf(start), authorityOf(public_url))) {
+        return value;
+    }
     // A browser would take the next segment for a host.
-    if (start.len == 0 and http_headers.startsWithAny(rest, &.{ "//", "/\\", "/\t" })) start = public_url;
-    return try scratch.concat(&.{ value[0 .. value.len - url.len], start, if (std.mem.startsWith(u8, rest, "/")) "" else "/", rest });
+    if (start.len == 0 and http_headers.startsWithAny(rest, &.{ "//", "/\\", "/\t" })) {
+        start = public_url;
+    }
+    return try scratch.concat(&.{
+        value[0 .. value.len - url.len],
+        start,
+        if (std.mem.startsWith(u8, rest, "/")) "" else "/",
+        rest,
+    });
 }
 
-/// Return the scheme, "//" and authority with which an HTTP URL begins. The scheme may be absent. The
-/// result is empty for any other reference.
+/// Return the scheme, "//" and authority with which an HTTP URL begins. The scheme may be absent.
+/// The result is empty for any other reference.
 fn originPart(url: []const u8) []const u8 {
     for ([_][]const u8{ "//", "http://", "https://" }) |prefix| {
         if (!std.ascii.startsWithIgnoreCase(url, prefix)) continue;
@@ -113,7 +167,9 @@ fn skipRefreshDelay(value: []const u8) []const u8 {
     const after_delay = std.mem.trimStart(u8, value, "0123456789.");
     if (after_delay.len == value.len) return value;
     var rest = skipOneOf(after_delay, ";,") orelse return value;
-    if (std.ascii.startsWithIgnoreCase(rest, "url")) rest = skipOneOf(rest["url".len..], "=") orelse return value;
+    if (std.ascii.startsWithIgnoreCase(rest, "url")) {
+        rest = skipOneOf(rest["url".len..], "=") orelse return value;
+    }
     return if (http_headers.startsWithAny(rest, &.{ "\"", "'" })) rest[1..] else rest;
 }
 

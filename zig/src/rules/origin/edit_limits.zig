@@ -1,8 +1,9 @@
 //! Limits on `[[site.response_headers]]` rules that edit caching headers.
 //!
-//! A rule such as `Cache-Control: public, max-age=31536000` is written for a path's regular content.
-//! On an error or a personal response it would make browsers and other caches keep that response, and
-//! no purge reaches them. On such responses a rule may restrict caching, but not extend it.
+//! A rule such as `Cache-Control: public, max-age=31536000` is written for a path's regular
+//! content. On an error or a personal response it would make browsers and other caches keep that
+//! response, and no purge reaches them. On such responses a rule may restrict caching, but not
+//! extend it.
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
@@ -15,52 +16,101 @@ const Directives = cache_control.Directives;
 const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
-pub const caching_headers = [_][]const u8{ "cache-control", "cdn-cache-control", "expires", "last-modified", "pragma", "surrogate-control" };
+pub const caching_headers = [_][]const u8{
+    "cache-control",
+    "cdn-cache-control",
+    "expires",
+    "last-modified",
+    "pragma",
+    "surrogate-control",
+};
 /// An Expires date before this is in the past on any client's clock.
 const year_2020_s = 1_577_836_800;
 
 /// The widest caching that a header rule may grant a response: any cache, browsers only, or none.
 pub const Scope = enum { shared, browser, none };
 
-/// Return `.none` for errors and uncacheable methods, and `.browser` if the origin's response may be
-/// personal. Set-Cookie is not considered. `keyed` are the request headers in the site's cache key.
-pub fn classify(scratch: *Scratch, request: CacheRequest, status: u16, response: Headers, keyed: vary.Names) Scratch.Error!Scope {
-    if (!classification.isCacheable(request.method) or !classification.isHeuristicallyCacheable(status) or !classification.isNonError(status)) return .none;
+/// Return `.none` for errors and uncacheable methods, and `.browser` if the origin's response may
+/// be personal. Set-Cookie is not considered. `keyed` are the request headers in the site's cache
+/// key.
+pub fn classify(
+    scratch: *Scratch,
+    request: CacheRequest,
+    status: u16,
+    response: Headers,
+    keyed: vary.Names,
+) Scratch.Error!Scope {
+    if (!classification.isCacheable(request.method) or
+        !classification.isHeuristicallyCacheable(status) or
+        !classification.isNonError(status))
+    {
+        return .none;
+    }
     const directives = try directivesOf(scratch, response);
     if (directives.has(.no_store) or directives.isUnqualified(.private)) return .browser;
-    if (request.message.headers.has("authorization") and !directives.allowsAuthorized()) return .browser;
+    if (request.message.headers.has("authorization") and !directives.allowsAuthorized()) {
+        return .browser;
+    }
     if (longestUseS(&directives) > 0) return .shared;
     // An unknown header, such as X-Api-Key, may identify the client as a session cookie does.
-    const selecting = try http_headers.NameSet.init(scratch, &.{ keyed, try vary.parse(scratch, response) orelse &.{} });
-    for (request.unkeyed) |name| if (!selecting.has(name)) return .browser;
+    const selecting = try http_headers.NameSet.init(scratch, &.{
+        keyed,
+        try vary.parse(scratch, response) orelse &.{},
+    });
+    for (request.unkeyed) |name| {
+        if (!selecting.has(name)) return .browser;
+    }
     return if (request.message.has_session_cookie) .browser else .shared;
 }
 
-/// Return the `edited` headers, in which a caching header has its `original` value again if the edit
-/// would let caches outside `scope` store the response.
-pub fn enforce(scratch: *Scratch, original: Headers, edited: Headers, scope: Scope) Scratch.Error!Headers {
+/// Return the `edited` headers, in which a caching header has its `original` value again if the
+/// edit would let caches outside `scope` store the response.
+pub fn enforce(
+    scratch: *Scratch,
+    original: Headers,
+    edited: Headers,
+    scope: Scope,
+) Scratch.Error!Headers {
     if (scope == .shared) return edited;
     var limited = edited;
     for (caching_headers) |name| {
         const value = try edited.combined(scratch, name);
-        if (vary.areEqual(value, try original.combined(scratch, name)) or try isAllowed(scratch, name, value, original, scope)) continue;
+        if (vary.areEqual(value, try original.combined(scratch, name)) or
+            try isAllowed(scratch, name, value, original, scope))
+        {
+            continue;
+        }
         const named = http_headers.NameSet{ .names = &.{name} };
-        limited = try (try limited.without(scratch, .{named})).extend(scratch, (try original.only(scratch, .{named})).lines);
+        limited = try (try limited.without(scratch, .{named})).extend(
+            scratch,
+            (try original.only(scratch, .{named})).lines,
+        );
     }
     return limited;
 }
 
 /// Whether the header `name` may be set to `value`, or removed if that is null.
-fn isAllowed(scratch: *Scratch, name: []const u8, value: ?[]const u8, original: Headers, scope: Scope) Scratch.Error!bool {
+fn isAllowed(
+    scratch: *Scratch,
+    name: []const u8,
+    value: ?[]const u8,
+    original: Headers,
+    scope: Scope,
+) Scratch.Error!bool {
     // Last-Modified enables heuristic freshness.
     if (std.mem.eql(u8, name, "last-modified")) return value == null;
     if (std.mem.eql(u8, name, "pragma")) return value != null;
-    if (std.mem.eql(u8, name, "expires")) return (date.parseSigned(value orelse return false, year_2020_s) orelse 0) < year_2020_s;
+    if (std.mem.eql(u8, name, "expires")) {
+        return (date.parseSigned(value orelse return false, year_2020_s) orelse 0) < year_2020_s;
+    }
     if (value) |text| {
         const new = try directivesOf(scratch, .{ .lines = &.{.{ .name = name, .value = text }} });
         return isWithin(&new, &try directivesOf(scratch, original), scope);
     }
-    const removed = try directivesOf(scratch, try original.only(scratch, .{http_headers.NameSet{ .names = &.{name} }}));
+    const removed = try directivesOf(
+        scratch,
+        try original.only(scratch, .{http_headers.NameSet{ .names = &.{name} }}),
+    );
     return longestUseS(&removed) > 0 and !removed.has(.private);
 }
 
@@ -71,7 +121,9 @@ fn isWithin(new: *const Directives, old: *const Directives, scope: Scope) bool {
     if (scope == .browser and is_private) return true;
     if (old.isUnqualified(.private) and !is_private) return false;
     if (longestUseS(new) > longestUseS(old)) return false;
-    if (scope == .browser and longestUseS(new) > 0 and new.allowsAuthorized()) return old.allowsAuthorized();
+    if (scope == .browser and longestUseS(new) > 0 and new.allowsAuthorized()) {
+        return old.allowsAuthorized();
+    }
     return is_private or new.has(.max_age) or new.has(.s_maxage) or new.has(.no_cache);
 }
 
@@ -79,7 +131,8 @@ fn isWithin(new: *const Directives, old: *const Directives, scope: Scope) bool {
 fn longestUseS(directives: *const Directives) u64 {
     if (directives.has(.no_store) or directives.isUnqualified(.no_cache)) return 0;
     const fresh_s: u64 = @max(directives.seconds(.max_age) orelse 0, directives.seconds(.s_maxage) orelse 0);
-    return fresh_s + @max(directives.seconds(.stale_while_revalidate) orelse 0, directives.seconds(.stale_if_error) orelse 0);
+    return fresh_s +
+        @max(directives.seconds(.stale_while_revalidate) orelse 0, directives.seconds(.stale_if_error) orelse 0);
 }
 
 fn directivesOf(scratch: *Scratch, response: Headers) Scratch.Error!Directives {

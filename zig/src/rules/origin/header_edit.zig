@@ -11,7 +11,8 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Request headers that address this cache, whatever the origin receives.
 const for_this_cache = http_headers.staticNames(&.{
-    "cache-control", "if-match", "if-modified-since", "if-none-match", "if-range", "if-unmodified-since", "pragma", "range",
+    "cache-control", "if-match",            "if-modified-since", "if-none-match",
+    "if-range",      "if-unmodified-since", "pragma",            "range",
 });
 
 /// The changes that one header rule makes.
@@ -20,26 +21,51 @@ pub const Edit = struct {
     removed_cookies: []const wildcard.Pattern,
     lines: []const struct { header: http_headers.Header, is_client_address: bool },
 
-    pub fn apply(self: *const Edit, scratch: *Scratch, headers: Headers, client_address: []const u8) Scratch.Error!Headers {
+    pub fn apply(
+        self: *const Edit,
+        scratch: *Scratch,
+        headers: Headers,
+        client_address: []const u8,
+    ) Scratch.Error!Headers {
         var edited = try self.removeCookies(scratch, try headers.without(scratch, .{self.removed}));
         for (self.lines) |line| {
-            edited = try edited.replace(scratch, .{ .name = line.header.name, .value = if (line.is_client_address) client_address else line.header.value });
+            edited = try edited.replace(scratch, .{
+                .name = line.header.name,
+                .value = if (line.is_client_address) client_address else line.header.value,
+            });
         }
         return edited;
     }
 
-    /// Return request headers without those that the rule removes or replaces, which cannot select a
-    /// variant. Those in `keyed` stay. So does one that is set to the client's address, with that value.
-    pub fn hide(self: *const Edit, scratch: *Scratch, headers: Headers, client_address: []const u8, keyed: http_headers.NameSet) Scratch.Error!Headers {
-        var visible = try self.removeCookies(scratch, try headers.without(scratch, .{Hidden{ .edit = self, .keyed = keyed }}));
+    /// Return request headers without those that the rule removes or replaces, which cannot select
+    /// a variant. Those in `keyed` stay. So does one that is set to the client's address, with that
+    /// value.
+    pub fn hide(
+        self: *const Edit,
+        scratch: *Scratch,
+        headers: Headers,
+        client_address: []const u8,
+        keyed: http_headers.NameSet,
+    ) Scratch.Error!Headers {
+        var visible = try self.removeCookies(
+            scratch,
+            try headers.without(scratch, .{Hidden{ .edit = self, .keyed = keyed }}),
+        );
         for (self.lines) |line| {
-            if (line.is_client_address) visible = try visible.replace(scratch, .{ .name = line.header.name, .value = client_address });
+            if (line.is_client_address) {
+                visible = try visible.replace(scratch, .{
+                    .name = line.header.name,
+                    .value = client_address,
+                });
+            }
         }
         return visible;
     }
 
     pub fn setsClientAddress(self: *const Edit, name: []const u8) bool {
-        for (self.lines) |line| if (line.is_client_address and line.header.is(name)) return true;
+        for (self.lines) |line| {
+            if (line.is_client_address and line.header.is(name)) return true;
+        }
         return false;
     }
 
@@ -51,11 +77,20 @@ pub const Edit = struct {
             var parts = std.mem.splitScalar(u8, line, ';');
             while (parts.next()) |part| {
                 const cookie = char_scan.trim(part);
-                if (cookie.len > 0 and !wildcard.matchesAny(self.removed_cookies, .exact, std.mem.sliceTo(cookie, '='))) try scratch.append(&kept, cookie);
+                if (cookie.len > 0 and
+                    !wildcard.matchesAny(self.removed_cookies, .exact, std.mem.sliceTo(cookie, '=')))
+                {
+                    try scratch.append(&kept, cookie);
+                }
             }
         }
-        if (kept.items.len == 0) return headers.without(scratch, .{http_headers.staticNames(&.{"cookie"})});
-        return headers.replace(scratch, .{ .name = "Cookie", .value = try scratch.join("; ", kept.items) });
+        if (kept.items.len == 0) {
+            return headers.without(scratch, .{http_headers.staticNames(&.{"cookie"})});
+        }
+        return headers.replace(scratch, .{
+            .name = "Cookie",
+            .value = try scratch.join("; ", kept.items),
+        });
     }
 };
 
@@ -78,7 +113,9 @@ const Hidden = struct {
 
     pub fn has(self: Hidden, name: []const u8) bool {
         if (for_this_cache.has(name) or self.keyed.has(name)) return false;
-        for (self.edit.lines) |line| if (std.ascii.eqlIgnoreCase(line.header.name, name)) return true;
+        for (self.edit.lines) |line| {
+            if (std.ascii.eqlIgnoreCase(line.header.name, name)) return true;
+        }
         return self.edit.removed.has(name);
     }
 };

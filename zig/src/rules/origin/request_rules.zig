@@ -1,10 +1,13 @@
-//! Applies a site's rules to a request on its way to an origin. response_rules.zig handles the way back.
+//! Applies a site's rules to a request on its way to an origin. response_rules.zig handles the way
+//! back.
 //!
-//! `prepare` turns a client's request into the one that the caching rules see. After they have added or
-//! removed preconditions and ranges, `target` and `headers` give the request for the origin.
+//! `prepare` turns a client's request into the one that the caching rules see. After they have
+//! added or removed preconditions and ranges, `target` and `headers` give the request for the
+//! origin.
 //!
 //! Every function in this directory is pure, like those in http/caching. Results point into the
-//! `Scratch`, the arguments and the site table. Python calls them through engine/origin_rules_abi.zig.
+//! `Scratch`, the arguments and the site table. Python calls them through
+//! engine/origin_rules_abi.zig.
 
 const std = @import("std");
 const cache_key = @import("../cache_key.zig");
@@ -25,7 +28,8 @@ const Names = vary.Names;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Site = @import("../site_table.zig").Site;
 
-/// The client address of background requests; see `ANONYMOUS_ADDRESS` in neuro/engine/internal_request_info.py.
+/// The client address of background requests; see `ANONYMOUS_ADDRESS` in
+/// neuro/engine/internal_request_info.py.
 pub const anonymous_address = "192.88.99.1";
 /// Source: W3C Note "Edge Architecture Specification" 1.0, section 2.2.
 const surrogate_capability = "NeuroCache=\"Surrogate/1.0\"";
@@ -35,12 +39,21 @@ pub const CacheRequest = struct {
     method: []const u8,
     /// Its `uri` is the primary cache key.
     message: types.Request,
-    /// The headers that might affect the response. Unless they all select its variant, it is not shared.
+    /// The headers that might affect the response. Unless they all select its variant, it is not
+    /// shared.
     unkeyed: Names,
 };
 
 /// Return a client's request with the headers by which the origin can select a response.
-pub fn prepare(scratch: *Scratch, site: *const Site, decision: *const Decision, method: []const u8, key: []const u8, client_headers: Headers, hop: forwarding.Hop) Scratch.Error!CacheRequest {
+pub fn prepare(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    method: []const u8,
+    key: []const u8,
+    client_headers: Headers,
+    hop: forwarding.Hop,
+) Scratch.Error!CacheRequest {
     var own = hop;
     own.is_uncached = hop.is_uncached or decision.bypasses_cache or
         reuse.findBypassReason(method, client_headers, false) != null;
@@ -49,11 +62,20 @@ pub fn prepare(scratch: *Scratch, site: *const Site, decision: *const Decision, 
     var edits = decision.actions(.request_headers, null);
     while (edits.next()) |edit| {
         const negotiated: Names = if (site.codings.len > 0) &.{vary.accept_encoding} else &.{};
-        visible = try edit.hide(scratch, visible, hop.client_address, try .init(scratch, &.{ site.key.selecting_names, negotiated }));
+        visible = try edit.hide(
+            scratch,
+            visible,
+            hop.client_address,
+            try .init(scratch, &.{ site.key.selecting_names, negotiated }),
+        );
     }
-    // Range is defined only for GET (RFC 9110 section 14.2), but many origins also apply it to HEAD.
+    // Range is defined only for GET (RFC 9110 section 14.2), but many origins also apply it to
+    // HEAD.
     if (!own.is_uncached and std.mem.eql(u8, method, "HEAD")) {
-        visible = try visible.without(scratch, .{http_headers.staticNames(&.{ "range", "if-range" })});
+        visible = try visible.without(
+            scratch,
+            .{http_headers.staticNames(&.{ "range", "if-range" })},
+        );
     }
     if (!own.is_uncached and hasImplicitVary(key)) {
         const sent = try vary.normalize(scratch, "accept", visible) orelse "";
@@ -73,26 +95,42 @@ pub fn prepare(scratch: *Scratch, site: *const Site, decision: *const Decision, 
     };
 }
 
-/// Whether the request has a session cookie or an HTTP message signature (RFC 9421), which can identify
-/// a user in the same way. Crawlers and ActivityPub servers also sign their requests for public content,
-/// so a signature does not prevent sharing a response with an explicit lifetime.
+/// Whether the request has a session cookie or an HTTP message signature (RFC 9421), which can
+/// identify a user in the same way. Crawlers and ActivityPub servers also sign their requests for
+/// public content, so a signature does not prevent sharing a response with an explicit lifetime.
 fn hasSession(site: *const Site, request: Headers) bool {
-    if (request.has("signature") and !wildcard.matchesAny(site.origin.ignored_headers, .exact, "signature")) return true;
+    if (request.has("signature") and
+        !wildcard.matchesAny(site.origin.ignored_headers, .exact, "signature"))
+    {
+        return true;
+    }
     return !site.cookies.areAllAmong(request);
 }
 
 fn isForBucket(site: *const Site, decision: *const Decision) bool {
-    for (site.origin.bucket_routes) |index| if (index == routeIndex(decision)) return true;
+    for (site.origin.bucket_routes) |index| {
+        if (index == routeIndex(decision)) return true;
+    }
     return false;
 }
 
 /// Return request headers with those that the cache key derives, and with the negotiated coding.
 pub fn select(scratch: *Scratch, site: *const Site, request: Headers) Scratch.Error!Headers {
-    return content_coding.negotiate(scratch, try site.key.withDerivedHeaders(scratch, request), site.codings);
+    return content_coding.negotiate(
+        scratch,
+        try site.key.withDerivedHeaders(scratch, request),
+        site.codings,
+    );
 }
 
 /// Return the request headers that neither the built-in list nor the site ignores.
-pub fn findUnkeyed(scratch: *Scratch, site: *const Site, decision: *const Decision, key: []const u8, request: Headers) Scratch.Error!Names {
+pub fn findUnkeyed(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    key: []const u8,
+    request: Headers,
+) Scratch.Error!Names {
     var found: std.ArrayList([]const u8) = .empty;
     for (request.lines) |line| {
         if (!header_classes.mayAffectResponse(line.name, request)) continue;
@@ -102,13 +140,21 @@ pub fn findUnkeyed(scratch: *Scratch, site: *const Site, decision: *const Decisi
     return (try http_headers.NameSet.init(scratch, &.{found.items})).names;
 }
 
-fn isIgnoredBySite(site: *const Site, decision: *const Decision, key: []const u8, name: []const u8) bool {
+fn isIgnoredBySite(
+    site: *const Site,
+    decision: *const Decision,
+    key: []const u8,
+    name: []const u8,
+) bool {
     if (wildcard.matchesAny(site.origin.ignored_headers, .exact, name)) return true;
     var edits = decision.actions(.request_headers, null);
-    while (edits.next()) |edit| if (edit.setsClientAddress(name)) return true;
+    while (edits.next()) |edit| {
+        if (edit.setsClientAddress(name)) return true;
+    }
     // The router of Next.js sends this header to data URLs. On other URLs it removes Location from
     // redirects, which must then not be shared (CVE-2026-44572).
-    return std.mem.eql(u8, name, "x-nextjs-data") and std.mem.indexOf(u8, std.mem.sliceTo(key, '?'), "/_next/data/") != null;
+    return std.mem.eql(u8, name, "x-nextjs-data") and
+        std.mem.indexOf(u8, std.mem.sliceTo(key, '?'), "/_next/data/") != null;
 }
 
 fn hasImplicitVary(key: []const u8) bool {
@@ -117,11 +163,14 @@ fn hasImplicitVary(key: []const u8) bool {
 
 // -- Request collapsing.
 
-/// Return the key that requests share if they may wait for the same response. Requests with a session
-/// cookie wait only for each other, because a response for anonymous clients may not be for them.
+/// Return the key that requests share if they may wait for the same response. Requests with a
+/// session cookie wait only for each other, because a response for anonymous clients may not be for
+/// them.
 pub fn collapseKey(scratch: *Scratch, request: CacheRequest) Scratch.Error![]const u8 {
     const message = request.message;
-    if (request.unkeyed.len == 0 and !message.has_session_cookie and !message.has_implicit_vary) return message.uri;
+    if (request.unkeyed.len == 0 and !message.has_session_cookie and !message.has_implicit_vary) {
+        return message.uri;
+    }
     var names: std.ArrayList([]const u8) = .empty;
     var values: std.ArrayList(?[]const u8) = .empty;
     const implicit: Names = if (message.has_implicit_vary) &implicit_vary.header_names else &.{};
@@ -137,35 +186,63 @@ pub fn collapseKey(scratch: *Scratch, request: CacheRequest) Scratch.Error![]con
     return variantCollapseKey(scratch, message.uri, names.items, values.items);
 }
 
-/// Return the collapse key for one variant of a URL. It has the form of a variant key, but nothing is
-/// stored under it. The values are hashed, because clients control their length.
-pub fn variantCollapseKey(scratch: *Scratch, primary: []const u8, names: Names, values: vary.Values) Scratch.Error![]const u8 {
+/// Return the collapse key for one variant of a URL. It has the form of a variant key, but nothing
+/// is stored under it. The values are hashed, because clients control their length.
+pub fn variantCollapseKey(
+    scratch: *Scratch,
+    primary: []const u8,
+    names: Names,
+    values: vary.Values,
+) Scratch.Error![]const u8 {
     const Hash = std.crypto.hash.blake2.Blake2b128;
     var hash = Hash.init(.{});
-    for (names, values) |name, value| for ([_]?[]const u8{ name, value }) |item| {
-        hash.update(if (item) |text| try scratch.print("{d}:", .{text.len}) else "-");
-        hash.update(item orelse "");
-    };
+    for (names, values) |name, value| {
+        for ([_]?[]const u8{ name, value }) |item| {
+            hash.update(if (item) |text| try scratch.print("{d}:", .{text.len}) else "-");
+            hash.update(item orelse "");
+        }
+    }
     var digest: [Hash.digest_length]u8 = undefined;
     hash.final(&digest);
-    return scratch.print("vary:0:7::flight{d}:{s}{d}:{s}", .{ digest.len, &digest, primary.len, primary });
+    return scratch.print("vary:0:7::flight{d}:{s}{d}:{s}", .{
+        digest.len,
+        &digest,
+        primary.len,
+        primary,
+    });
 }
 
 // -- Background requests.
 
 /// Headers that describe the client software or this node, and not the user.
 const impersonal = http_headers.staticNames(&.{
-    "accept", "accept-encoding", "accept-language", "user-agent", "host", "via", "cdn-loop", "x-forwarded-host", "x-forwarded-proto",
+    "accept",            "accept-encoding", "accept-language", "user-agent",
+    "host",              "via",             "cdn-loop",        "x-forwarded-host",
+    "x-forwarded-proto",
 });
 
-/// Strip a client's request down to an anonymous one for the variant that the `selecting` headers select.
-pub fn anonymize(scratch: *Scratch, request: CacheRequest, selecting: Names) Scratch.Error!CacheRequest {
+/// Strip a client's request down to an anonymous one for the variant that the `selecting` headers
+/// select.
+pub fn anonymize(
+    scratch: *Scratch,
+    request: CacheRequest,
+    selecting: Names,
+) Scratch.Error!CacheRequest {
     const selects = try http_headers.NameSet.init(scratch, &.{selecting});
     var kept = try request.message.headers.only(scratch, .{ impersonal, selects });
-    if (try keyedCookies(scratch, request.message.headers, selecting)) |cookies| kept = try kept.replace(scratch, .{ .name = "Cookie", .value = cookies });
-    if (!selects.has("x-forwarded-for")) kept = try kept.extend(scratch, &.{.{ .name = "X-Forwarded-For", .value = anonymous_address }});
+    if (try keyedCookies(scratch, request.message.headers, selecting)) |cookies| {
+        kept = try kept.replace(scratch, .{ .name = "Cookie", .value = cookies });
+    }
+    if (!selects.has("x-forwarded-for")) {
+        kept = try kept.extend(
+            scratch,
+            &.{.{ .name = "X-Forwarded-For", .value = anonymous_address }},
+        );
+    }
     var unkeyed: std.ArrayList([]const u8) = .empty;
-    for (request.unkeyed) |name| if (selects.has(name)) try scratch.append(&unkeyed, name);
+    for (request.unkeyed) |name| {
+        if (selects.has(name)) try scratch.append(&unkeyed, name);
+    }
 
     var message = request.message;
     message.headers = kept;
@@ -173,14 +250,19 @@ pub fn anonymize(scratch: *Scratch, request: CacheRequest, selecting: Names) Scr
     return .{ .method = request.method, .message = message, .unkeyed = unkeyed.items };
 }
 
-/// Return a Cookie value with the cookies from which `selecting` headers are derived, or null if there are none.
+/// Return a Cookie value with the cookies from which `selecting` headers are derived, or null if
+/// there are none.
 fn keyedCookies(scratch: *Scratch, request: Headers, selecting: Names) Scratch.Error!?[]const u8 {
     var patterns: std.ArrayList(wildcard.Pattern) = .empty;
-    for (selecting) |name| try scratch.append(&patterns, try .init(scratch.fixed.allocator(), cache_key.cookiePatternOf(name) orelse continue));
+    for (selecting) |name| {
+        try scratch.append(&patterns, try .init(scratch.fixed.allocator(), cache_key.cookiePatternOf(name) orelse continue));
+    }
     var kept: std.ArrayList([]const u8) = .empty;
     var cookies = condition.cookiesIn(request.values("cookie"));
     while (cookies.next()) |cookie| {
-        if (wildcard.matchesAny(patterns.items, .ignored, cookie.name)) try scratch.append(&kept, try scratch.concat(&.{ cookie.name, "=", cookie.value }));
+        if (wildcard.matchesAny(patterns.items, .ignored, cookie.name)) {
+            try scratch.append(&kept, try scratch.concat(&.{ cookie.name, "=", cookie.value }));
+        }
     }
     return if (kept.items.len == 0) null else try scratch.join("; ", kept.items);
 }
@@ -189,28 +271,55 @@ fn keyedCookies(scratch: *Scratch, request: Headers, selecting: Names) Scratch.E
 
 /// Return which origins serve a request: 0 for the site's own, or 1 plus the position of its route.
 pub fn routeIndex(decision: *const Decision) usize {
-    for (decision.matches) |match| if (decision.rules[match.index].action == .route) {
-        var count: usize = 1;
-        for (decision.rules[0..match.index]) |*rule| count += @intFromBool(rule.action == .route);
-        return count;
-    };
+    for (decision.matches) |match| {
+        if (decision.rules[match.index].action == .route) {
+            var count: usize = 1;
+            for (decision.rules[0..match.index]) |*rule| {
+                count += @intFromBool(rule.action == .route);
+            }
+            return count;
+        }
+    }
     return 0;
 }
 
-/// Return the target of the origin request. If its response may be cached, the query is that of `key`.
-pub fn target(scratch: *Scratch, site: *const Site, decision: *const Decision, request_target: []const u8, key: []const u8, authority: []const u8, is_cached: bool) Scratch.Error![]const u8 {
+/// Return the target of the origin request. If its response may be cached, the query is that of
+/// `key`.
+pub fn target(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    request_target: []const u8,
+    key: []const u8,
+    authority: []const u8,
+    is_cached: bool,
+) Scratch.Error![]const u8 {
     const requested = if (is_cached) targetOfKey(key, authority) else request_target;
     const removes_signature = !is_cached and site.origin.has_signed_urls;
-    if (!removes_signature and decision.base_path.len + decision.rewritten.len == 0) return requested;
+    if (!removes_signature and decision.base_path.len + decision.rewritten.len == 0) {
+        return requested;
+    }
     // `OPTIONS *` has no path to put a base path in front of.
     if (std.mem.eql(u8, requested, "*")) return requested;
     const path, var query = http_headers.partition(requested, '?');
-    if (removes_signature) if (query) |signed| {
-        const unsigned = signed_url.withoutSignature(signed, try scratch.alloc(u8, signed.len));
-        query = if (unsigned.len > 0) unsigned else null;
-    };
-    const separator = if (query == null) "" else if (std.mem.indexOfScalar(u8, decision.rewritten, '?') == null) "?" else "&";
-    return try scratch.concat(&.{ decision.base_path, if (decision.rewritten.len > 0) decision.rewritten else path, separator, query orelse "" });
+    if (removes_signature) {
+        if (query) |signed| {
+            const unsigned = signed_url.withoutSignature(signed, try scratch.alloc(u8, signed.len));
+            query = if (unsigned.len > 0) unsigned else null;
+        }
+    }
+    const separator = if (query == null)
+        ""
+    else if (std.mem.indexOfScalar(u8, decision.rewritten, '?') == null)
+        "?"
+    else
+        "&";
+    return try scratch.concat(&.{
+        decision.base_path,
+        if (decision.rewritten.len > 0) decision.rewritten else path,
+        separator,
+        query orelse "",
+    });
 }
 
 fn targetOfKey(key: []const u8, authority: []const u8) []const u8 {
@@ -229,9 +338,17 @@ pub const HeaderOptions = struct {
 
 /// Return the headers of the origin request, except for framing and Upgrade. `planned` are those of
 /// `prepare` or `anonymize`, so Host comes first, with the cache's preconditions and range.
-pub fn headers(scratch: *Scratch, site: *const Site, decision: *const Decision, planned: Headers, options: HeaderOptions) Scratch.Error!Headers {
+pub fn headers(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    planned: Headers,
+    options: HeaderOptions,
+) Scratch.Error!Headers {
     var result = try planned.without(scratch, .{cache_key.cookie_headers});
-    if (options.is_behind_proxies and std.mem.eql(u8, options.client_address, anonymous_address)) result = try addAnonymousAddresses(scratch, result);
+    if (options.is_behind_proxies and std.mem.eql(u8, options.client_address, anonymous_address)) {
+        result = try addAnonymousAddresses(scratch, result);
+    }
     // Many applications return a page fragment whenever this header is present.
     if (options.is_cached and site.origin.shares_apps and !hasImplicitVary(options.key)) {
         result = try result.without(scratch, .{http_headers.staticNames(&.{"x-requested-with"})});
@@ -240,15 +357,30 @@ pub fn headers(scratch: *Scratch, site: *const Site, decision: *const Decision, 
     while (edits.next()) |edit| result = try edit.apply(scratch, result, options.client_address);
     // The origin gets the value that is in the variant key, so that equal keys mean equal requests.
     if (try vary.normalize(scratch, vary.accept_encoding, result)) |codings| {
-        result = try result.replace(scratch, .{ .name = "Accept-Encoding", .value = if (codings.len > 0) codings else "identity" });
+        result = try result.replace(scratch, .{
+            .name = "Accept-Encoding",
+            .value = if (codings.len > 0) codings else "identity",
+        });
     }
-    return result.replace(scratch, .{ .name = "Surrogate-Capability", .value = try forwarding.appendMember(scratch, result, "surrogate-capability", surrogate_capability) });
+    return result.replace(scratch, .{
+        .name = "Surrogate-Capability",
+        .value = try forwarding.appendMember(
+            scratch,
+            result,
+            "surrogate-capability",
+            surrogate_capability,
+        ),
+    });
 }
 
-/// The origin may read the client's address from any header of the proxies in front of this node. If
-/// that is missing, it would use the address of this node, which may be privileged.
+/// The origin may read the client's address from any header of the proxies in front of this node.
+/// If that is missing, it would use the address of this node, which may be privileged.
 fn addAnonymousAddresses(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
     var missing = std.ArrayList(http_headers.Header).initBuffer(try scratch.alloc(http_headers.Header, header_classes.addresses.keys().len));
-    for (header_classes.addresses.keys()) |name| if (!request.has(name)) missing.appendAssumeCapacity(.{ .name = name, .value = anonymous_address });
+    for (header_classes.addresses.keys()) |name| {
+        if (!request.has(name)) {
+            missing.appendAssumeCapacity(.{ .name = name, .value = anonymous_address });
+        }
+    }
     return request.extend(scratch, missing.items);
 }

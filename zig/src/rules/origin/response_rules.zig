@@ -1,4 +1,5 @@
-//! Applies a site's rules to the head of an origin's response, before the caching rules evaluate it.
+//! Applies a site's rules to the head of an origin's response, before the caching rules evaluate
+//! it.
 //!
 //! `receive` does what any reverse proxy does. `transform` then applies header rules, Set-Cookie
 //! stripping, error pages, compression and TTL rules, in that order.
@@ -24,12 +25,25 @@ const Site = @import("../site_table.zig").Site;
 
 const set_cookie_names = [_][]const u8{ "set-cookie", "set-cookie2" };
 const set_cookie_headers = http_headers.staticNames(&set_cookie_names);
-const unstripped_headers = http_headers.staticNames(&(set_cookie_names ++ edit_limits.caching_headers));
-const lifetime_headers = http_headers.staticNames(&.{ "cache-control", "cdn-cache-control", "expires", "last-modified", "surrogate-control" });
-const cors_headers = http_headers.staticNames(&.{ "access-control-allow-credentials", "access-control-allow-origin", "access-control-expose-headers" });
-/// With `content_coding.byte_headers`, the headers that describe the body which an error page replaces.
+const unstripped_headers =
+    http_headers.staticNames(&(set_cookie_names ++ edit_limits.caching_headers));
+const lifetime_headers = http_headers.staticNames(&.{
+    "cache-control",
+    "cdn-cache-control",
+    "expires",
+    "last-modified",
+    "surrogate-control",
+});
+const cors_headers = http_headers.staticNames(&.{
+    "access-control-allow-credentials",
+    "access-control-allow-origin",
+    "access-control-expose-headers",
+});
+/// With `content_coding.byte_headers`, the headers that describe the body which an error page
+/// replaces.
 const representation_headers = http_headers.staticNames(&.{
-    "content-disposition", "content-encoding", "content-language", "content-location", "content-type", "etag", "last-modified",
+    "content-disposition", "content-encoding", "content-language", "content-location",
+    "content-type",        "etag",             "last-modified",
 });
 
 /// The origin that sent a response, and the URL that the client requested.
@@ -45,30 +59,62 @@ pub const Source = struct {
     now_s: i64,
 };
 
-/// Return the end-to-end headers of a response, including Content-Length, with Via and Date (RFC 9110
-/// sections 6.6.1 and 7.6.3). URLs of the origin become those of the site.
-pub fn receive(scratch: *Scratch, site: *const Site, decision: *const Decision, headers: Headers, from: Source) Scratch.Error!Headers {
+/// Return the end-to-end headers of a response, including Content-Length, with Via and Date (RFC
+/// 9110 sections 6.6.1 and 7.6.3). URLs of the origin become those of the site.
+pub fn receive(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    headers: Headers,
+    from: Source,
+) Scratch.Error!Headers {
     var result = try forwarding.responseHeaders(scratch, headers, from.cdn_id, from.minor_version);
     result = try translateTags(scratch, result, site.origin.tags);
     if (from.authority.len > 0 and result.hasAny(location_rewrite.rewritten)) {
         const public_url = try scratch.concat(&.{ from.scheme, "://", from.authority });
-        result = try location_rewrite.apply(scratch, result, from.origin_url, from.origin_host, public_url);
-        if (decision.base_path.len > 0) result = try location_rewrite.removeBasePath(scratch, result, decision.base_path, public_url);
+        result = try location_rewrite.apply(
+            scratch,
+            result,
+            from.origin_url,
+            from.origin_host,
+            public_url,
+        );
+        if (decision.base_path.len > 0) {
+            result = try location_rewrite.removeBasePath(
+                scratch,
+                result,
+                decision.base_path,
+                public_url,
+            );
+        }
     }
     return if (result.has("date")) result else freshness.withDate(scratch, result, from.now_s);
 }
 
 /// Replace an application's tag header by Surrogate-Key, so that later steps know only that header.
-fn translateTags(scratch: *Scratch, response: Headers, application: ApplicationTags) Scratch.Error!Headers {
+fn translateTags(
+    scratch: *Scratch,
+    response: Headers,
+    application: ApplicationTags,
+) Scratch.Error!Headers {
     if (application.header.len == 0 or !response.has(application.header)) return response;
     const names = [_][]const u8{ application.header, tags.surrogate_key };
     // The implicit tags come first, because tags beyond the limits are dropped.
     var parts: std.ArrayList([]const u8) = .empty;
     try scratch.append(&parts, application.all);
-    for (names) |name| for (response.lines) |line| if (line.is(name)) try scratch.append(&parts, line.value);
+    for (names) |name| {
+        for (response.lines) |line| {
+            if (line.is(name)) try scratch.append(&parts, line.value);
+        }
+    }
     var value = try scratch.join(" ", parts.items);
-    if (!try tags.areAllStored(scratch, value)) value = try scratch.concat(&.{ application.overflow, " ", value });
-    const others = try response.without(scratch, .{try http_headers.NameSet.init(scratch, &.{&names})});
+    if (!try tags.areAllStored(scratch, value)) {
+        value = try scratch.concat(&.{ application.overflow, " ", value });
+    }
+    const others = try response.without(
+        scratch,
+        .{try http_headers.NameSet.init(scratch, &.{&names})},
+    );
     return others.extend(scratch, &.{.{ .name = "Surrogate-Key", .value = value }});
 }
 
@@ -91,15 +137,21 @@ pub const Response = struct {
         return if (self.status == 304) self.stored else null;
     }
 
-    /// Return what rules are tested against if the response has these headers. For a 304, that is the
-    /// stored response after the update.
+    /// Return what rules are tested against if the response has these headers. For a 304, that is
+    /// the stored response after the update.
     fn complete(self: Response, scratch: *Scratch, headers: Headers) Scratch.Error!Head {
-        const stored = self.revalidated() orelse return .{ .status = self.status, .headers = headers };
-        return .{ .status = stored.status, .headers = try (try stored.headers.without(scratch, .{headers})).extend(scratch, headers.lines) };
+        const stored = self.revalidated() orelse {
+            return .{ .status = self.status, .headers = headers };
+        };
+        return .{
+            .status = stored.status,
+            .headers = try (try stored.headers.without(scratch, .{headers})).extend(scratch, headers.lines),
+        };
     }
 };
 
-/// What happens to the origin's body. A response to HEAD gets the same value, but has no body to send.
+/// What happens to the origin's body. A response to HEAD gets the same value, but has no body to
+/// send.
 pub const Body = union(enum) {
     unchanged,
     /// The content of an error page.
@@ -129,28 +181,65 @@ pub const Transformed = struct {
 
     /// Return `headers` without those that address this cache.
     pub fn forClient(self: Transformed, scratch: *Scratch) Scratch.Error!Headers {
-        return self.headers.without(scratch, .{http_headers.staticNames(&.{ cache_control.surrogate_control, tags.surrogate_key, tags.cache_tag })});
+        return self.headers.without(
+            scratch,
+            .{
+                http_headers.staticNames(&.{
+                    cache_control.surrogate_control,
+                    tags.surrogate_key,
+                    tags.cache_tag,
+                }),
+            },
+        );
     }
 };
 
-pub fn transform(scratch: *Scratch, site: *const Site, decision: *const Decision, request: CacheRequest, response: Response) Scratch.Error!Transformed {
+pub fn transform(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    request: CacheRequest,
+    response: Response,
+) Scratch.Error!Transformed {
     // An origin must not forge the headers of TTL rules.
-    const original = try response.headers.without(scratch, .{http_headers.staticNames(&.{ cache_control.rule_header, cache_control.grace_header })});
-    var headers, const scope = try applyHeaderRules(scratch, site, decision, request, response, original);
+    const original = try response.headers.without(
+        scratch,
+        .{http_headers.staticNames(&.{ cache_control.rule_header, cache_control.grace_header })},
+    );
+    var headers, const scope = try applyHeaderRules(
+        scratch,
+        site,
+        decision,
+        request,
+        response,
+        original,
+    );
 
     var unstripped: ?Headers = null;
     if (site.origin.set_cookie != .store and headers.hasAny(set_cookie_headers)) {
-        const personal = if (scope == .shared) try edit_limits.enforce(scratch, original, headers, .browser) else headers;
+        const personal = if (scope == .shared)
+            try edit_limits.enforce(scratch, original, headers, .browser)
+        else
+            headers;
         if (site.origin.set_cookie == .strip and classification.isCacheable(response.method)) {
             unstripped = try personal.only(scratch, .{unstripped_headers});
             headers = try headers.without(scratch, .{set_cookie_headers});
-        } else headers = personal;
+        } else {
+            headers = personal;
+        }
     }
     var is_lifetime_edited = scope != null and !try haveSameLifetime(scratch, original, headers);
 
     if (site.origin.owns_cors) headers = try headers.without(scratch, .{cors_headers});
     headers = try vary.add(scratch, headers, site.origin.added_vary);
-    headers, const body = try chooseBody(scratch, site, decision, request.message.headers, response, headers);
+    headers, const body = try chooseBody(
+        scratch,
+        site,
+        decision,
+        request.message.headers,
+        response,
+        headers,
+    );
 
     var evaluated = headers;
     if (decision.hasAction(.ttl)) {
@@ -160,26 +249,49 @@ pub fn transform(scratch: *Scratch, site: *const Site, decision: *const Decision
             if (rule.mode == .force) is_lifetime_edited = false;
         }
     }
-    if (is_lifetime_edited) evaluated = try ttl.markEdited(scratch, original, evaluated, response.now_s);
-    if (response.revalidated() == null and variesByUnkeyedCookie(site, request.message.headers, original)) {
+    if (is_lifetime_edited) {
+        evaluated = try ttl.markEdited(scratch, original, evaluated, response.now_s);
+    }
+    if (response.revalidated() == null and
+        variesByUnkeyedCookie(site, request.message.headers, original))
+    {
         evaluated = try evaluated.replace(scratch, .{ .name = "Vary", .value = "*" });
     }
     return .{ .headers = headers, .evaluated = evaluated, .unstripped = unstripped, .body = body };
 }
 
-/// Return the edited headers, and the scope that has limited the edits. It is null if there are no rules.
-fn applyHeaderRules(scratch: *Scratch, site: *const Site, decision: *const Decision, request: CacheRequest, response: Response, original: Headers) Scratch.Error!struct { Headers, ?edit_limits.Scope } {
+/// Return the edited headers, and the scope that has limited the edits. It is null if there are no
+/// rules.
+fn applyHeaderRules(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    request: CacheRequest,
+    response: Response,
+    original: Headers,
+) Scratch.Error!struct { Headers, ?edit_limits.Scope } {
     if (!decision.hasAction(.storage_headers)) return .{ original, null };
     const complete = try response.complete(scratch, original);
     // The 304 for a client's own precondition stands for a 200.
     const status = if (complete.status == 304) 200 else complete.status;
-    var scope = try edit_limits.classify(scratch, request, status, complete.headers, site.key.selecting_names);
-    if (scope == .browser) if (try ttl.find(scratch, decision, response.path, status, complete.headers)) |rule| {
-        // This mode declares that all clients get the same response.
-        if (rule.mode == .force) scope = .shared;
-    };
+    var scope = try edit_limits.classify(
+        scratch,
+        request,
+        status,
+        complete.headers,
+        site.key.selecting_names,
+    );
+    if (scope == .browser) {
+        if (try ttl.find(scratch, decision, response.path, status, complete.headers)) |rule| {
+            // This mode declares that all clients get the same response.
+            if (rule.mode == .force) scope = .shared;
+        }
+    }
     var edited = original;
-    var edits = decision.actions(.storage_headers, .{ .status = status, .content_type = complete.headers.first("content-type") orelse "" });
+    var edits = decision.actions(.storage_headers, .{
+        .status = status,
+        .content_type = complete.headers.first("content-type") orelse "",
+    });
     while (edits.next()) |edit| edited = try edit.apply(scratch, edited, "");
     return .{ try edit_limits.enforce(scratch, original, edited, scope), scope };
 }
@@ -188,29 +300,70 @@ fn haveSameLifetime(scratch: *Scratch, original: Headers, edited: Headers) Scrat
     const before = (try original.only(scratch, .{lifetime_headers})).lines;
     const after = (try edited.only(scratch, .{lifetime_headers})).lines;
     if (before.len != after.len) return false;
-    for (before, after) |one, other| if (!std.mem.eql(u8, one.name, other.name) or !std.mem.eql(u8, one.value, other.value)) return false;
+    for (before, after) |one, other| {
+        if (!std.mem.eql(u8, one.name, other.name) or !std.mem.eql(u8, one.value, other.value)) {
+            return false;
+        }
+    }
     return true;
 }
 
-/// Decide whether the body is replaced or compressed, and return the headers that describe the result.
-fn chooseBody(scratch: *Scratch, site: *const Site, decision: *const Decision, request: Headers, response: Response, headers: Headers) Scratch.Error!struct { Headers, Body } {
+/// Decide whether the body is replaced or compressed, and return the headers that describe the
+/// result.
+fn chooseBody(
+    scratch: *Scratch,
+    site: *const Site,
+    decision: *const Decision,
+    request: Headers,
+    response: Response,
+    headers: Headers,
+) Scratch.Error!struct { Headers, Body } {
     // The stored response may have been compressed under an earlier configuration.
-    if (response.revalidated()) |stored| return .{ try content_coding.updateHeaders(scratch, headers, stored.headers), .unchanged };
-    if (response.status == 304 and site.codings.len > 0) return .{ try content_coding.notModifiedHeaders(scratch, headers, request), .unchanged };
+    if (response.revalidated()) |stored| {
+        return .{ try content_coding.updateHeaders(scratch, headers, stored.headers), .unchanged };
+    }
+    if (response.status == 304 and site.codings.len > 0) {
+        return .{ try content_coding.notModifiedHeaders(scratch, headers, request), .unchanged };
+    }
 
-    var pages = decision.actions(.error_page, .{ .status = response.status, .content_type = headers.first("content-type") orelse "" });
-    while (pages.next()) |page| if (page.replacesOrigin(response.status)) {
-        const others = try headers.without(scratch, .{ representation_headers, content_coding.byte_headers });
-        return .{ try others.extend(scratch, &.{.{ .name = "Content-Type", .value = page.content.media_type }}), .{ .replaced = page.content.body } };
-    };
+    var pages = decision.actions(.error_page, .{
+        .status = response.status,
+        .content_type = headers.first("content-type") orelse "",
+    });
+    while (pages.next()) |page| {
+        if (page.replacesOrigin(response.status)) {
+            const others = try headers.without(scratch, .{
+                representation_headers,
+                content_coding.byte_headers,
+            });
+            return .{
+                try others.extend(
+                    scratch,
+                    &.{.{ .name = "Content-Type", .value = page.content.media_type }},
+                ),
+                .{ .replaced = page.content.body },
+            };
+        }
+    }
 
-    if (!try content_coding.isCompressible(scratch, site, response.status, headers, response.body_length)) return .{ headers, .unchanged };
+    if (!try content_coding.isCompressible(scratch, site, response.status, headers, response.body_length)) {
+        return .{ headers, .unchanged };
+    }
     const negotiated = try content_coding.addVary(scratch, headers);
-    const index = http_headers.indexOf(site.codings, request.first(vary.accept_encoding) orelse "") orelse return .{ negotiated, .unchanged };
-    return .{ try content_coding.encodedHeaders(scratch, negotiated, site.codings[index]), .{ .encoded = site.codings[index] } };
+    const index = http_headers.indexOf(site.codings, request.first(vary.accept_encoding) orelse "") orelse return .{
+        negotiated,
+        .unchanged,
+    };
+    return .{
+        try content_coding.encodedHeaders(scratch, negotiated, site.codings[index]),
+        .{ .encoded = site.codings[index] },
+    };
 }
 
-/// Keyed cookies replace `Vary: Cookie`. That is not safe for a request that also has a session cookie.
+/// Keyed cookies replace `Vary: Cookie`. That is not safe for a request that also has a session
+/// cookie.
 fn variesByUnkeyedCookie(site: *const Site, request: Headers, response: Headers) bool {
-    return site.key.cookies.len > 0 and response.hasMember("vary", "cookie") and !site.cookies.areAllAmong(request);
+    return site.key.cookies.len > 0 and
+        response.hasMember("vary", "cookie") and
+        !site.cookies.areAllAmong(request);
 }

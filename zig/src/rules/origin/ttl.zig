@@ -1,10 +1,10 @@
 //! TTL rules, which set the freshness lifetime of a site's responses.
 //!
 //! A rule is translated into an internal targeted header, which http/caching evaluates like
-//! CDN-Cache-Control (RFC 9213) but with higher precedence. There is therefore only one implementation
-//! of freshness. The header never leaves the node: it is removed from origin responses, and is not
-//! stored. A rule's stale windows use a second header, because they also apply when the origin's TTL
-//! is kept.
+//! CDN-Cache-Control (RFC 9213) but with higher precedence. There is therefore only one
+//! implementation of freshness. The header never leaves the node: it is removed from origin
+//! responses, and is not stored. A rule's stale windows use a second header, because they also
+//! apply when the origin's TTL is kept.
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
@@ -27,20 +27,45 @@ pub const Rule = struct {
     /// The `stale-while-revalidate` and `stale-if-error` directives that the rule sets, or empty.
     grace: []const u8,
 
-    /// Return `headers` with the rule's internal headers. `complete` are the same headers or, if they
-    /// are those of a 304, the stored ones after the update.
-    pub fn apply(self: *const Rule, scratch: *Scratch, headers: Headers, complete: Headers, now_s: i64) Scratch.Error!Headers {
+    /// Return `headers` with the rule's internal headers. `complete` are the same headers or, if
+    /// they are those of a 304, the stored ones after the update.
+    pub fn apply(
+        self: *const Rule,
+        scratch: *Scratch,
+        headers: Headers,
+        complete: Headers,
+        now_s: i64,
+    ) Scratch.Error!Headers {
         var storage: [2]http_headers.Header = undefined;
         var added = std.ArrayList(http_headers.Header).initBuffer(&storage);
-        if (self.grace.len > 0) added.appendAssumeCapacity(.{ .name = cache_control.grace_header, .value = self.grace });
-        if (try self.directivesFor(scratch, complete, now_s)) |value| added.appendAssumeCapacity(.{ .name = rule_header, .value = value });
+        if (self.grace.len > 0) {
+            added.appendAssumeCapacity(.{
+                .name = cache_control.grace_header,
+                .value = self.grace,
+            });
+        }
+        if (try self.directivesFor(scratch, complete, now_s)) |value| {
+            added.appendAssumeCapacity(.{ .name = rule_header, .value = value });
+        }
         return headers.extend(scratch, added.items);
     }
 
-    /// Return the value of the rule's header, or null if the origin's caching headers take precedence.
-    fn directivesFor(self: *const Rule, scratch: *Scratch, response: Headers, now_s: i64) Scratch.Error!?[]const u8 {
-        if (self.mode == .force) return try scratch.print("max-age={d}, " ++ any_cookie, .{self.ttl_s});
-        const origin = try cache_control.ofResponse(scratch, response, cache_control.default_targets);
+    /// Return the value of the rule's header, or null if the origin's caching headers take
+    /// precedence.
+    fn directivesFor(
+        self: *const Rule,
+        scratch: *Scratch,
+        response: Headers,
+        now_s: i64,
+    ) Scratch.Error!?[]const u8 {
+        if (self.mode == .force) {
+            return try scratch.print("max-age={d}, " ++ any_cookie, .{self.ttl_s});
+        }
+        const origin = try cache_control.ofResponse(
+            scratch,
+            response,
+            cache_control.default_targets,
+        );
         if (forbidsSharing(&origin)) return null;
         // `no-cache` is a lifetime of 0, and does not restrict which clients get the response.
         if (origin.isUnqualified(.no_cache) and self.mode != .override) return null;
@@ -53,32 +78,64 @@ pub const Rule = struct {
 };
 
 /// Return the first TTL rule that applies to a response.
-pub fn find(scratch: *Scratch, decision: *const Decision, path: []const u8, status: u16, response: Headers) Scratch.Error!?*const Rule {
+pub fn find(
+    scratch: *Scratch,
+    decision: *const Decision,
+    path: []const u8,
+    status: u16,
+    response: Headers,
+) Scratch.Error!?*const Rule {
     const media_type = response.first("content-type");
     var rules = decision.actions(.ttl, .{ .status = status, .content_type = media_type orelse "" });
     while (rules.next()) |rule| {
-        if (rule.mode == .cap or !rule.checks_content_type or !try content_type.isDeceptive(scratch, path, media_type)) return rule;
+        if (rule.mode == .cap or
+            !rule.checks_content_type or
+            !try content_type.isDeceptive(scratch, path, media_type))
+        {
+            return rule;
+        }
     }
     return null;
 }
 
-/// Mark the lifetime in `edited` as set by a header rule, which then counts like an `override` rule: a
-/// response that the origin's `original` headers make private or uncacheable stays so.
-pub fn markEdited(scratch: *Scratch, original: Headers, edited: Headers, now_s: i64) Scratch.Error!Headers {
+/// Mark the lifetime in `edited` as set by a header rule, which then counts like an `override`
+/// rule: a response that the origin's `original` headers make private or uncacheable stays so.
+pub fn markEdited(
+    scratch: *Scratch,
+    original: Headers,
+    edited: Headers,
+    now_s: i64,
+) Scratch.Error!Headers {
     const origin = try cache_control.ofResponse(scratch, original, cache_control.default_targets);
-    if (forbidsSharing(&origin)) return edited.replace(scratch, .{ .name = rule_header, .value = "no-store" });
-    const effective = try cache_control.ofResponse(scratch, edited, [_][]const u8{rule_header} ++ cache_control.default_targets);
+    if (forbidsSharing(&origin)) {
+        return edited.replace(scratch, .{ .name = rule_header, .value = "no-store" });
+    }
+    const effective = try cache_control.ofResponse(
+        scratch,
+        edited,
+        [_][]const u8{rule_header} ++ cache_control.default_targets,
+    );
     const ttl_s = freshness.explicitLifetimeS(edited, &effective, now_s) orelse return edited;
-    return edited.replace(scratch, .{ .name = rule_header, .value = try format(scratch, "max-age", ttl_s, &origin, &effective) });
+    return edited.replace(scratch, .{
+        .name = rule_header,
+        .value = try format(scratch, "max-age", ttl_s, &origin, &effective),
+    });
 }
 
 fn forbidsSharing(directives: *const Directives) bool {
-    return (directives.has(.no_store) and !directives.has(.must_understand)) or directives.isUnqualified(.private);
+    return (directives.has(.no_store) and !directives.has(.must_understand)) or
+        directives.isUnqualified(.private);
 }
 
-/// Format a lifetime, the restrictions of `origin` and the stale windows of `windows` as a structured
-/// dictionary (RFC 9213 section 2.1).
-fn format(scratch: *Scratch, directive: []const u8, ttl_s: u64, origin: *const Directives, windows: *const Directives) Scratch.Error![]const u8 {
+/// Format a lifetime, the restrictions of `origin` and the stale windows of `windows` as a
+/// structured dictionary (RFC 9213 section 2.1).
+fn format(
+    scratch: *Scratch,
+    directive: []const u8,
+    ttl_s: u64,
+    origin: *const Directives,
+    windows: *const Directives,
+) Scratch.Error![]const u8 {
     var members: std.ArrayList([]const u8) = .empty;
     try scratch.append(&members, try scratch.print("{s}={d}", .{ directive, ttl_s }));
     inline for (.{
@@ -86,14 +143,26 @@ fn format(scratch: *Scratch, directive: []const u8, ttl_s: u64, origin: *const D
         .{ .must_revalidate, "must-revalidate" },
         .{ .proxy_revalidate, "proxy-revalidate" },
         .{ .must_understand, "must-understand" },
-    }) |flag| if (origin.has(flag[0])) try scratch.append(&members, flag[1]);
-    inline for (.{ .{ origin.no_cache_names.items, "no-cache" }, .{ origin.private_names.items, "private" } }) |list| {
-        const names = (try http_headers.NameSet.init(scratch, &.{list[0]})).names;
-        if (names.len > 0) try scratch.append(&members, try scratch.concat(&.{ list[1], "=\"", try scratch.join(", ", names), "\"" }));
+    }) |flag| {
+        if (origin.has(flag[0])) try scratch.append(&members, flag[1]);
     }
-    inline for (.{ .{ .stale_while_revalidate, "stale-while-revalidate" }, .{ .stale_if_error, "stale-if-error" } }) |window| {
+    inline for (.{
+        .{ origin.no_cache_names.items, "no-cache" },
+        .{ origin.private_names.items, "private" },
+    }) |list| {
+        const names = (try http_headers.NameSet.init(scratch, &.{list[0]})).names;
+        if (names.len > 0) {
+            try scratch.append(&members, try scratch.concat(&.{ list[1], "=\"", try scratch.join(", ", names), "\"" }));
+        }
+    }
+    inline for (.{
+        .{ .stale_while_revalidate, "stale-while-revalidate" },
+        .{ .stale_if_error, "stale-if-error" },
+    }) |window| {
         const window_s = windows.seconds(window[0]) orelse 0;
-        if (window_s > 0) try scratch.append(&members, try scratch.print(window[1] ++ "={d}", .{window_s}));
+        if (window_s > 0) {
+            try scratch.append(&members, try scratch.print(window[1] ++ "={d}", .{window_s}));
+        }
     }
     return scratch.join(", ", members.items);
 }

@@ -1,4 +1,5 @@
-//! The state of the buffer budget that all engine threads share. engine/buffer_budget_enforcement.zig measures and enforces it.
+//! The state of the buffer budget that all engine threads share.
+//! engine/buffer_budget_enforcement.zig measures and enforces it.
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
@@ -8,7 +9,8 @@ const encoder_divisor = 4;
 
 pub const BufferBudget = struct {
     bytes_max: u64,
-    /// Whether so much of the budget is in use that windows and read-ahead are reduced. It rarely changes.
+    /// Whether so much of the budget is in use that windows and read-ahead are reduced. It rarely
+    /// changes.
     under_pressure: Atomic(bool) align(64) = .init(false),
 
     /// Estimated memory of the live encoders (compression/encoder.zig). It is counted per process,

@@ -22,9 +22,13 @@ pub const ClientCounts = struct {
     pub fn tryAdd(self: *ClientCounts, shares: []const Share) error{OutOfMemory}!bool {
         self.mutex.lock();
         defer self.mutex.unlock();
-        for (shares) |share| if ((self.counts.get(share.key) orelse 0) >= share.limit) return false;
+        for (shares) |share| {
+            if ((self.counts.get(share.key) orelse 0) >= share.limit) return false;
+        }
         try self.counts.ensureUnusedCapacity(allocator, shares.len);
-        for (shares) |share| self.counts.putAssumeCapacity(share.key, (self.counts.get(share.key) orelse 0) + 1);
+        for (shares) |share| {
+            self.counts.putAssumeCapacity(share.key, (self.counts.get(share.key) orelse 0) + 1);
+        }
         return true;
     }
 

@@ -30,10 +30,18 @@ pub const Slot = struct {
     is_held: bool = false,
 
     pub fn init(request_id: u64, address: Address, site: u64) Slot {
-        var self = Slot{ .request_id = request_id, .site = .{.{ .holder = .{ .id = site } }}, .network_count = if (address.family == 6) 3 else 1 };
+        var self = Slot{
+            .request_id = request_id,
+            .site = .{.{ .holder = .{ .id = site } }},
+            .network_count = if (address.family == 6) 3 else 1,
+        };
         const prefix = std.mem.readInt(u64, address.bytes[0..8], .big);
         for (&self.networks, [_]u6{ 0, 8, 16 }, [_]u8{ 1, 4, 16 }) |*share, shift, size| {
-            share.* = .{ .holder = .{ .id = prefix >> shift, .family = address.family, .size = size } };
+            share.* = .{ .holder = .{
+                .id = prefix >> shift,
+                .family = address.family,
+                .size = size,
+            } };
         }
         return self;
     }
@@ -57,11 +65,15 @@ pub const FairSlots = struct {
         return self.count.raw < count_max or self.findVictim(slot) != null;
     }
 
-    /// Acquire a slot. Returns the request that has lost its slot for it, which the caller must abort.
+    /// Acquire a slot. Returns the request that has lost its slot for it, which the caller must
+    /// abort.
     pub fn acquire(self: *FairSlots, slot: *Slot, count_max: u32) error{ Full, OutOfMemory }!?u64 {
         self.mutex.lock();
         defer self.mutex.unlock();
-        const victim: ?*Slot = if (self.count.raw < count_max) null else self.findVictim(slot) orelse return error.Full;
+        const victim: ?*Slot = if (self.count.raw < count_max)
+            null
+        else
+            self.findVictim(slot) orelse return error.Full;
         try self.clients.add(slot, slot.client());
         errdefer self.clients.remove(slot.client());
         try self.sites.add(slot, &slot.site);
@@ -89,7 +101,11 @@ pub const FairSlots = struct {
     fn findVictim(self: *FairSlots, newcomer: *Slot) ?*Slot {
         const rank = self.clients.rankWithOneMore(newcomer.client());
         if (rank < self.clients.topRank()) return self.clients.newestOfTop();
-        if (rank == self.clients.topRank() and self.sites.rankWithOneMore(&newcomer.site) < self.sites.topRank()) return self.sites.newestOfTop();
+        if (rank == self.clients.topRank() and
+            self.sites.rankWithOneMore(&newcomer.site) < self.sites.topRank())
+        {
+            return self.sites.newestOfTop();
+        }
         return null;
     }
 };
@@ -117,9 +133,11 @@ const Ranking = struct {
 
     fn rankWithOneMore(self: *const Ranking, shares: []const Share) usize {
         var rank: usize = 1;
-        for (shares) |share| if (self.entries.get(share.holder)) |entry| {
-            rank = @max(rank, rankOf(entry.count + 1, entry.size));
-        };
+        for (shares) |share| {
+            if (self.entries.get(share.holder)) |entry| {
+                rank = @max(rank, rankOf(entry.count + 1, entry.size));
+            }
+        }
         return rank;
     }
 
@@ -161,7 +179,9 @@ const Ranking = struct {
         const rank = rankOf(count, entry.size);
         while (ranks.items.len <= rank) ranks.appendAssumeCapacity(.{});
         if (count > 0) ranks.items[rank].append(&entry.in_rank);
-        while (ranks.items.len > 0 and ranks.items[self.topRank()].first == null) ranks.items.len -= 1;
+        while (ranks.items.len > 0 and ranks.items[self.topRank()].first == null) {
+            ranks.items.len -= 1;
+        }
     }
 };
 
@@ -178,8 +198,12 @@ const TestPool = struct {
         std.debug.assert(self.pool.count.raw == 0 and self.pool.clients.ranks.capacity == 0);
     }
 
-    /// Make `count` attempts from the addresses `first`, `first + step`, ..., and count the successes.
-    fn acquire(self: *TestPool, from: struct { count: usize = 1, first: u64, step: u64 = 0, family: u8 = 4, site: u64 = 0 }) !usize {
+    /// Make `count` attempts from the addresses `first`, `first + step`, ..., and count the
+    /// successes.
+    fn acquire(
+        self: *TestPool,
+        from: struct { count: usize = 1, first: u64, step: u64 = 0, family: u8 = 4, site: u64 = 0 },
+    ) !usize {
         var granted: usize = 0;
         for (0..from.count) |index| {
             var address = Address{ .family = from.family };
@@ -188,7 +212,9 @@ const TestPool = struct {
             slot.* = .init(self.used, address, from.site);
             self.used += 1;
             const was_available = self.pool.isAvailable(slot, self.count_max);
-            if (self.pool.acquire(slot, self.count_max) catch null) |victim| try testing.expect(!self.slots[victim].is_held);
+            if (self.pool.acquire(slot, self.count_max) catch null) |victim| {
+                try testing.expect(!self.slots[victim].is_held);
+            }
             try testing.expectEqual(was_available, slot.is_held);
             try testing.expect(self.pool.count.raw <= self.count_max);
             granted += @intFromBool(slot.is_held);
@@ -209,7 +235,10 @@ test "fair slots: one client may have all until others come" {
 test "fair slots: an IPv6 /48 keeps as many as 16 clients" {
     var pool = TestPool{};
     defer pool.deinit();
-    try testing.expectEqual(100, pool.acquire(.{ .count = 100, .first = 0, .step = 256, .family = 6 }));
+    try testing.expectEqual(
+        100,
+        pool.acquire(.{ .count = 100, .first = 0, .step = 256, .family = 6 }),
+    );
     try testing.expectEqual(84, pool.acquire(.{ .count = 200, .first = 0, .step = 1 }));
 }
 
@@ -218,7 +247,10 @@ test "fair slots: a site yields half to another site, but only one to a single c
     defer pool.deinit();
     try testing.expectEqual(100, pool.acquire(.{ .count = 101, .first = 0, .step = 1 }));
     try testing.expectEqual(1, pool.acquire(.{ .count = 100, .first = 200, .site = 1 }));
-    try testing.expectEqual(49, pool.acquire(.{ .count = 100, .first = 300, .step = 1, .site = 1 }));
+    try testing.expectEqual(
+        49,
+        pool.acquire(.{ .count = 100, .first = 300, .step = 1, .site = 1 }),
+    );
 }
 
 test "fair slots: a limit of 0 grants none" {
@@ -234,16 +266,21 @@ test "fair slots: decisions match a reference that recounts" {
     for (0..pool.slots.len) |_| {
         var clients: [12]u32 = @splat(0);
         var sites: [2]u32 = @splat(0);
-        for (pool.slots[0..pool.used]) |*slot| if (slot.is_held) {
-            if (random.uintLessThan(u8, 100) == 0) pool.pool.release(slot);
-            clients[slot.networks[0].holder.id] += @intFromBool(slot.is_held);
-            sites[slot.site[0].holder.id] += @intFromBool(slot.is_held);
-        };
+        for (pool.slots[0..pool.used]) |*slot| {
+            if (slot.is_held) {
+                if (random.uintLessThan(u8, 100) == 0) pool.pool.release(slot);
+                clients[slot.networks[0].holder.id] += @intFromBool(slot.is_held);
+                sites[slot.site[0].holder.id] += @intFromBool(slot.is_held);
+            }
+        }
         const client = @min(random.uintLessThan(u8, 12), random.uintLessThan(u8, 12));
         const site = random.int(u1);
         const most = std.mem.max(u32, &clients);
         const site_yields = clients[client] + 1 == most and sites[site] + 1 < sites[1 - site];
         const is_expected = sites[0] + sites[1] < 40 or clients[client] + 1 < most or site_yields;
-        try testing.expectEqual(@intFromBool(is_expected), pool.acquire(.{ .first = client, .site = site }));
+        try testing.expectEqual(
+            @intFromBool(is_expected),
+            pool.acquire(.{ .first = client, .site = site }),
+        );
     }
 }

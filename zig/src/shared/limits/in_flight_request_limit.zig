@@ -26,12 +26,20 @@ const free_multiples = [3]u32{ 4, 8, 16 };
 /// clients leave slots for the site's other users.
 const heavy_client_slots = 8;
 
-pub fn quotaKeysOf(slab: *const Slab, client: *const Client, request: *const Request, site: *const Site) QuotaKeys {
+pub fn quotaKeysOf(
+    slab: *const Slab,
+    client: *const Client,
+    request: *const Request,
+    site: *const Site,
+) QuotaKeys {
     // The object API counts as a separate site.
     const site_id: usize = if (request.is_object_api) 0 else @intFromPtr(site);
     return .{
         client.hash,
-        if (client.address.family == 6) slab.hashKey(std.mem.asBytes(&client.address.network())).lo else 0,
+        if (client.address.family == 6)
+            slab.hashKey(std.mem.asBytes(&client.address.network())).lo
+        else
+            0,
         slab.hashKey(std.mem.asBytes(&site_id)).lo,
     };
 }
@@ -44,9 +52,13 @@ pub const Slot = struct {
     pub fn release(self: *Slot) void {
         const quota = self.quota orelse return;
         self.quota = null;
-        for (self.keys) |key| if (key != 0) for (quota.countersOf(key)) |counter| {
-            _ = counter.fetchSub(1, .monotonic);
-        };
+        for (self.keys) |key| {
+            if (key != 0) {
+                for (quota.countersOf(key)) |counter| {
+                    _ = counter.fetchSub(1, .monotonic);
+                }
+            }
+        }
         _ = quota.taken.fetchSub(1, .monotonic);
     }
 
@@ -68,9 +80,13 @@ pub const RequestQuota = struct {
             _ = self.taken.fetchSub(1, .monotonic);
             return null;
         }
-        for (keys) |key| if (key != 0) for (self.countersOf(key)) |counter| {
-            _ = counter.fetchAdd(1, .monotonic);
-        };
+        for (keys) |key| {
+            if (key != 0) {
+                for (self.countersOf(key)) |counter| {
+                    _ = counter.fetchAdd(1, .monotonic);
+                }
+            }
+        }
         return .{ .quota = self, .keys = keys };
     }
 
@@ -126,7 +142,9 @@ test "one client, one network and one site leave slots for others" {
         other.release(); // releasing twice is harmless
         for (held[0..count]) |*slot| slot.release();
         try testing.expectEqual(0, quota.taken.load(.monotonic));
-        for (quota.rows) |row| for (row) |counter| try testing.expectEqual(0, counter.load(.monotonic));
+        for (quota.rows) |row| {
+            for (row) |counter| try testing.expectEqual(0, counter.load(.monotonic));
+        }
     }
 }
 

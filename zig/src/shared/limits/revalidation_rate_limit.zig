@@ -34,7 +34,9 @@ test "a lease is exclusive until it expires" {
     var leases = Leases{};
     const start = std.math.maxInt(u32) - 500; // the clock's low half wraps within the lease
     try std.testing.expect(leases.tryTake(7, start));
-    for ([_]u64{ 0, 1, 500, 501, 999 }) |later| try std.testing.expect(!leases.tryTake(7, start + later));
+    for ([_]u64{ 0, 1, 500, 501, 999 }) |later| {
+        try std.testing.expect(!leases.tryTake(7, start + later));
+    }
     try std.testing.expect(leases.tryTake(8, start + 1));
     try std.testing.expect(leases.tryTake(7, start + lease_ms));
     // A different object that maps to the same slot.

@@ -25,8 +25,14 @@ pub const SpillSpace = struct {
     writers: ThreadPool = .{ .thread_count = 2 },
 
     pub fn configure(self: *SpillSpace, options: *const abi_types.Options) error{Invalid}!void {
-        _ = std.fmt.bufPrint(&self.template, "{s}/.spill-XXXXXX", .{options.spill_directory orelse return}) catch return error.Invalid;
-        self.blocks.count_max = std.math.cast(u24, options.spill_bytes_max / block_bytes) orelse return error.Invalid;
+        _ = std.fmt.bufPrint(
+            &self.template,
+            "{s}/.spill-XXXXXX",
+            .{options.spill_directory orelse return},
+        ) catch return error.Invalid;
+        self.blocks.count_max = std.math.cast(u24, options.spill_bytes_max / block_bytes) orelse {
+            return error.Invalid;
+        };
         self.files.count_max = @min(options.spill_files_max, self.blocks.count_max);
     }
 
@@ -40,7 +46,10 @@ pub const SpillSpace = struct {
     }
 
     pub fn release(self: *SpillSpace, resource: Resource, client_hash: u64) void {
-        var slot: in_flight_request_limit.Slot = .{ .quota = self.quotaOf(resource), .keys = keysOf(client_hash) };
+        var slot: in_flight_request_limit.Slot = .{
+            .quota = self.quotaOf(resource),
+            .keys = keysOf(client_hash),
+        };
         slot.release();
     }
 

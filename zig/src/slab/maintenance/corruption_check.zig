@@ -43,9 +43,15 @@ pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     const marks = object.marks.load(.monotonic);
     if (marks & object_layout.mark_damaged != 0) return .rejected;
     const is_unverified = marks & object_layout.mark_unverified != 0;
-    if (!isShort(object)) return if (is_unverified) .rejected else .servable;
-    if (!is_unverified and length > always_bytes_max and hit_count % spot_check_interval != 0) return .servable;
-    if (object.hasExtents() and !body_disk_reads.isResident(slab, object)) return if (is_unverified) .needs_load else .servable;
+    if (!isShort(object)) {
+        return if (is_unverified) .rejected else .servable;
+    }
+    if (!is_unverified and length > always_bytes_max and hit_count % spot_check_interval != 0) {
+        return .servable;
+    }
+    if (object.hasExtents() and !body_disk_reads.isResident(slab, object)) {
+        return if (is_unverified) .needs_load else .servable;
+    }
     if (!checksum.isBodyIntact(slab, object, if (is_unverified) .granules else .body)) {
         object.markDamaged();
         return .rejected;

@@ -86,17 +86,30 @@ pub const Eviction = struct {
     /// CLOCK hand of `leastHit` for each head class.
     hands: [size_class.head_count]struct { page: u32 = 0, slot: u32 = 0 } = @splat(.{}),
 
-    pub fn init(failpoint: *anonymous_mappings.Failpoint, settings: Settings, arena_bytes: u64) anonymous_mappings.Error!Eviction {
+    pub fn init(
+        failpoint: *anonymous_mappings.Failpoint,
+        settings: Settings,
+        arena_bytes: u64,
+    ) anonymous_mappings.Error!Eviction {
         var self: Eviction = .{ .settings = settings };
         self.policies = try anonymous_mappings.Table(policy.Policy).init(failpoint, size_class.count);
         errdefer self.policies.deinit();
         self.samples = try anonymous_mappings.Table(Sample).init(failpoint, sample_count);
         errdefer self.samples.deinit();
-        const remembered = std.math.clamp(arena_bytes / remembered_bytes, remembered_min, remembered_max);
+        const remembered = std.math.clamp(
+            arena_bytes / remembered_bytes,
+            remembered_min,
+            remembered_max,
+        );
         var made: usize = 0;
         errdefer for (self.policies.items[0..made]) |*one| one.deinit();
         for (self.policies.items) |*one| {
-            one.* = try policy.Policy.init(failpoint, ofClass(settings), size_class.page_bytes, remembered);
+            one.* = try policy.Policy.init(
+                failpoint,
+                ofClass(settings),
+                size_class.page_bytes,
+                remembered,
+            );
             made += 1;
         }
         try self.updateTuner(failpoint, arena_bytes);
@@ -106,18 +119,31 @@ pub const Eviction = struct {
     /// Return the settings for one class. Classes run GDSF and share the slab's tuner.
     fn ofClass(settings: Settings) Settings {
         var own = settings;
-        if (own.kind == @backingInt(eviction_settings.Kind.adaptive)) own.kind = @backingInt(eviction_settings.Kind.gdsf);
+        if (own.kind == @backingInt(eviction_settings.Kind.adaptive)) {
+            own.kind = @backingInt(eviction_settings.Kind.gdsf);
+        }
         return own;
     }
 
-    fn updateTuner(self: *Eviction, failpoint: *anonymous_mappings.Failpoint, arena_bytes: u64) anonymous_mappings.Error!void {
+    fn updateTuner(
+        self: *Eviction,
+        failpoint: *anonymous_mappings.Failpoint,
+        arena_bytes: u64,
+    ) anonymous_mappings.Error!void {
         const is_adaptive = self.settings.kind == @backingInt(eviction_settings.Kind.adaptive);
         if (is_adaptive and self.tuner == null) {
-            self.tuner = try Tuner.create(failpoint, self.settings, arena_bytes, arena_bytes / assumed_object_bytes);
-        } else if (!is_adaptive) if (self.tuner) |tuner| {
-            tuner.destroy();
-            self.tuner = null;
-        };
+            self.tuner = try Tuner.create(
+                failpoint,
+                self.settings,
+                arena_bytes,
+                arena_bytes / assumed_object_bytes,
+            );
+        } else if (!is_adaptive) {
+            if (self.tuner) |tuner| {
+                tuner.destroy();
+                self.tuner = null;
+            }
+        }
         @atomicStore(u64, &self.sample_mask, if (self.tuner) |tuner| tuner.sample_mask else ~@as(u64, 0), .monotonic);
         @atomicStore(u8, &self.hits_max, self.policies.items[0].hitsMax(), .monotonic);
     }
@@ -134,7 +160,9 @@ pub const Eviction = struct {
         const before = self.settings;
         self.assign(settings);
         errdefer self.assign(before);
-        if (settings.kind != before.kind) try self.updateTuner(&slab.failpoint, slab.arena.bytes.len);
+        if (settings.kind != before.kind) {
+            try self.updateTuner(&slab.failpoint, slab.arena.bytes.len);
+        }
         for (self.policies.items) |*one| one.change(Store{ .slab = slab }, ofClass(settings));
         @atomicStore(u8, &self.hits_max, self.policies.items[0].hitsMax(), .monotonic);
         if (self.tuner) |tuner| self.follow(tuner);
@@ -145,13 +173,17 @@ pub const Eviction = struct {
         const admit = settings.admit_permille;
         @atomicStore(u32, &self.settings.admit_permille, admit, .monotonic);
         inline for (@typeInfo(Settings).@"struct".field_names) |name| {
-            if (comptime !std.mem.eql(u8, name, "admit_permille")) @field(self.settings, name) = @field(settings, name);
+            if (comptime !std.mem.eql(u8, name, "admit_permille")) {
+                @field(self.settings, name) = @field(settings, name);
+            }
         }
     }
 
     pub inline fn touch(self: *Eviction, slab: *Slab, object: *Object) void {
         const count = slab.hitsOf(object).load(.monotonic);
-        if (count < @atomicLoad(u8, &self.hits_max, .monotonic)) slab.hitsOf(object).store(count + 1, .monotonic);
+        if (count < @atomicLoad(u8, &self.hits_max, .monotonic)) {
+            slab.hitsOf(object).store(count + 1, .monotonic);
+        }
         const mask = @atomicLoad(u64, &self.sample_mask, .monotonic);
         if (Tuner.mix(object.hash) & mask == 0) self.sample(object.hash, footprint(slab, object));
     }
@@ -172,7 +204,9 @@ pub const Eviction = struct {
             const hash = entry.hash.swap(0, .acquire);
             // 0 means a write is in progress. A torn entry only produces one wrong sample.
             if (hash == 0) continue;
-            if (tuner.observe(hash, entry.bytes.load(.monotonic), self.settings.goal_permille)) self.follow(tuner);
+            if (tuner.observe(hash, entry.bytes.load(.monotonic), self.settings.goal_permille)) {
+                self.follow(tuner);
+            }
         }
         self.sample_first = end;
     }
@@ -200,10 +234,20 @@ pub const Eviction = struct {
         self.of(slab, class).insert(Store{ .slab = slab }, slab.refOf(object));
     }
 
-    pub fn remove(self: *Eviction, slab: *Slab, object: *Object, class: u8, is_eviction: bool) void {
+    pub fn remove(
+        self: *Eviction,
+        slab: *Slab,
+        object: *Object,
+        class: u8,
+        is_eviction: bool,
+    ) void {
         const one = &self.policies.items[class];
         const store: Store = .{ .slab = slab };
-        if (is_eviction) one.evict(store, slab.refOf(object)) else one.remove(store, slab.refOf(object));
+        if (is_eviction) {
+            one.evict(store, slab.refOf(object));
+        } else {
+            one.remove(store, slab.refOf(object));
+        }
     }
 
     /// Return the next object to evict from a class, or null if all candidates are pinned.
@@ -221,14 +265,21 @@ pub const Eviction = struct {
         var compared: u32 = 0;
         var turned: u32 = 0;
         while (compared < compared_count and turned <= slab.arena.pageCount()) {
-            if (slab.pages.table.items[hand.page].class.load(.monotonic) != class or hand.slot == size_class.slotCount(class)) {
+            if (slab.pages.table.items[hand.page].class.load(.monotonic) != class or
+                hand.slot == size_class.slotCount(class))
+            {
                 hand.* = .{ .page = (hand.page + 1) % slab.arena.pageCount() };
                 turned += 1;
                 continue;
             }
             const object = slab.pages.object(slot_allocator.refOf(hand.page, class, hand.slot));
             hand.slot += 1;
-            if (object.generation.load(.acquire) == 0 or !object.isIndexed() or slab.pinsOf(object).count() != 0) continue;
+            if (object.generation.load(.acquire) == 0 or
+                !object.isIndexed() or
+                slab.pinsOf(object).count() != 0)
+            {
+                continue;
+            }
             const hits = slab.hitsOf(object).load(.monotonic);
             if (hits == 0) return object;
             slab.hitsOf(object).store(hits / 2, .monotonic);
@@ -276,10 +327,16 @@ pub const Eviction = struct {
                 self.expiry_page = (self.expiry_page + 1) % slab.arena.pageCount();
                 continue;
             }
-            const object = slab.pages.object(slot_allocator.refOf(self.expiry_page, class, self.expiry_slot));
+            const object =
+                slab.pages.object(slot_allocator.refOf(self.expiry_page, class, self.expiry_slot));
             self.expiry_slot += 1;
             if (object.generation.load(.acquire) == 0 or !object.isIndexed()) continue;
-            if (object.state() == .live and slab.pinsOf(object).count() == 0 and now >= uselessFrom(object)) return object;
+            if (object.state() == .live and
+                slab.pinsOf(object).count() == 0 and
+                now >= uselessFrom(object))
+            {
+                return object;
+            }
         }
         return null;
     }

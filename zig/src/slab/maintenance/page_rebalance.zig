@@ -72,9 +72,14 @@ fn coldest(slab: *Slab, recipient: u8, tried: u64) ?u8 {
     for (0..size_class.count) |at| {
         const class: u8 = @intCast(at);
         const pages = slab.pages.page_counts[class].load(.monotonic);
-        if (!mayDonate(slab, class, recipient) or pages == 0 or tried >> @intCast(class) & 1 != 0) continue;
+        if (!mayDonate(slab, class, recipient) or pages == 0 or tried >> @intCast(class) & 1 != 0) {
+            continue;
+        }
         const value = turnover(slab, class, pages - 1);
-        if (best == null or value < best_turnover or (value == best_turnover and pages > best_pages)) {
+        if (best == null or
+            value < best_turnover or
+            (value == best_turnover and pages > best_pages))
+        {
             best = class;
             best_turnover = value;
             best_pages = pages;
@@ -88,7 +93,8 @@ fn coldest(slab: *Slab, recipient: u8, tried: u64) ?u8 {
 fn mayDonate(slab: *const Slab, donor: u8, recipient: u8) bool {
     if (donor == recipient) return false;
     if (!slab.arena.residency.is_memory_limited) return true;
-    return if (size_class.isHead(donor)) size_class.isHead(recipient) else !slab.pages.isAtBound(recipient);
+    if (size_class.isHead(donor)) return size_class.isHead(recipient);
+    return !slab.pages.isAtBound(recipient);
 }
 
 /// Start emptying a page of another class, and return whether one was found. It becomes free

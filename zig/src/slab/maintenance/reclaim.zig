@@ -160,11 +160,14 @@ pub fn freeSpaceAhead(slab: *Slab) void {
     for (&slab.maintenance.taken, 0..) |*taken, at| {
         const class: u8 = @intCast(at);
         if (taken.load(.monotonic) == 0) continue;
-        const owned = @as(u64, slab.pages.page_counts[class].load(.monotonic)) * size_class.slotCount(class);
+        const owned =
+            @as(u64, slab.pages.page_counts[class].load(.monotonic)) * size_class.slotCount(class);
         const wanted = @min(3 * @as(u64, taken.swap(0, .monotonic)), ahead_max);
         var count: usize = 0;
         while (count < wanted) : (count += 1) {
-            const is_spare = size_class.isHead(class) and slab.pages.pool_count.load(.monotonic) > pool_kept and !slab.pages.isAtBound(class);
+            const is_spare = size_class.isHead(class) and
+                slab.pages.pool_count.load(.monotonic) > pool_kept and
+                !slab.pages.isAtBound(class);
             if (count >= owned / ahead_share and !is_spare) break;
             refs[count] = take(slab, class, .waits) catch break;
         }
@@ -184,7 +187,9 @@ fn take(slab: *Slab, class: u8, blocking: Blocking) Error!u32 {
         _ = reclaim(slab, slab.retired.pinned.count);
         if (try takeFree(slab, class, blocking)) |ref| return ref;
         // While objects are waiting for readers, more evictions would only shrink the cache.
-        const pending = slab.retired.waiting.count != 0 or slab.pages.hasRetired() or slab.mover.isActive();
+        const pending = slab.retired.waiting.count != 0 or
+            slab.pages.hasRetired() or
+            slab.mover.isActive();
         if (!pending or waits % 16 == 15) {
             const made = freeSpace(slab, class);
             if (!made and !pending) return error.NoSpace;
@@ -219,7 +224,9 @@ fn takeFree(slab: *Slab, class: u8, blocking: Blocking) Error!?u32 {
     if (!is_held) return error.NoSpace;
     slab.pages.returnToPool(page);
     const ref = slab.pages.allocate(class);
-    if (ref == null or slot_allocator.pageOf(ref.?) != page) slab.arena.residency.releaseHold(bytes);
+    if (ref == null or slot_allocator.pageOf(ref.?) != page) {
+        slab.arena.residency.releaseHold(bytes);
+    }
     return ref;
 }
 
@@ -253,10 +260,12 @@ fn freeSpace(slab: *Slab, class: u8) bool {
         if (reclaimed) return true;
     }
     // A head class's queue omits objects with extents, which may be all of its objects.
-    if (slab.pages.isAtBound(class)) if (slab.eviction.leastHit(slab, class)) |object| {
-        evict(slab, object);
-        return true;
-    };
+    if (slab.pages.isAtBound(class)) {
+        if (slab.eviction.leastHit(slab, class)) |object| {
+            evict(slab, object);
+            return true;
+        }
+    }
     const wanted: u32 = if (size_class.slotBytes(class) <= 4096) 8 else 1;
     var evicted: u32 = 0;
     while (evicted < wanted) : (evicted += 1) {
@@ -288,7 +297,8 @@ pub fn anyPinned(slab: *Slab) bool {
         if (class >= size_class.head_count) continue;
         for (0..size_class.slotCount(class)) |slot| {
             if (!slab.pages.isTaken(@intCast(index), @intCast(slot))) continue;
-            const object = slab.pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
+            const object =
+                slab.pages.object(slot_allocator.refOf(@intCast(index), class, @intCast(slot)));
             if (object.isQuarantined()) continue;
             if (object.state() != .free and slab.pinsOf(object).count() != 0) return true;
         }

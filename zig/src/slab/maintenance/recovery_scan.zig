@@ -66,12 +66,17 @@ pub const RecoveryScan = struct {
 };
 
 /// Set up the scan. Call before any other use of the slab.
-pub fn prepare(slab: *Slab, failpoint: *anonymous_mappings.Failpoint) anonymous_mappings.Error!void {
+pub fn prepare(
+    slab: *Slab,
+    failpoint: *anonymous_mappings.Failpoint,
+) anonymous_mappings.Error!void {
     const self = &slab.recovery;
     self.claimed = try anonymous_mappings.Table(u64).init(failpoint, slab.arena.pageCount());
     self.classes = try anonymous_mappings.Table(u8).init(failpoint, slab.arena.pageCount());
     forgetSurplusHeads(&slab.arena);
-    for (self.classes.items, 0..) |*class, index| class.* = slab.arena.recordedClass(@intCast(index));
+    for (self.classes.items, 0..) |*class, index| {
+        class.* = slab.arena.recordedClass(@intCast(index));
+    }
     self.is_suspect = slab.arena.previous == .crashed;
     self.is_scanning = true;
     self.is_done.store(false, .release);
@@ -89,10 +94,12 @@ pub fn prepare(slab: *Slab, failpoint: *anonymous_mappings.Failpoint) anonymous_
 fn forgetSurplusHeads(arena: *Arena) void {
     if (!arena.residency.is_memory_limited) return;
     var left = arena.headPagesMax();
-    for (0..size_class.head_count) |class| for (1..arena.pageCount()) |page| {
-        if (arena.recordedClass(@intCast(page)) != class) continue;
-        if (left == 0) arena.recordClass(@intCast(page), size_class.none) else left -= 1;
-    };
+    for (0..size_class.head_count) |class| {
+        for (1..arena.pageCount()) |page| {
+            if (arena.recordedClass(@intCast(page)) != class) continue;
+            if (left == 0) arena.recordClass(@intCast(page), size_class.none) else left -= 1;
+        }
+    }
 }
 
 /// Scan all pages, with helper threads if CPUs are available. Returns early if the slab is closed.
@@ -101,7 +108,9 @@ pub fn run(slab: *Slab) void {
     slab.arena.block.attempts +|= 1;
     slab.arena.heartbeat(slab.generation.load(.monotonic));
     for (self.classes.items, 0..) |class, page| {
-        if (class != size_class.none and !self.stop.load(.acquire)) slab.arena.residency.adopt(@intCast(page));
+        if (class != size_class.none and !self.stop.load(.acquire)) {
+            slab.arena.residency.adopt(@intCast(page));
+        }
     }
     var helpers: [helpers_max]?std.Thread = @splat(null);
     const cpu_count = std.Thread.getCpuCount() catch 1;
@@ -111,11 +120,18 @@ pub fn run(slab: *Slab) void {
         helper.* = threads.spawn(readPages, .{slab}) catch null;
     }
     readPages(slab);
-    for (helpers) |helper| if (helper) |thread| thread.join();
+    for (helpers) |helper| {
+        if (helper) |thread| thread.join();
+    }
     if (self.stop.load(.acquire)) return;
     slab.lock();
     for (1..pages) |index| {
-        page_recovery.offerUnclaimed(&slab.pages, @intCast(index), self.classes.items[index], self.claimed.items[index]);
+        page_recovery.offerUnclaimed(
+            &slab.pages,
+            @intCast(index),
+            self.classes.items[index],
+            self.claimed.items[index],
+        );
     }
     self.is_scanning = false;
     // Return unclaimed pages to the pool: one pass retires them, the next ends their grace period.
@@ -133,7 +149,11 @@ fn readPages(slab: *Slab) void {
         if (index >= count) return;
         const class = self.classes.items[index];
         // An unreadable page gets no class and stays out of the pool.
-        if (class < size_class.head_count and slab.arena.residency.hold(slab.arena.pageBytes(index))) readPage(slab, index, class);
+        if (class < size_class.head_count and
+            slab.arena.residency.hold(slab.arena.pageBytes(index)))
+        {
+            readPage(slab, index, class);
+        }
     }
 }
 
@@ -142,9 +162,13 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
     const slots = size_class.slotCount(class);
     var count: u32 = 0;
     for (0..slots) |slot| {
-        if (slot + heads_ahead < slots) prefetchHead(slab, slot_allocator.refOf(index, class, @intCast(slot + heads_ahead)));
+        if (slot + heads_ahead < slots) {
+            prefetchHead(slab, slot_allocator.refOf(index, class, @intCast(slot + heads_ahead)));
+        }
         const object = slab.pages.object(slot_allocator.refOf(index, class, @intCast(slot)));
-        if (object.state_word.load(.monotonic) == @backingInt(object_layout.State.live) and object.isIndexed()) {
+        if (object.state_word.load(.monotonic) == @backingInt(object_layout.State.live) and
+            object.isIndexed())
+        {
             if (checksum.isHeaderIntact(slab, object, class)) {
                 intact[slot / 64] |= @as(u64, 1) << @intCast(slot % 64);
                 count += 1;
@@ -159,11 +183,15 @@ fn readPage(slab: *Slab, index: u32, class: u8) void {
     slab.lock();
     defer slab.unlock();
     if (count == 0) return page_recovery.adoptEmpty(&slab.pages, index);
-    for (0..slots) |slot| slab.pages.counters.pinsAt(slot_allocator.refOf(index, class, @intCast(slot))).reset(false);
+    for (0..slots) |slot| {
+        slab.pages.counters.pinsAt(slot_allocator.refOf(index, class, @intCast(slot))).reset(false);
+    }
     page_recovery.adopt(&slab.pages, index, class, &intact);
     for (0..slots) |slot| {
         if (slot + entries_ahead < slots) {
-            const later = slab.pages.object(slot_allocator.refOf(index, class, @intCast(slot + entries_ahead)));
+            const later = slab.pages.object(
+                slot_allocator.refOf(index, class, @intCast(slot + entries_ahead)),
+            );
             slab.index.prefetch(later.hash);
         }
         if (intact[slot / 64] >> @intCast(slot % 64) & 1 == 0) continue;
@@ -193,7 +221,9 @@ fn restore(slab: *Slab, object: *Object) bool {
         .nothing => {},
         .remove => return supersede(self),
         .keep => |kept| {
-            if (kept.ref != slab.refOf(object) or kept.generation != generation) return supersede(self);
+            if (kept.ref != slab.refOf(object) or kept.generation != generation) {
+                return supersede(self);
+            }
             is_stale = kept.is_stale;
         },
     }
@@ -206,9 +236,12 @@ fn restore(slab: *Slab, object: *Object) bool {
     if (!claimAll(slab, object)) return supersede(self);
     slab.pinsOf(object).reset(true);
     slab.hitsOf(object).store(object.saved_hits, .monotonic);
-    const lasting = object_layout.mark_extents | object_layout.mark_unverified | object_layout.mark_any_cookie | object_layout.mark_retained;
+    const lasting = object_layout.mark_extents | object_layout.mark_unverified |
+        object_layout.mark_any_cookie | object_layout.mark_retained;
     object.marks.store(object.marks.load(.monotonic) & lasting, .monotonic);
-    if (self.is_suspect or corruption_check.isShort(object)) _ = object.marks.fetchOr(object_layout.mark_unverified, .monotonic);
+    if (self.is_suspect or corruption_check.isShort(object)) {
+        _ = object.marks.fetchOr(object_layout.mark_unverified, .monotonic);
+    }
     if (is_stale and object.expires() > object.born()) {
         object.setExpires(object.born());
         checksum.update(slab, object);
@@ -245,7 +278,9 @@ fn claimAll(slab: *Slab, object: *Object) bool {
         return false;
     }
     table = first;
-    while (table != 0) : (table = previousOf(slab, table)) slab.arena.residency.markHeld(reclaim.bytesOf(slab, table));
+    while (table != 0) : (table = previousOf(slab, table)) {
+        slab.arena.residency.markHeld(reclaim.bytesOf(slab, table));
+    }
     return true;
 }
 

@@ -86,7 +86,9 @@ fn mayLeave(slab: *Slab, object: *Object) bool {
 /// Whether relocation is allowed now. A recovery scan or purge sweep could miss a moved object, and
 /// on-disk extents are not worth the I/O, especially under the lock.
 fn mayCopy(slab: *const Slab) bool {
-    if (slab.arena.residency.is_memory_limited and !size_class.isHead(slab.mover.class)) return false;
+    if (slab.arena.residency.is_memory_limited and !size_class.isHead(slab.mover.class)) {
+        return false;
+    }
     return !slab.recovery.is_scanning and slab.mover.walks == 0;
 }
 
@@ -151,14 +153,18 @@ fn spareSlots(slab: *Slab, class: u8) u64 {
 fn slotsOnPage(slab: *Slab, object: *Object, page: u32) u64 {
     var count: u64 = @intFromBool(slot_allocator.pageOf(slab.refOf(object)) == page);
     if (!object.hasExtents()) return count;
-    for (slab.extents(object)) |extent| count += @intFromBool(slot_allocator.pageOf(extent.ref) == page);
+    for (slab.extents(object)) |extent| {
+        count += @intFromBool(slot_allocator.pageOf(extent.ref) == page);
+    }
     return count;
 }
 
 fn slotsOfClass(slab: *Slab, object: *Object, class: u8) u64 {
     var count: u64 = @intFromBool(object.size_class == class);
     if (!object.hasExtents()) return count;
-    for (slab.extents(object)) |extent| count += @intFromBool(slab.pages.classOf(extent.ref) == class);
+    for (slab.extents(object)) |extent| {
+        count += @intFromBool(slab.pages.classOf(extent.ref) == class);
+    }
     return count;
 }
 
@@ -205,7 +211,11 @@ const Slots = struct {
         self.head = takeElsewhere(slab, object.size_class) orelse return null;
         if (!object.hasExtents()) return self;
         const table = slab.extentHeader(object).table.load(.monotonic);
-        if (table != 0) self.table = takeElsewhere(slab, slab.pages.classOf(table)) orelse return self.release(slab);
+        if (table != 0) {
+            self.table = takeElsewhere(slab, slab.pages.classOf(table)) orelse {
+                return self.release(slab);
+            };
+        }
         for (slab.extents(object)) |extent| {
             if (slot_allocator.pageOf(extent.ref) != slab.mover.page) continue;
             const ref = takeElsewhere(slab, slab.mover.class) orelse return self.release(slab);
@@ -295,11 +305,15 @@ fn retireOriginal(slab: *Slab, object: *Object, copy: *Object) void {
     change_feed.record(slab, object, .removed);
     change_feed.record(slab, copy, .stored);
     slab.counters.objects_relocated.add(1);
-    slab.counters.relocated_bytes.add(copy.headLength() + if (copy.hasExtents()) 0 else copy.filled());
+    slab.counters.relocated_bytes.add(
+        copy.headLength() + if (copy.hasExtents()) 0 else copy.filled(),
+    );
     if (object.hasExtents()) {
         object.inline_filled.store(slab.refOf(copy), .monotonic);
         _ = object.marks.fetchOr(object_layout.mark_moved, .release);
-    } else slab.unpin(copy);
+    } else {
+        slab.unpin(copy);
+    }
     slab.mover.notifyWatcher(slab);
     reclaim.retire(slab, object);
 }
@@ -318,7 +332,8 @@ fn copyHead(slab: *Slab, from: *Object, ref: u32) *Object {
     revalidation_rounds.copyMark(slab, from, to);
     to.saved_hits = from.saved_hits;
     to.size_class = from.size_class;
-    const lasting = object_layout.mark_extents | object_layout.mark_any_cookie | object_layout.mark_retained;
+    const lasting = object_layout.mark_extents | object_layout.mark_any_cookie |
+        object_layout.mark_retained;
     to.marks.store(from.marks.load(.monotonic) & lasting, .monotonic);
     to.body_crc32c = from.body_crc32c;
     to.hash = from.hash;
@@ -384,7 +399,10 @@ fn copyExtent(slab: *Slab, from: u32, to: u32) void {
     const checksums = &slab.arena.checksums;
     var at: u64 = 0;
     while (at < bytes) : (at += size_class.granule_bytes) {
-        checksums.set(@as(u64, to) * object_layout.unit_bytes + at, checksums.get(@as(u64, from) * object_layout.unit_bytes + at));
+        checksums.set(
+            @as(u64, to) * object_layout.unit_bytes + at,
+            checksums.get(@as(u64, from) * object_layout.unit_bytes + at),
+        );
     }
     slab.arena.residency.markVerified(target[0..bytes]);
 }

@@ -120,8 +120,12 @@ fn maintainFile(slab: *Slab, now_us: u64) void {
     }
     if (!slab.arena.probe.isWritable()) return;
     deferred_removals.apply(slab);
-    if (slab.arena.residency.has_failed.load(.acquire)) slab.journal.has_failed.store(true, .release);
-    if (slab.journal.has_failed.load(.acquire) and now_us - self.recovered_us >= recovery_interval_us) {
+    if (slab.arena.residency.has_failed.load(.acquire)) {
+        slab.journal.has_failed.store(true, .release);
+    }
+    if (slab.journal.has_failed.load(.acquire) and
+        now_us - self.recovered_us >= recovery_interval_us)
+    {
         recover(slab);
         self.recovered_us = sys.monotonicMicroseconds();
     }
@@ -134,7 +138,8 @@ fn maintainFile(slab: *Slab, now_us: u64) void {
     const can_sync = !slab.journal.has_failed.load(.acquire);
     if (can_sync and slab.journal.is_checkpoint_due.load(.acquire)) checkpoint(slab);
     const generation = slab.generation.load(.monotonic);
-    const is_idle = generation == self.beat_generation and self.beat_shift == wall_clock_offset.current();
+    const is_idle = generation == self.beat_generation and
+        self.beat_shift == wall_clock_offset.current();
     const interval: u64 = if (is_idle) heartbeat_idle_us else heartbeat_interval_us;
     if (now_us - self.beat_us >= interval and slab.arena.probe.isWritable()) {
         slab.arena.heartbeat(generation);
@@ -182,7 +187,10 @@ fn scrub(slab: *Slab, now_us: u64, elapsed_us: u64) void {
         self.scrub_bytes_per_s;
     if (rate == 0 or now_us < self.rest_until_us) return;
     const burst: i64 = @intCast(rate / 4 + step_bytes_max);
-    const refill: i64 = @intCast(@min(rate * @min(elapsed_us, 1_000_000) / 1_000_000, @as(u64, 1) << 40));
+    const refill: i64 = @intCast(@min(
+        rate * @min(elapsed_us, 1_000_000) / 1_000_000,
+        @as(u64, 1) << 40,
+    ));
     self.allowance = @min(self.allowance + refill, burst);
     while (self.allowance > 0 and !self.stop.load(.acquire)) {
         const object = object_registration.scan(slab, &self.cursor) orelse {
