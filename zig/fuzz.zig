@@ -25,7 +25,8 @@ pub const panic = std.debug.FullPanic(reportFailure);
 fn reportFailure(message: []const u8, _: ?usize) noreturn {
     _ = c.dprintf(2, "%.*s\ninput: ", @as(c_int, @intCast(message.len)), message.ptr);
     for (current) |byte| {
-        _ = c.dprintf(2, if (std.ascii.isPrint(byte) and byte != '\\') "%c" else "\\x%02x", @as(c_int, byte));
+        const is_plain = std.ascii.isPrint(byte) and byte != '\\';
+        _ = c.dprintf(2, if (is_plain) "%c" else "\\x%02x", @as(c_int, byte));
     }
     _ = c.dprintf(2, "\n");
     std.c._exit(1);

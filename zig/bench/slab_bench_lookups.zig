@@ -180,7 +180,8 @@ fn fillZipf(object_count: u32) []u32 {
     }
     const n: f64 = @floatFromInt(object_count);
     const alpha = 1.0 / (1.0 - zipf_exponent);
-    const eta = (1 - std.math.pow(f64, 2 / n, 1 - zipf_exponent)) / (1 - (1 + std.math.pow(f64, 0.5, zipf_exponent)) / zeta);
+    const zeta_2 = 1 + std.math.pow(f64, 0.5, zipf_exponent);
+    const eta = (1 - std.math.pow(f64, 2 / n, 1 - zipf_exponent)) / (1 - zeta_2 / zeta);
     var generator = std.Random.Xoroshiro128.init(11);
     for (table) |*entry| {
         const u = generator.random().float(f64);

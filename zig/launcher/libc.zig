@@ -46,7 +46,8 @@ pub fn writeAll(fd: c_int, bytes: []const u8) bool {
 
 pub fn print(comptime format: []const u8, arguments: anytype) void {
     var line: [6000]u8 = undefined;
-    _ = writeAll(2, std.fmt.bufPrint(&line, "neurocache: " ++ format ++ "\n", arguments) catch return);
+    const text = std.fmt.bufPrint(&line, "neurocache: " ++ format ++ "\n", arguments) catch return;
+    _ = writeAll(2, text);
 }
 
 /// Print an error, followed by `hint` on its own line, and exit with status 1.

@@ -32,7 +32,8 @@ pub fn chooseRoot(buffer: *libc.Path) [:0]const u8 {
         }
     }
     if (libc.getEnv("XDG_CACHE_HOME")) |path| {
-        if (dir_ownership.ensurePrivate(libc.join(&wanted, "{s}/neurocache", .{path}), buffer)) |root| {
+        const root_path = libc.join(&wanted, "{s}/neurocache", .{path});
+        if (dir_ownership.ensurePrivate(root_path, buffer)) |root| {
             return root;
         } else |_| {}
     } else if (createInHome(libc.getEnv("HOME"), buffer)) |root| {

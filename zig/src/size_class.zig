@@ -79,7 +79,9 @@ pub const Grain = struct {
     step: u8,
 
     pub fn of(page_count: u32) Grain {
-        return .{ .step = if (page_count >= 128) 1 else if (page_count >= 48) 2 else 3 };
+        if (page_count >= 128) return .{ .step = 1 };
+        if (page_count >= 48) return .{ .step = 2 };
+        return .{ .step = 3 };
     }
 
     /// Return the smallest head class that holds `bytes`, or `none` above `head_bytes_max`.

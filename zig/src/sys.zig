@@ -247,7 +247,8 @@ pub const Address = extern struct {
     pub fn of(raw: []const u8) Address {
         var address = Address{};
         const is_ipv4 = raw.len == 4;
-        std.mem.writeInt(u16, address.bytes[0..2], if (is_ipv4) linux.AF.INET else linux.AF.INET6, .native);
+        const address_family: u16 = if (is_ipv4) linux.AF.INET else linux.AF.INET6;
+        std.mem.writeInt(u16, address.bytes[0..2], address_family, .native);
         @memcpy(address.bytes[if (is_ipv4) 4 else 8..][0..raw.len], raw);
         return address;
     }

@@ -152,67 +152,14 @@ fn exercise(
         .response_time_s = now_s,
     };
     _ = try caching.digest.find(scratch, status, received);
-    for ((try caching.invalidation.find(scratch, "MOVE", request.uri, request_headers, status, received)).uris) |uri| {
-        try testing.expectStringStartsWith(
-            uri,
-            request.uri[0..std.mem.indexOfScalarPos(u8, request.uri, "http://".len, '/').?],
-        );
-    }
-    const hop = caching.forwarding.Hop{
-        .cdn_id = "a",
-        .client_address = "::1",
-        .scheme = "http",
-        .authority = "h",
-        .is_relayed = random.boolean(),
-    };
-    try testing.expect(
-        !(try caching.forwarding.requestHeaders(scratch, request_headers, hop)).has("connection"),
-    );
-    _ = caching.forwarding.isLoop(request_headers, hop.cdn_id);
-    _ = try caching.location_rewrite.apply(
-        scratch,
-        try caching.forwarding.responseHeaders(scratch, received, "a", 1),
-        "http://o:81",
-        "h",
-        "https://h",
-    );
-    _ = try caching.location_rewrite.removeBasePath(scratch, received, "/a", "http://o:81");
-    try checkRanges(request_headers.first("range") orelse "", pick(random, &[_]u64{ 0, 1000, std.math.maxInt(u64) }));
+    try checkProxying(scratch, random, request, status, received);
+    const total_bytes = pick(random, &[_]u64{ 0, 1000, std.math.maxInt(u64) });
+    try checkRanges(request_headers.first("range") orelse "", total_bytes);
 
     const outcome = try caching.evaluation.evaluate(scratch, request, response, &policy);
     if (outcome == .pass) return false;
     const entry = outcome.store.entry;
-    for ([_][]const u8{ "set-cookie", "connection", "age", "surrogate-control" }) |name| {
-        try testing.expect(!entry.headers.has(name));
-    }
-    try testing.expect(
-        entry.audience.includes(request_headers.has("authorization"), request.has_session_cookie),
-    );
-    const values = try caching.vary.storageValues(
-        scratch,
-        entry.vary_names,
-        request_headers,
-        entry.headers,
-    );
-    try testing.expect(
-        try caching.vary.matches(scratch, entry.vary_names, values, request_headers),
-    );
-    _ = try caching.vary.preferredLanguage(scratch, request_headers);
-
-    const reuse = try caching.reuse.decide(scratch, request_headers, .{
-        .born_s = entry.freshness.born_s,
-        .expires_s = entry.freshness.expiresS(),
-        .stale_while_revalidate_s = entry.freshness.stale_while_revalidate_s,
-        .stale_if_error_s = entry.freshness.stale_if_error_s,
-        .must_validate = entry.freshness.source == .no_cache,
-        .may_serve_stale = entry.freshness.may_serve_stale,
-        .provenance = entry.provenance,
-    }, now_s + 61, &policy);
-    if (reuse.is_allowed) {
-        try testing.expect(
-            entry.freshness.may_serve_stale or entry.freshness.expiresS() > now_s + 61,
-        );
-    }
+    try checkReuse(scratch, request, entry, &policy);
 
     const validators = caching.validation.Validators.of(entry.headers, now_s);
     _ = caching.validation.isNotModified(request_headers, validators, now_s);
@@ -238,6 +185,87 @@ fn exercise(
         try testing.expect(!updated.entry.headers.has("set-cookie"));
     }
     return true;
+}
+
+fn checkProxying(
+    scratch: *Scratch,
+    random: std.Random,
+    request: caching.types.Request,
+    status: u16,
+    received: Headers,
+) !void {
+    const invalidated = try caching.invalidation.find(
+        scratch,
+        "MOVE",
+        request.uri,
+        request.headers,
+        status,
+        received,
+    );
+    for (invalidated.uris) |uri| {
+        try testing.expectStringStartsWith(
+            uri,
+            request.uri[0..std.mem.indexOfScalarPos(u8, request.uri, "http://".len, '/').?],
+        );
+    }
+    const hop = caching.forwarding.Hop{
+        .cdn_id = "a",
+        .client_address = "::1",
+        .scheme = "http",
+        .authority = "h",
+        .is_relayed = random.boolean(),
+    };
+    try testing.expect(
+        !(try caching.forwarding.requestHeaders(scratch, request.headers, hop)).has("connection"),
+    );
+    _ = caching.forwarding.isLoop(request.headers, hop.cdn_id);
+    _ = try caching.location_rewrite.apply(
+        scratch,
+        try caching.forwarding.responseHeaders(scratch, received, "a", 1),
+        "http://o:81",
+        "h",
+        "https://h",
+    );
+    _ = try caching.location_rewrite.removeBasePath(scratch, received, "/a", "http://o:81");
+}
+
+fn checkReuse(
+    scratch: *Scratch,
+    request: caching.types.Request,
+    entry: caching.evaluation.Entry,
+    policy: *const caching.types.Policy,
+) !void {
+    for ([_][]const u8{ "set-cookie", "connection", "age", "surrogate-control" }) |name| {
+        try testing.expect(!entry.headers.has(name));
+    }
+    try testing.expect(
+        entry.audience.includes(request.headers.has("authorization"), request.has_session_cookie),
+    );
+    const values = try caching.vary.storageValues(
+        scratch,
+        entry.vary_names,
+        request.headers,
+        entry.headers,
+    );
+    try testing.expect(
+        try caching.vary.matches(scratch, entry.vary_names, values, request.headers),
+    );
+    _ = try caching.vary.preferredLanguage(scratch, request.headers);
+
+    const reuse = try caching.reuse.decide(scratch, request.headers, .{
+        .born_s = entry.freshness.born_s,
+        .expires_s = entry.freshness.expiresS(),
+        .stale_while_revalidate_s = entry.freshness.stale_while_revalidate_s,
+        .stale_if_error_s = entry.freshness.stale_if_error_s,
+        .must_validate = entry.freshness.source == .no_cache,
+        .may_serve_stale = entry.freshness.may_serve_stale,
+        .provenance = entry.provenance,
+    }, now_s + 61, policy);
+    if (reuse.is_allowed) {
+        try testing.expect(
+            entry.freshness.may_serve_stale or entry.freshness.expiresS() > now_s + 61,
+        );
+    }
 }
 
 fn checkRanges(value: []const u8, total: u64) !void {

@@ -210,16 +210,7 @@ const Miss = struct {
                 .authority = authority,
             },
         );
-        try check(
-            mem.endsWith(u8, try request_rules.collapseKey(scratch, request), key),
-            error.CollapseKeyLosesUrl,
-        );
-        const anonymous = try request_rules.anonymize(scratch, request, site.key.selecting_names);
-        try check(
-            !anonymous.message.isPersonal() and
-                anonymous.unkeyed.len <= site.key.selecting_names.len,
-            error.BackgroundRequestIsPersonal,
-        );
+        try checkDerivedRequests(scratch, site, request, key);
 
         const is_cached = !decision.bypasses_cache;
         const target = try request_rules.target(
@@ -253,6 +244,24 @@ const Miss = struct {
             .request = request,
             .path = mem.sliceTo(client.target, '?'),
         };
+    }
+
+    fn checkDerivedRequests(
+        scratch: *Scratch,
+        site: *const Site,
+        request: request_rules.CacheRequest,
+        key: []const u8,
+    ) !void {
+        try check(
+            mem.endsWith(u8, try request_rules.collapseKey(scratch, request), key),
+            error.CollapseKeyLosesUrl,
+        );
+        const anonymous = try request_rules.anonymize(scratch, request, site.key.selecting_names);
+        try check(
+            !anonymous.message.isPersonal() and
+                anonymous.unkeyed.len <= site.key.selecting_names.len,
+            error.BackgroundRequestIsPersonal,
+        );
     }
 
     /// Return the input of the caching rules and whether the origin has marked it private, or null
@@ -304,6 +313,29 @@ const Miss = struct {
                 .stored = stored,
             },
         );
+        try checkTransformed(scratch, received, transformed);
+        const directives = try cache_control.ofResponse(
+            scratch,
+            received,
+            cache_control.default_targets,
+        );
+        return .{
+            .{
+                .status = head.status,
+                .headers = transformed.evaluated,
+                .body_length = head.content_length,
+                .request_time_s = now_s - 1,
+                .response_time_s = now_s,
+            },
+            directives.isUnqualified(.private),
+        };
+    }
+
+    fn checkTransformed(
+        scratch: *Scratch,
+        received: http_headers.Headers,
+        transformed: response_rules.Transformed,
+    ) !void {
         const restored = try transformed.withCookies(scratch);
         try checkHeaders(try restored.forClient(scratch), &.{
             "x-tags",
@@ -318,16 +350,6 @@ const Miss = struct {
             transformed.body == .unchanged or !transformed.headers.has("content-length"),
             error.LengthOfOtherBody,
         );
-        return .{
-            .{
-                .status = head.status,
-                .headers = transformed.evaluated,
-                .body_length = head.content_length,
-                .request_time_s = now_s - 1,
-                .response_time_s = now_s,
-            },
-            (try cache_control.ofResponse(scratch, received, cache_control.default_targets)).isUnqualified(.private),
-        };
     }
 
     fn checkStored(self: Miss, entry: evaluation.Entry, is_private: bool) !void {

@@ -37,7 +37,8 @@ fn flagsOf(number: u32) u16 {
 }
 
 fn byteAt(number: u32, version: u8, offset: u64) u8 {
-    return @truncate((offset / 64 *% 0x9e37_79b9 +% number *% 0xff51_afd7) >> 16 ^ offset ^ version);
+    const mixed = offset / 64 *% 0x9e37_79b9 +% number *% 0xff51_afd7;
+    return @truncate(mixed >> 16 ^ offset ^ version);
 }
 
 fn store(slab: *Slab, number: u32, version: u8) !void {
@@ -219,7 +220,7 @@ test "nothing is copied during a scan of all objects" {
     try slab.close();
 }
 
-test "a pinned object keeps its page, and one pinned during the switch keeps its bytes and its refresh" {
+test "a pinned object keeps its page, and one pinned during the switch its bytes and refresh" {
     const slab = try open(null);
     for (0..key_count) |number| try store(slab, @intCast(number), 1);
     const reader = try slab.registerReader();

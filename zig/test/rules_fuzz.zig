@@ -148,7 +148,8 @@ fn expandTemplates(input: []const u8) !void {
         .{ "/img/*", "/public/get?a=$1&b=1" },
     }) |rule| {
         const from, const to = rule;
-        const captures = (try PathPattern.init(arena.allocator(), from)).capture(&scratch.path) orelse continue;
+        const pattern = try PathPattern.init(arena.allocator(), from);
+        const captures = pattern.capture(&scratch.path) orelse continue;
         if (try url_template.isTraversal(to, &captures, &scratch.temporary)) continue;
         var out = Writer.fixed(&buffers[0]);
         try url_template.expand(&out, to, &captures);
@@ -296,7 +297,9 @@ fn handleRequest(input: []const u8) !void {
     while (lines.next()) |line| {
         if (contains(line, ": ")) try out.print("{s}\r\n", .{line});
     }
-    const head = out.buffer[0..response_headers.apply(&decision, out.buffer[0 .. out.end + response_headers.added_bytes_max], out.end, null)];
+    const space = out.buffer[0 .. out.end + response_headers.added_bytes_max];
+    const head_length = response_headers.apply(&decision, space, out.end, null);
+    const head = out.buffer[0..head_length];
     try checkLines(head);
     try check(contains(head, " \r\nContent-Length: 7\r\n"), error.FramingIsChanged);
     if (decision.rules.len == 0) return;

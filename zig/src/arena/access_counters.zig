@@ -65,7 +65,8 @@ pub const AccessCounters = struct {
             page_count * entries_per_page,
         );
         errdefer pins.deinit();
-        var hits = try anonymous_mappings.Table(Atomic(u8)).initSparse(failpoint, page_count * entries_per_page);
+        const HitTable = anonymous_mappings.Table(Atomic(u8));
+        var hits = try HitTable.initSparse(failpoint, page_count * entries_per_page);
         errdefer hits.deinit();
         return .{
             .pins = pins,

@@ -114,7 +114,8 @@ pub const Arena = struct {
         const protection: std.c.PROT = .{ .READ = true, .WRITE = true };
         const address = std.c.mmap(null, length, protection, .{ .TYPE = .SHARED }, self.file, 0);
         if (address == std.c.MAP_FAILED) return fail(errno);
-        self.bytes = @as([*]align(anonymous_mappings.os_page_bytes) u8, @ptrCast(@alignCast(address)))[0..length];
+        const mapping: [*]u8 = @ptrCast(address);
+        self.bytes = @alignCast(mapping[0..length]);
     }
 
     fn fail(errno: *i32) error{System} {
@@ -161,7 +162,14 @@ pub const Arena = struct {
         self: *Arena,
         region: anonymous_mappings.Region,
     ) anonymous_mappings.Error!void {
-        if (std.c.mremap(region.ptr, region.len, region.len, .{ .MAYMOVE = true, .FIXED = true }, self.bytes.ptr) == std.c.MAP_FAILED) {
+        const moved = std.c.mremap(
+            region.ptr,
+            region.len,
+            region.len,
+            .{ .MAYMOVE = true, .FIXED = true },
+            self.bytes.ptr,
+        );
+        if (moved == std.c.MAP_FAILED) {
             return error.NoMemory;
         }
         self.residency.detach();

@@ -316,15 +316,10 @@ pub const TableHeader = extern struct { previous: u32, capacity: u32 };
 
 comptime {
     std.debug.assert(header_bytes == 80);
-    std.debug.assert(
-        @offsetOf(Object, "link_prev") - @offsetOf(Object, "link_next") == @offsetOf(Node, "prev_link"),
-    );
-    std.debug.assert(
-        @offsetOf(Object, "rank") - @offsetOf(Object, "link_next") == @offsetOf(Node, "priority"),
-    );
-    std.debug.assert(
-        @offsetOf(Object, "code_word") - @offsetOf(Object, "link_next") == @offsetOf(Node, "frequency") + 2,
-    );
+    const node_at = @offsetOf(Object, "link_next");
+    std.debug.assert(@offsetOf(Object, "link_prev") - node_at == @offsetOf(Node, "prev_link"));
+    std.debug.assert(@offsetOf(Object, "rank") - node_at == @offsetOf(Node, "priority"));
+    std.debug.assert(@offsetOf(Object, "code_word") - node_at == @offsetOf(Node, "frequency") + 2);
     // Status codes from 100 to 599 must fit (see slab/fill.zig).
     std.debug.assert(599 - 100 < 1 << (16 - flag_bits));
     std.debug.assert(@sizeOf(Extent) == 8);

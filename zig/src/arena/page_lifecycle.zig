@@ -49,7 +49,8 @@ pub fn returnToPool(self: *Pages, index: u32) void {
 pub fn isAtBound(self: *const Pages, class: u8) bool {
     if (!self.arena.residency.is_memory_limited or !size_class.isHead(class)) return false;
     const bound = self.arena.headPagesMax();
-    return headPageCount(self) >= if (self.page_counts[class].load(.monotonic) == 0) bound + bound / 2 else bound;
+    const is_first_page = self.page_counts[class].load(.monotonic) == 0;
+    return headPageCount(self) >= if (is_first_page) bound + bound / 2 else bound;
 }
 
 pub fn headPageCount(self: *const Pages) u32 {
@@ -151,7 +152,13 @@ fn withdraw(self: *Pages, index: u32, class: u8) bool {
     if (!page.placed().is_placed) {
         const from: Placement = page.placed();
         const to: Placement = .{ .is_placed = true, .retired_count = from.retired_count };
-        return page.placement.cmpxchgStrong(@bitCast(from), @bitCast(to), .seq_cst, .monotonic) == null;
+        const conflict = page.placement.cmpxchgStrong(
+            @bitCast(from),
+            @bitCast(to),
+            .seq_cst,
+            .monotonic,
+        );
+        return conflict == null;
     }
     for (self.bins[0 .. self.shard_mask + 1]) |*row| {
         if (row[class].current.cmpxchgStrong(index, none, .seq_cst, .monotonic) == null) {

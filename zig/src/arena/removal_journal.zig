@@ -112,7 +112,8 @@ pub const RemovedFilter = struct {
 
     pub fn mayContain(self: *const RemovedFilter, hash: u64) bool {
         const word = &self.words[hash % word_count];
-        return (word.newer.load(.acquire) | word.older.load(.acquire)) & bitsOf(hash) == bitsOf(hash);
+        const bits = word.newer.load(.acquire) | word.older.load(.acquire);
+        return bits & bitsOf(hash) == bitsOf(hash);
     }
 
     /// Match every hash. Used after a process crash, which leaves unknown unsynced changes.

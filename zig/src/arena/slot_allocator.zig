@@ -145,7 +145,8 @@ pub const Pages = struct {
         const count = arena.pageCount();
         var table = try anonymous_mappings.Table(Page).init(failpoint, count);
         errdefer table.deinit();
-        var far = try anonymous_mappings.Table([far_word_count]Atomic(u64)).initSparse(failpoint, count);
+        const FarTable = anonymous_mappings.Table([far_word_count]Atomic(u64));
+        var far = try FarTable.initSparse(failpoint, count);
         errdefer far.deinit();
         var counters = try AccessCounters.init(failpoint, count);
         errdefer counters.deinit();
@@ -299,10 +300,17 @@ pub const Pages = struct {
         const page = &self.table.items[index];
         const from: Placement = .{ .is_placed = false, .retired_count = seen.retired_count };
         const to: Placement = .{ .is_placed = true, .retired_count = seen.retired_count };
-        if (page.placement.cmpxchgStrong(@bitCast(from), @bitCast(to), .seq_cst, .monotonic) != null) {
+        const conflict = page.placement.cmpxchgStrong(
+            @bitCast(from),
+            @bitCast(to),
+            .seq_cst,
+            .monotonic,
+        );
+        if (conflict != null) {
             return;
         }
-        self.bins[threadNumber() & self.shard_mask][class].offered.push(self.table.items, .next, index);
+        const shard = threadNumber() & self.shard_mask;
+        self.bins[shard][class].offered.push(self.table.items, .next, index);
     }
 
     /// Free a slot. Lock-free.

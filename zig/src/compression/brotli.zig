@@ -14,7 +14,8 @@ pub const Brotli = struct {
         self.state = c.BrotliEncoderCreateInstance(null, null, null) orelse {
             return error.OutOfMemory;
         };
-        _ = c.BrotliEncoderSetParameter(self.state, c.BROTLI_PARAM_QUALITY, if (parameters.is_compact) compact_quality else quality);
+        const chosen_quality: u32 = if (parameters.is_compact) compact_quality else quality;
+        _ = c.BrotliEncoderSetParameter(self.state, c.BROTLI_PARAM_QUALITY, chosen_quality);
         _ = c.BrotliEncoderSetParameter(self.state, c.BROTLI_PARAM_LGWIN, parameters.window_log);
     }
 
@@ -31,7 +32,16 @@ pub const Brotli = struct {
             .flush => c.BROTLI_OPERATION_FLUSH,
             .finish => c.BROTLI_OPERATION_FINISH,
         };
-        if (c.BrotliEncoderCompressStream(self.state, operation, &input.len, @ptrCast(&input.ptr), &space.len, @ptrCast(&space.ptr), null) == 0) {
+        const status = c.BrotliEncoderCompressStream(
+            self.state,
+            operation,
+            &input.len,
+            @ptrCast(&input.ptr),
+            &space.len,
+            @ptrCast(&space.ptr),
+            null,
+        );
+        if (status == 0) {
             return error.OutOfMemory;
         }
         return input.len == 0 and c.BrotliEncoderHasMoreOutput(self.state) == 0;

@@ -19,7 +19,17 @@ pub const Gzip = struct {
         const window_log: c_int = @min(parameters.window_log, window_log_max);
         // The hash table shrinks with the window, as in nginx.
         const memory_level = window_log - 7;
-        if (c.deflateInit2_(&self.stream, level, c.Z_DEFLATED, window_log + gzip_wrapper, memory_level, c.Z_DEFAULT_STRATEGY, c.ZLIB_VERSION, @sizeOf(c.z_stream)) != 0) {
+        const status = c.deflateInit2_(
+            &self.stream,
+            level,
+            c.Z_DEFLATED,
+            window_log + gzip_wrapper,
+            memory_level,
+            c.Z_DEFAULT_STRATEGY,
+            c.ZLIB_VERSION,
+            @sizeOf(c.z_stream),
+        );
+        if (status != 0) {
             return error.OutOfMemory;
         }
     }

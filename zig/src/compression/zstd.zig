@@ -12,7 +12,8 @@ pub const Zstd = struct {
 
     pub fn init(self: *Zstd, parameters: encoder.Parameters) error{OutOfMemory}!void {
         self.context = c.ZSTD_createCCtx() orelse return error.OutOfMemory;
-        _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_compressionLevel, if (parameters.is_compact) compact_level else level);
+        const chosen_level: c_int = if (parameters.is_compact) compact_level else level;
+        _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_compressionLevel, chosen_level);
         _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_windowLog, parameters.window_log);
         // Without a hint, the hash tables have their full size however small the window is.
         _ = c.ZSTD_CCtx_setParameter(

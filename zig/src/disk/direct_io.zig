@@ -90,7 +90,8 @@ pub const DirectBufferPool = struct {
 
     /// Record the outcome of a read. Called by the I/O thread.
     pub fn finish(self: *DirectBufferPool, direct_buffer: *DirectBuffer, is_read: bool) void {
-        if (direct_buffer.state.swap(if (is_read) .ready else .failed, .seq_cst) == .abandoned) {
+        const previous = direct_buffer.state.swap(if (is_read) .ready else .failed, .seq_cst);
+        if (previous == .abandoned) {
             self.give(direct_buffer);
         }
     }
@@ -137,8 +138,9 @@ pub const Reader = struct {
         }
         const count = direct_buffer.part_count;
         var events: [parts_max]Event = undefined;
+        const events_address = @intFromPtr(&events);
         if (linux.syscall3(.io_submit, self.context, count, @intFromPtr(&pointers)) != count or
-            linux.syscall5(.io_getevents, self.context, count, count, @intFromPtr(&events), 0) != count)
+            linux.syscall5(.io_getevents, self.context, count, count, events_address, 0) != count)
         {
             self.deinit(); // io_destroy waits for pending reads.
             return false;

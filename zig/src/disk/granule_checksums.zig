@@ -55,7 +55,8 @@ pub const GranuleChecksums = struct {
             0,
         );
         if (address == std.c.MAP_FAILED) return self;
-        self.words = @as([*]align(std.heap.page_size_min) Atomic(u64), @ptrCast(@alignCast(address)))[0..count];
+        const mapping: [*]align(std.heap.page_size_min) Atomic(u64) = @ptrCast(@alignCast(address));
+        self.words = mapping[0..count];
         return self;
     }
 
@@ -78,7 +79,11 @@ pub const GranuleChecksums = struct {
     // In the following functions, `offset` is a position in the cache file.
 
     pub fn get(self: *const GranuleChecksums, offset: u64) Entry {
-        return @bitCast(if (self.words.len == 0) 0 else self.words[offset / granule_bytes].load(.acquire));
+        const bits: u64 = if (self.words.len == 0)
+            0
+        else
+            self.words[offset / granule_bytes].load(.acquire);
+        return @bitCast(bits);
     }
 
     pub fn set(self: *GranuleChecksums, offset: u64, entry: Entry) void {

@@ -32,7 +32,8 @@ pub const IoThreads = struct {
     /// Start the threads. `residency` must not move afterward.
     pub fn start(self: *IoThreads, residency: *Residency) error{System}!void {
         errdefer self.stop();
-        for (self.running[0..if (residency.is_memory_limited) count_max else count_min]) |*thread| {
+        const thread_count: usize = if (residency.is_memory_limited) count_max else count_min;
+        for (self.running[0..thread_count]) |*thread| {
             thread.* = threads.spawn(run, .{ self, residency }) catch return error.System;
         }
     }

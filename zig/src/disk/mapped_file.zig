@@ -25,8 +25,8 @@ pub const File = struct {
             self.advise(offset + at, @min(advice_bytes, length - at), c.POSIX_FADV_WILLNEED);
         }
         if (c.madvise(self.bytes.ptr + offset, length, c.MADV_POPULATE_READ) == 0) return true;
-        if (std.c._errno().* == @backingInt(std.c.E.FAULT) or
-            std.c._errno().* == @backingInt(std.c.E.HWPOISON))
+        if (std.c._errno().* == c.EFAULT or
+            std.c._errno().* == c.EHWPOISON)
         {
             return false;
         }
@@ -42,7 +42,8 @@ pub const File = struct {
     /// Write `data`, zero-padded to a granule boundary so that the kernel need not read a partial
     /// page first. Returns false on error.
     pub fn write(self: *const File, offset: u64, data: []const u8) bool {
-        const padding = zeros[0 .. std.mem.alignForward(u64, offset + data.len, granule_bytes) - offset - data.len];
+        const padded_end = std.mem.alignForward(u64, offset + data.len, granule_bytes);
+        const padding = zeros[0 .. padded_end - offset - data.len];
         return self.writeAll(offset, data) and self.writeAll(offset + data.len, padding);
     }
 
@@ -80,7 +81,8 @@ pub const File = struct {
     /// Wait for write-back (step 2). Returns false if any write to the file failed, which only one
     /// caller is told.
     pub fn waitForDisk(self: *const File, offset: u64, length: u64) bool {
-        return c.sync_file_range(self.descriptor, @intCast(offset), @intCast(length), c.SYNC_FILE_RANGE_WRITE_AND_WAIT) == 0;
+        const flags = c.SYNC_FILE_RANGE_WRITE_AND_WAIT;
+        return c.sync_file_range(self.descriptor, @intCast(offset), @intCast(length), flags) == 0;
     }
 
     /// Drop a range from the page cache (step 3).
@@ -91,13 +93,15 @@ pub const File = struct {
     /// Return the mask of a slab page's granules that are in the page cache.
     pub fn present(self: *const File, page: u32) u64 {
         var states: [size_class.page_bytes / 4096]u8 = undefined;
-        if (c.mincore(self.bytes.ptr + @as(u64, page) * size_class.page_bytes, size_class.page_bytes, &states) != 0) {
+        const start = self.bytes.ptr + @as(u64, page) * size_class.page_bytes;
+        if (c.mincore(start, size_class.page_bytes, &states) != 0) {
             return 0;
         }
         const unit: usize = @intCast(c.getpagesize());
         var found: u64 = 0;
         for (0..size_class.granules_per_page) |granule| {
-            const parts = states[granule * granule_bytes / unit ..][0..@max(1, granule_bytes / unit)];
+            const part_count = @max(1, granule_bytes / unit);
+            const parts = states[granule * granule_bytes / unit ..][0..part_count];
             var all: u8 = 1;
             for (parts) |state| all &= state;
             found |= @as(u64, all) << @intCast(granule);

@@ -63,7 +63,8 @@ pub const Replacement = struct {
             page.is_queued = false;
             const young = page.young.swap(0, .monotonic);
             self.young_count -= @popCount(young);
-            const unused = young & ~page.used.fetchAnd(~young, .monotonic) & ~page.held.load(.monotonic);
+            const was_used = page.used.fetchAnd(~young, .monotonic);
+            const unused = young & ~was_used & ~page.held.load(.monotonic);
             if (unused != 0) {
                 return .{ .span = .{ .page = index, .mask = unused }, .is_young = true };
             }
@@ -78,7 +79,8 @@ pub const Replacement = struct {
             const young = page.young.load(.monotonic);
             const used = page.used.load(.monotonic);
             if (used & ~young != 0) _ = page.used.fetchAnd(young, .monotonic);
-            const unused = page.resident.load(.monotonic) & ~young & ~used & ~page.held.load(.monotonic);
+            const resident = page.resident.load(.monotonic);
+            const unused = resident & ~young & ~used & ~page.held.load(.monotonic);
             if (unused != 0) {
                 return .{ .span = .{ .page = self.hand, .mask = unused }, .is_young = false };
             }

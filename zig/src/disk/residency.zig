@@ -392,7 +392,9 @@ pub const Residency = struct {
         var corrupt: u64 = 0;
         var left = span;
         while (left.takeRun()) |run| {
-            corrupt |= self.checksums.findCorrupt(run.offset, self.file.bytes[run.offset..][0..run.length]) << @intCast(@ctz(run.mask));
+            const run_bytes = self.file.bytes[run.offset..][0..run.length];
+            const corrupt_in_run = self.checksums.findCorrupt(run.offset, run_bytes);
+            corrupt |= corrupt_in_run << @intCast(@ctz(run.mask));
         }
         return corrupt;
     }

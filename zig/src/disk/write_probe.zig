@@ -114,7 +114,8 @@ pub const WriteProbe = struct {
             const failure = std.c.errno(std.c.pwrite(descriptor, "", 0, 0));
             self.began_us.store(0, .release);
             self.mutex.lock();
-            self.result.store(if (failure == .ROFS or failure == .IO) .read_only else .writable, .release);
+            const is_read_only = failure == .ROFS or failure == .IO;
+            self.result.store(if (is_read_only) .read_only else .writable, .release);
             self.valid_until_us.store(began_us + lease_us, .release);
             self.is_requested.store(false, .monotonic);
             self.count += 1;

@@ -53,14 +53,6 @@ pub fn Fairness(comptime Record: type) type {
             return null;
         }
 
-        /// Return the network of a record's peer, or null for a free record or a trusted proxy. The
-        /// peer address is used for every protocol, because in HTTP/2 only requests name the
-        /// forwarded client.
-        fn clientOf(loop: *const LoopContext, record: *const Record) ?u64 {
-            const address = &(record.holder() orelse return null).client.address;
-            return if (loop.sites.trusted.contains(address)) null else address.network();
-        }
-
         fn countOf(self: *Self, loop: *const LoopContext, client: u64) *u32 {
             return &self.counts[loop.slab.hashKey(std.mem.asBytes(&client)).lo % self.counts.len];
         }
@@ -88,4 +80,12 @@ pub fn Fairness(comptime Record: type) type {
             }
         }
     };
+}
+
+/// Return the network of a record's peer, or null for a free record or a trusted proxy. The
+/// peer address is used for every protocol, because in HTTP/2 only requests name the
+/// forwarded client.
+fn clientOf(loop: *const LoopContext, record: anytype) ?u64 {
+    const address = &(record.holder() orelse return null).client.address;
+    return if (loop.sites.trusted.contains(address)) null else address.network();
 }

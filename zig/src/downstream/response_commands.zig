@@ -182,7 +182,15 @@ fn writeHead(
     const headers = command.data();
     const status = command.response.status;
     if (command.object) |object| {
-        if (peer_requests.writeEntryHead(&worker.loop, exchange, object, status, length, is_chunked)) {
+        const is_written = peer_requests.writeEntryHead(
+            &worker.loop,
+            exchange,
+            object,
+            status,
+            length,
+            is_chunked,
+        );
+        if (is_written) {
             return;
         }
     }

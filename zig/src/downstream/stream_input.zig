@@ -28,7 +28,12 @@ pub fn open(parent: *BaseSession, id: i64) ?*Stream {
     const worker = parent.worker;
     if (worker.stream_count >= worker.streams.capacity) {
         const newcomer = parent.peer.client.address.network();
-        teardown.resetStream(worker, worker.stream_fairness.pickVictim(&worker.loop, &worker.streams, newcomer) orelse return null);
+        const victim = worker.stream_fairness.pickVictim(
+            &worker.loop,
+            &worker.streams,
+            newcomer,
+        ) orelse return null;
+        teardown.resetStream(worker, victim);
     }
     const stream = worker.streams.take() orelse return null;
     stream.exchange = worker.exchanges.take() orelse {

@@ -60,7 +60,8 @@ export fn nc_engine_listen(
 ) Status {
     if (out_errno) |target| target.* = 0;
     const sockets: []const i32 = if (inherited) |first| first[0..count] else &.{};
-    engine.listen(host, std.math.cast(u16, port) orelse return abi_types.invalid, sockets) catch |err| switch (err) {
+    const port_number = std.math.cast(u16, port) orelse return abi_types.invalid;
+    engine.listen(host, port_number, sockets) catch |err| switch (err) {
         error.Invalid => return abi_types.invalid,
         error.WrongState => return abi_types.wrong_state,
         error.System => {
@@ -244,12 +245,18 @@ const Api = extern struct {
     origin_secure: *const @TypeOf(origins_abi.nc_origin_secure) = origins_abi.nc_origin_secure,
     origin_allow: *const @TypeOf(origins_abi.nc_origin_allow) = origins_abi.nc_origin_allow,
     origin_close: *const @TypeOf(origins_abi.nc_origin_close) = origins_abi.nc_origin_close,
-    origin_use_bucket: *const @TypeOf(origins_abi.nc_origin_use_bucket) = origins_abi.nc_origin_use_bucket,
-    origin_read_stats: *const @TypeOf(origins_abi.nc_origin_read_stats) = origins_abi.nc_origin_read_stats,
-    origin_set_create: *const @TypeOf(origins_abi.nc_origin_set_create) = origins_abi.nc_origin_set_create,
-    member_set_health: *const @TypeOf(origins_abi.nc_member_set_health) = origins_abi.nc_member_set_health,
-    member_read_state: *const @TypeOf(origins_abi.nc_member_read_state) = origins_abi.nc_member_read_state,
-    member_take_unreported: *const @TypeOf(origins_abi.nc_member_take_unreported) = origins_abi.nc_member_take_unreported,
+    origin_use_bucket: *const @TypeOf(origins_abi.nc_origin_use_bucket) =
+        origins_abi.nc_origin_use_bucket,
+    origin_read_stats: *const @TypeOf(origins_abi.nc_origin_read_stats) =
+        origins_abi.nc_origin_read_stats,
+    origin_set_create: *const @TypeOf(origins_abi.nc_origin_set_create) =
+        origins_abi.nc_origin_set_create,
+    member_set_health: *const @TypeOf(origins_abi.nc_member_set_health) =
+        origins_abi.nc_member_set_health,
+    member_read_state: *const @TypeOf(origins_abi.nc_member_read_state) =
+        origins_abi.nc_member_read_state,
+    member_take_unreported: *const @TypeOf(origins_abi.nc_member_take_unreported) =
+        origins_abi.nc_member_take_unreported,
     origin_publish: *const @TypeOf(origins_abi.nc_origin_publish) = origins_abi.nc_origin_publish,
     fetch_command: *const @TypeOf(origins_abi.nc_fetch_command) = origins_abi.nc_fetch_command,
     control: *const @TypeOf(origins_abi.nc_engine_control) = origins_abi.nc_engine_control,

@@ -133,7 +133,11 @@ const Encoder = struct {
                 .kind = .boolean,
                 .as = .{ .unsigned = @intFromBool(value) },
             }),
-            .int => try self.put(if (value < 0) .{ .kind = .signed, .as = .{ .signed = @intCast(value) } } else .{ .kind = .unsigned, .as = .{ .unsigned = @intCast(value) } }),
+            .int => if (value < 0) {
+                try self.put(.{ .kind = .signed, .as = .{ .signed = @intCast(value) } });
+            } else {
+                try self.put(.{ .kind = .unsigned, .as = .{ .unsigned = @intCast(value) } });
+            },
             .float => try self.put(.{ .kind = .float, .as = .{ .float = value } }),
             .optional => if (value) |present| try self.write(present) else try self.write({}),
             .@"enum" => {

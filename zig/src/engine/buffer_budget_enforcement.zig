@@ -272,7 +272,8 @@ fn measureSocket(socket: *Socket, now_ms: u64, always_queries_kernel: bool) void
     }
     const descriptor = &socket.descriptor;
     var transferred_bytes = descriptor.received + descriptor.handed_to_kernel;
-    const is_idle = sample.buffered_bytes + sample.request_count + socket.usage.sample.buffered_bytes == 0 and
+    const previous_bytes = socket.usage.sample.buffered_bytes;
+    const is_idle = sample.buffered_bytes + sample.request_count + previous_bytes == 0 and
         !socket.link.is_blocked;
     if (always_queries_kernel or !is_idle or transferred_bytes != socket.usage.transferred_bytes) {
         const queues = sys.queuedMemory(descriptor.fd);

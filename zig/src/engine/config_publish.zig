@@ -64,10 +64,11 @@ pub fn openHttp3(engine: *Engine) c_int {
     for (threads) |thread| {
         const fd = datagrams.open(&address);
         if (fd < 0) return sys.errno();
-        unpublished.appendAssumeCapacity(Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
+        const endpoint = Endpoint.create(&thread.worker, fd, @intCast(threads.len)) catch {
             defer _ = std.c.close(fd);
             return sys.errno();
-        });
+        };
+        unpublished.appendAssumeCapacity(endpoint);
     }
     if (!datagrams.steer(unpublished.items[0].fd, @intCast(threads.len))) return sys.errno();
     for (threads, unpublished.items) |thread, endpoint| thread.quic.store(endpoint, .release);

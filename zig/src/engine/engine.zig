@@ -415,7 +415,8 @@ pub const Engine = struct {
                 command.destroy();
                 return abi_types.invalid;
             };
-            if (!isInside(object, spec.offset, if (spec.length == abi_types.length_unknown) 0 else spec.length)) {
+            const known_length = if (spec.length == abi_types.length_unknown) 0 else spec.length;
+            if (!isInside(object, spec.offset, known_length)) {
                 self.slab.unpin(object);
                 command.destroy();
                 return abi_types.invalid;

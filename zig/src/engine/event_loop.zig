@@ -164,7 +164,9 @@ pub const Thread = struct {
         else
             self.scan_interval_ms;
         const never = std.math.maxInt(c_int);
-        const sleep_ms = @min(never, own orelse never, self.fetches.sleepMs() orelse never, fetch_phases.sleepMs(&self.misses) orelse never);
+        const fetches_ms = self.fetches.sleepMs() orelse never;
+        const misses_ms = fetch_phases.sleepMs(&self.misses) orelse never;
+        const sleep_ms = @min(never, own orelse never, fetches_ms, misses_ms);
         return if (sleep_ms == never) -1 else sleep_ms;
     }
 

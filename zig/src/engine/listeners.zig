@@ -59,7 +59,13 @@ pub const Listeners = struct {
             self.next_index = (index + 1) % total;
             self.was_first = index == self.count;
             self.was_peer_port = index > self.count;
-            const fd = sys.accept(if (self.was_first) self.first else if (self.was_peer_port) self.peer_port else self.extra[index], address);
+            const listener = if (self.was_first)
+                self.first
+            else if (self.was_peer_port)
+                self.peer_port
+            else
+                self.extra[index];
+            const fd = sys.accept(listener, address);
             if (fd >= 0 or sys.errno() != c.EAGAIN) return fd;
         }
         return -1;

@@ -127,7 +127,8 @@ pub export fn nc_fetch_command(
     if (pointer == null and known == .begin) return abi_types.invalid;
     const thread = engine.threadOf(fetch) orelse return abi_types.invalid;
     if (engine.state == .stopped) return abi_types.not_found;
-    const command = Command.create(.fetch, fetch, if (data) |start| start[0..@intCast(length)] else "") orelse return abi_types.no_memory;
+    const payload = if (data) |start| start[0..@intCast(length)] else "";
+    const command = Command.create(.fetch, fetch, payload) orelse return abi_types.no_memory;
     command.fetch_command = known;
     command.count = number;
     command.handle = @intFromPtr(pointer);
@@ -157,6 +158,7 @@ pub export fn nc_engine_control(
 ) i64 {
     const shared = &engine.shared;
     const cache_locks = &shared.cache_locks;
+    const learned = &shared.learned;
     // The slab may already be closed, and no thread is running.
     if (engine.state == .stopped) return -1;
     const text = key_start[0..@intCast(length)];
@@ -178,16 +180,7 @@ pub export fn nc_engine_control(
         .listen_for_peers => peer_connections.listen(engine, @intCast(number)) catch return -1,
         .load_peer_credentials => peer_connections.loadCredentials(engine, text) catch return -1,
         .read_peer_counter => return @bitCast(shared.cluster.read(text) orelse return -1),
-        .find_fill => {
-            const object = shared.active_fills.find(
-                engine.slab,
-                &shared.purge_history,
-                engine.slab.hashKey(text),
-                text,
-            ) orelse return -1;
-            defer engine.slab.unpin(object);
-            return @bitCast(engine.slab.handleOf(object));
-        },
+        .find_fill => return findFill(engine, text),
         .count_fills => return shared.active_fills.countFor(engine.slab, text),
         .open_fill, .close_fill => |which| shared.active_fills.set(
             engine.slab,
@@ -195,7 +188,7 @@ pub export fn nc_engine_control(
             which == .open_fill,
         ),
         .notify_fill => engine.notifyFill(number),
-        .set_acme_target => shared.learned.acme_targets.set(
+        .set_acme_target => learned.acme_targets.set(
             engine.slab.hashKey(text),
             if (number == 0) "" else text,
         ),
@@ -203,21 +196,14 @@ pub export fn nc_engine_control(
             &(Command.create(.background, number, text) orelse return -1).node,
         ),
         .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
-        .set_preload_links, .set_hit_count => |which| {
-            if (number > text.len) return -1;
-            const table = if (which == .set_hit_count)
-                &engine.shared.learned.hit_counts
-            else
-                &engine.shared.learned.preload_links;
-            table.set(engine.slab.hashKey(text[0..@intCast(number)]), text[@intCast(number)..]);
-        },
-        .count_early_hints => {
-            return @intCast(engine.shared.learned.early_hints_sent.load(.monotonic));
-        },
+        .set_preload_links => return setLearned(engine, &learned.preload_links, text, number),
+        .set_hit_count => return setLearned(engine, &learned.hit_counts, text, number),
+        .count_early_hints => return @intCast(learned.early_hints_sent.load(.monotonic)),
         .count_background => return shared.background_count.load(.seq_cst),
-        .begin_purge => {
-            return @intCast(beginPurge(engine, text) catch |err| if (err == error.Invalid) return -1 else @panic("out of memory recording a purge"));
-        },
+        .begin_purge => return @intCast(beginPurge(engine, text) catch |err| {
+            if (err == error.Invalid) return -1;
+            @panic("out of memory recording a purge");
+        }),
         .set_pending_purges => shared.purge_history.pending_after.store(number, .seq_cst),
         .block_rules => shared.purge_history.blocked_rules.store(
             engine.slab.hashKey(text).lo,
@@ -228,5 +214,24 @@ pub export fn nc_engine_control(
         .count_waiters => return cache_locks.countWaiters(key) orelse return -1,
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
     }
+    return 0;
+}
+
+/// Return the handle of the fill in progress for `key`, or -1.
+fn findFill(engine: *Engine, key: []const u8) i64 {
+    const slab = engine.slab;
+    const shared = &engine.shared;
+    const hash = slab.hashKey(key);
+    const object = shared.active_fills.find(slab, &shared.purge_history, hash, key) orelse {
+        return -1;
+    };
+    defer slab.unpin(object);
+    return @bitCast(slab.handleOf(object));
+}
+
+/// Store `entry`, a key followed by its value. Returns 0, or -1 if it is shorter than the key.
+fn setLearned(engine: *Engine, table: anytype, entry: []const u8, key_bytes: u64) i64 {
+    if (key_bytes > entry.len) return -1;
+    table.set(engine.slab.hashKey(entry[0..@intCast(key_bytes)]), entry[@intCast(key_bytes)..]);
     return 0;
 }

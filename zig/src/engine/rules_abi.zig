@@ -98,7 +98,8 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
         .decision => |options| options,
     };
     // The allocator would fill all of this in a safe build, and little of it is used.
-    const scratch: *rule_table.Scratch = @ptrCast(@alignCast(std.c.malloc(@sizeOf(rule_table.Scratch)) orelse return error.OutOfMemory));
+    const block = std.c.malloc(@sizeOf(rule_table.Scratch)) orelse return error.OutOfMemory;
+    const scratch: *rule_table.Scratch = @ptrCast(@alignCast(block));
     defer std.c.free(scratch);
     const address = Address.parse(options.address);
     var evaluation = rule_table.Evaluation{};

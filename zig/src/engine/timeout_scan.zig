@@ -51,7 +51,11 @@ fn expire(worker: *Worker, exchange: *Exchange) void {
             request_events.endRequest(&worker.loop, exchange, -1);
         },
         .responding, .responding_early => {
-            return timeOut(worker, exchange, if (exchange.isBodyOpen()) &stats.timeouts_body else &stats.timeouts_send);
+            const counter = if (exchange.isBodyOpen())
+                &stats.timeouts_body
+            else
+                &stats.timeouts_send;
+            return timeOut(worker, exchange, counter);
         },
     }
     synthetic.reject(&worker.loop, exchange, 408);

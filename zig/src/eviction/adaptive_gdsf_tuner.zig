@@ -140,7 +140,8 @@ pub const Tuner = struct {
         for (&self.scores, self.simulator.caches[0..self.simulator.cache_count]) |*score, *cache| {
             const stats = &cache.stats;
             inline for (.{ "requests", "hits", "bytes", "hit_bytes" }) |name| {
-                const before: u64 = @intCast(std.math.mulWide(u64, @field(score, name), remain_permille) / 1000);
+                const scaled = std.math.mulWide(u64, @field(score, name), remain_permille);
+                const before: u64 = @intCast(scaled / 1000);
                 @field(score, name) = before + @field(stats, name);
                 @field(stats, name) = 0;
             }

@@ -50,7 +50,8 @@ pub const Ghost = struct {
     }
 
     fn homeOf(self: *const Ghost, hash: u64) usize {
-        return @intCast((hash *% 0x9e37_79b9_7f4a_7c15) >> @intCast(64 - @ctz(self.table.items.len)));
+        const mixed = hash *% 0x9e37_79b9_7f4a_7c15;
+        return @intCast(mixed >> @intCast(64 - @ctz(self.table.items.len)));
     }
 
     /// Return the table slot that points to the entry for `hash`, or null.

@@ -44,7 +44,8 @@ pub const Directory = struct {
     }
 
     fn homeOf(self: *const Directory, hash: u64) usize {
-        return @intCast((hash *% 0x9e37_79b9_7f4a_7c15) >> @intCast(64 - @ctz(self.table.items.len)));
+        const mixed = hash *% 0x9e37_79b9_7f4a_7c15;
+        return @intCast(mixed >> @intCast(64 - @ctz(self.table.items.len)));
     }
 
     /// Return the id of a hash, assigning one if needed. Returns 0 if the directory is full.

@@ -234,7 +234,8 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
 
 /// Make Python read the origin's slot counts. At most one such event per origin is pending.
 fn requestSynchronization(miss: *const Miss, origin: *Origin) void {
-    if (origin.slots.requested_ms.cmpxchgStrong(0, miss.loop().now_ms, .seq_cst, .seq_cst) != null) {
+    const now_ms = miss.loop().now_ms;
+    if (origin.slots.requested_ms.cmpxchgStrong(0, now_ms, .seq_cst, .seq_cst) != null) {
         return;
     }
     miss.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });

@@ -227,7 +227,8 @@ pub fn isAnonymous(miss: *const Miss) bool {
 /// Whether a response with this status may change the cache.
 pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
     const stored = if (miss.stale) |stale| stale.status() else 200;
-    if (status == (if (stored == 206) 200 else stored) or status == 304 or !isAnonymous(miss)) {
+    const expected_status = if (stored == 206) 200 else stored;
+    if (status == expected_status or status == 304 or !isAnonymous(miss)) {
         return true;
     }
     return status == 206 and

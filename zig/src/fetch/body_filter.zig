@@ -5,6 +5,7 @@
 //! delays cache hits for long.
 
 const std = @import("std");
+const Mode = @import("../compression/encoder.zig").Mode;
 const caching_digest = @import("../http/caching/digest.zig");
 const peers_response = @import("peers/response.zig");
 const Encoder = @import("../compression/encoder.zig").Encoder;
@@ -61,7 +62,12 @@ pub const BodyFilter = struct {
                 self.complete = self.output.items;
             },
             .encoded => |coding| {
-                self.encoder = try Encoder.create(coding, if (arrived) |body| body.len else declared, &miss.loop().shared.buffer_budget);
+                const expected_length = if (arrived) |body| body.len else declared;
+                self.encoder = try Encoder.create(
+                    coding,
+                    expected_length,
+                    &miss.loop().shared.buffer_budget,
+                );
                 if (arrived == null or arrived.?.len > step_bytes_max) return;
                 try self.encoder.?.write(arrived.?, .finish, &self.output);
                 fetch.fetches.steps_left -|= arrived.?.len / bytes_per_fetch_step;
@@ -95,7 +101,8 @@ pub const BodyFilter = struct {
             return;
         }
         const had_bytes = input.items.len;
-        const is_drained = (if (self.encoder != null) self.compress(miss) else self.move(input)) catch {
+        const progress = if (self.encoder != null) self.compress(miss) else self.move(input);
+        const is_drained = progress catch {
             self.state = .failed;
             return;
         };
@@ -132,7 +139,13 @@ pub const BodyFilter = struct {
             const is_last = count == input.items.len;
             const flushes = is_last and is_flush_due;
             if (self.verifier) |verifier| verifier.update(input.items[0..count]);
-            try self.encoder.?.write(input.items[0..count], if (is_last and fetch.phase == .done) .finish else if (flushes) .flush else .more, &self.output);
+            const mode: Mode = if (is_last and fetch.phase == .done)
+                .finish
+            else if (flushes)
+                .flush
+            else
+                .more;
+            try self.encoder.?.write(input.items[0..count], mode, &self.output);
             if (is_last) {
                 input.clearAndFree(allocator);
             } else {

@@ -231,7 +231,8 @@ pub fn headOfCached(
         .born_s = object.born(),
         .length = length,
     };
-    return conditionalHead(miss, scratch, if (is_prefetched) .PREFETCHED else options.outcome, stored, parameter);
+    const outcome: Outcome = if (is_prefetched) .PREFETCHED else options.outcome;
+    return conditionalHead(miss, scratch, outcome, stored, parameter);
 }
 
 fn attachBody(miss: *const Miss, command: *Command, object: *Object) void {

@@ -40,7 +40,8 @@ pub fn query(
 ) error{OutOfMemory}!void {
     _ = takeQuery(miss);
     const id = miss.context.nextId();
-    try awaitReply(miss, id, if (isResponsive(miss) and send(miss, topic, id, &.{payload})) timeout_ms else 0, on_reply);
+    const is_sent = isResponsive(miss) and send(miss, topic, id, &.{payload});
+    try awaitReply(miss, id, if (is_sent) timeout_ms else 0, on_reply);
 }
 
 /// Suspend the miss until the reply to a query from `send`. After a timeout, `on_reply` may call

@@ -69,7 +69,8 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     if (peers_writes.isOutdated(miss, &found)) {
         if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
         peers_writes.adopt(miss);
-        miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
+        const shared = miss.loop().shared;
+        miss.purge_sequence, miss.enforced_purge_sequence = shared.purge_history.position();
         return null;
     }
     // Serving a sliced file may need the origin.
@@ -80,7 +81,11 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     }
     if (miss.is_background) {
         if (found.isFilling() or !background.isNeeded(miss, stale)) return .skip;
-        try background.anonymize(miss, scratch, if (stale != null) found.meta.vary_names else miss.snapshot.site.key.selecting_names);
+        const selecting_names = if (stale != null)
+            found.meta.vary_names
+        else
+            miss.snapshot.site.key.selecting_names;
+        try background.anonymize(miss, scratch, selecting_names);
     } else if (decision.action.serves()) {
         try serve(miss, scratch, &found, decision);
         return .handled;
@@ -364,7 +369,8 @@ fn isInLanguage(
         scratch,
         (found.object orelse return false).headers(),
     );
-    return matcher.matches(found.meta.vary_values, headers.single("content-language") orelse return false);
+    const language = headers.single("content-language") orelse return false;
+    return matcher.matches(found.meta.vary_values, language);
 }
 
 /// Return the fill or else the object with exactly this key. One with unreadable metadata is

@@ -86,7 +86,10 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
         .is_retryable = isRetryable(miss, method),
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
-    try sendTo(miss, scratch, miss.attempts.?.first(now_ms) orelse return failure.respond(miss, scratch, .unavailable));
+    const member = miss.attempts.?.first(now_ms) orelse {
+        return failure.respond(miss, scratch, .unavailable);
+    };
+    try sendTo(miss, scratch, member);
 }
 
 /// Whether the origin gave no response, or one whose status counts as a failure.
@@ -127,7 +130,18 @@ fn startFetch(miss: *Miss) Error!void {
     // An HTTP/1.0 request may have no Host.
     const authority = miss.snapshot.request.authority.slice();
     const host = if (member.host.len > 0 or authority.len == 0) member.authority else authority;
-    fetch.request = .fromOwnedSlice(try std.mem.concat(std.heap.c_allocator, u8, &.{ request.line, "Host: ", host, "\r\n", request.headers, try tracing.beginAttempt(miss), "\r\n", miss.upload.inlineBody() orelse "" }));
+    const trace_header = try tracing.beginAttempt(miss);
+    const request_bytes = try std.mem.concat(std.heap.c_allocator, u8, &.{
+        request.line,
+        "Host: ",
+        host,
+        "\r\n",
+        request.headers,
+        trace_header,
+        "\r\n",
+        miss.upload.inlineBody() orelse "",
+    });
+    fetch.request = .fromOwnedSlice(request_bytes);
     start(miss, fetch, request.method, request.authenticates_connection);
 }
 
@@ -234,10 +248,14 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
         snapshot.request.authority.slice(),
         is_cached,
     );
+    const authorization = headers.first("authorization") orelse "";
     miss.origin_request = .{
         .method = method,
         // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
-        .authenticates_connection = http_headers.startsWithAny(headers.first("authorization") orelse "", &.{ "ntlm", "negotiate" }),
+        .authenticates_connection = http_headers.startsWithAny(
+            authorization,
+            &.{ "ntlm", "negotiate" },
+        ),
         .line = try miss.keep(try scratch.concat(&.{ method, " ", target, " HTTP/1.1\r\n" })),
         .headers = try miss.keep(try headers.serialize(scratch)),
     };

@@ -176,7 +176,8 @@ fn evaluate(
 }
 
 fn isReusable(miss: *const Miss, entry: *const evaluation.Entry) bool {
-    return entry.freshness.expiresS() + entry.freshness.stale_while_revalidate_s > miss.loop().wall_s;
+    const usable_until_s = entry.freshness.expiresS() + entry.freshness.stale_while_revalidate_s;
+    return usable_until_s > miss.loop().wall_s;
 }
 
 /// Whether the request has a header that may have affected the response, but does not select it.
@@ -193,7 +194,8 @@ fn isForOneClient(
         miss.request.message.has_implicit_vary,
         &miss.snapshot.settings.policy,
     );
-    return !http_headers.containsAll((try http_headers.NameSet.init(scratch, &.{ names, stored_names })).names, miss.request.unkeyed);
+    const selecting = try http_headers.NameSet.init(scratch, &.{ names, stored_names });
+    return !http_headers.containsAll(selecting.names, miss.request.unkeyed);
 }
 
 /// Wait briefly for the rest of a small body. Returns false if there is no reason to.
@@ -281,7 +283,8 @@ fn store(
     hinted.headers = try entry.headers.extend(scratch, hint_lines);
     var objects = try cache_entry.create(miss, scratch, describe(miss, response), &hinted);
     if (objects.rejection) |rejection| return passUncacheable(miss, scratch, response, rejection);
-    try miss.body.open(miss, if (miss.slices.layout != null) .{ .replaced = "" } else response.body);
+    const is_sliced = miss.slices.layout != null;
+    try miss.body.open(miss, if (is_sliced) .{ .replaced = "" } else response.body);
     if (response.body != .replaced and miss.slices.layout == null) {
         try miss.body.verifyDigest(miss, scratch);
     }
@@ -289,7 +292,16 @@ fn store(
     if ((miss.body.length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) {
         return passUncacheable(miss, scratch, response, "too-large");
     }
-    const head = try client_response.headOfStored(miss, scratch, .MISS, try slices.ofCompleteFile(miss, scratch, try (try response.forClient(scratch)).extend(scratch, hint_lines)), &objects.response);
+    const client_headers = try response.forClient(scratch);
+    const hinted_headers = try client_headers.extend(scratch, hint_lines);
+    const file_headers = try slices.ofCompleteFile(miss, scratch, hinted_headers);
+    const head = try client_response.headOfStored(
+        miss,
+        scratch,
+        .MISS,
+        file_headers,
+        &objects.response,
+    );
     try cache_fill.begin(miss, &objects, null, head, reason.code());
 }
 
@@ -329,7 +341,8 @@ fn applyHead(
     const stale = miss.stale orelse {
         const outcome = try evaluate(miss, scratch, response);
         if (outcome == .store and is_ok and miss.wants_fill) _ = background.start(miss, .fill);
-        return pass(miss, scratch, response, if (outcome == .store) "head-miss" else outcome.pass.code(), false);
+        const reason = if (outcome == .store) "head-miss" else outcome.pass.code();
+        return pass(miss, scratch, response, reason, false);
     };
     if (!is_ok or stale.status() != 200) return pass(miss, scratch, response, "method", false);
     if (validation.matchesHead(stored.?, slices.completeLength(stale), response.evaluated)) {
@@ -475,11 +488,15 @@ fn evaluatePost(
 ) Error!evaluation.Outcome {
     const passed = evaluation.Outcome{ .pass = .method };
     const status = miss.fetch.?.reading.head.status;
-    if (miss.forward != .method or
-        !try caching_invalidation.representsTarget(scratch, miss.request.method, miss.primaryKey(), status, response.evaluated))
-    {
-        return passed;
-    }
+    if (miss.forward != .method) return passed;
+    const represents_target = try caching_invalidation.representsTarget(
+        scratch,
+        miss.request.method,
+        miss.primaryKey(),
+        status,
+        response.evaluated,
+    );
+    if (!represents_target) return passed;
     // A GET with these headers would have another key, or would not send them to the origin.
     const request = &miss.snapshot.request;
     if (request.hasNamed("x-requested-with") or

@@ -55,7 +55,8 @@ pub fn begin(
         ""
     else
         try scratch.concat(&.{ "; detail=", reason });
-    const command = try client_response.head(miss, scratch, if (miss.uses_cache) .MISS else .BYPASS, status, headers, detail);
+    const outcome: client_response.Outcome = if (miss.uses_cache) .MISS else .BYPASS;
+    const command = try client_response.head(miss, scratch, outcome, status, headers, detail);
     const length: ?u64 = switch (response.body) {
         .unchanged => origin_head.content_length,
         .replaced => |page| page.len,
@@ -69,11 +70,7 @@ pub fn begin(
     const complete = if (has_body) miss.body.complete else "";
     if (complete) |body| {
         defer miss.finish();
-        const is_inline = !has_body or
-            (miss.hasClient() and
-                length != null and
-                body.len <= inline_bytes_max and
-                Socket.of(miss.exchange.?.link) != null);
+        const is_inline = !has_body or (length != null and fitsInline(miss, body));
         if (is_inline) {
             command.inline_body = body;
         } else {
@@ -91,6 +88,13 @@ pub fn begin(
     }
     miss.execute(command);
     advance(miss);
+}
+
+/// Whether a complete body can be sent in the same command as its head.
+fn fitsInline(miss: *Miss, body: []const u8) bool {
+    return miss.hasClient() and
+        body.len <= inline_bytes_max and
+        Socket.of(miss.exchange.?.link) != null;
 }
 
 /// Continue after more body bytes, the end of the body or a timer.

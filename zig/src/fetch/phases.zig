@@ -138,7 +138,9 @@ pub fn processEvents(context: *Context) void {
     const loop = &context.worker.loop;
     while (request_events.popLocal(loop)) |blob| {
         const exchange = blob.exchange orelse {
-            advance(Miss.create(context, blob) orelse @panic("out of memory starting a revalidation"));
+            const miss = Miss.create(context, blob) orelse
+                @panic("out of memory starting a revalidation");
+            advance(miss);
             continue;
         };
         const is_present = exchange.request == blob.event.request;

@@ -128,7 +128,8 @@ pub fn send(
 pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
     if (miss.peer.source != null) return recordLocalResponse(miss, command, reason);
     endAttempt(miss);
-    tracing.recordResponse(miss, &command.response, if (command.object != null) miss.reason else reason);
+    const traced_reason = if (command.object != null) miss.reason else reason;
+    tracing.recordResponse(miss, &command.response, traced_reason);
     const weight = miss.context.samplers.fetches.sample(miss.loop().now_ms);
     if (weight == 0 and !isLogged(miss)) return;
     const fetch = miss.fetch.?;

@@ -69,7 +69,8 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
 fn warnOfUntrustedProxy(miss: *const Miss) void {
-    const flags = miss.event.event.flags & (abi_types.EventFlag.peer_loopback | abi_types.EventFlag.relayed);
+    const kept_flags = abi_types.EventFlag.peer_loopback | abi_types.EventFlag.relayed;
+    const flags = miss.event.event.flags & kept_flags;
     if (flags != abi_types.EventFlag.peer_loopback or
         miss.context.has_warned_of_proxy or
         !miss.snapshot.request.hasNamed("x-forwarded-proto"))
@@ -101,7 +102,8 @@ fn onSiteOpened(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
 
 fn tryAdoptSettings(miss: *Miss) bool {
     const snapshot = miss.snapshot;
-    snapshot.settings = snapshot.table.findHost(snapshot.request.authority.slice()).fetch_settings.load(.acquire) orelse return false;
+    const routed_site = snapshot.table.findHost(snapshot.request.authority.slice());
+    snapshot.settings = routed_site.fetch_settings.load(.acquire) orelse return false;
     snapshot.has_settings = true;
     return true;
 }

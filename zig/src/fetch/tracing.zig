@@ -35,7 +35,8 @@ pub const Trace = struct {
 pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
     const every = miss.snapshot.settings.trace_every orelse return;
     const parent = trace_context.findParent(headers);
-    if (if (parent) |span| !span.is_sampled else every == 0) return;
+    const is_skipped = if (parent) |span| !span.is_sampled else every == 0;
+    if (is_skipped) return;
     var random: extern struct { id: [16]u8, seed: u64, sample: u64 } = undefined;
     if (!sys.fillRandom(std.mem.asBytes(&random)) or
         (parent == null and random.sample % every != 0))
@@ -83,7 +84,8 @@ pub fn endAttempt(miss: *const Miss) void {
             "",
         );
     }
-    send(miss, "upstream", span, null, .{ origin, 0 }, if (fetch.phase == .failed) fetch.cause().code else "cancelled");
+    const error_code = if (fetch.phase == .failed) fetch.cause().code else "cancelled";
+    send(miss, "upstream", span, null, .{ origin, 0 }, error_code);
 }
 
 pub fn recordResponse(miss: *Miss, response: *const abi_types.Response, reason: []const u8) void {

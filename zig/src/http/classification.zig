@@ -5,7 +5,17 @@ const indexOf = @import("headers.zig").indexOf;
 /// Whether a method is read-only (RFC 9110 section 9.2.1), as marked in the IANA HTTP Method
 /// Registry. An unknown method is unsafe.
 pub fn isSafe(method: []const u8) bool {
-    return indexOf(&.{ "GET", "HEAD", "OPTIONS", "PROPFIND", "QUERY", "REPORT", "SEARCH", "TRACE" }, method) != null;
+    const safe_methods = &.{
+        "GET",
+        "HEAD",
+        "OPTIONS",
+        "PROPFIND",
+        "QUERY",
+        "REPORT",
+        "SEARCH",
+        "TRACE",
+    };
+    return indexOf(safe_methods, method) != null;
 }
 
 /// Whether a stored response to GET can satisfy this method (RFC 9110 section 9.2.3).

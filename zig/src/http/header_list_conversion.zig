@@ -288,7 +288,12 @@ test "a header list converts to an HTTP/1.1 request head" {
         "GET /x?y HTTP/1.1\r\nhost: a.example\r\na: \r\n\r\n",
     );
     try expectHead(
-        &(plain ++ [_]Line{ .{ "cookie", "a=1" }, .{ "cookie", "b=2" }, .{ "x", "y" }, .{ "cookie", "c=3" } }),
+        &(plain ++ [_]Line{
+            .{ "cookie", "a=1" },
+            .{ "cookie", "b=2" },
+            .{ "x", "y" },
+            .{ "cookie", "c=3" },
+        }),
         "GET /x?y HTTP/1.1\r\nhost: a.example\r\ncookie: a=1; b=2; c=3\r\nx: y\r\n\r\n",
     );
     try expectHead(
@@ -351,8 +356,8 @@ test "ambiguous header lists are rejected" {
 }
 
 test "a response head converts to a header list" {
-    var text = "HTTP/1.1 206 Partial Content\r\nContent-Length: 5\r\n" ++
-        "Transfer-Encoding: chunked\r\nConnection: close\r\nX:y \r\n\r\nbody".*;
+    var text = ("HTTP/1.1 206 Partial Content\r\nContent-Length: 5\r\n" ++
+        "Transfer-Encoding: chunked\r\nConnection: close\r\nX:y \r\n\r\nbody").*;
     var pairs: [4]Pair = undefined;
     const head = readResponse(&text, &pairs).?;
     try testing.expectEqual(206, head.status);

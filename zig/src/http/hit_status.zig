@@ -64,7 +64,10 @@ pub fn decide(request: *const Request, stored: Stored, now_s: u64) Decision {
     if (validation.isNotModified(headers, validators, @intCast(now_s))) return .not_modified;
     // Range is defined for GET only (section 14.2).
     if (stored.status != 200 or request.method != .get) return .full;
-    return decideRange(validation.applicableRange(headers, validators, @intCast(now_s)) orelse return .full, stored.length);
+    const range_header = validation.applicableRange(headers, validators, @intCast(now_s)) orelse {
+        return .full;
+    };
+    return decideRange(range_header, stored.length);
 }
 
 /// The lookups of `Headers`, implemented with the request parser's index.

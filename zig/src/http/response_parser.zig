@@ -257,7 +257,8 @@ test "mutated input never reads out of bounds or yields two lengths" {
     for (0..50_000) |_| {
         var bytes = text.*;
         for (0..3) |_| {
-            bytes[random.random().uintLessThan(usize, bytes.len)] = alphabet[random.random().uintLessThan(usize, alphabet.len)];
+            const position = random.random().uintLessThan(usize, bytes.len);
+            bytes[position] = alphabet[random.random().uintLessThan(usize, alphabet.len)];
         }
         const end = findEnd(&bytes, 0) catch continue orelse continue;
         var out: [2 * text.len]u8 = undefined;

@@ -182,7 +182,8 @@ const Parser = struct {
         var bytes: std.ArrayList(u8) = .empty;
         var bits: u16 = 0;
         var bit_count: u4 = 0;
-        while (std.mem.indexOfScalar(u8, &std.base64.standard_alphabet_chars, self.peek())) |sextet| {
+        const alphabet = &std.base64.standard_alphabet_chars;
+        while (std.mem.indexOfScalar(u8, alphabet, self.peek())) |sextet| {
             self.rest = self.rest[1..];
             bits = bits << 6 | @as(u16, @intCast(sextet));
             bit_count += 6;
@@ -210,7 +211,11 @@ const Parser = struct {
     }
 
     fn hexDigit(self: *Parser) Error!u8 {
-        return @intCast(std.mem.indexOfScalar(u8, "0123456789abcdef", try self.printable()) orelse return error.Invalid);
+        const digit = try self.printable();
+        const digit_value = std.mem.indexOfScalar(u8, "0123456789abcdef", digit) orelse {
+            return error.Invalid;
+        };
+        return @intCast(digit_value);
     }
 
     fn printable(self: *Parser) Error!u8 {

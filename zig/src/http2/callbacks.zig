@@ -266,7 +266,8 @@ fn sendBody(
     user_data: ?*anyopaque,
 ) callconv(.c) c_int {
     const worker = selfOf(user_data).parent.worker;
-    worker.loop.out[worker.loop.out_length..][0..frame_header_bytes].* = header[0..frame_header_bytes].*;
+    const space = worker.loop.out[worker.loop.out_length..];
+    space[0..frame_header_bytes].* = header[0..frame_header_bytes].*;
     worker.loop.out_length += frame_header_bytes + length;
     return if (worker.loop.out_length < gathered_bytes_max) 0 else c.NGHTTP2_ERR_PAUSE;
 }

@@ -32,8 +32,9 @@ pub const FloodBudget = struct {
         const is_continuation = header.type == c.NGHTTP2_CONTINUATION;
         self.continuation_count = if (is_continuation) self.continuation_count + 1 else 0;
         if (self.continuation_count > continuations_max) return false;
+        const is_end = header.flags & c.NGHTTP2_FLAG_END_STREAM != 0;
         return self.charge(switch (header.type) {
-            c.NGHTTP2_DATA => @intFromBool(header.length == 0 and header.flags & c.NGHTTP2_FLAG_END_STREAM == 0),
+            c.NGHTTP2_DATA => @intFromBool(header.length == 0 and !is_end),
             c.NGHTTP2_HEADERS => 0,
             c.NGHTTP2_RST_STREAM => reset_cost,
             else => 1,

@@ -98,7 +98,14 @@ pub const Session = struct {
             .library_memory = .{ .blocks = &worker.blocks },
         };
         var library: ?*c.nghttp2_session = null;
-        if (c.nghttp2_session_server_new3(&library, callbacks.library_callbacks.?, self, callbacks.library_options.?, self.library_memory.functions(c.nghttp2_mem)) != 0) {
+        const status = c.nghttp2_session_server_new3(
+            &library,
+            callbacks.library_callbacks.?,
+            self,
+            callbacks.library_options.?,
+            self.library_memory.functions(c.nghttp2_mem),
+        );
+        if (status != 0) {
             std.c.free(raw);
             return false;
         }
@@ -325,13 +332,20 @@ pub const Session = struct {
         link.awaited = if (is_within_head) .head else .nothing;
         self.has_activity = false;
         // Keep reading while blocked, because the next frame may be a needed window update.
-        socket.watch(worker.epoll, if (link.is_blocked) linux.EPOLL.IN | linux.EPOLL.OUT else linux.EPOLL.IN);
+        const events: u32 = if (link.is_blocked)
+            linux.EPOLL.IN | linux.EPOLL.OUT
+        else
+            linux.EPOLL.IN;
+        socket.watch(worker.epoll, events);
     }
 
     // ------------------------------------------------------------ streams
 
     pub fn streamOf(self: *Session, id: i32) ?*Stream {
-        return @ptrCast(@alignCast(c.nghttp2_session_get_stream_user_data(self.library, id) orelse return null));
+        const user_data = c.nghttp2_session_get_stream_user_data(self.library, id) orelse {
+            return null;
+        };
+        return @ptrCast(@alignCast(user_data));
     }
 
     pub fn forget(self: *Session, id: i32) void {

@@ -218,7 +218,7 @@ fn put(control: []u8, level: c_int, kind: c_int, data: []const u8) usize {
 
 const testing = std.testing;
 
-test "each datagram reaches the thread that its connection ID names, with the address it was sent to" {
+test "each datagram reaches the thread that its connection ID names, with its destination address" {
     const thread_count = 3;
     var address = sys.Address.parse("127.0.0.1", 0).?;
     var sockets: [thread_count]c_int = undefined;

@@ -72,7 +72,13 @@ pub const Lines = struct {
         self.count +|= 1;
         self.has_name = byte & 0xe0 == 0x20;
         self.has_value = byte & 0x80 == 0 and byte & 0xf0 != 0x10;
-        self.begin(byte, if (byte & 0x80 != 0) 0x3f else if (byte & 0x40 != 0 or byte & 0xf0 == 0x10) 0x0f else 0x07);
+        const prefix_mask: u8 = if (byte & 0x80 != 0)
+            0x3f
+        else if (byte & 0x40 != 0 or byte & 0xf0 == 0x10)
+            0x0f
+        else
+            0x07;
+        self.begin(byte, prefix_mask);
     }
 
     /// Start decoding a prefixed integer (RFC 7541 section 5.1).
@@ -144,7 +150,13 @@ test "each field line representation has the length given in RFC 9204 section 4.
         for (form.first..@as(usize, form.first) + form.count) |first| {
             const number = first & form.mask;
             const is_long = number == form.mask;
-            const name = text[0..if (!form.has_name) 0 else if (is_long) number + 128 else number];
+            const name_length = if (!form.has_name)
+                0
+            else if (is_long)
+                number + 128
+            else
+                number;
+            const name = text[0..name_length];
             const value: []const u8 = if (form.has_value) "\x83" ++ text[0..3] else "";
             var lines = Lines{};
             lines.read("\x01\x44\x00" ++ "\x00\x00");

@@ -128,7 +128,9 @@ pub const Endpoint = struct {
         };
         const named = worker.options.alt_svc_port;
         const text = "Alt-Svc: h3=\":{d}\"; ma=86400\r\n";
-        self.alt_svc_length = (std.fmt.bufPrint(&self.alt_svc, text, .{if (named == 0) address.port() else named}) catch unreachable).len;
+        const port = if (named == 0) address.port() else named;
+        const line = std.fmt.bufPrint(&self.alt_svc, text, .{port}) catch unreachable;
+        self.alt_svc_length = line.len;
         return self;
     }
 
@@ -398,7 +400,14 @@ pub const Endpoint = struct {
         sys.fillRandomRetrying(&random);
         const random_length = @min(length - 1, reset_bytes_max) - token.len;
         var to: [reset_bytes_max]u8 = undefined;
-        self.sendOne(route, &to, c.ngtcp2_pkt_write_stateless_reset(&to, to.len, &token, &random, random_length));
+        const written = c.ngtcp2_pkt_write_stateless_reset(
+            &to,
+            to.len,
+            &token,
+            &random,
+            random_length,
+        );
+        self.sendOne(route, &to, written);
     }
 
     fn sendOne(
@@ -447,7 +456,13 @@ pub const Endpoint = struct {
         id: *const Id,
         to: *[c.NGTCP2_STATELESS_RESET_TOKENLEN]u8,
     ) bool {
-        return c.ngtcp2_crypto_generate_stateless_reset_token(to, &self.secret, self.secret.len, id) == 0;
+        const status = c.ngtcp2_crypto_generate_stateless_reset_token(
+            to,
+            &self.secret,
+            self.secret.len,
+            id,
+        );
+        return status == 0;
     }
 
     /// Route a connection ID to `session`. Returns false if out of memory or another session has

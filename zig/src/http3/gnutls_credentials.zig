@@ -39,12 +39,11 @@ pub const Certificate = struct {
         const chain = datumOf(certificate.chain);
         const key = datumOf(certificate.key);
         const authorities = datumOf(clients.authorities);
-        if (c.gnutls_certificate_set_x509_key_mem(made, &chain, &key, c.GNUTLS_X509_FMT_PEM) >= 0 and
+        const pem = c.GNUTLS_X509_FMT_PEM;
+        const is_loaded = c.gnutls_certificate_set_x509_key_mem(made, &chain, &key, pem) >= 0 and
             (clients.mode == .none or
-                c.gnutls_certificate_set_x509_trust_mem(made, &authorities, c.GNUTLS_X509_FMT_PEM) > 0))
-        {
-            return self;
-        }
+                c.gnutls_certificate_set_x509_trust_mem(made, &authorities, pem) > 0);
+        if (is_loaded) return self;
         self.release();
         return null;
     }
@@ -154,12 +153,18 @@ pub const CertificateCache = struct {
 
 /// Request a client certificate during the handshake, if configured. `verify` is called with the
 /// reply.
-pub fn requestClientCertificate(session: c.gnutls_session_t, clients: *const ClientAuth, verify: *const fn (
-    c.gnutls_session_t,
-) callconv(.c) c_int) void {
+pub fn requestClientCertificate(
+    session: c.gnutls_session_t,
+    clients: *const ClientAuth,
+    verify: *const c.gnutls_certificate_verify_function,
+) void {
     if (clients.mode == .none) return;
     const is_required = clients.mode == .required;
-    c.gnutls_certificate_server_set_request(session, if (is_required) c.GNUTLS_CERT_REQUIRE else c.GNUTLS_CERT_REQUEST);
+    const request: c.gnutls_certificate_request_t = if (is_required)
+        c.GNUTLS_CERT_REQUIRE
+    else
+        c.GNUTLS_CERT_REQUEST;
+    c.gnutls_certificate_server_set_request(session, request);
     c.gnutls_session_set_verify_function(session, verify);
 }
 

@@ -84,7 +84,8 @@ fn verifyClient(tls: c.gnutls_session_t) callconv(.c) c_int {
 }
 
 fn ofTls(tls: c.gnutls_session_t) *Session {
-    const reference: *c.ngtcp2_crypto_conn_ref = @ptrCast(@alignCast(c.gnutls_session_get_ptr(tls).?));
+    const user_data = c.gnutls_session_get_ptr(tls).?;
+    const reference: *c.ngtcp2_crypto_conn_ref = @ptrCast(@alignCast(user_data));
     return http3_session.sessionOf(reference.user_data);
 }
 

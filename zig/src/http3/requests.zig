@@ -180,7 +180,16 @@ pub fn open(session: *Session) bool {
     // WebSocket (RFC 9220).
     settings.enable_connect_protocol = 1;
     var made: ?*c.nghttp3_conn = null;
-    if (c.nghttp3_conn_server_new_versioned(&made, c.NGHTTP3_CALLBACKS_VERSION, &callbacks, c.NGHTTP3_SETTINGS_VERSION, &settings, session.library_memory.functions(c.nghttp3_mem), session) != 0) {
+    const status = c.nghttp3_conn_server_new_versioned(
+        &made,
+        c.NGHTTP3_CALLBACKS_VERSION,
+        &callbacks,
+        c.NGHTTP3_SETTINGS_VERSION,
+        &settings,
+        session.library_memory.functions(c.nghttp3_mem),
+        session,
+    );
+    if (status != 0) {
         return false;
     }
     const http = made.?;

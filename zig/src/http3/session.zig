@@ -271,7 +271,8 @@ pub const Session = struct {
     /// Close and free the session with an HTTP/3 error code. 0 means a normal shutdown.
     pub fn close(self: *Session, code: u64) void {
         var reason: c.ngtcp2_ccerr = undefined;
-        c.ngtcp2_ccerr_set_application_error(&reason, if (code == 0) c.NGHTTP3_H3_NO_ERROR else code, null, 0);
+        const error_code: u64 = if (code == 0) c.NGHTTP3_H3_NO_ERROR else code;
+        c.ngtcp2_ccerr_set_application_error(&reason, error_code, null, 0);
         self.endWith(&reason);
     }
 
@@ -421,7 +422,8 @@ fn onNewId(
 ) callconv(.c) c_int {
     const self = sessionOf(user_data);
     id.?.* = self.endpoint.makeId();
-    const is_made = self.endpoint.makeResetToken(id.?, token[0..c.NGTCP2_STATELESS_RESET_TOKENLEN]) and
+    const reset_token = token[0..c.NGTCP2_STATELESS_RESET_TOKENLEN];
+    const is_made = self.endpoint.makeResetToken(id.?, reset_token) and
         self.endpoint.registerId(id.?.*, self);
     return if (is_made) 0 else c.NGTCP2_ERR_CALLBACK_FAILURE;
 }

@@ -78,7 +78,8 @@ pub const Usage = struct {
             @max(held_bytes, ranked_bytes_min)
         else
             held_bytes / idle_divisor;
-        return weight *| (self.window_ms + rate_offset_ms) / (self.window_bytes + rate_offset_bytes);
+        const duration_ms = self.window_ms + rate_offset_ms;
+        return weight *| duration_ms / (self.window_bytes + rate_offset_bytes);
     }
 };
 

@@ -137,7 +137,8 @@ test "blocks keep their bytes, and none is allocated twice" {
     for (0..20_000) |round| {
         const place = &held[random.random().uintLessThan(usize, held.len)];
         const mark: u8 = @truncate(@intFromPtr(place) / 16);
-        const wanted = random.random().uintLessThan(usize, if (round % 10 == 0) 3 * pooled_bytes_max else 600);
+        const bytes_max: usize = if (round % 10 == 0) 3 * pooled_bytes_max else 600;
+        const wanted = random.random().uintLessThan(usize, bytes_max);
         if (place.*) |bytes| {
             for (bytes) |byte| try testing.expectEqual(mark, byte);
             if (round % 3 == 0) {

@@ -198,7 +198,13 @@ pub const Source = struct {
                 .rejected => return .failed,
                 .needs_load => {
                     body_disk_reads.request(slab, object, 0, object.filled());
-                    return self.wait(slab, object, body_disk_reads.findAbsent(slab, object, 0, object.filled()) orelse first);
+                    const first_absent = body_disk_reads.findAbsent(
+                        slab,
+                        object,
+                        0,
+                        object.filled(),
+                    ) orelse first;
+                    return self.wait(slab, object, first_absent);
                 },
             }
         }
@@ -206,8 +212,9 @@ pub const Source = struct {
         if (self.direct_buffer) |direct_buffer| switch (direct_buffer.state.load(.seq_cst)) {
             .reading => return .starved,
             .ready => {
+                const skipped = first - direct_buffer.first;
                 vectors.add(
-                    direct_buffer.buffer[first - direct_buffer.first .. wanted - direct_buffer.first],
+                    direct_buffer.buffer[skipped .. wanted - direct_buffer.first],
                 );
                 return .more;
             },
@@ -456,7 +463,9 @@ pub const Source = struct {
         const needs_framing = self.is_chunked and command.object != null;
         var line: [18]u8 = undefined;
         const has_header = !needs_framing or
-            self.appendFraming(std.fmt.bufPrint(&line, "{x}\r\n", .{command.length}) catch unreachable);
+            self.appendFraming(
+                std.fmt.bufPrint(&line, "{x}\r\n", .{command.length}) catch unreachable,
+            );
         self.append(command);
         if (!has_header or (needs_framing and !self.appendFraming("\r\n"))) return false;
         self.queued += command.length;
@@ -478,7 +487,8 @@ pub const Source = struct {
 
     /// Whether the body began without a Content-Length.
     pub fn hasUnknownLength(self: *const Source) bool {
-        return (if (self.kind == .stream) self.declared_length else self.end) == abi_types.length_unknown;
+        const length = if (self.kind == .stream) self.declared_length else self.end;
+        return length == abi_types.length_unknown;
     }
 
     /// Mark the end of the stream. Returns false if it is shorter than the declared length.

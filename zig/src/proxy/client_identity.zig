@@ -173,6 +173,77 @@ fn expectClient(networks: *const NetworkSet, case: Case) !void {
     try testing.expectEqualStrings(case.host, request.authority.slice());
 }
 
+const proxy_headers =
+    "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: a.example\r\n";
+
+const forwarding_cases = [_]Case{
+    .{ .peer = "127.0.0.2", .headers = proxy_headers, .client = "127.0.0.2" },
+    .{ .peer = "10.127.0.1", .headers = proxy_headers, .client = "10.127.0.1" },
+    .{ .peer = "2001:db8::1", .headers = proxy_headers, .client = "2001:db8::1" },
+    .{
+        .peer = "2001:db8:8000::1",
+        .headers = proxy_headers,
+        .client = "192.0.2.1",
+        .scheme = .https,
+        .host = "a.example",
+    },
+    .{ .headers = proxy_headers, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
+    .{ .headers = proxy_headers, .client = "192.0.2.1", .scheme = .https, .trusts_host = false },
+    .{ .headers = "", .client = "127.0.0.1" },
+    .{
+        .headers = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n",
+        .client = "192.0.2.1",
+    },
+    .{
+        .headers = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n",
+        .client = "192.0.2.1",
+    },
+    .{ .headers = "X-Forwarded-For: 10.200.0.2, 10.200.0.1\r\n", .client = "10.200.0.2" },
+    .{ .headers = "X-Forwarded-For: 6.6.6.6, unknown\r\n", .client = "127.0.0.1" },
+    .{ .headers = "X-Forwarded-For: [2001:db8::7]:1\r\n", .client = "2001:db8::7" },
+    .{ .headers = "X-Forwarded-For: ::ffff:192.0.2.1\r\n", .client = "192.0.2.1" },
+    // The client's value comes first, and the nearest proxy's last.
+    .{ .headers = "X-Forwarded-Proto: https, http\r\n", .client = "127.0.0.1" },
+    .{
+        .headers = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n",
+        .client = "127.0.0.1",
+        .scheme = .https,
+        .host = "a.example",
+    },
+    .{
+        .headers = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n",
+        .client = "127.0.0.1",
+    },
+    // With two proxies, the outer one's value is second from the right.
+    .{
+        .headers = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\n" ++
+            "X-Forwarded-Proto: gopher, https, http\r\n",
+        .client = "192.0.2.1",
+        .scheme = .https,
+    },
+    .{
+        .headers = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; " ++
+            "Proto=https;host=\"a.example:443\"\r\n",
+        .client = "2001:db8::7",
+        .scheme = .https,
+        .host = "a.example",
+    },
+    .{
+        .headers = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n",
+        .client = "192.0.2.1",
+        .scheme = .https,
+    },
+    .{
+        .headers = "Forwarded: for=_hidden;proto=https\r\n",
+        .client = "127.0.0.1",
+        .scheme = .https,
+    },
+    .{
+        .headers = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n",
+        .client = "192.0.2.1",
+    },
+};
+
 test "forwarded headers are read right to left across trusted proxies" {
     var arena = std.heap.ArenaAllocator.init(testing.allocator);
     defer arena.deinit();
@@ -181,75 +252,5 @@ test "forwarded headers are read right to left across trusted proxies" {
         &.{ 9, 10, 128, 0, 0 },
         &.{ 33, 0x20, 1, 0xd, 0xb8, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 },
     });
-    const own =
-        "X-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: a.example\r\n";
-    for ([_]Case{
-        .{ .peer = "127.0.0.2", .headers = own, .client = "127.0.0.2" },
-        .{ .peer = "10.127.0.1", .headers = own, .client = "10.127.0.1" },
-        .{ .peer = "2001:db8::1", .headers = own, .client = "2001:db8::1" },
-        .{
-            .peer = "2001:db8:8000::1",
-            .headers = own,
-            .client = "192.0.2.1",
-            .scheme = .https,
-            .host = "a.example",
-        },
-        .{ .headers = own, .client = "192.0.2.1", .scheme = .https, .host = "a.example" },
-        .{ .headers = own, .client = "192.0.2.1", .scheme = .https, .trusts_host = false },
-        .{ .headers = "", .client = "127.0.0.1" },
-        .{
-            .headers = "X-Forwarded-For: 6.6.6.6, 192.0.2.1, 10.200.0.1\r\n",
-            .client = "192.0.2.1",
-        },
-        .{
-            .headers = "X-Forwarded-For: 6.6.6.6\r\nx-forwarded-for: 192.0.2.1:4711\r\n",
-            .client = "192.0.2.1",
-        },
-        .{ .headers = "X-Forwarded-For: 10.200.0.2, 10.200.0.1\r\n", .client = "10.200.0.2" },
-        .{ .headers = "X-Forwarded-For: 6.6.6.6, unknown\r\n", .client = "127.0.0.1" },
-        .{ .headers = "X-Forwarded-For: [2001:db8::7]:1\r\n", .client = "2001:db8::7" },
-        .{ .headers = "X-Forwarded-For: ::ffff:192.0.2.1\r\n", .client = "192.0.2.1" },
-        // The client's value comes first, and the nearest proxy's last.
-        .{ .headers = "X-Forwarded-Proto: https, http\r\n", .client = "127.0.0.1" },
-        .{
-            .headers = "X-Forwarded-Proto: WSS\r\nX-Forwarded-Host: A.example:443\r\n",
-            .client = "127.0.0.1",
-            .scheme = .https,
-            .host = "a.example",
-        },
-        .{
-            .headers = "X-Forwarded-Proto: gopher\r\nX-Forwarded-Host: a b\r\n",
-            .client = "127.0.0.1",
-        },
-        // With two proxies, the outer one's value is second from the right.
-        .{
-            .headers = "X-Forwarded-For: 192.0.2.1, 10.200.0.1\r\n" ++
-                "X-Forwarded-Proto: gopher, https, http\r\n",
-            .client = "192.0.2.1",
-            .scheme = .https,
-        },
-        .{
-            .headers = "Forwarded: for=6.6.6.6;proto=http, For=\"[2001:db8::7]:1\"; " ++
-                "Proto=https;host=\"a.example:443\"\r\n",
-            .client = "2001:db8::7",
-            .scheme = .https,
-            .host = "a.example",
-        },
-        .{
-            .headers = "Forwarded: for=192.0.2.1;proto=https, for=10.200.0.1;proto=http\r\n",
-            .client = "192.0.2.1",
-            .scheme = .https,
-        },
-        .{
-            .headers = "Forwarded: for=_hidden;proto=https\r\n",
-            .client = "127.0.0.1",
-            .scheme = .https,
-        },
-        .{
-            .headers = "Forwarded: for=6.6.6.6;proto=https\r\nX-Forwarded-For: 192.0.2.1\r\n",
-            .client = "192.0.2.1",
-        },
-    }) |case| {
-        try expectClient(&networks, case);
-    }
+    for (forwarding_cases) |case| try expectClient(&networks, case);
 }

@@ -195,10 +195,14 @@ fn mayRevalidate(
     object: *const Object,
 ) bool {
     const waiting = &loop.shared.waiting;
-    if (waiting.isScarce() and
-        !waiting.hasSlotFor(in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site)))
-    {
-        return false;
+    if (waiting.isScarce()) {
+        const keys = in_flight_request_limit.quotaKeysOf(
+            loop.slab,
+            &exchange.client,
+            request,
+            site,
+        );
+        if (!waiting.hasSlotFor(keys)) return false;
     }
     return loop.shared.leases.tryTake(object.hash, loop.now_ms);
 }
@@ -233,19 +237,9 @@ pub fn serveHit(
         .first = first,
         .end = if (has_body) end else first,
     };
-    if (has_body) {
-        if (layout) |sliced| {
-            part = sliced_body.open(
-                loop,
-                exchange,
-                request,
-                site,
-                object,
-                sliced,
-                first,
-                end,
-            ) orelse return false;
-        }
+    if (has_body and layout != null) {
+        part = sliced_body.open(loop, exchange, request, site, object, layout.?, first, end) orelse
+            return false;
     }
     loop.slab.touch(object);
     abi_types.bump(&loop.stats.hits_native, @intFromBool(!exchange.peer.is_node));
@@ -257,14 +251,35 @@ pub fn serveHit(
             loop.slab.handleOf(part.object)
         else
             0,
-        .outcome = if (is_stale) abi_types.Outcome.stale else if (loop.slab.takePrefetched(object))
-            abi_types.Outcome.prefetched
-        else
-            abi_types.Outcome.hit,
+        .outcome = takeOutcome(loop, object, is_stale),
         .status = object.status(),
         .flags = prefetch_training_flags.flagsOf(exchange, request),
         .serial = serial,
     };
+    recordDecision(loop, &access, decision);
+    const has_x_cache = site.flags & SiteFlag.x_cache != 0 and !request.is_object_api;
+    const x_cache = if (has_x_cache) xCacheLine(access.outcome) else "";
+    if (!exchange.peer.is_node or
+        !peer_requests.writeEntryHead(loop, exchange, object, access.status, length, false))
+    {
+        writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
+    }
+    sendHitBody(loop, exchange, part, &access);
+    return true;
+}
+
+/// Return the outcome of a hit. Only the first fresh hit on a prefetched object counts as such.
+inline fn takeOutcome(loop: *LoopContext, object: *Object, is_stale: bool) u8 {
+    if (is_stale) return abi_types.Outcome.stale;
+    if (loop.slab.takePrefetched(object)) return abi_types.Outcome.prefetched;
+    return abi_types.Outcome.hit;
+}
+
+inline fn recordDecision(
+    loop: *LoopContext,
+    access: *abi_types.Access,
+    decision: hit_status.Decision,
+) void {
     switch (decision) {
         .full => {},
         .not_modified => {
@@ -279,20 +294,14 @@ pub fn serveHit(
         },
         .unsatisfiable => access.status = 416,
     }
-    const x_cache = if (site.flags & SiteFlag.x_cache == 0 or request.is_object_api)
-        ""
-    else switch (access.outcome) {
+}
+
+inline fn xCacheLine(outcome: u8) []const u8 {
+    return switch (outcome) {
         abi_types.Outcome.prefetched => "X-Cache: PREFETCHED\r\n",
         abi_types.Outcome.stale => "X-Cache: STALE\r\n",
         else => "X-Cache: HIT\r\n",
     };
-    if (!exchange.peer.is_node or
-        !peer_requests.writeEntryHead(loop, exchange, object, access.status, length, false))
-    {
-        writeHitHead(loop, exchange, object, decision, &access, length, x_cache);
-    }
-    sendHitBody(loop, exchange, part, &access);
-    return true;
 }
 
 fn writeHitHead(

@@ -63,7 +63,8 @@ pub const State = struct {
     /// Whether the request may be served from the cache under this key and these settings.
     pub fn mayHit(self: *const State, settings: ?*const FetchSettings, key: []const u8) bool {
         if ((self.operation orelse return true) == .object) return true;
-        return self.digest == peer_protocol.digest((settings orelse return false).rules_digest, key);
+        const current = settings orelse return false;
+        return self.digest == peer_protocol.digest(current.rules_digest, key);
     }
 };
 
@@ -72,7 +73,10 @@ pub fn admit(loop: *LoopContext, exchange: *Exchange, request: *Request) bool {
     exchange.from_peer = .{};
     exchange.row = row;
     const header = readHeader(exchange, request) orelse return reject(loop, exchange);
-    exchange.client = .at(Address.parse(header.client_address) orelse return reject(loop, exchange), loop.slab);
+    const client_address = Address.parse(header.client_address) orelse {
+        return reject(loop, exchange);
+    };
+    exchange.client = .at(client_address, loop.slab);
     exchange.is_relayed = header.is_relayed;
     request.scheme = header.scheme;
     const lags_on_purges =
@@ -144,7 +148,8 @@ pub fn writeResult(
 ) void {
     const state = &exchange.from_peer;
     if (state.operation != .control) {
-        loop.shared.cluster.count(if (state.result == .declined) .received_miss else .received_plain, 1);
+        const is_declined = state.result == .declined;
+        loop.shared.cluster.count(if (is_declined) .received_miss else .received_plain, 1);
     }
     writer.text(peer_protocol.header_name ++ ": ");
     writer.text(@tagName(state.result));

@@ -199,7 +199,13 @@ fn dispatch(
     fetch_settings: ?*FetchSettings,
     serial: u64,
 ) void {
-    exchange.slot = loop.shared.waiting.take(in_flight_request_limit.quotaKeysOf(loop.slab, &exchange.client, request, site)) orelse
+    const quota_keys = in_flight_request_limit.quotaKeysOf(
+        loop.slab,
+        &exchange.client,
+        request,
+        site,
+    );
+    exchange.slot = loop.shared.waiting.take(quota_keys) orelse
         return synthetic.shed(loop, exchange, request, hash, serial);
     exchange.decoder = if (request.is_chunked)
         body_decoder.Decoder.initChunked()

@@ -49,7 +49,8 @@ pub fn find(
     const recipe = slab.chunkAt(marker, 0);
     if (recipe.len < length) return null;
     const text = recipe[0..@intCast(length)];
-    if (!site.key.isSelectedBy(text[1 + (std.mem.lastIndexOfScalar(u8, text, ' ') orelse return null) ..])) {
+    const last_space = std.mem.lastIndexOfScalar(u8, text, ' ') orelse return null;
+    if (!site.key.isSelectedBy(text[1 + last_space ..])) {
         return null;
     }
     var scratch: [value_bytes_max]u8 = undefined;

@@ -194,7 +194,8 @@ const Password = struct {
         // The right password is limited too. Otherwise the status would reveal it at any rate.
         if (evaluation.limiter) |limiter| {
             const limits = self.guesses.limits;
-            try self.guesses.rejectFor(if (is_right) limiter.findWait(limits) else limiter.take(limits), evaluation);
+            const wait = if (is_right) limiter.findWait(limits) else limiter.take(limits);
+            try self.guesses.rejectFor(wait, evaluation);
         }
         if (evaluation.decision.response != null) return true;
         // The site's password is not for the cache, a peer or the origin.
@@ -225,7 +226,14 @@ const Signature = struct {
             .path = subject.path,
             .query = subject.query,
         };
-        if (signed_url.verify(self.keys, url, evaluation.now_s, subject.scratch, &evaluation.scratch.signed_prefix)) |failure| {
+        const verdict = signed_url.verify(
+            self.keys,
+            url,
+            evaluation.now_s,
+            subject.scratch,
+            &evaluation.scratch.signed_prefix,
+        );
+        if (verdict) |failure| {
             evaluation.respond(&self.failures[@backingInt(failure)]);
         }
         return true;

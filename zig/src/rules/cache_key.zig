@@ -66,7 +66,8 @@ pub const KeyRules = struct {
         request: *const Request,
         out: *Writer,
     ) Writer.Error!void {
-        try out.writeAll(if (request.scheme == .https and self.includes_scheme) "https://" else "http://");
+        const is_https = request.scheme == .https and self.includes_scheme;
+        try out.writeAll(if (is_https) "https://" else "http://");
         try out.writeAll(request.authority.slice());
         try self.writeTarget(request.target, out);
     }
@@ -164,7 +165,8 @@ pub const KeyRules = struct {
         if (self.includes_device) {
             const start = out.end;
             try out.writeAll(device_header);
-            try out.writeAll(deviceClass(if (request.has(.user_agent)) request.value(.user_agent) else ""));
+            const user_agent = if (request.has(.user_agent)) request.value(.user_agent) else "";
+            try out.writeAll(deviceClass(user_agent));
             headers.appendAssumeCapacity(headerAt(start, device_header.len, out.end));
         }
         copy.* = request.*;
@@ -276,7 +278,15 @@ fn deviceClass(user_agent: []const u8) []const u8 {
     {
         return "tablet";
     }
-    if (containsAny(text, &.{ "Mobi", "iPhone", "iPod", "Windows Phone", "BlackBerry", "Opera Mini" })) {
+    const mobile_markers = &.{
+        "Mobi",
+        "iPhone",
+        "iPod",
+        "Windows Phone",
+        "BlackBerry",
+        "Opera Mini",
+    };
+    if (containsAny(text, mobile_markers)) {
         return "mobile";
     }
     return "desktop";

@@ -79,7 +79,9 @@ pub const RequestCondition = union(enum) {
             .headers => |pairs| hasHeader(request, pairs),
             .cookies => |pairs| hasCookie(request, pairs),
             .user_agents => |patterns| hasUserAgent(request, patterns),
-            .networks => |*networks| networks.contains(subject.address orelse return error.UnknownAddress),
+            .networks => |*networks| networks.contains(
+                subject.address orelse return error.UnknownAddress,
+            ),
             .scheme => |scheme| request.scheme == scheme,
             .signed_in => request.has_session_cookie,
         };
@@ -192,7 +194,8 @@ fn hasParameter(query: []const u8, pairs: []const Pair, scratch: []u8) bool {
     while (parts.next()) |part| {
         const parameter = NameValue.split(part);
         const name = rules_path.decode(parameter.name, scratch);
-        if (matchesPair(pairs, .exact, name, rules_path.decode(parameter.value, scratch[name.len..]))) {
+        const decoded = rules_path.decode(parameter.value, scratch[name.len..]);
+        if (matchesPair(pairs, .exact, name, decoded)) {
             return true;
         }
     }

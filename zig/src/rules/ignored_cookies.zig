@@ -82,7 +82,8 @@ pub const IgnoredCookies = struct {
             const start = at;
             while (at < line.len and line[at] != '=' and line[at] != ';') at += 1;
             const has_value = at < line.len and line[at] == '=';
-            if (!self.has(if (has_value) line[start..at] else char_scan.trim(line[start..at]))) {
+            const cookie_name = if (has_value) line[start..at] else char_scan.trim(line[start..at]);
+            if (!self.has(cookie_name)) {
                 return false;
             }
             at = char_scan.cookieEnd(line, at);
@@ -208,7 +209,11 @@ test "the single-pass check matches the reference implementation" {
         var line = std.ArrayList(u8).initBuffer(&storage);
         for (0..random.uintAtMost(usize, 10)) |_| {
             const choice = random.uintAtMost(usize, pieces.len);
-            line.appendSliceAssumeCapacity(if (choice < pieces.len) pieces[choice] else &.{random.int(u8)});
+            const piece: []const u8 = if (choice < pieces.len)
+                pieces[choice]
+            else
+                &.{random.int(u8)};
+            line.appendSliceAssumeCapacity(piece);
         }
         const expected = areAllInReference(ignored, line.items);
         try testing.expectEqual(expected, ignored.areAllIn(line.items));

@@ -241,11 +241,12 @@ pub const Table = struct {
                     if (self.default != null) return error.Invalid;
                     self.default, self.default_row = .{ &entry.site, host.row };
                 } else {
+                    const settings_slot = try memory.dupe(Atomic(?*FetchSettings), &.{.init(null)});
                     try hosts.append(memory, .{
                         .name = nameOf(host.pattern),
                         .site = &entry.site,
                         .row = host.row,
-                        .fetch_settings = &(try memory.dupe(Atomic(?*FetchSettings), &.{.init(null)}))[0],
+                        .fetch_settings = &settings_slot[0],
                     });
                 }
             }
@@ -272,7 +273,8 @@ fn nameOf(pattern: []const u8) []const u8 {
 /// Strip the port from a normalized authority. IPv6 brackets are kept.
 fn hostOf(authority: []const u8) []const u8 {
     if (authority.len > 0 and authority[0] == '[') {
-        return authority[0 .. (std.mem.indexOfScalar(u8, authority, ']') orelse authority.len - 1) + 1];
+        const bracket = std.mem.indexOfScalar(u8, authority, ']') orelse authority.len - 1;
+        return authority[0 .. bracket + 1];
     }
     return authority[0 .. std.mem.indexOfScalar(u8, authority, ':') orelse authority.len];
 }

@@ -146,7 +146,8 @@ pub const State = struct {
     counters: std.EnumArray(Counter, Atomic(u64)) = .initFill(.init(0)),
 
     pub fn read(self: *State, name: []const u8) ?u64 {
-        return self.counters.getPtr(std.meta.stringToEnum(Counter, name) orelse return null).load(.monotonic);
+        const counter = std.meta.stringToEnum(Counter, name) orelse return null;
+        return self.counters.getPtr(counter).load(.monotonic);
     }
 
     pub fn count(self: *State, counter: Counter, amount: u64) void {

@@ -56,7 +56,8 @@ pub const SliceLock = struct {
 
     /// Register as a waiter. Returns false if the lock is not held.
     pub fn wait(self: SliceLock) bool {
-        if (self.slot().cmpxchgStrong(self.held(false), self.held(true), .seq_cst, .seq_cst)) |found| {
+        const expected = self.held(false);
+        if (self.slot().cmpxchgStrong(expected, self.held(true), .seq_cst, .seq_cst)) |found| {
             return found == self.held(true);
         }
         self.wakeAll();

@@ -30,13 +30,15 @@ pub const Columns = [row_count]u16;
 pub fn columnsOf(url: []const u8, secret: *const [16]u8) Columns {
     const path = std.mem.sliceTo(url, '?');
     const host = std.mem.sliceTo(path, '/');
-    const directory = path[0 .. std.mem.indexOfScalarPos(u8, path, host.len + 1, '/') orelse path.len];
+    const directory_end = std.mem.indexOfScalarPos(u8, path, host.len + 1, '/') orelse path.len;
+    const directory = path[0..directory_end];
     const hash = key_hash.low(url, secret);
+    const directory_hash = key_hash.low(directory, secret);
     return .{
         @truncate(hash >> 16),
         @truncate(hash >> 32),
         @truncate(key_hash.low(path, secret)),
-        @truncate(key_hash.low(host, secret) +% (key_hash.low(directory, secret) >> 48) % columns_per_host),
+        @truncate(key_hash.low(host, secret) +% (directory_hash >> 48) % columns_per_host),
     };
 }
 
@@ -90,9 +92,10 @@ test "write history: a flood hides no write, and spares other paths, directories
         }
         try std.testing.expectEqual(1, history.find(columnsOf("c/page", &secret)).time_s);
         for (0..100) |number| {
+            const url = try std.fmt.bufPrint(&buffer, formats[1], .{number});
             try std.testing.expectEqual(
                 0,
-                history.find(columnsOf(try std.fmt.bufPrint(&buffer, formats[1], .{number}), &secret)).time_s,
+                history.find(columnsOf(url, &secret)).time_s,
             );
         }
     }

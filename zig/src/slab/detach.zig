@@ -129,7 +129,8 @@ const Copier = struct {
 
     /// Copy a range of the arena to the same offset in the target, and return its address there.
     fn copyBytes(self: *Copier, bytes: []const u8) [*]u8 {
-        const to = self.target[@intFromPtr(bytes.ptr) - @intFromPtr(self.slab.arena.bytes.ptr) ..][0..bytes.len];
+        const offset = @intFromPtr(bytes.ptr) - @intFromPtr(self.slab.arena.bytes.ptr);
+        const to = self.target[offset..][0..bytes.len];
         @memcpy(to, bytes);
         return to.ptr;
     }

@@ -358,7 +358,11 @@ pub fn write(slab: *Slab, object: *Object, data: *[]const u8, blocking: Blocking
             slab.arena.probe.awaitThaw();
             extendChecksums(slab, object, target, part);
             const is_early = object.filled() + part.len <= early_bytes;
-            if (!residency.admitWritten(target, .{ .ends_slot = part.len == present.len, .is_early = is_early })) {
+            const is_admitted = residency.admitWritten(target, .{
+                .ends_slot = part.len == present.len,
+                .is_early = is_early,
+            });
+            if (!is_admitted) {
                 return error.NoSpace;
             }
         }

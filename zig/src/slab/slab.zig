@@ -109,20 +109,7 @@ pub const Slab = struct {
 
     /// Create a slab or reopen its cache file. On error.System, `errno` receives the cause.
     pub fn open(options: Options, errno: *i32) OpenError!*Slab {
-        const length = options.arena_bytes / size_class.page_bytes * size_class.page_bytes;
-        if (length < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
-        if (length > arena_module.bytes_max) return error.Invalid;
-        const memory_bytes = if (options.memory_bytes == 0)
-            length
-        else
-            @min(options.memory_bytes, length);
-        if (memory_bytes < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
-        if (memory_bytes < length and options.path == null) return error.Invalid;
-        const reader_count = if (options.reader_count_max == 0)
-            reader_count_default
-        else
-            options.reader_count_max;
-        if (reader_count > reader_count_max) return error.Invalid;
+        const length, const memory_bytes, const reader_count = try resolveSizes(options);
 
         var failpoint: anonymous_mappings.Failpoint = .{ .fail_at = options.fail_allocation };
         const region = try anonymous_mappings.map(&failpoint, @sizeOf(Slab));
@@ -182,6 +169,26 @@ pub const Slab = struct {
         errdefer self.recovery.deinit();
         try self.begin(options, errno);
         return self;
+    }
+
+    /// Validate the options, and return the arena's bytes, its bytes in memory and the reader
+    /// count.
+    fn resolveSizes(options: Options) error{Invalid}!struct { u64, u64, u32 } {
+        const length = options.arena_bytes / size_class.page_bytes * size_class.page_bytes;
+        if (length < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
+        if (length > arena_module.bytes_max) return error.Invalid;
+        const memory_bytes = if (options.memory_bytes == 0)
+            length
+        else
+            @min(options.memory_bytes, length);
+        if (memory_bytes < arena_module.pages_min * size_class.page_bytes) return error.Invalid;
+        if (memory_bytes < length and options.path == null) return error.Invalid;
+        const reader_count = if (options.reader_count_max == 0)
+            reader_count_default
+        else
+            options.reader_count_max;
+        if (reader_count > reader_count_max) return error.Invalid;
+        return .{ length, memory_bytes, reader_count };
     }
 
     fn begin(self: *Slab, options: Options, errno: *i32) OpenError!void {
@@ -339,7 +346,8 @@ pub const Slab = struct {
         if (object.flags() & object_layout.flag_prefetched == 0 or !self.arena.probe.isWritable()) {
             return false;
         }
-        return object.code_word.fetchAnd(~object_layout.flag_prefetched, .monotonic) & object_layout.flag_prefetched != 0;
+        const previous = object.code_word.fetchAnd(~object_layout.flag_prefetched, .monotonic);
+        return previous & object_layout.flag_prefetched != 0;
     }
 
     pub inline fn hitsOf(self: *const Slab, object: *const Object) *Atomic(u8) {
@@ -427,7 +435,8 @@ pub const Slab = struct {
     pub fn extentTable(self: *Slab, header: *ExtentHeader) [*]Extent {
         const table = header.table.load(.acquire);
         if (table == 0) return @ptrFromInt(@intFromPtr(header) + @sizeOf(ExtentHeader));
-        return @ptrFromInt(@intFromPtr(self.pages.object(table)) + @sizeOf(object_layout.TableHeader));
+        const table_address = @intFromPtr(self.pages.object(table));
+        return @ptrFromInt(table_address + @sizeOf(object_layout.TableHeader));
     }
 
     /// Return the bytes from `offset` to the end of its extent, filled or not. `offset` must be

@@ -351,7 +351,9 @@ export fn nc_object_load(slab: *Slab, handle: u64, offset: u64, length: u64, may
     if (may_wait == 0) return .would_wait;
     // Load all of a short unverified body, since verification is about to read it.
     const needs_full_load = object.isUnverified() and corruption_check.isShort(object);
-    if (!body_disk_reads.load(slab, object, if (needs_full_load) 0 else offset, if (needs_full_load) object.filled() else end)) {
+    const load_start = if (needs_full_load) 0 else offset;
+    const load_end = if (needs_full_load) object.filled() else end;
+    if (!body_disk_reads.load(slab, object, load_start, load_end)) {
         corruption_check.removeCorruptBody(slab, object);
         return .corrupt;
     }

@@ -32,7 +32,8 @@ pub const Layout = struct {
     pub fn of(object: *const Object) ?Layout {
         // Manifests have this flag so that code that is unaware of slices never sends their empty
         // body.
-        if (object.flags() & (object_layout.flag_no_direct_hit | object_layout.flag_variants) != object_layout.flag_no_direct_hit) {
+        const mask = object_layout.flag_no_direct_hit | object_layout.flag_variants;
+        if (object.flags() & mask != object_layout.flag_no_direct_hit) {
             return null;
         }
         if (object.status() != 200 or object.bodyLength() != 0) return null;

@@ -214,7 +214,11 @@ pub const Table = struct {
         }
         self.ticket_keys = ticket_keys;
         try self.clients.read(&reader, memory);
-        try self.certificates.read(&reader, memory, if (former) |table| &table.certificates else &.{});
+        const previous: *const Index = if (former) |table|
+            &table.certificates
+        else
+            &.{};
+        try self.certificates.read(&reader, memory, previous);
         try self.challenges.read(&reader, memory, if (former) |table| &table.challenges else &.{});
         if (!reader.isAtEnd()) return error.Invalid;
     }
@@ -234,7 +238,8 @@ fn makeContext(chain: []const u8, key_text: []const u8) ?*c.SSL_CTX {
 }
 
 fn useChain(context: *c.SSL_CTX, text: []const u8) bool {
-    const bio = c.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    const length = std.math.cast(c_int, text.len) orelse return false;
+    const bio = c.BIO_new_mem_buf(text.ptr, length) orelse return false;
     defer _ = c.BIO_free(bio);
     // Pass an empty password, or OpenSSL would prompt on the terminal.
     const own = c.PEM_read_bio_X509(bio, null, null, @constCast("")) orelse return false;
@@ -249,7 +254,8 @@ fn useChain(context: *c.SSL_CTX, text: []const u8) bool {
 }
 
 fn useKey(context: *c.SSL_CTX, text: []const u8) bool {
-    const bio = c.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return false) orelse return false;
+    const length = std.math.cast(c_int, text.len) orelse return false;
+    const bio = c.BIO_new_mem_buf(text.ptr, length) orelse return false;
     defer _ = c.BIO_free(bio);
     const key = c.PEM_read_bio_PrivateKey(bio, null, null, @constCast("")) orelse return false;
     defer c.EVP_PKEY_free(key);

@@ -42,7 +42,8 @@ pub const ClientAuth = struct {
         // Accept an intermediate CA as a trust anchor, as GnuTLS does.
         _ = c.X509_STORE_set_flags(store, c.X509_V_FLAG_PARTIAL_CHAIN);
         defer c.ERR_clear_error();
-        const bio = c.BIO_new_mem_buf(text.ptr, std.math.cast(c_int, text.len) orelse return error.Invalid) orelse return error.OutOfMemory;
+        const length = std.math.cast(c_int, text.len) orelse return error.Invalid;
+        const bio = c.BIO_new_mem_buf(text.ptr, length) orelse return error.OutOfMemory;
         defer _ = c.BIO_free(bio);
         var found: std.ArrayList(*c.X509) = .empty;
         defer self.parsed = found.items;

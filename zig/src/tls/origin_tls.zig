@@ -64,7 +64,8 @@ pub const Client = struct {
             // Prevents a terminal prompt.
             c.SSL_CTX_set_default_passwd_cb_userdata(context, @constCast(""));
             if (c.SSL_CTX_use_certificate_chain_file(context, path) != 1) return error.Invalid;
-            if (c.SSL_CTX_use_PrivateKey_file(context, files.key orelse path, c.SSL_FILETYPE_PEM) != 1) {
+            const key_path = files.key orelse path;
+            if (c.SSL_CTX_use_PrivateKey_file(context, key_path, c.SSL_FILETYPE_PEM) != 1) {
                 return error.Invalid;
             }
         }

@@ -256,7 +256,8 @@ pub const Channel = struct {
         const thread_state = self.thread_state;
         if (self.pending.slice().len > pending_bytes_max) return false;
         if (thread_state.cipher.len - thread_state.cipher_length < bytes.len) {
-            const is_kept = self.pending.append(thread_state.cipher[0..thread_state.cipher_length]) and
+            const ciphertext = thread_state.cipher[0..thread_state.cipher_length];
+            const is_kept = self.pending.append(ciphertext) and
                 self.pending.append(bytes);
             thread_state.cipher_length = 0;
             return is_kept;

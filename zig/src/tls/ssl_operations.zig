@@ -22,7 +22,13 @@ pub fn harden(context: *c.SSL_CTX) bool {
     );
     _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_SESS_CACHE_MODE, c.SSL_SESS_CACHE_OFF, null);
     _ = c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_READ_AHEAD, 1, null);
-    return c.SSL_CTX_ctrl(context, c.SSL_CTRL_SET_MIN_PROTO_VERSION, c.TLS1_2_VERSION, null) == 1 and
+    const status = c.SSL_CTX_ctrl(
+        context,
+        c.SSL_CTRL_SET_MIN_PROTO_VERSION,
+        c.TLS1_2_VERSION,
+        null,
+    );
+    return status == 1 and
         c.SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20") == 1;
 }
 
@@ -53,8 +59,10 @@ pub fn addToChain(context: *c.SSL_CTX, certificate: *c.X509) bool {
 /// the one that the client supports.
 pub fn offerCertificateOf(ssl: *c.SSL, context: *c.SSL_CTX) bool {
     var chain: ?*c.struct_stack_st_X509 = null;
-    return c.SSL_CTX_ctrl(context, c.SSL_CTRL_GET_CHAIN_CERTS, 0, @ptrCast(&chain)) == 1 and
-        c.SSL_use_cert_and_key(ssl, c.SSL_CTX_get0_certificate(context), c.SSL_CTX_get0_privatekey(context), chain, 1) == 1;
+    if (c.SSL_CTX_ctrl(context, c.SSL_CTRL_GET_CHAIN_CERTS, 0, @ptrCast(&chain)) != 1) return false;
+    const certificate = c.SSL_CTX_get0_certificate(context);
+    const key = c.SSL_CTX_get0_privatekey(context);
+    return c.SSL_use_cert_and_key(ssl, certificate, key, chain, 1) == 1;
 }
 
 /// Verify the peer against `store` instead of the context's store. The connection takes a

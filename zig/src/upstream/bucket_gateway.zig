@@ -226,7 +226,14 @@ const Step = struct {
         if (head.status != 304 and !headers.has("etag")) return self.fail("without an ETag");
         // A relative reference is also correct if a rewrite has changed the start of the path.
         if (lookup == .directory) {
-            return self.respond(301, try self.scratch.concat(&.{ "Location: ./", self.lastSegment(), "/", self.query, "\r\n" }));
+            const location_line = try self.scratch.concat(&.{
+                "Location: ./",
+                self.lastSegment(),
+                "/",
+                self.query,
+                "\r\n",
+            });
+            return self.respond(301, location_line);
         }
         // S3 ignores If-Range, so a resumed download could mix two versions.
         const now_s: i64 = @intCast(self.fetch.fetches.loop.wall_s);

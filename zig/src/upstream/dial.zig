@@ -126,7 +126,8 @@ pub const Dial = struct {
 
     /// Handle Python's positive reply to a RESOLVE event or, with `is_verified`, a VERIFY event.
     pub fn proceed(self: *Dial, is_verified: bool) void {
-        if (self.state == @as(@TypeOf(self.state), if (is_verified) .verifying else .resolving)) {
+        const expected_state: @TypeOf(self.state) = if (is_verified) .verifying else .resolving;
+        if (self.state == expected_state) {
             self.resume_ms = 0;
         }
     }
@@ -157,7 +158,8 @@ pub const Dial = struct {
     fn race(self: *Dial, now_ms: u64) error{OutOfMemory}!Result {
         const addresses = &self.fetch.origin.addresses;
         var is_pending = false;
-        for (self.attempts[0..self.count], self.addresses[0..self.count], 0..) |*attempt, *address, index| {
+        const attempts = self.attempts[0..self.count];
+        for (attempts, self.addresses[0..self.count], 0..) |*attempt, *address, index| {
             if (index == self.started_count) {
                 if (is_pending and now_ms < self.resume_ms) break;
                 self.started_count += 1;
@@ -178,8 +180,9 @@ pub const Dial = struct {
             return .{ .failed = if (is_pending) .connect_timeout else self.failure };
         }
         if (self.isFirstInBacklog()) return .{ .pending = now_ms + backlog_retry_ms };
+        const next_attempt_ms = if (self.started_count < self.count) self.resume_ms else never;
         return .{
-            .pending = @min(self.deadline_ms, if (self.started_count < self.count) self.resume_ms else never),
+            .pending = @min(self.deadline_ms, next_attempt_ms),
         };
     }
 
@@ -262,7 +265,9 @@ pub const Dial = struct {
     /// Whether Python has already accepted this certificate for the peer that is being dialed.
     fn isKnownPeer(self: *const Dial, fingerprint: origin_tls.Fingerprint) bool {
         const cluster = self.fetch.fetches.loop.cluster;
-        const set: *const OriginSet = @ptrFromInt(cluster.findPeer(cluster.identify(fingerprint) orelse return false) orelse return false);
+        const node = cluster.identify(fingerprint) orelse return false;
+        const set_address = cluster.findPeer(node) orelse return false;
+        const set: *const OriginSet = @ptrFromInt(set_address);
         return set.members[0].origin == self.fetch.origin;
     }
 

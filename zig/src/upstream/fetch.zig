@@ -414,7 +414,8 @@ pub const Fetch = struct {
             0
         else
             self.fetches.loop.now_ms -| options.fresh_ms;
-        if (pool.take(self.origin, if (self.flags.is_probe) never else since_ms)) |connection| {
+        const idle_since_ms = if (self.flags.is_probe) never else since_ms;
+        if (pool.take(self.origin, idle_since_ms)) |connection| {
             abi_types.bump(&self.stats().reused, 1);
             return self.connect(connection);
         }

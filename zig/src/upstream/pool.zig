@@ -201,7 +201,8 @@ pub const Pool = struct {
     fn takeNewest(self: *Pool, origin: *Origin, since_ms: u64) ?*Connection {
         self.mutex.lock();
         defer self.mutex.unlock();
-        const connection: *Connection = @fieldParentPtr("in_origin", origin.per_thread[self.number].idle.last orelse return null);
+        const last_idle = origin.per_thread[self.number].idle.last orelse return null;
+        const connection: *Connection = @fieldParentPtr("in_origin", last_idle);
         if (connection.transport.idle_since_ms < since_ms) return null;
         self.unlink(connection);
         return connection;

@@ -72,7 +72,9 @@ pub fn signRequest(
     unsigned: []const u8,
     now_s: u64,
 ) Scratch.Error![]const u8 {
-    const path = try encodePath(scratch, try scratch.concat(&.{ if (bucket.name.len > 0) "/" else "", bucket.name, "/", key }));
+    const separator = if (bucket.name.len > 0) "/" else "";
+    const full_key = try scratch.concat(&.{ separator, bucket.name, "/", key });
+    const path = try encodePath(scratch, full_key);
     const time = try formatTime(scratch, now_s);
     const sorted = [_]http_headers.Header{
         .{ .name = "host", .value = bucket.host },

@@ -180,9 +180,10 @@ pub const Spill = struct {
 
     fn reserveUpTo(self: *Spill, end: u64) bool {
         const shared = self.loop.shared;
-        while ((self.first_block + self.block_count) * block_bytes < end) : (self.block_count += 1) {
+        while ((self.first_block + self.block_count) * block_bytes < end) {
             if (self.block_count >= shared.options.spill_body_bytes_max / block_bytes) return false;
             if (!shared.spill_space.reserve(.block, self.client_hash)) return false;
+            self.block_count += 1;
         }
         return true;
     }
@@ -249,16 +250,29 @@ pub const Spill = struct {
                 self.fd = c.mkostemp(&path, c.O_CLOEXEC);
                 break :created self.fd >= 0 and std.c.unlink(&path) == 0;
             },
-            .write => |write| freeBytes(self.fd) >= shared.options.spill_free_bytes_min and
-                std.c.pwrite(self.fd, write.bytes.ptr, write.bytes.len, @intCast(write.offset)) == write.bytes.len,
-            .punch => |block| c.fallocate(self.fd, c.FALLOC_FL_PUNCH_HOLE | c.FALLOC_FL_KEEP_SIZE, 0, @intCast(block * block_bytes)) == 0,
+            .write => |write| written: {
+                if (freeBytes(self.fd) < shared.options.spill_free_bytes_min) break :written false;
+                const bytes = write.bytes;
+                const count = std.c.pwrite(self.fd, bytes.ptr, bytes.len, @intCast(write.offset));
+                break :written count == bytes.len;
+            },
+            .punch => |block| punched: {
+                const mode = c.FALLOC_FL_PUNCH_HOLE | c.FALLOC_FL_KEEP_SIZE;
+                break :punched c.fallocate(self.fd, mode, 0, @intCast(block * block_bytes)) == 0;
+            },
             .close => self.fd < 0 or std.c.close(self.fd) == 0,
         };
     }
 
     fn runRead(job: *Job) void {
         const self: *Spill = @fieldParentPtr("read_job", job);
-        self.is_read_ok = std.c.pread(self.fd, self.read_buffer.ptr, self.read_buffer.len, @intCast(self.taken)) == self.read_buffer.len;
+        const read_count = std.c.pread(
+            self.fd,
+            self.read_buffer.ptr,
+            self.read_buffer.len,
+            @intCast(self.taken),
+        );
+        self.is_read_ok = read_count == self.read_buffer.len;
     }
 };
 

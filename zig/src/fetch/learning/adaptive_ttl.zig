@@ -26,5 +26,6 @@ pub fn findRequestRate(miss: *const Miss, scratch: *Scratch) Scratch.Error!f64 {
     const count = std.mem.bytesToValue(HitCount, value);
     const elapsed_ms = loop.wallUs() / std.time.us_per_ms -| count.since_ms;
     if (count.expires_s != stale.expires() or elapsed_ms == 0) return 0;
-    return @as(f64, @floatFromInt(count.hits)) * std.time.ms_per_s / @as(f64, @floatFromInt(elapsed_ms));
+    const hits: f64 = @floatFromInt(count.hits);
+    return hits * std.time.ms_per_s / @as(f64, @floatFromInt(elapsed_ms));
 }

@@ -55,7 +55,8 @@ pub fn pageHeaders(
     const url = miss.primaryKey();
     if (try sensitive_urls.find(scratch, url) != null) return &.{};
 
-    const links = try Headers.parse(scratch, if (settings.has_early_hints and !entry.headers.has("link")) try findLinks(miss, scratch) else "");
+    const wants_links = settings.has_early_hints and !entry.headers.has("link");
+    const links = try Headers.parse(scratch, if (wants_links) try findLinks(miss, scratch) else "");
     if (!has_speculation_rules or entry.headers.has("speculation-rules")) return links.lines;
     const target = url[std.mem.indexOfScalarPos(u8, url, "https://".len, '/') orelse url.len ..];
     const value = try scratch.print(

@@ -114,9 +114,12 @@ fn mayUsePeers(miss: *const Miss) bool {
 /// Whether a peer's cached response could serve this request and be stored.
 fn isShareable(miss: *const Miss) bool {
     if (!miss.uses_cache or miss.request.message.headers.has("authorization")) return false;
-    const stale = miss.stale orelse return miss.may_collapse or
-        (isForRange(miss) and
-            miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) == 0);
+    const stale = miss.stale orelse {
+        if (miss.may_collapse) return true;
+        if (!isForRange(miss)) return false;
+        const loop = miss.loop();
+        return loop.shared.cache_locks.uncacheableForMs(miss.lock_key, loop.now_ms) == 0;
+    };
     const is_without_origin = miss.peer.origin_failure != null or
         routeOf(miss).is_origin_unreachable;
     return miss.may_collapse and
@@ -131,7 +134,9 @@ pub fn isForRange(miss: *const Miss) bool {
 /// Whether the object directory may have the key. This has few false positives.
 fn mayBeListed(miss: *const Miss) bool {
     const counts = miss.loop().shared.directory_counters.load(.acquire) orelse return false;
-    const index = std.mem.readInt(u32, change_feed.digestOf(miss.primaryKey())[4..8], .little) % abi_types.directory_counter_count;
+    const key_digest = change_feed.digestOf(miss.primaryKey());
+    const hash = std.mem.readInt(u32, key_digest[4..8], .little);
+    const index = hash % abi_types.directory_counter_count;
     return @atomicLoad(u8, &counts[index], .monotonic) != 0;
 }
 
@@ -196,7 +201,8 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
 fn trySend(miss: *Miss, scratch: *Scratch, source: peers_sources.Source) Error!bool {
     const self = &miss.peer;
     const loop = miss.loop();
-    const set: *origin_set.OriginSet = @ptrFromInt(loop.cluster.findPeer(source.node) orelse return false);
+    const set_address = loop.cluster.findPeer(source.node) orelse return false;
+    const set: *origin_set.OriginSet = @ptrFromInt(set_address);
     const origin = set.members[0].origin;
     if (origin.countBusyConnections() >= origin.options.connections_max) return false;
     self.attempt = .{ .set = set, .key = "", .is_retryable = false, .has_passed_nodes = false };

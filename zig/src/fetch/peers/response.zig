@@ -80,7 +80,11 @@ const Copy = struct {
 pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
     const fetch = miss.fetch.?;
     const received = try Headers.parse(scratch, fetch.reading.head.lines);
-    const word, const rest = http_headers.partition(if (findLast(received, peer_protocol.lowercase_name)) |index| received.lines[index].value else "", ' ');
+    const peer_header = if (findLast(received, peer_protocol.lowercase_name)) |index|
+        received.lines[index].value
+    else
+        "";
+    const word, const rest = http_headers.partition(peer_header, ' ');
     // The head of a tunnel has no peer header.
     const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(
         peer_protocol.Result,
@@ -90,7 +94,8 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
         return true;
     };
     miss.peer.attempt.succeed(miss.loop().now_ms);
-    const headers = try (try hop_by_hop.remove(scratch, received)).without(scratch, .{framing_headers});
+    const end_to_end = try hop_by_hop.remove(scratch, received);
+    const headers = try end_to_end.without(scratch, .{framing_headers});
     const operation = miss.peer.source.?.operation;
     if (result == .entry and operation.wantsEntry()) {
         const entry = peer_protocol.parse(peer_protocol.Entry, rest orelse "");
@@ -226,7 +231,8 @@ fn readCopy(
 ) Scratch.Error!?Copy {
     const base64 = std.base64.standard.Decoder;
     const entry = parsed orelse return null;
-    const encoded = try scratch.alloc(u8, base64.calcSizeForSlice(entry.metadata) catch return null);
+    const decoded_length = base64.calcSizeForSlice(entry.metadata) catch return null;
+    const encoded = try scratch.alloc(u8, decoded_length);
     base64.decode(encoded, entry.metadata) catch return null;
     const skew_s = @as(i64, @intCast(miss.loop().wall_s)) - entry.now_s;
     var copy = Copy{
@@ -262,7 +268,14 @@ fn readCopy(
     }
     if (try vary.matches(scratch, meta.vary_names, meta.vary_values, message.headers)) return copy;
     const language = headers.single("content-language") orelse return null;
-    if (try vary.matchesByLanguage(scratch, meta.vary_names, meta.vary_values, message.headers, language)) {
+    const is_match = try vary.matchesByLanguage(
+        scratch,
+        meta.vary_names,
+        meta.vary_values,
+        message.headers,
+        language,
+    );
+    if (is_match) {
         return copy;
     }
     return null;
@@ -302,7 +315,9 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
     if (request.isForRange(miss)) return request.tryNext(miss, scratch);
     miss.releaseLock(.retry_lookup);
     const age_s = loop.wall_s -| copy.shift(copy.entry.born_s);
-    try pass(miss, scratch, try copy.headers.replace(scratch, .{ .name = "Age", .value = try scratch.print("{d}", .{age_s}) }));
+    const age = try scratch.print("{d}", .{age_s});
+    const aged_headers = try copy.headers.replace(scratch, .{ .name = "Age", .value = age });
+    try pass(miss, scratch, aged_headers);
 }
 
 /// Count the request, and decide whether a copy is worth its space.

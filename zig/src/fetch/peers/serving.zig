@@ -17,7 +17,7 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// A request that has waited this long gets a 102 from every `checkWaiting`, which runs at least
 /// twice per second, so that its sender does not take this node for dead.
-const heartbeat_after_ms = 200;
+const heartbeat_after_us = 200 * std.time.us_per_ms;
 
 /// Set up a new miss for the request of its exchange.
 pub fn init(miss: *Miss) void {
@@ -102,7 +102,7 @@ pub fn checkWaiting(context: *Context) void {
             miss.from_peer.is_withdrawn = !collapsing.hasWaiters(miss);
             miss.fetch.?.flags.is_withdrawn = miss.from_peer.is_withdrawn;
             sendDeclined(miss) catch {};
-        } else if (loop.now_us >= miss.exchange.?.account.started_us + heartbeat_after_ms * std.time.us_per_ms) {
+        } else if (loop.now_us >= miss.exchange.?.account.started_us + heartbeat_after_us) {
             const command = miss.command(.inform, "") catch continue;
             command.status = 102;
             miss.execute(command);
@@ -113,12 +113,9 @@ pub fn checkWaiting(context: *Context) void {
 fn isStuckConnecting(miss: *const Miss) bool {
     const fetch = miss.fetch orelse return false;
     const loop = miss.loop();
-    if (miss.stage != .fetching or
-        fetch.received_bytes > 0 or
-        (loop.now_us -| fetch.started_us) / std.time.us_per_ms < loop.cluster.rules.connect_timeout_ms)
-    {
-        return false;
-    }
+    if (miss.stage != .fetching or fetch.received_bytes > 0) return false;
+    const elapsed_ms = (loop.now_us -| fetch.started_us) / std.time.us_per_ms;
+    if (elapsed_ms < loop.cluster.rules.connect_timeout_ms) return false;
     if (fetch.connection) |connection| return sys.isRetransmitting(connection.transport.fd);
     return fetch.phase == .dialing;
 }

@@ -150,5 +150,6 @@ fn hashEtag(key: []const u8, etag: []const u8) u32 {
 
 /// A write applies under either scheme, with and without implicit Vary.
 fn normalize(key: []const u8) []const u8 {
-    return std.mem.trimEnd(u8, if (std.mem.cut(u8, key, "://")) |parts| parts[1] else key, implicit_vary.key_suffix);
+    const without_scheme = if (std.mem.cut(u8, key, "://")) |parts| parts[1] else key;
+    return std.mem.trimEnd(u8, without_scheme, implicit_vary.key_suffix);
 }

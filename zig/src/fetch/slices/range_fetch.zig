@@ -34,7 +34,8 @@ pub const Content = struct {
 
     /// Returns null for a multipart body, an unknown length, or lengths that disagree.
     pub fn ofPartial(headers: Headers, body_length: ?u64) ?Content {
-        const parsed = range.ContentRange.parse(headers.single("content-range") orelse return null) orelse return null;
+        const content_range = headers.single("content-range") orelse return null;
+        const parsed = range.ContentRange.parse(content_range) orelse return null;
         const total_bytes = parsed.total orelse return null;
         if (body_length == parsed.span.length and total_bytes <= bytes_max) {
             return .{ .span = parsed.span, .total_bytes = total_bytes };
@@ -141,7 +142,8 @@ pub const RangeRequest = struct {
         self.tried |= member | attempts.tried;
         if (result != .failed) self.conflicting |= member;
         if (result == .failed and @popCount(self.tried) == attempts.set.members.len) return false;
-        return self.attempt_count < @max(attempts.set.members.len, @as(usize, if (has_started) attempts_max else early_attempts_max));
+        const limit: usize = if (has_started) attempts_max else early_attempts_max;
+        return self.attempt_count < @max(attempts.set.members.len, limit);
     }
 };
 

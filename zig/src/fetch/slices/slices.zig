@@ -119,9 +119,10 @@ pub fn plan(
     if (miss.image.is_requested) return;
     const headers = miss.request.message.headers;
     const slice_bytes = snapshot.settings.slice_bytes;
+    const selecting_names = if (stale != null) vary_names else snapshot.site.key.selecting_names;
     self.is_allowed = slice_bytes > 0 and miss.may_collapse and miss.forward != .bypass and
         self.restart_count < restarts_max and
-        http_headers.containsAll(if (stale != null) vary_names else snapshot.site.key.selecting_names, miss.request.unkeyed) and
+        http_headers.containsAll(selecting_names, miss.request.unkeyed) and
         !Mark.unsliceable.isSet(loop.shared, miss.lock_key.url, loop.now_ms) and
         !Mark.unsliceable.isSet(loop.shared, miss.lock_key.collapse, loop.now_ms);
     const layout = if (stale) |object| Layout.of(object) else null;
@@ -133,7 +134,8 @@ pub fn plan(
         return;
     }
     const needs_body = !miss.is_background and snapshot.request.method == .get;
-    if (if (needs_body) !headers.has("range") else layout == null) return;
+    const is_unaffected = if (needs_body) !headers.has("range") else layout == null;
+    if (is_unaffected) return;
     const wanted =
         range.firstSpec(if (needs_body) headers.single("range") orelse "" else "bytes=0-0");
     if (self.is_allowed and wanted != null) {
@@ -195,7 +197,8 @@ fn hasSentRange(miss: *const Miss) bool {
 pub fn correctStatus(miss: *Miss, received: Headers) void {
     const head = &miss.fetch.?.reading.head;
     if (head.status != 200 or !std.mem.eql(u8, miss.origin_request.method, "GET")) return;
-    const content_range = range.ContentRange.parse(received.first("content-range") orelse return) orelse return;
+    const range_text = received.first("content-range") orelse return;
+    const content_range = range.ContentRange.parse(range_text) orelse return;
     if (content_range.isMislabeledPart(head.content_length, hasSentRange(miss))) head.status = 206;
 }
 
@@ -214,7 +217,8 @@ pub fn interpret(miss: *Miss, scratch: *Scratch, response: *Transformed) Error!v
         self.layout = try chooseLayout(miss, scratch, content, version);
         try adoptOriginsRange(miss, scratch, content);
         // Waiting requests must find the first slice locked as soon as they find the manifest.
-        self.setLock(.of(miss.loop().shared, self.layout.?.nonce, content.span.offset / self.layout.?.slice_bytes));
+        const slice_number = content.span.offset / self.layout.?.slice_bytes;
+        self.setLock(.of(miss.loop().shared, self.layout.?.nonce, slice_number));
     } else if (!is_complete or content.total_bytes > settings.policy.object_bytes_max) {
         return;
     }
@@ -292,7 +296,8 @@ fn chooseLayout(miss: *Miss, scratch: *Scratch, content: Content, version: Versi
     if (miss.stale) |stale| {
         if (Layout.of(stale)) |previous| {
             if (version.is_strong and previous.slice_bytes == slice_bytes) {
-                if (version.equals(.of(try .parse(scratch, stale.headers()), previous.total_bytes, miss.loop().wall_s))) {
+                const stale_headers: Headers = try .parse(scratch, stale.headers());
+                if (version.equals(.of(stale_headers, previous.total_bytes, miss.loop().wall_s))) {
                     return previous;
                 }
             }
@@ -369,9 +374,11 @@ fn suitsClient(miss: *const Miss, response: Headers) bool {
     if (own == null or sent == null) return head.status == 416 and own == null and sent == null;
     if (std.mem.eql(u8, own.?, sent.?)) return true;
 
-    const total_text = http_headers.partition(response.single("content-range") orelse "", '/')[1] orelse return false;
+    const content_range = response.single("content-range") orelse "";
+    const total_text = http_headers.partition(content_range, '/')[1] orelse return false;
     var spans: [range.ranges_max]range.Span = undefined;
-    const selection = range.select(own.?, http_headers.parseSaturating(u63, total_text) orelse return false, &spans);
+    const total_bytes = http_headers.parseSaturating(u63, total_text) orelse return false;
+    const selection = range.select(own.?, total_bytes, &spans);
     if (head.status == 416) return selection == .unsatisfiable;
     const content = Content.ofPartial(response, head.content_length) orelse return false;
     return selection == .spans and
@@ -393,8 +400,12 @@ pub fn lacksFirstSlice(miss: *const Miss, object: *Object, head: *const Command)
         .manifest = object,
         .layout = Layout.of(object) orelse return false,
     };
-    return hasBody(miss, head) and
-        file.find(file.numberAt(if (miss.multipart.len > 0) miss.multipart[0].span.offset else head.response.offset)) == null;
+    if (!hasBody(miss, head)) return false;
+    const offset = if (miss.multipart.len > 0)
+        miss.multipart[0].span.offset
+    else
+        head.response.offset;
+    return file.find(file.numberAt(offset)) == null;
 }
 
 fn hasBody(miss: *const Miss, head: *const Command) bool {

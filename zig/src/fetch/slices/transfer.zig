@@ -358,7 +358,9 @@ pub const Transfer = struct {
         if (is_incomplete) control_plane.notify(miss, "slices-interrupted", reason);
         miss.finish();
         if (is_incomplete) {
-            miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+            const abort_command = miss.command(.abort, "") catch
+                @panic("out of memory aborting a response");
+            miss.execute(abort_command);
         }
     }
 
@@ -413,7 +415,8 @@ pub const Transfer = struct {
         // Discard the bytes before the gap, or pass those of the gap to the client.
         self.setLock(null);
         self.used_ms = self.file.loop.now_ms;
-        const bytes = stream.peek(self.miss, if (stream.at < first) first else @min(gap.end, slice.end()));
+        const peek_end = if (stream.at < first) first else @min(gap.end, slice.end());
+        const bytes = stream.peek(self.miss, peek_end);
         if (bytes.len == 0) return stream.isExhausted(self.miss);
         if (stream.at == first) self.queue(try self.miss.command(.write, bytes), bytes.len);
         stream.consume(bytes.len);

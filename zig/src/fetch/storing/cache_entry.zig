@@ -143,7 +143,13 @@ fn addMarker(
             break false;
         }
     } else true;
-    objects.marker_body = try miss.keep(try variant.markerBody(scratch, marker.nonce, marker.names, is_selected_as_sent));
+    const marker_body = try variant.markerBody(
+        scratch,
+        marker.nonce,
+        marker.names,
+        is_selected_as_sent,
+    );
+    objects.marker_body = try miss.keep(marker_body);
     objects.marker = .{
         .key = miss.primaryKey(),
         .meta = try encode(miss, scratch, objects, &.{
@@ -180,11 +186,17 @@ pub fn update(
     try describe(miss, scratch, &objects, stale.status(), entry, &new);
     const spec = &objects.response;
     spec.body_length = stale.bodyLength();
-    const is_same = spec.flags == stale.flags() & ~(object_layout.flag_soft_purged | object_layout.flag_prefetched) and
+    const transient_flags = object_layout.flag_soft_purged | object_layout.flag_prefetched;
+    const is_same = spec.flags == stale.flags() & ~transient_flags and
         new.must_validate == old.must_validate and new.may_serve_stale == old.may_serve_stale and
         std.mem.eql(u8, new.surrogate_control, old.surrogate_control) and
         std.mem.eql(u8, try scratch.join(" ", new.tags), try scratch.join(" ", old.tags)) and
-        date_rebase.mayKeepHead(try old_headers.serialize(scratch), spec.headers, spec.body_length, spec.born);
+        date_rebase.mayKeepHead(
+            try old_headers.serialize(scratch),
+            spec.headers,
+            spec.body_length,
+            spec.born,
+        );
     return .{ objects, is_moved or !is_same or objects.rejection != null };
 }
 
@@ -259,16 +271,21 @@ pub fn describeHead(
     if (meta.tags.len > 0) flags |= object_layout.flag_tagged;
     if (meta.slice_bytes > 0) flags |= object_layout.flag_no_direct_hit;
     if (status == 204) flags |= object_layout.flag_bodiless;
+    const headers_304 = try validation.notModifiedHeaders(scratch, headers);
+    const last_modified_s = headers.singleDate(
+        "last-modified",
+        @intCast(meta.response_time_s),
+    ) orelse 0;
     objects.response = .{
         .key = objects.response.key,
         .status = status,
         .headers = lines,
-        .headers_304 = try miss.keep(try (try validation.notModifiedHeaders(scratch, headers)).serialize(scratch)),
+        .headers_304 = try miss.keep(try headers_304.serialize(scratch)),
         .meta = try encode(miss, scratch, objects, meta),
         .body_length = 0,
         .etag_offset = @intCast(etag.ptr - lines.ptr),
         .etag_length = @intCast(etag.len),
-        .last_modified = clampTime(headers.singleDate("last-modified", @intCast(meta.response_time_s)) orelse 0),
+        .last_modified = clampTime(last_modified_s),
         .flags = flags,
     };
 }
@@ -328,7 +345,13 @@ fn isTooWide(
     for (variants) |object| {
         var temporary = scratch.*;
         const headers = try Headers.parse(&temporary, object.headers());
-        const is_narrow = for (try vary.selectingNames(&temporary, headers, miss.request.message.has_implicit_vary, &miss.snapshot.settings.policy)) |name| {
+        const selecting_names = try vary.selectingNames(
+            &temporary,
+            headers,
+            miss.request.message.has_implicit_vary,
+            &miss.snapshot.settings.policy,
+        );
+        const is_narrow = for (selecting_names) |name| {
             if (http_headers.indexOf(marker.names, name) != null and
                 http_headers.indexOf(names, name) == null)
             {
@@ -353,7 +376,8 @@ fn identify(headers: Headers) ?u64 {
         return null;
     };
     // Object stores send the same validator with and without CORS headers.
-    return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, validator), headers.first("access-control-allow-origin") orelse "");
+    const allowed_origin = headers.first("access-control-allow-origin") orelse "";
+    return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, validator), allowed_origin);
 }
 
 fn sampleVariants(
@@ -370,7 +394,8 @@ fn sampleVariants(
             continue;
         }
         var temporary = scratch.*;
-        sample.appendAssumeCapacity(findHead(slab, try marker.keyOf(&temporary, key, suffix)) orelse continue);
+        const variant_key = try marker.keyOf(&temporary, key, suffix);
+        sample.appendAssumeCapacity(findHead(slab, variant_key) orelse continue);
     }
     return sample.items;
 }

@@ -70,7 +70,8 @@ pub fn begin(
     miss.stage = .filling;
     if (objects.rejection) |rejection| return self.restart(rejection);
     if (self.isStreamed()) {
-        if (miss.loop().shared.active_fills.count.load(.monotonic) >= miss.snapshot.settings.fills_max) {
+        const fill_count = miss.loop().shared.active_fills.count.load(.monotonic);
+        if (fill_count >= miss.snapshot.settings.fills_max) {
             return self.restart("too-many-fills");
         }
         if (isDiskBehind(miss) or !self.charge(miss.body.length orelse 0)) {
@@ -167,7 +168,8 @@ pub const CacheFill = struct {
             const may_store = self.condition().holds(miss.loop().slab, self.object.?) and
                 (self.isStreamed() or self.source != null or isBodyIntact(miss));
             if (may_store and !self.publishMarker()) {
-                return self.restart(if (miss.store_attempts < attempts_max) null else "too-many-fills");
+                const may_retry = miss.store_attempts < attempts_max;
+                return self.restart(if (may_retry) null else "too-many-fills");
             }
             if (!self.isStreamed()) return self.publishComplete(may_store);
             self.openForReaders(may_store);

@@ -80,7 +80,8 @@ pub fn prepareRequest(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
         .value = try scratch.concat(&.{accept}),
     });
     // As an unkeyed header, Accept keeps requests for different variants from being collapsed.
-    request.unkeyed = (try http_headers.NameSet.init(scratch, &.{ request.unkeyed, &.{"accept"} })).names;
+    const unkeyed = try http_headers.NameSet.init(scratch, &.{ request.unkeyed, &.{"accept"} });
+    request.unkeyed = unkeyed.names;
 }
 
 /// Return the headers with which the origin sends the original.
@@ -104,7 +105,8 @@ pub fn adaptResponse(
     stored: ?Headers,
 ) Scratch.Error!void {
     if (!miss.image.is_requested) return;
-    const is_converted = std.mem.eql(u8, (stored orelse Headers{}).first("neurocache-image") orelse "", @tagName(Result.converted));
+    const stored_result = (stored orelse Headers{}).first("neurocache-image") orelse "";
+    const is_converted = std.mem.eql(u8, stored_result, @tagName(Result.converted));
     for ([_]*Headers{ &response.headers, &response.evaluated }) |headers| {
         if (is_converted and miss.fetch.?.reading.head.status == 304) {
             headers.* = try withoutBodyHeaders(scratch, headers.*);
@@ -188,7 +190,8 @@ fn receive(miss: *Miss, scratch: *Scratch) Error!?Result {
     if (miss.body.verifier) |verifier| verifier.update(body[miss.image.charged_bytes..]);
     release(miss);
     miss.image.charged_bytes = body.len;
-    if (miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic) + body.len > queue_bytes_max) {
+    const queued_bytes = miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic);
+    if (queued_bytes + body.len > queue_bytes_max) {
         return .busy;
     }
     miss.stage = .buffering;
@@ -255,5 +258,8 @@ fn describe(scratch: *Scratch, original: Headers, result: Result) Scratch.Error!
 /// Remove what holds only for the original bytes (RFC 9110 section 8.8.1).
 fn withoutBodyHeaders(scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
     const rest = try headers.without(scratch, .{body_headers});
-    return rest.replace(scratch, try content_coding.weakEntityTag(scratch, rest) orelse return rest.without(scratch, .{http_headers.staticNames(&.{"etag"})}));
+    const weak_tag = try content_coding.weakEntityTag(scratch, rest) orelse {
+        return rest.without(scratch, .{http_headers.staticNames(&.{"etag"})});
+    };
+    return rest.replace(scratch, weak_tag);
 }

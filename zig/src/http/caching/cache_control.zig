@@ -113,7 +113,11 @@ pub const Directives = struct {
         const is_first = !self.has(name);
         self.present.insert(name);
         self.bare.setPresent(name, is_first and argument == .none);
-        self.arguments_s.set(name, if (is_first and argument == .text) parseDeltaSeconds(argument.text) orelse 0 else 0);
+        const argument_s = if (is_first and argument == .text)
+            parseDeltaSeconds(argument.text) orelse 0
+        else
+            0;
+        self.arguments_s.set(name, argument_s);
         const list = switch (name) {
             .no_cache => &self.no_cache_names,
             .private => &self.private_names,

@@ -22,7 +22,8 @@ pub fn find(scratch: *Scratch, status: u16, headers: Headers) Scratch.Error!?Dig
     else
         &.{ "content-digest", "repr-digest" };
     for (names) |name| {
-        const members = try structured_fields.parseDictionary(scratch, try headers.combined(scratch, name) orelse continue) orelse continue;
+        const combined = try headers.combined(scratch, name) orelse continue;
+        const members = try structured_fields.parseDictionary(scratch, combined) orelse continue;
         for ([_]Algorithm{ .sha_512, .sha_256 }, [_][]const u8{
             "sha-512",
             "sha-256",

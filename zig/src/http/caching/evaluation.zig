@@ -288,7 +288,8 @@ fn describeProvenance(
         .heuristic_by_requests => "heuristic by requests",
         .none, .expires, .heuristic, .default => @tagName(source),
     };
-    const is_for_all = std.mem.indexOf(u8, headers.first(cache_control.rule_header) orelse "", sharing.any_cookie_directive) != null;
+    const rule_directives = headers.first(cache_control.rule_header) orelse "";
+    const is_for_all = std.mem.indexOf(u8, rule_directives, sharing.any_cookie_directive) != null;
     if (is_for_all) return try scratch.concat(&.{ rule, ", ", sharing.any_cookie_directive });
     return rule;
 }

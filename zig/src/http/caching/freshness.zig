@@ -88,7 +88,11 @@ pub const Timestamps = struct {
         const apparent_s = self.response_time_s - self.date_s;
         const corrected_s = self.age_s +
             @as(i64, @max(0, self.response_time_s - self.request_time_s));
-        return clampSeconds(if (apparent_s > corrected_s + clock_skew_s_max) corrected_s else @max(apparent_s, corrected_s));
+        const age_s = if (apparent_s > corrected_s + clock_skew_s_max)
+            corrected_s
+        else
+            @max(apparent_s, corrected_s);
+        return clampSeconds(age_s);
     }
 
     /// An invalid Expires means that the response has already expired (RFC 9111 section 5.3).
@@ -202,7 +206,8 @@ pub fn explicitLifetimeS(
     directives: *const Directives,
     response_time_s: i64,
 ) ?u32 {
-    return lifetimeS(findExplicit(headers, directives) orelse return null, .of(headers, response_time_s, response_time_s));
+    const explicit = findExplicit(headers, directives) orelse return null;
+    return lifetimeS(explicit, .of(headers, response_time_s, response_time_s));
 }
 
 /// RFC 9111 section 4.2.1; RFC 9213 section 2.2.

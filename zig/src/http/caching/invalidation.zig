@@ -55,7 +55,8 @@ pub fn find(
         }
     }
     if (isWebDavTransfer(method, status)) {
-        if (try resolveSameOrigin(scratch, target_uri, request.single("destination") orelse "")) |uri| {
+        const destination = request.single("destination") orelse "";
+        if (try resolveSameOrigin(scratch, target_uri, destination)) |uri| {
             try scratch.append(&uris, uri);
         }
     }
@@ -149,6 +150,7 @@ pub fn representsTarget(
     if (!std.mem.eql(u8, method, "POST") or !classification.isSuccessful(status) or status == 206) {
         return false;
     }
-    const location = try resolveSameOrigin(scratch, target_uri, response.single("content-location") orelse return false);
+    const content_location = response.single("content-location") orelse return false;
+    const location = try resolveSameOrigin(scratch, target_uri, content_location);
     return std.mem.eql(u8, location orelse return false, target_uri);
 }

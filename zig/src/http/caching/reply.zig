@@ -79,7 +79,9 @@ fn select(
     if (!classification.isCacheable(method) or !classification.isSuccessful(stored.status)) {
         return complete;
     }
-    if (!request.hasAny(http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "range" }))) {
+    const conditions =
+        http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "range" });
+    if (!request.hasAny(conditions)) {
         return complete;
     }
     const validators = validation.Validators.of(stored.headers, now_s);
@@ -98,21 +100,12 @@ fn select(
     }
     const total = stored.length orelse return complete;
     var buffer: [range.ranges_max]Span = undefined;
-    switch (range.select(validation.applicableRange(request, validators, now_s) orelse return complete, total, &buffer)) {
+    const range_header = validation.applicableRange(request, validators, now_s) orelse {
+        return complete;
+    };
+    switch (range.select(range_header, total, &buffer)) {
         .complete => return complete,
-        .unsatisfiable => {
-            const now = try scratch.alloc(u8, date.imf_length);
-            date.formatSigned(now[0..date.imf_length], now_s);
-            const lines = [_]http_headers.Header{
-                .{ .name = "Date", .value = now },
-                .{ .name = "Content-Range", .value = try scratch.print("bytes */{d}", .{total}) },
-            };
-            return .{
-                .status = 416,
-                .headers = try Headers.extend(.{}, scratch, &lines),
-                .length = 0,
-            };
-        },
+        .unsatisfiable => return rejectRange(scratch, total, now_s),
         .spans => |spans| {
             const headers = try stored.headers.without(scratch, .{of_complete_content});
             if (spans.len > 1) return frameMultipart(scratch, headers, spans, total, boundary);
@@ -128,6 +121,20 @@ fn select(
             };
         },
     }
+}
+
+fn rejectRange(scratch: *Scratch, total: u64, now_s: i64) Scratch.Error!Reply {
+    const now = try scratch.alloc(u8, date.imf_length);
+    date.formatSigned(now[0..date.imf_length], now_s);
+    const lines = [_]http_headers.Header{
+        .{ .name = "Date", .value = now },
+        .{ .name = "Content-Range", .value = try scratch.print("bytes */{d}", .{total}) },
+    };
+    return .{
+        .status = 416,
+        .headers = try Headers.extend(.{}, scratch, &lines),
+        .length = 0,
+    };
 }
 
 /// Source: RFC 9110 sections 14.6 and 15.3.7.2, RFC 2046 section 5.1.

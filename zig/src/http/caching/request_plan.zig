@@ -87,7 +87,8 @@ fn decideReuse(
     else
         return fetch(if (input.has_marker) .@"vary-miss" else .@"uri-miss");
     if (!try isFullySelected(scratch, input, stored, policy)) return fetch(.@"vary-miss");
-    if (!stored.audience.includes(request.headers.has("authorization"), request.has_session_cookie)) {
+    const has_authorization = request.headers.has("authorization");
+    if (!stored.audience.includes(has_authorization, request.has_session_cookie)) {
         return fetch(.bypass);
     }
     const decision = try reuse.decide(
@@ -129,7 +130,13 @@ fn isFullySelected(
     if (std.mem.eql(u8, stored.meta.rules_digest, input.rules_digest)) {
         return http_headers.containsAll(names, policy.selecting_names);
     }
-    return http_headers.containsAll(names, try vary.selectingNames(scratch, try .parse(scratch, stored.head), input.request.has_implicit_vary, policy));
+    const selecting_names = try vary.selectingNames(
+        scratch,
+        try .parse(scratch, stored.head),
+        input.request.has_implicit_vary,
+        policy,
+    );
+    return http_headers.containsAll(names, selecting_names);
 }
 
 /// Whether a revalidation may be conditional. After the site's rules have changed, a 304 would keep

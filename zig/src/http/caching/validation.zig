@@ -48,7 +48,8 @@ pub fn isNotModified(request: anytype, stored: Validators, now_s: i64) bool {
     if (request.has("if-none-match")) {
         return entity_tag.listMatches(request.values("if-none-match"), stored.etag);
     }
-    const since_s = date.parseSigned(request.single("if-modified-since") orelse return false, now_s) orelse return false;
+    const since_text = request.single("if-modified-since") orelse return false;
+    const since_s = date.parseSigned(since_text, now_s) orelse return false;
     return (stored.modified_s orelse stored.date_s orelse return false) <= since_s;
 }
 

@@ -65,10 +65,12 @@ pub fn suffixOf(
     values: vary.Values,
 ) Scratch.Error![]const u8 {
     const parts = try scratch.alloc([]const u8, names.len);
-    for (names, values, parts) |name, value, *part| part.* = try if (value) |text|
-        scratch.print("{d}:{s}{d}:{s}", .{ name.len, name, text.len, text })
-    else
-        scratch.print("{d}:{s}-", .{ name.len, name });
+    for (names, values, parts) |name, value, *part| {
+        part.* = try if (value) |text|
+            scratch.print("{d}:{s}{d}:{s}", .{ name.len, name, text.len, text })
+        else
+            scratch.print("{d}:{s}-", .{ name.len, name });
+    }
     return scratch.join("", parts);
 }
 

@@ -35,7 +35,8 @@ pub fn neverMatches(response: Headers) bool {
 /// Return the names in Vary (RFC 9110 section 12.5.5), or null if it never matches.
 pub fn parse(scratch: *Scratch, response: Headers) Scratch.Error!?Names {
     if (neverMatches(response)) return null;
-    return (try http_headers.NameSet.init(scratch, &.{try http_headers.collect(scratch, response.members("vary"))})).names;
+    const members = try http_headers.collect(scratch, response.members("vary"));
+    return (try http_headers.NameSet.init(scratch, &.{members})).names;
 }
 
 /// Return the response headers with `names` added to Vary, unless it already covers them.
@@ -122,7 +123,8 @@ pub fn storageValues(
 ) Scratch.Error!Values {
     const own = try selectingValues(scratch, names, request);
     const at = http_headers.indexOf(names, accept_encoding) orelse return own;
-    return withValue(scratch, own, at, storageEncoding(own[at], try response.combined(scratch, "content-encoding") orelse ""));
+    const coding = try response.combined(scratch, "content-encoding") orelse "";
+    return withValue(scratch, own, at, storageEncoding(own[at], coding));
 }
 
 fn withValue(
@@ -157,7 +159,8 @@ pub fn matchesByLanguage(
     request: Headers,
     language: []const u8,
 ) Scratch.Error!bool {
-    return (try LanguageMatcher.init(scratch, names, request) orelse return false).matches(stored, language);
+    const matcher = try LanguageMatcher.init(scratch, names, request) orelse return false;
+    return matcher.matches(stored, language);
 }
 
 /// `matchesByLanguage` for many variants. Parsing the request can be expensive, so it happens only
@@ -257,7 +260,8 @@ pub fn acceptableEncodings(own: ?[]const u8, buffer: *EncodingBuffer) []const ?[
 pub fn storageEncoding(own: ?[]const u8, coding: []const u8) ?[]const u8 {
     if (own != null and isTypical(own.?)) {
         for (shared_variants) |variant| {
-            const is_used = char_scan.equalsIgnoringCase(if (coding.len == 0) "gzip" else coding, variant.coding);
+            const effective_coding = if (coding.len == 0) "gzip" else coding;
+            const is_used = char_scan.equalsIgnoringCase(effective_coding, variant.coding);
             if (is_used and std.mem.indexOf(u8, own.?, variant.coding) != null) {
                 return variant.value;
             }

@@ -33,22 +33,23 @@ const application_headers = nameSet(
 const internal = nameSet(
     // CGI variables (RFC 3875 section 4.1). `Proxy` becomes HTTP_PROXY, which libraries obey.
     \\auth-user document-root document-uri gateway-interface https orig-path-info path-info
-    \\path-translated php-admin-value php-auth-digest php-auth-pw php-auth-user php-self php-value proxy
-    \\query-string redirect-status remote-addr remote-host remote-ident remote-port request-method
-    \\request-scheme request-uri script-filename script-name script-uri script-url server-addr server-name
-    \\server-port server-protocol server-software
+    \\path-translated php-admin-value php-auth-digest php-auth-pw php-auth-user php-self php-value
+    \\proxy query-string redirect-status remote-addr remote-host remote-ident remote-port
+    \\request-method request-scheme request-uri script-filename script-name script-uri script-url
+    \\server-addr server-name server-port server-protocol server-software
     // The application's mount path: Daphne, uWSGI, gunicorn, Paste, Werkzeug recipes.
     \\daphne-root-path root-path uwsgi-appid uwsgi-file uwsgi-script x-root-path x-script-name
     // Overrides of the target, which would defeat path rules: IIS, Symfony, Zend, Spring, Next.js.
-    \\iis-wasurlrewritten spring.cloud.function.routing-expression unencoded-url x-waws-unencoded-url
-    \\x-http-destinationurl x-http-path-override x-matched-path
+    \\iis-wasurlrewritten spring.cloud.function.routing-expression unencoded-url
+    \\x-waws-unencoded-url x-http-destinationurl x-http-path-override x-matched-path
     \\x-now-route-matches x-original-path x-original-uri x-original-url x-override-url x-proxy-url
     \\x-request-uri x-rewrite-url
     // The file that the proxy should send: Rack::Sendfile, nginx, Lighttpd.
     \\x-lighttpd-send-file x-reproxy-url x-sendfile x-sendfile-type
     // Internal to Next.js (CVE-2025-29927). Browsers do send x-middleware-prefetch.
-    \\x-middleware-cache x-middleware-invoke x-middleware-next x-middleware-override-headers x-middleware-redirect
-    \\x-middleware-rewrite x-middleware-set-cookie x-middleware-subrequest x-middleware-subrequest-id
+    \\x-middleware-cache x-middleware-invoke x-middleware-next x-middleware-override-headers
+    \\x-middleware-redirect x-middleware-rewrite x-middleware-set-cookie x-middleware-subrequest
+    \\x-middleware-subrequest-id
 );
 const internal_prefixes = words(
     \\neurocache- x-accel- x-invoke- x-middleware-request-
@@ -57,15 +58,16 @@ const internal_prefixes = words(
 /// Headers that only a proxy in front of this node can legitimately set. The node knows the correct
 /// values of the following ones, and overwrites them if a trusted proxy sends or relays them.
 pub const addresses = nameSet(
-    \\ali-cdn-real-ip cdn-src-ip cf-connecting-ip client-ip do-connecting-ip eo-connecting-ip fastly-client-ip
-    \\fly-client-ip forwarded-for incap-client-ip proxy-client-ip true-client-ip wl-proxy-client-ip
-    \\x-appengine-user-ip x-azure-clientip x-azure-socketip x-client-ip x-cluster-client-ip x-forward-for
-    \\x-forwarder-for x-from-ip x-ip x-original-forwarded-for x-originating-ip x-real-ip x-remote-addr x-remote-ip
-    \\x-sucuri-clientip x-true-client-ip x-user-ip
+    \\ali-cdn-real-ip cdn-src-ip cf-connecting-ip client-ip do-connecting-ip eo-connecting-ip
+    \\fastly-client-ip fly-client-ip forwarded-for incap-client-ip proxy-client-ip true-client-ip
+    \\wl-proxy-client-ip x-appengine-user-ip x-azure-clientip x-azure-socketip x-client-ip
+    \\x-cluster-client-ip x-forward-for x-forwarder-for x-from-ip x-ip x-original-forwarded-for
+    \\x-originating-ip x-real-ip x-remote-addr x-remote-ip x-sucuri-clientip x-true-client-ip
+    \\x-user-ip
 );
 pub const schemes = nameSet(
-    \\cloudfront-forwarded-proto fly-forwarded-proto x-appservice-proto x-forwarded-protocol x-forwarded-scheme
-    \\x-http-proto x-original-proto x-proto x-protocol x-scheme x-url-scheme
+    \\cloudfront-forwarded-proto fly-forwarded-proto x-appservice-proto x-forwarded-protocol
+    \\x-forwarded-scheme x-http-proto x-original-proto x-proto x-protocol x-scheme x-url-scheme
 );
 pub const tls_switches = nameSet(
     \\fastly-ssl fly-forwarded-ssl front-end-https x-forwarded-ssl x-https x-ssl
@@ -74,8 +76,8 @@ pub const ports = nameSet(
     \\fly-forwarded-port x-forwarded-port
 );
 pub const hosts = nameSet(
-    \\cdn-host disguised-host was-default-hostname x-forwarded-server x-gateway-host x-host x-http-host-override
-    \\x-original-host x-real-host x-server
+    \\cdn-host disguised-host was-default-hostname x-forwarded-server x-gateway-host x-host
+    \\x-http-host-override x-original-host x-real-host x-server
 );
 pub const always_written = nameSet(
     \\forwarded x-forwarded x-forwarded-for x-forwarded-host x-forwarded-proto
@@ -90,21 +92,22 @@ const proxy_prefixes = words(
     \\x-forwarded- x-original-
 );
 const vendor_prefixes = words(
-    \\cdn-bot cdn-connectionid cdn-ja4 cdn-loopcount cdn-mobiledevice cdn-pullzoneid cdn-request cdn-server cf-
-    \\cloudfront- eo- fly- x-appengine- x-arr- x-azure- x-country-code x-envoy- x-fd- x-forward-port x-geo- x-geoip-
-    \\x-nf- x-nginx-proxy x-real-port x-sigsci- x-sucuri- x-vercel-
+    \\cdn-bot cdn-connectionid cdn-ja4 cdn-loopcount cdn-mobiledevice cdn-pullzoneid cdn-request
+    \\cdn-server cf- cloudfront- eo- fly- x-appengine- x-arr- x-azure- x-country-code x-envoy- x-fd-
+    \\x-forward-port x-geo- x-geoip- x-nf- x-nginx-proxy x-real-port x-sigsci- x-sucuri- x-vercel-
 );
 
 /// Headers with the client's authenticated identity. Responses to such requests are never shared.
 const identities = nameSet(
-    \\remote-email remote-groups remote-name remote-user
-    \\x-auth-user x-authenticated-user x-authenticated-userid x-forwarded-access-token x-forwarded-client-cert
-    \\x-forwarded-email x-forwarded-groups x-forwarded-preferred-username x-forwarded-user x-remote-group
+    \\remote-email remote-groups remote-name remote-user x-auth-user x-authenticated-user
+    \\x-authenticated-userid x-forwarded-access-token x-forwarded-client-cert x-forwarded-email
+    \\x-forwarded-groups x-forwarded-preferred-username x-forwarded-user x-remote-group
     \\x-remote-user x-arr-clientcert x-client-cert x-webauth-user
 );
 const identity_prefixes = words(
-    \\ssl-client- tailscale-user- x-amzn-oidc- x-auth-request- x-authentik- x-goog-authenticated-user- x-goog-iap-
-    \\x-ms-client-principal x-ms-token- x-remote-extra- x-ssl- cf-access-
+    \\ssl-client- tailscale-user- x-amzn-oidc- x-auth-request- x-authentik-
+    \\x-goog-authenticated-user- x-goog-iap- x-ms-client-principal x-ms-token- x-remote-extra-
+    \\x-ssl- cf-access-
 );
 const credentials = nameSet(
     \\authorization cookie forwarded x-forwarded-for
@@ -114,44 +117,48 @@ const credentials = nameSet(
 /// response.
 const ignored = nameSet(
     // RFC 9110, 9111 and related. An origin that depends on one must list it in Vary.
-    \\accept accept-charset accept-datetime accept-encoding accept-language age authorization cache-control
-    \\connection content-length content-type cookie date expect expires from host http2-settings if-match
-    \\if-modified-since if-none-match if-range if-unmodified-since keep-alive max-forwards origin pragma priority
-    \\proxy-authorization proxy-connection range referer signature signature-agent signature-input te trailer
-    \\transfer-encoding upgrade user-agent want-content-digest want-digest want-repr-digest
+    \\accept accept-charset accept-datetime accept-encoding accept-language age authorization
+    \\cache-control connection content-length content-type cookie date expect expires from host
+    \\http2-settings if-match if-modified-since if-none-match if-range if-unmodified-since
+    \\keep-alive max-forwards origin pragma priority proxy-authorization proxy-connection range
+    \\referer signature signature-agent signature-input te trailer transfer-encoding upgrade
+    \\user-agent want-content-digest want-digest want-repr-digest
     // Browsers, including client hints from before the Sec-CH- prefix.
-    \\alt-used available-dictionary device-memory dictionary-id dnt downlink dpr ect ping-from ping-to purpose rtt
-    \\save-data service-worker service-worker-navigation-preload ua-cpu upgrade-insecure-requests viewport-width
-    \\width x-client-data x-moz x-purpose x-uidh
+    \\alt-used available-dictionary device-memory dictionary-id dnt downlink dpr ect ping-from
+    \\ping-to purpose rtt save-data service-worker service-worker-navigation-preload ua-cpu
+    \\upgrade-insecure-requests viewport-width width x-client-data x-moz x-purpose x-uidh
     // Set by this node for TLS early data (RFC 8470 section 5.1).
     \\early-data
     // Page scripts and Android web views. A header that selects the kind of response (RSC,
     // HX-Request, Turbo-Frame, X-Inertia, X-PJAX) must be in Vary.
     \\x-csrf-token x-csrftoken x-requested-with x-turbo-request-id x-xsrf-token
     // Crawlers, monitors, media players, downloaders, package managers and API clients.
-    \\amp-cache-transform amz-sdk-invocation-id amz-sdk-request cache-store cargo-protocol cast-device-capabilities
-    \\getcontentfeatures.dlna.org icy-metadata ms-cv transfermode.dlna.org x-abuse-info x-amz-content-sha256
-    \\x-amz-date x-amz-user-agent x-client-info x-goog-api-client x-http-attempts x-last-hr x-last-http-status-code
-    \\x-old-uid x-pingdom-id x-playback-session-id x-retry-count
+    \\amp-cache-transform amz-sdk-invocation-id amz-sdk-request cache-store cargo-protocol
+    \\cast-device-capabilities getcontentfeatures.dlna.org icy-metadata ms-cv transfermode.dlna.org
+    \\x-abuse-info x-amz-content-sha256 x-amz-date x-amz-user-agent x-client-info x-goog-api-client
+    \\x-http-attempts x-last-hr x-last-http-status-code x-old-uid x-pingdom-id x-playback-session-id
+    \\x-retry-count
     // The cache-tests.fyi suite, so that it can test a node with default settings.
     \\other req-num test-id test-name
     // Proxies in front of this node, and tracing.
-    \\b3 baggage cdn-loop connect-time correlation-id newrelic request-id sentry-trace traceparent tracestate
-    \\uber-trace-id via x-amz-cf-id x-amzn-trace-id x-appgw-trace-id x-bluecoat-via x-client-trace-id
-    \\x-cloud-trace-context x-correlation-id x-edge-location x-imforwards x-ot-span-context x-parent-id x-proxy-id
-    \\x-queue-start x-request-id x-request-start x-requestid x-span-id x-timer x-trace-id x-traceid x-transaction-id
-    \\x-varnish rndr-id total-route-time x-site-deployment-id
+    \\b3 baggage cdn-loop connect-time correlation-id newrelic request-id sentry-trace traceparent
+    \\tracestate uber-trace-id via x-amz-cf-id x-amzn-trace-id x-appgw-trace-id x-bluecoat-via
+    \\x-client-trace-id x-cloud-trace-context x-correlation-id x-edge-location x-imforwards
+    \\x-ot-span-context x-parent-id x-proxy-id x-queue-start x-request-id x-request-start
+    \\x-requestid x-span-id x-timer x-trace-id x-traceid x-transaction-id x-varnish rndr-id
+    \\total-route-time x-site-deployment-id
     // `Connection`, as scrambled by load balancers.
     \\cneonction nncoection
 );
 const ignored_prefixes = words(
-    \\akamai- attribution-reporting- cmcd- elastic-apm- fastly- npm- ot-tracer- pacote- sec- uberctx- x-akamai-
-    \\x-b3- x-browser- x-chrome- x-datadog- x-dynatrace x-instana- x-newrelic- x-npm- x-nuget-client-
-    \\x-nuget-protocol- x-nuget-session- x-operamini- x-railway- x-ucbrowser-
+    \\akamai- attribution-reporting- cmcd- elastic-apm- fastly- npm- ot-tracer- pacote- sec-
+    \\uberctx- x-akamai- x-b3- x-browser- x-chrome- x-datadog- x-dynatrace x-instana- x-newrelic-
+    \\x-npm- x-nuget-client- x-nuget-protocol- x-nuget-session- x-operamini- x-railway- x-ucbrowser-
 );
 
 const common = nameSet(
-    \\accept accept-encoding accept-language cookie priority referer upgrade-insecure-requests user-agent
+    \\accept accept-encoding accept-language cookie priority referer upgrade-insecure-requests
+    \\user-agent
 );
 
 /// Whether browsers send this header with most requests. Such a header is ignored and is in no
@@ -208,8 +215,8 @@ pub fn isMountHeader(name: []const u8) bool {
         if (http_headers.indexOf(&.{ "authority", "prefix", "root", "uri", "url" }, rest) != null) {
             return true;
         }
-        return http_headers.startsWithAny(rest, &.{ "base", "context", "host", "path", "script" }) and
-            !std.mem.eql(u8, rest, "host");
+        const prefixes = &.{ "base", "context", "host", "path", "script" };
+        return http_headers.startsWithAny(rest, prefixes) and !std.mem.eql(u8, rest, "host");
     }
     return std.mem.eql(u8, plain.text(), "x-forward-port");
 }
@@ -244,7 +251,11 @@ pub fn mayAffectResponse(name: []const u8, request: http_headers.Headers) bool {
     return !request.has(companion_of.get(name) orelse return true);
 }
 
-const companion_of = std.StaticStringMapWithEql([]const u8, std.static_string_map.eqlAsciiIgnoreCase).initComptime(.{
+const CaseInsensitiveMap = std.StaticStringMapWithEql(
+    []const u8,
+    std.static_string_map.eqlAsciiIgnoreCase,
+);
+const companion_of = CaseInsensitiveMap.initComptime(.{
     .{ "hx-boosted", "hx-request" },
     .{ "hx-current-url", "hx-request" },
     .{ "hx-target", "hx-request" },

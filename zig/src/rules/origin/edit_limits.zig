@@ -130,9 +130,11 @@ fn isWithin(new: *const Directives, old: *const Directives, scope: Scope) bool {
 /// Return the longest time for which any cache may serve the response, fresh or stale.
 fn longestUseS(directives: *const Directives) u64 {
     if (directives.has(.no_store) or directives.isUnqualified(.no_cache)) return 0;
-    const fresh_s: u64 = @max(directives.seconds(.max_age) orelse 0, directives.seconds(.s_maxage) orelse 0);
-    return fresh_s +
-        @max(directives.seconds(.stale_while_revalidate) orelse 0, directives.seconds(.stale_if_error) orelse 0);
+    const max_age_s = directives.seconds(.max_age) orelse 0;
+    const fresh_s: u64 = @max(max_age_s, directives.seconds(.s_maxage) orelse 0);
+    const revalidating_s = directives.seconds(.stale_while_revalidate) orelse 0;
+    const on_error_s = directives.seconds(.stale_if_error) orelse 0;
+    return fresh_s + @max(revalidating_s, on_error_s);
 }
 
 fn directivesOf(scratch: *Scratch, response: Headers) Scratch.Error!Directives {

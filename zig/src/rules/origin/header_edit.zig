@@ -77,9 +77,9 @@ pub const Edit = struct {
             var parts = std.mem.splitScalar(u8, line, ';');
             while (parts.next()) |part| {
                 const cookie = char_scan.trim(part);
-                if (cookie.len > 0 and
-                    !wildcard.matchesAny(self.removed_cookies, .exact, std.mem.sliceTo(cookie, '=')))
-                {
+                if (cookie.len == 0) continue;
+                const cookie_name = std.mem.sliceTo(cookie, '=');
+                if (!wildcard.matchesAny(self.removed_cookies, .exact, cookie_name)) {
                     try scratch.append(&kept, cookie);
                 }
             }

@@ -255,7 +255,8 @@ pub fn anonymize(
 fn keyedCookies(scratch: *Scratch, request: Headers, selecting: Names) Scratch.Error!?[]const u8 {
     var patterns: std.ArrayList(wildcard.Pattern) = .empty;
     for (selecting) |name| {
-        try scratch.append(&patterns, try .init(scratch.fixed.allocator(), cache_key.cookiePatternOf(name) orelse continue));
+        const pattern = cache_key.cookiePatternOf(name) orelse continue;
+        try scratch.append(&patterns, try .init(scratch.fixed.allocator(), pattern));
     }
     var kept: std.ArrayList([]const u8) = .empty;
     var cookies = condition.cookiesIn(request.values("cookie"));
@@ -376,7 +377,9 @@ pub fn headers(
 /// The origin may read the client's address from any header of the proxies in front of this node.
 /// If that is missing, it would use the address of this node, which may be privileged.
 fn addAnonymousAddresses(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
-    var missing = std.ArrayList(http_headers.Header).initBuffer(try scratch.alloc(http_headers.Header, header_classes.addresses.keys().len));
+    const address_header_count = header_classes.addresses.keys().len;
+    const missing_buffer = try scratch.alloc(http_headers.Header, address_header_count);
+    var missing = std.ArrayList(http_headers.Header).initBuffer(missing_buffer);
     for (header_classes.addresses.keys()) |name| {
         if (!request.has(name)) {
             missing.appendAssumeCapacity(.{ .name = name, .value = anonymous_address });

@@ -25,6 +25,10 @@ const Site = @import("../site_table.zig").Site;
 
 const set_cookie_names = [_][]const u8{ "set-cookie", "set-cookie2" };
 const set_cookie_headers = http_headers.staticNames(&set_cookie_names);
+const ttl_rule_headers = http_headers.staticNames(&.{
+    cache_control.rule_header,
+    cache_control.grace_header,
+});
 const unstripped_headers =
     http_headers.staticNames(&(set_cookie_names ++ edit_limits.caching_headers));
 const lifetime_headers = http_headers.staticNames(&.{
@@ -143,9 +147,10 @@ pub const Response = struct {
         const stored = self.revalidated() orelse {
             return .{ .status = self.status, .headers = headers };
         };
+        const unchanged = try stored.headers.without(scratch, .{headers});
         return .{
             .status = stored.status,
-            .headers = try (try stored.headers.without(scratch, .{headers})).extend(scratch, headers.lines),
+            .headers = try unchanged.extend(scratch, headers.lines),
         };
     }
 };
@@ -171,9 +176,11 @@ pub const Transformed = struct {
     /// Undo the stripping of Set-Cookie, for a response that turns out not to serve other clients.
     pub fn withCookies(self: Transformed, scratch: *Scratch) Scratch.Error!Transformed {
         const lines = (self.unstripped orelse return self).lines;
+        const other_headers = try self.headers.without(scratch, .{unstripped_headers});
+        const other_evaluated = try self.evaluated.without(scratch, .{unstripped_headers});
         return .{
-            .headers = try (try self.headers.without(scratch, .{unstripped_headers})).extend(scratch, lines),
-            .evaluated = try (try self.evaluated.without(scratch, .{unstripped_headers})).extend(scratch, lines),
+            .headers = try other_headers.extend(scratch, lines),
+            .evaluated = try other_evaluated.extend(scratch, lines),
             .unstripped = null,
             .body = self.body,
         };
@@ -202,10 +209,7 @@ pub fn transform(
     response: Response,
 ) Scratch.Error!Transformed {
     // An origin must not forge the headers of TTL rules.
-    const original = try response.headers.without(
-        scratch,
-        .{http_headers.staticNames(&.{ cache_control.rule_header, cache_control.grace_header })},
-    );
+    const original = try response.headers.without(scratch, .{ttl_rule_headers});
     var headers, const scope = try applyHeaderRules(
         scratch,
         site,
@@ -244,7 +248,14 @@ pub fn transform(
     var evaluated = headers;
     if (decision.hasAction(.ttl)) {
         const complete = try response.complete(scratch, headers);
-        if (try ttl.find(scratch, decision, response.path, complete.status, complete.headers)) |rule| {
+        const ttl_rule = try ttl.find(
+            scratch,
+            decision,
+            response.path,
+            complete.status,
+            complete.headers,
+        );
+        if (ttl_rule) |rule| {
             evaluated = try rule.apply(scratch, headers, complete.headers, response.now_s);
             if (rule.mode == .force) is_lifetime_edited = false;
         }
@@ -346,11 +357,19 @@ fn chooseBody(
         }
     }
 
-    if (!try content_coding.isCompressible(scratch, site, response.status, headers, response.body_length)) {
+    const is_compressible = try content_coding.isCompressible(
+        scratch,
+        site,
+        response.status,
+        headers,
+        response.body_length,
+    );
+    if (!is_compressible) {
         return .{ headers, .unchanged };
     }
     const negotiated = try content_coding.addVary(scratch, headers);
-    const index = http_headers.indexOf(site.codings, request.first(vary.accept_encoding) orelse "") orelse return .{
+    const accepted_coding = request.first(vary.accept_encoding) orelse "";
+    const index = http_headers.indexOf(site.codings, accepted_coding) orelse return .{
         negotiated,
         .unchanged,
     };

@@ -72,7 +72,8 @@ pub const Rule = struct {
         const explicit_s = freshness.explicitLifetimeS(response, &origin, now_s);
         if (self.mode == .default and explicit_s != null) return null;
         if (self.mode == .cap and (explicit_s orelse 0) <= self.ttl_s) return null;
-        const value = try format(scratch, if (origin.has(.s_maxage)) "s-maxage" else "max-age", self.ttl_s, &origin, &origin);
+        const directive = if (origin.has(.s_maxage)) "s-maxage" else "max-age";
+        const value = try format(scratch, directive, self.ttl_s, &origin, &origin);
         return if (self.mode == .cap) try scratch.concat(&.{ value, ", ", any_cookie }) else value;
     }
 };
@@ -152,7 +153,11 @@ fn format(
     }) |list| {
         const names = (try http_headers.NameSet.init(scratch, &.{list[0]})).names;
         if (names.len > 0) {
-            try scratch.append(&members, try scratch.concat(&.{ list[1], "=\"", try scratch.join(", ", names), "\"" }));
+            const joined_names = try scratch.join(", ", names);
+            try scratch.append(
+                &members,
+                try scratch.concat(&.{ list[1], "=\"", joined_names, "\"" }),
+            );
         }
     }
     inline for (.{

@@ -52,7 +52,8 @@ pub fn classify(slab: *Slab, object: *Object, hit_count: u64) Decision {
     if (object.hasExtents() and !body_disk_reads.isResident(slab, object)) {
         return if (is_unverified) .needs_load else .servable;
     }
-    if (!checksum.isBodyIntact(slab, object, if (is_unverified) .granules else .body)) {
+    const is_intact = checksum.isBodyIntact(slab, object, if (is_unverified) .granules else .body);
+    if (!is_intact) {
         object.markDamaged();
         return .rejected;
     }

@@ -92,7 +92,8 @@ pub const Eviction = struct {
         arena_bytes: u64,
     ) anonymous_mappings.Error!Eviction {
         var self: Eviction = .{ .settings = settings };
-        self.policies = try anonymous_mappings.Table(policy.Policy).init(failpoint, size_class.count);
+        const Policies = anonymous_mappings.Table(policy.Policy);
+        self.policies = try Policies.init(failpoint, size_class.count);
         errdefer self.policies.deinit();
         self.samples = try anonymous_mappings.Table(Sample).init(failpoint, sample_count);
         errdefer self.samples.deinit();
@@ -144,7 +145,8 @@ pub const Eviction = struct {
                 self.tuner = null;
             }
         }
-        @atomicStore(u64, &self.sample_mask, if (self.tuner) |tuner| tuner.sample_mask else ~@as(u64, 0), .monotonic);
+        const sample_mask = if (self.tuner) |tuner| tuner.sample_mask else ~@as(u64, 0);
+        @atomicStore(u64, &self.sample_mask, sample_mask, .monotonic);
         @atomicStore(u8, &self.hits_max, self.policies.items[0].hitsMax(), .monotonic);
     }
 
@@ -309,11 +311,13 @@ pub const Eviction = struct {
         if (!one.ranksNewcomers() or one.count == 0) return unit;
         const counters = &slab.counters;
         const live = @max(counters.objects_live.get(), 1);
-        const taken: u64 = (slab.arena.pageCount() - slab.pages.pool_count.load(.monotonic)) * @as(u64, size_class.page_bytes);
+        const used_pages = slab.arena.pageCount() - slab.pages.pool_count.load(.monotonic);
+        const taken: u64 = used_pages * @as(u64, size_class.page_bytes);
         const mean = @max(taken / live, 1);
         const own = @max(one.meanBytes(), 1);
         const by_objects = std.math.clamp(mean * unit / own, 1, unit << 20);
-        return (by_objects * self.objectWeight() + unit * (1000 - @as(u64, self.objectWeight()))) / 1000;
+        const byte_weight = 1000 - @as(u64, self.objectWeight());
+        return (by_objects * self.objectWeight() + unit * byte_weight) / 1000;
     }
 
     /// Check a few headers and return an object that can no longer be served, or null.
