@@ -59,11 +59,10 @@ def issue(
     is_authority: bool = False,
     key: Key | None = None,
     purposes: tuple[x509.ObjectIdentifier, ...] = (),
-    responder: str = "",
 ) -> Issued:
     """Issue a certificate, self-signed if there is no `issuer`.
 
-    A negative `days` means that it expired that many days ago. `responder` is the OCSP URL.
+    A negative `days` means that it expired that many days ago.
     """
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, title)])
@@ -96,9 +95,6 @@ def issue(
     if issuer is not None:
         place = x509.UniformResourceIdentifier("http://authority.example/issuer.der")
         access = [x509.AccessDescription(AuthorityInformationAccessOID.CA_ISSUERS, place)]
-        if responder:
-            place = x509.UniformResourceIdentifier(responder)
-            access.append(x509.AccessDescription(AuthorityInformationAccessOID.OCSP, place))
         builder = builder.add_extension(x509.AuthorityInformationAccess(access), critical=False)
     return Issued(builder.sign(issuer.key if issuer else key, hashes.SHA256()), key)
 

@@ -25,7 +25,6 @@ from neuro.engine.settings import ClientVerification
 from neuro.errors import ConfigError
 from neuro.tasks import keep_running
 from neuro.tls import internal_ca
-from neuro.tls.ocsp_stapling import StapleCache
 from neuro.tls.pem import FILE_BYTES_MAX, list_files, read_certificates
 
 if TYPE_CHECKING:
@@ -34,7 +33,7 @@ if TYPE_CHECKING:
 
     from neuro.config import Config
     from neuro.config.sections.https import HttpsConfig, Source
-    from neuro.engine.settings import Certificate, TlsEngine
+    from neuro.engine.settings import TlsEngine
     from neuro.telemetry.schemas.status import Certificate as CertificateDocument
     from neuro.telemetry.schemas.status import ServedCertificates
     from neuro.tls.pem import ServerCertificate
@@ -100,7 +99,6 @@ class CertificateStore:
         self._http3_error: str | None = None
         self._rejected_stamp: _Stamp = ()
         self._warning = ExpiryWarner()
-        self._staples = StapleCache()
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -153,14 +151,11 @@ class CertificateStore:
             raise
 
     def start(self) -> None:
-        """Start the background tasks for certificate reloading and OCSP stapling."""
-        self._tasks = [
-            keep_running(self._run, "certificate reload"),
-            keep_running(self._refresh_staples, "OCSP stapling"),
-        ]
+        """Start the background task that reloads certificates."""
+        self._tasks = [keep_running(self._run, "certificate reload")]
 
     async def close(self) -> None:
-        """Stop the background tasks."""
+        """Stop the background task."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -186,7 +181,7 @@ class CertificateStore:
 
     def _serve(self) -> None:
         try:
-            served = [self._add_staple(each.served) for each in _without_superseded(self.served)]
+            served = [each.served for each in _without_superseded(self.served)]
             self._engine.set_certificates(served, self._current.clients)
         except ValueError as error:
             text = f"cannot load a certificate into the edge engine: {error}"
@@ -204,10 +199,6 @@ class CertificateStore:
             self._http3_error = error.strerror
         else:
             self._http3_error = None
-
-    def _add_staple(self, certificate: Certificate) -> Certificate:
-        staple = self._staples.find(certificate)
-        return replace(certificate, staple=staple) if staple else certificate
 
     def _prepare(self, config: Config) -> PreparedCertificates:
         """Load the certificates, reusing unchanged files because thousands take seconds to read."""
@@ -242,12 +233,6 @@ class CertificateStore:
             await asyncio.sleep(self._poll_s)
             self._open_http3()
             await self._poll()
-
-    async def _refresh_staples(self) -> None:
-        while True:
-            if await self._staples.refresh([each.served for each in self.served]):
-                self._serve()
-            await asyncio.sleep(self._poll_s)
 
     async def _poll(self) -> None:
         """Reload changed files or renew the internal certificate, if either is due."""
