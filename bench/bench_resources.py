@@ -158,7 +158,7 @@ def test_heap_bytes_of_4_large_downloads(
                 100 * MIB
             }
 
-    args = ("--origin", site.url, "--object-bytes-max", "120MiB")
+    args = ("--origin", site.url, "--set", "cache.object_bytes_max=120MiB")
     with served(folder, *args, memory="256MiB") as running:
         measure(download, lambda: read_heap_bytes(running), 64 * MIB)
 

@@ -37,11 +37,12 @@ HANDSHAKE_TIMEOUT_S: Final = 10.0
 PAUSE_S: Final = 0.05
 
 
-def bind_listener(host: str, port: int) -> socket.socket:
+def bind_listener(host: str, port: int, *, is_ipv6_only: bool = False) -> socket.socket:
     """Create a bound TCP socket for a `Listener`, without listening yet. Port 0 picks a free
     port.
 
-    If `host` resolves to several addresses, an IPv4 address is preferred.
+    If `host` resolves to several addresses, an IPv4 address is preferred. `::` also accepts IPv4
+    clients, unless `is_ipv6_only` is set.
 
     Raises:
         OSError: The address is in use or not local, or the name cannot be resolved.
@@ -52,7 +53,7 @@ def bind_listener(host: str, port: int) -> socket.socket:
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if listener.family == socket.AF_INET6:
-            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, is_ipv6_only)
         listener.bind(address)
     except OSError:
         listener.close()
@@ -181,7 +182,8 @@ class Listener:
 
 
 def describe_bind_error(error: OSError, address: Address, option: str) -> StartError:
-    """Convert a failed bind into a `StartError` with a hint. `option` is the flag to suggest."""
+    """Convert a failed bind into a `StartError` with a hint. `option` is a flag or a key."""
+    prefix = f"{option} " if option.startswith("--") else f"--set {option}="
     text = str(address)
     if error.errno == errno.EADDRINUSE:
         other = format_address(address.host, address.port + 10 if address.port < 65_000 else 8090)
@@ -191,15 +193,15 @@ def describe_bind_error(error: OSError, address: Address, option: str) -> StartE
             f"port {address.port} on `{address.host}` is in use{by_whom}",
             address=text,
             option=option,
-            hint=f"stop the other program, or choose another port with `{option} {other}`",
+            hint=f"stop the other program, or choose another port with `{prefix}{other}`",
         )
     if error.errno == errno.EACCES:
         hint = "ports below 1024 require CAP_NET_BIND_SERVICE; grant it, or choose a higher port"
     elif error.errno == errno.EADDRNOTAVAIL:
         hint = (
-            f"no network interface of this host has that address; choose another with `{option} "
+            f"no network interface of this host has that address; choose another with `{prefix}"
             "HOST:PORT`"
         )
     else:
-        hint = f"choose another address with `{option} HOST:PORT`"
+        hint = f"choose another address with `{prefix}HOST:PORT`"
     return StartError(f"cannot listen on `{text}`: {os.strerror(error.errno or 0)}", hint=hint)

@@ -53,7 +53,7 @@ class Address(NamedTuple):
         if self.host == "localhost":
             return True
         try:
-            return ipaddress.ip_address(self.host).is_loopback
+            return ipaddress.ip_address(unmap_ipv4(self.host)).is_loopback
         except ValueError:
             return False
 
@@ -164,7 +164,7 @@ def parse_address(text: str) -> Address:
 
 
 def complete_address(text: str) -> Address:
-    """Parse an address leniently, also accepting a bare port or an `http://` URL.
+    """Parse a destination leniently, also accepting a bare port or an `http://` URL.
 
     `:8080` and `8080` mean `127.0.0.1:8080`.
 
@@ -178,6 +178,11 @@ def complete_address(text: str) -> Address:
         return parse_address(short)
     except UnitError:
         return parse_address(text)
+
+
+def unmap_ipv4(host: str) -> str:
+    """Return `192.0.2.1` for `::ffff:192.0.2.1`, as a dual-stack socket reports an IPv4 client."""
+    return host.removeprefix("::ffff:") if "." in host else host
 
 
 def format_address(host: str, port: int) -> str:

@@ -47,7 +47,7 @@ def used_s() -> float:
 def time_ready(program: str, args: list[str], environment: dict[str, str]) -> str:
     """Start and stop a node several times, and format the median time until it logs `ready`."""
     clock, processor = list[float](), list[float]()
-    command = [program, "serve", "--log-format", "json", *args]
+    command = [program, "serve", "--set", "log.format=json", *args]
     for _ in range(START_COUNT):
         started = time.perf_counter()
         with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as node:

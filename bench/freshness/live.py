@@ -135,12 +135,19 @@ async def measure(speed: int) -> bool:
     """Run the simulation, print the results, and return whether the guarantees held."""
     site = Site(speed)
     await site.origin.start()
-    words = ("--origin", site.origin.url, "--purge-from", "127.0.0.1", "--policy-outdated-max")
+    words = (
+        "--origin",
+        site.origin.url,
+        "--set",
+        "admin.purge_from=127.0.0.1",
+    )
     with contextlib.ExitStack() as stack:
         client_sets = {}
         for allowed in ("off", f"1/{ONE_IN}"):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            node = stack.enter_context(served(directory, *words, allowed))
+            node = stack.enter_context(
+                served(directory, *words, "--set", f"policy.outdated_max={allowed}")
+            )
             client_sets[allowed] = Clients(node, site)
             stack.callback(client_sets[allowed].close)
         await simulate(site, list(client_sets.values()))

@@ -138,8 +138,8 @@ async def measure(scenario: Scenario, program: Sequence[str], pace: int) -> dict
     """Replay a scenario against a learning node and a baseline node, and return the results."""
     site = LoggedSite(scenario, pace)
     await site.origin.start()
-    flags = ["--origin", site.origin.url, "--no-cluster", "--no-prediction"]
-    flags += ("--policy-outdated-max", f"1/{PROJECTED_ONE_IN}")
+    flags = ["--origin", site.origin.url, "--no-cluster", "--set", "prediction.enabled=false"]
+    flags += ("--set", f"policy.outdated_max=1/{PROJECTED_ONE_IN}")
     with contextlib.ExitStack() as stack:
         directories = [Path(stack.enter_context(tempfile.TemporaryDirectory())) for _ in range(2)]
         learning, baseline = (
@@ -147,7 +147,17 @@ async def measure(scenario: Scenario, program: Sequence[str], pace: int) -> dict
                 stack.enter_context(served(at, *flags, *more, memory="256MiB", program=program)),
                 site,
             )
-            for at, more in zip(directories, ((), ("--no-policy-online-learning",)), strict=True)
+            for at, more in zip(
+                directories,
+                (
+                    (),
+                    (
+                        "--set",
+                        "policy.online_learning=false",
+                    ),
+                ),
+                strict=True,
+            )
         )
         active_s = await send_requests(site, learning, baseline)
         status = learning.read_status()

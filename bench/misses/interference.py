@@ -43,9 +43,9 @@ LATE_S: Final = 120.0
 """A client times out this long after the origin's delay has passed."""
 SLOW_HOST: Final = "slow.test"
 _LIMITS: Final = (
-    "--edge-connections-max=65536",
-    "--edge-requests-in-flight-max=16384",
-    "--origin-connections-max=16384",
+    "--set=edge.connections_max=65536",
+    "--set=edge.requests_in_flight_max=16384",
+    "--set=origin.connections_max=16384",
 )
 
 

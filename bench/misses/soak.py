@@ -196,7 +196,8 @@ def soak(
     stack.callback(faulty_origin.shutdown)
     node = Node(
         origin.folder.parent / "node", faulty_origin.server_address[1], (), options.core,
-        binary=options.program, threads=options.threads, extra_args=("--purge-from", "127.0.0.1"),
+        binary=options.program, threads=options.threads,
+        extra_args=("--set", "admin.purge_from=127.0.0.1"),
     )  # fmt: skip
     start(stack, node)
     run = Soak(node.port, faulty_origin)

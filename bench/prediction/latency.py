@@ -35,7 +35,11 @@ CLIENTS = 256
 TTL_S = 60
 """With a TTL of 4 s, objects expire twice per round: far more prefetch work than on a real site."""
 CONNECTIONS = 32
-NODES = {"off": ["--no-prediction"], "again off": ["--no-prediction"], "on": []}
+NODES = {
+    "off": ["--set", "prediction.enabled=false"],
+    "again off": ["--set", "prediction.enabled=false"],
+    "on": [],
+}
 METRICS = ("p50", "p99")
 COMPARED = ("rate", *METRICS, "engine_us", "waited_us")
 """The last two are per request: the engine thread's CPU time and its run queue wait."""

@@ -63,9 +63,9 @@ class _Node(Server):
             "edge": f"127.0.0.1:{self.port}",
             "admin": f"127.0.0.1:{ADMIN_PORT}",
             "peers": ",".join(f"{host}={get_address(host)}:7001" for host in REGIONS),
-            "cluster-tls-ca": keys / "ca.pem",
-            "cluster-tls-cert": keys / f"node-{self.host}.pem",
-            "cluster-tls-key": keys / f"node-{self.host}.key",
+            "set=cluster.tls_ca_file": keys / "ca.pem",
+            "set=cluster.tls_certificate_file": keys / f"node-{self.host}.pem",
+            "set=cluster.tls_key_file": keys / f"node-{self.host}.key",
         }
         flags = (f"--{name}={value}" for name, value in options.items())
         return [*program_command(), "serve", *flags]

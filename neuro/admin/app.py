@@ -43,7 +43,7 @@ _SECURITY_HEADERS = (
 )
 _HOST_NOT_ALLOWED = (
     "host name not allowed on the admin port: use the node's IP address, or allow the "
-    "name with `--admin-names NAME`"
+    "name with `--set admin.names=NAME`"
 )
 _PROBES = ("/healthz", "/readyz", "/readyz/store")
 """Paths exempt from the host check: load balancers use any host name, and the responses reveal

@@ -20,6 +20,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from neuro.admin.app import SecurityMiddleware, make_app
 from neuro.fd_limits import cap_connections
 from neuro.http.bearer_auth import Tokens
+from neuro.listener import bind_listener
 from neuro.local_node_discovery import discovery_address
 from neuro.units import Address
 
@@ -131,11 +132,8 @@ class AdminServer:
         if inherited is not None:
             self._socket = inherited
             return Address(address.host, inherited.getsockname()[1])
-        family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-        listener = socket.socket(family, socket.SOCK_STREAM)
+        listener = bind_listener(*address)
         try:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind((address.host, address.port))
             listener.listen(_BACKLOG)
             listener.setblocking(False)
         except OSError:

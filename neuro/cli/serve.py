@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 from typer.core import TyperOption
 
-import neuro
 from neuro.cli import exit_codes
-from neuro.cli.error_output import print_detail, print_error
+from neuro.cli.error_output import escaping_output, print_detail, print_error
 from neuro.cli.typer_extensions import App, Command, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.load import EffectiveValue
+from neuro.config.flags_and_env_vars import SET_FLAG, SITE_FLAG, render_sites
+from neuro.config.load import EffectiveValue, find_key_error
 from neuro.config.option_declaration import COMMON
 from neuro.config.value_types import BOOLEAN, ORIGIN_URL
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from neuro.server.handover import Launch
 
 _SETTINGS: Final = "neurocache.settings"
-"""Key in `ctx.meta`: the text of each schema option on the command line, by flag."""
+"""Key in `ctx.meta`: the settings on the command line, as the `flags` of `load_config`."""
 _METAVAR_LENGTH_MAX: Final = 14
 """Longer ones move into the description; rich would shorten the flags to make room for them."""
 
@@ -47,7 +47,7 @@ class SchemaOption(TyperOption):
     ) -> None:
         name = flag.removeprefix("--")
         super().__init__(
-            param_decls=[name.replace("-", "_"), f"{flag}/--no-{name}" if is_switch else flag],
+            param_decls=[name.replace("-", "_"), flag],
             is_flag=is_switch or None,
             default=None,
             expose_value=False,
@@ -58,15 +58,22 @@ class SchemaOption(TyperOption):
 
     def _collect(self, ctx: Any, _option: Any, value: str | bool | None) -> None:
         if value is not None and ctx.get_parameter_source(self.name).name == "COMMANDLINE":
-            text = value if isinstance(value, str) else str(value).lower()
+            text = (
+                value
+                if isinstance(value, str)
+                else str(not self.opts[0].startswith("--no-")).lower()
+            )
             ctx.meta.setdefault(_SETTINGS, {})[self.opts[0]] = text
 
 
-def _make_option(option: Option, panel: str, *, is_common: bool) -> SchemaOption:
+def _make_option(option: Option, panel: str) -> SchemaOption:
     metavar, text = option.kind.metavar, f"{option.help.removesuffix('.')}."
     if len(metavar) > _METAVAR_LENGTH_MAX:
         metavar, text = "VALUE", f"{text} Format: {metavar.replace('|', ' | ')}."
-    text += f" Default: {option.default_text or option.format(option.default)}."
+    if option.flag.startswith("--no-"):
+        text = f"Do not {text[0].lower()}{text[1:]}"
+    else:
+        text += f" Default: {option.default_text or option.format(option.default) or 'none'}."
     if option.variable:
         text += f" Environment variable: {option.variable}"
     is_switch = option.kind is BOOLEAN
@@ -76,19 +83,59 @@ def _make_option(option: Option, panel: str, *, is_common: bool) -> SchemaOption
         choices=option.kind.choices,
         metavar=None if is_switch else metavar,
         help=text,
-        hidden=not is_common,
         rich_help_panel=panel,
     )
 
 
 def _make_options() -> Iterator[SchemaOption]:
-    """Yield the common options by topic, then the others by section."""
-    rest = {option.path: option for option in OPTIONS}
+    options = {option.path: option for option in OPTIONS}
     for title, paths in COMMON.items():
         for path in paths:
-            yield _make_option(rest.pop(path), title, is_common=True)
-    for option in rest.values():
-        yield _make_option(option, f"Section \\[{option.section}]", is_common=False)
+            yield _make_option(options[path], title)
+
+
+def _collect_sites(ctx: typer.Context, values: list[str] | None) -> list[str] | None:
+    if values and not ctx.resilient_parsing:
+        flags = ctx.meta.setdefault(_SETTINGS, {})
+        flags[SITE_FLAG] = "\n".join(values)
+        try:
+            render_sites(flags)
+        except UnitError as error:
+            fail(error.message, f"{SITE_FLAG} www.example.org=http://127.0.0.1:9000")
+    return values
+
+
+def _collect_assignments(ctx: typer.Context, values: list[str] | None) -> None:
+    for text in values if values and not ctx.resilient_parsing else ():
+        path, equals, value = text.partition("=")
+        if (error := find_key_error(path)) is not None:
+            fail(f"{SET_FLAG}: {error}", "`neurocache config show --effective` lists all keys")
+        if not equals:
+            fail(f"{SET_FLAG}: missing value for `{path}`", f"{SET_FLAG} {path}=VALUE")
+        ctx.meta.setdefault(_SETTINGS, {})[path] = value
+
+
+SiteOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        SITE_FLAG,
+        metavar="HOST=ORIGIN",
+        callback=_collect_sites,
+        help="Host name, or a comma-separated list of them, and the URL of its origin. "
+        "Repeat it for more sites.",
+        rich_help_panel="Site",
+    ),
+]
+_SetOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        SET_FLAG,
+        metavar="KEY=VALUE",
+        callback=_collect_assignments,
+        help="Any setting by its configuration key, such as `log.format=json`. Repeat it for more "
+        "settings. It overrides the setting's own flag.",
+    ),
+]
 
 
 class _ServeCommand(Command):
@@ -98,36 +145,22 @@ class _ServeCommand(Command):
         super().__init__(name, params=[*params, *_make_options()], **settings)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        if ctx.resilient_parsing:  # Shell completion
-            _show_all_options(ctx)
-        switches = {each.opts[0] for each in self.params if each.secondary_opts}
-        rest = super().parse_args(ctx, [_spell_option(arg, switches) for arg in args])
+        with escaping_output():
+            rest = super().parse_args(ctx, args)
         if rest and not ctx.resilient_parsing:
             fail(f"unexpected argument `{rest[0]}`", _suggest_option(rest[0]))
         return rest
 
-    def format_help(self, ctx: Any, formatter: Any) -> None:
-        from typer import rich_utils  # noqa: PLC0415 (imports rich)
-
-        # Fit the longest flags into 80 columns: less padding, and no column of `--no-` names.
-        rich_utils.STYLE_OPTIONS_TABLE_PADDING = (0, 1, 0, 0)  # type: ignore[assignment]
-        for option in self.params:
-            option.secondary_opts = []
-        super().format_help(ctx, formatter)
-
-
-def _spell_option(arg: str, switches: set[str]) -> str:
-    """Accept `--access_log` for `--access-log`, and `--insecure=false` for `--no-insecure`."""
-    name, equals, value = arg.partition("=")
-    if not name.startswith("--"):
-        return arg
-    name = name.replace("_", "-")
-    if name not in switches or not equals:
-        return name + equals + value
-    try:
-        return name if BOOLEAN.parse(value) else f"--no-{name.removeprefix('--')}"
-    except UnitError as error:
-        fail(f"invalid value for `{name}`: {error.message}", name)
+    def suggest_option(self, name: str, known: Sequence[str]) -> str | None:
+        """Return the closest flag, or `--set` with the closest key."""
+        others = [option for option in OPTIONS if not option.flag]
+        hints = {
+            "--" + re.sub("[._]", "-", spelling): f"{SET_FLAG} {option.path}=VALUE"
+            for option in others
+            for spelling in (option.key, option.path)
+        }
+        closest = super().suggest_option(name, [*known, *hints])
+        return closest and hints.get(closest, closest)
 
 
 def _suggest_option(argument: str) -> str:
@@ -139,31 +172,13 @@ def _suggest_option(argument: str) -> str:
         return "neurocache serve --help"
 
 
-def _show_all_options(ctx: typer.Context) -> None:
-    for option in ctx.command.params:
-        if isinstance(option, SchemaOption) and option.help:
-            option.hidden = False
-
-
-def _exit_with_full_help(ctx: typer.Context, is_set: bool) -> None:
-    if is_set:
-        _show_all_options(ctx)
-        typer.echo(ctx.get_help())
-        raise typer.Exit
-
-
-def _exit_with_version(is_set: bool) -> None:
-    if is_set:
-        print(f"neurocache {neuro.__version__}")
-        raise typer.Exit
-
-
 @app.command(
     "serve",
     cls=_ServeCommand,
     examples=[
         "serve --origin http://127.0.0.1:9000",
-        "serve --id 2 --origin https://example.org --data /var/lib/neurocache",
+        "serve --site example.org=http://127.0.0.1:9000 --edge :443 --tls acme",
+        "serve --id 2 --origin https://example.org --set log.format=json",
         "serve --origin https://example.org --cache-size 100GiB --memory 4GiB",
         "serve --config neurocache.toml --check-config",
     ],
@@ -183,31 +198,18 @@ def serve(
             help="Check the configuration, print each value with its source, and exit.",
         ),
     ] = False,
-    _help_all: Annotated[
-        bool,
-        typer.Option(
-            "--help-all",
-            is_eager=True,
-            callback=_exit_with_full_help,
-            help="Show all options, not only the common ones, and exit.",
-        ),
-    ] = False,
-    _version: Annotated[
-        bool,
-        typer.Option(
-            "--version", "-V", callback=_exit_with_version, help="Print the version and exit."
-        ),
-    ] = False,
+    _sites: SiteOption = None,
+    _assignments: _SetOption = None,
 ) -> None:
     """Run a node: a caching reverse proxy in front of your origin.
 
     The node also serves the object API under /cache/, on hosts that have no origin and on those in
-    `--object-hosts`. Ctrl-C stops it after the requests in flight have finished; a second Ctrl-C
+    `objects.hosts`. Ctrl-C stops it after the requests in flight have finished; a second Ctrl-C
     stops it immediately.
 
-    You can also set each option in the environment (`--cache-size` is `NEUROCACHE_CACHE_SIZE`) or
-    in `neurocache.toml`. Flags override the environment, which overrides the file. To turn a switch
-    off, add `no-` to its name, as in `--no-access-log`.
+    Every setting in docs/reference/configuration.md can also be set in the environment
+    (`--cache-size` is `NEUROCACHE_CACHE_SIZE`) or in `neurocache.toml`. Flags override the
+    environment, which overrides the file.
     """
     load = functools.partial(
         load_config,
@@ -233,7 +235,7 @@ def read_flags(args: Sequence[str]) -> tuple[dict[str, str], Path | None, bool]:
     """Parse the options of `serve` for another command that accepts them.
 
     Returns:
-        The text of each schema option by flag, the value of `--config`, and `--check-config`.
+        The `flags` of `load_config`, the value of `--config`, and `--check-config`.
     """
     ctx = app.build("serve").make_context("neurocache serve", list(args))
     file = ctx.params["config_file"]

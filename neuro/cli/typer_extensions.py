@@ -148,9 +148,13 @@ class Command(TyperCommand):
                     options.append(following)
         return super().parse_args(ctx, [*options, "--", *arguments] if arguments else options)
 
+    def suggest_option(self, name: str, known: Sequence[str]) -> str | None:
+        """Return the option that was probably meant by the unknown option `name`."""
+        return _find_closest(name, known, cutoff=0.7)
+
     def _reject_option(self, ctx: Any, name: str) -> NoReturn:
         known = [each for option in self.params for each in option.opts if each.startswith("-")]
-        hint = _find_closest(name, known, cutoff=0.7)
+        hint = self.suggest_option(name, known)
         if name == "--endpoints" and "--admin" in known:
             hint = "`--admin HOST:PORT`: this command uses the admin API of one node"
         elif name == "--admin" and "--endpoints" in known:

@@ -17,7 +17,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from neuro.config.flags_and_env_vars import KNOWN_VARIABLES, resolve_arguments
+from neuro.config.flags_and_env_vars import (
+    KNOWN_VARIABLES,
+    SITE_FLAG,
+    render_sites,
+    resolve_arguments,
+)
 from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.revision import SharedText, is_shared, load_saved_revision, read_text
 from neuro.config.rule_sources import RuleLocator, SitesText
@@ -163,7 +168,8 @@ def load_config(
     """Read, merge and validate the configuration of a node.
 
     Args:
-        flags: Unparsed values of the flags that were given, indexed by `Option.flag`.
+        flags: Unparsed option values from the command line, indexed by `Option.flag`, or by
+            path for `--set`, which takes precedence. `--site` holds one value per line.
         environ: The environment variables of the process.
         config_file: The file named by `--config`, which must exist.
         directory: Directory to search for `neurocache.toml`. Defaults to the working directory.
@@ -380,7 +386,37 @@ def _read_arguments(
     _check_variable_names(state, environ)
     for arguments in resolve_arguments(flags, environ):
         for path, (text, source) in arguments.items():
-            _read_text(state, _OPTIONS[path], text, source, base)
+            if (error := find_key_error(path)) is not None:
+                state.errors.append(f"{source}: {error}")
+            else:
+                _read_text(state, _OPTIONS[path], text, source, base)
+    if SITE_FLAG in flags:
+        _add_sites(state, flags, base)
+
+
+def find_key_error(path: str) -> str | None:
+    """Return why `--set` cannot set the key `path`, or None if it can."""
+    if path.partition(".")[0] == SITES_KEY:
+        return f"`{path}` belongs to a site; use `{SITE_FLAG} HOST=ORIGIN` or a configuration file"
+    return None if path in _OPTIONS else f"unknown key `{path}`{_suggest(path, False)}"
+
+
+def _add_sites(state: _LoadState, flags: Mapping[str, str], base: Path) -> None:
+    """Append the sites of `--site` to those of the file."""
+    try:
+        tables = tomllib.loads(render_sites(flags))[SITES_KEY]
+    except UnitError as error:
+        state.errors.append(error.message)
+        return
+    if not all(site.hosts for site in state.sites):
+        reason = "the file's rules do not apply to it; add `[[site]]` above the rules instead"
+        state.errors.append(f"{SITE_FLAG}: {reason}")
+        return
+    state.sites, errors = read_sites(
+        [*state.sites, *tables], lambda *_: SITE_FLAG, _locate_in(base)
+    )
+    state.sites_source = state.sites_source or SITE_FLAG
+    state.errors.extend(errors)
 
 
 def _check_variable_names(state: _LoadState, environ: Mapping[str, str]) -> None:

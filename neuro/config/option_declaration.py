@@ -21,24 +21,23 @@ Values = Mapping[str, Any]
 """Parsed option values, indexed by their dotted name, such as `origin.url`."""
 COMMON: Final = {
     "Site": (
-        *(
-            "origin.url",
-            "edge.bind",
-            "edge.extra_binds",
-            "edge.trusted_proxies",
-            "cache.default_ttl",
-        ),
-        *("https.certificates", "https.names", "https.redirect"),
+        "origin.url",
+        "edge.bind",
+        "https.certificates",
+        "https.redirect",
+        "edge.trusted_proxies",
     ),
     "Node": (
-        *("node.cache_size", "node.memory", "node.data_dir", "node.insecure", "admin.bind"),
-        *("objects.token_file", "log.access", "log.access_file"),
+        *("node.cache_size", "node.memory", "node.data_dir", "edge.threads", "node.insecure"),
+        *("admin.bind", "objects.token_file", "objects.local_writes"),
     ),
+    "Logs": ("log.level", "log.access", "log.access_file"),
     "Cluster": (
-        *("node.id", "cluster.peers"),
-        *("cluster.tls_ca_file", "cluster.tls_certificate_file", "cluster.tls_key_file"),
+        *("node.id", "node.region", "zone.name", "cluster.peers", "cluster.join"),
+        *("cluster.raft_bind", "cluster.client_bind", "sharing.content_bind", "cluster.enabled"),
     ),
 }
+"""The options that have their own flag, by topic. All others are set with `--set`."""
 COMMON_PATHS: Final = tuple(path for paths in COMMON.values() for path in paths)
 
 
@@ -67,9 +66,9 @@ class Option:
     derive: Callable[[Values], Any] | None
     """Function that computes the default of a node option from earlier options."""
     flag: str
-    """Command-line flag of a node option. Defaults to `--SECTION-KEY`."""
+    """Command-line flag of a node option, if it has one. `--no-NAME` sets it to false."""
     variable: str
-    """Name of the environment variable, if it differs from the one derived from the flag."""
+    """Name of the environment variable, if it differs from the derived one."""
 
     @property
     def path(self) -> str:
@@ -78,10 +77,9 @@ class Option:
 
     @property
     def environment_name(self) -> str:
-        """Name of the environment variable: `NEUROCACHE_` plus the flag, unless overridden."""
-        return (
-            self.variable or "NEUROCACHE_" + self.flag.removeprefix("--").replace("-", "_").upper()
-        )
+        """Name of the environment variable: `NEUROCACHE_` plus the flag, or else the path."""
+        name = self.flag.removeprefix("--") or self.path
+        return self.variable or "NEUROCACHE_" + name.replace("-", "_").replace(".", "_").upper()
 
     def format(self, value: Any) -> str:
         """Return `value` in configuration syntax, or `none` if it is None."""
@@ -119,7 +117,7 @@ def option(
     """Declare a dataclass field as a configuration option with the help text `text`.
 
     The other arguments are described in `Option`. `default` is also the default of the field,
-    except that a field with `derive` has none.
+    except that a field with only `derive` has none.
     """
     declared = Option(
         key=key,
@@ -135,7 +133,7 @@ def option(
         flag=flag,
         variable=variable,
     )
-    if derive is not None:
+    if derive is not None and default is None:
         return dataclasses.field(metadata={"option": declared})
     return dataclasses.field(default=default, metadata={"option": declared})
 

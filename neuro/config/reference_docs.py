@@ -25,15 +25,15 @@ it by hand.
 
 ## Common options
 
-Every option has a default. `neurocache serve --help` shows the common options, and
-`neurocache serve --help-all` shows all of them.
+Every option has a default. The common options have their own flag of `neurocache serve`.
 
 {common}
 ## Setting an option
 
 An option can be set in three places. In order of precedence:
 
-1. A flag of `neurocache serve`.
+1. `--set SECTION.KEY=VALUE` on the command line, or else the option's own flag. Write the value
+   without TOML quotes, and separate the items of a list with commas.
 2. An environment variable.
 3. A key in a TOML file.
 
@@ -59,8 +59,8 @@ each with its file and line.
 - **Sizes** are integers with a unit: `256MiB` or `256M`, `64KiB`, `10MB`. In a file, a plain
   integer is a number of bytes.
 - **Durations** are integers with a unit: `250ms`, `10s`, `5m`, `1h30m`.
-- **Listen addresses** are `HOST:PORT`. `:8080` and `localhost:8080` mean 127.0.0.1, and `*:8080`
-  means all IPv4 addresses.
+- **Listen addresses** are `HOST:PORT`. `:443` means all addresses, including IPv6 if the host has
+  it. `0.0.0.0:443` means only IPv4. `8080` and `localhost:8080` mean 127.0.0.1.
 - **Origins** are URLs. You can omit `http://` if you give a port.
 - **Relative paths** are resolved from the directory of the file, or from the working directory for
   flags and variables.
@@ -119,8 +119,9 @@ origins = ["http://10.0.0.7:8000"]
 _SITES_INTRODUCTION = """\
 ## Sites
 
-Sites can be defined only in a file, each with one `[[site]]` table. A `[site.*]` or `[[site.*]]`
-table belongs to the `[[site]]` above it. `--origin URL` creates one site with the host `*`. For
+Sites are defined in a file, each with one `[[site]]` table. A `[site.*]` or `[[site.*]]`
+table belongs to the `[[site]]` above it. `--origin URL` creates one site with the host `*`, and
+`--site HOST=ORIGIN` adds a site without rules. For
 task-oriented instructions, see [Cache rules](../guides/caching/cache-rules.md).
 
 A path pattern is matched against the whole path, without the query string. `*` matches any
@@ -194,7 +195,7 @@ def _render_index() -> str:
 def _render_option(option: Option) -> str:
     default = option.default_text or f"`{option.format(option.default) or 'none'}`"
     reason = f" ({option.reason})" if option.reason else ""
-    names = f"`{option.flag}`<br>`{option.environment_name}`"
+    names = "<br>".join(f"`{name}`" for name in (option.flag, option.environment_name) if name)
     takes = describe_values(option.kind, option.minimum, option.maximum)
     return f"| `{option.key}` | {option.help} | {takes} | {default}{reason} | {names} |"
 

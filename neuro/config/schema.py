@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from neuro.config.option_declaration import keys_of, option
+from neuro.config.option_declaration import Values, keys_of, option
 from neuro.config.sections.cache import CacheConfig
 from neuro.config.sections.cluster import ClusterConfig, EtcdConfig, SharingConfig
 from neuro.config.sections.dns import DnsConfig, ZoneConfig
@@ -48,6 +48,12 @@ _THREADS_DEFAULT_MAX = 16  # More threads help only under unusually heavy traffi
 _LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "[::1]")
 _EDGE_PORT_OF_NODE_1 = 8080
 _ADMIN_PORT_BASE = 9000
+_HTTP_PORT, _HTTPS_PORT = 80, 443
+
+
+def _default_extra_binds(values: Values) -> tuple[Address, ...]:
+    host, port = values["edge.bind"]
+    return (Address(host, _HTTP_PORT),) if port == _HTTPS_PORT else ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +63,7 @@ class EdgeConfig:
     bind: Address = option(
         ADDRESS,
         "Address and port for client connections (HTTP and HTTPS). The host must be an IP "
-        "address. Port 0 selects a free port",
+        "address. `:443` means all addresses, IPv6 included. Port 0 selects a free port",
         reason="other hosts cannot connect until you allow it",
         default_text="127.0.0.1:(8079 + id)",
         flag="--edge",
@@ -65,12 +71,11 @@ class EdgeConfig:
     )
     extra_binds: tuple[Address, ...] = option(
         ADDRESSES,
-        "Up to 8 additional listen addresses, each for both HTTP and HTTPS. For example, "
-        "`0.0.0.0:80` in addition to an `edge.bind` of `0.0.0.0:443`",
-        reason="one port serves both protocols",
+        "Up to 8 additional listen addresses, each for both HTTP and HTTPS. Empty means none",
+        reason="redirects and ACME challenges arrive on port 80",
         default=(),
-        default_text="none",
-        flag="--edge-extra-binds",
+        default_text="port 80 of the same host if `edge.bind` has port 443, otherwise none",
+        derive=_default_extra_binds,
     )
     trusted_proxies: tuple[Network, ...] = option(
         NETWORKS,
@@ -88,7 +93,6 @@ class EdgeConfig:
         "proxy overwrites or removes these headers in every request",
         reason="most proxies forward a client's own values, which would then select the site",
         default=False,
-        flag="--trust-forwarded-host",
     )
     proxy_protocol: bool = option(
         BOOLEAN,
@@ -110,7 +114,6 @@ class EdgeConfig:
         "port mapping changes the public port. 0 advertises the port of `edge.bind`",
         reason="the public port is usually the listen port",
         default=0,
-        flag="--alt-svc-port",
         minimum=0,
         maximum=65_535,
     )
@@ -340,7 +343,6 @@ class ObjectsConfig:
         "`*.example.org` and `*` are allowed. Hosts without a site always serve the object API",
         reason="a site may have its own URLs under `/cache/`",
         default_text="none; `localhost,127.0.0.1,[::1]` with `objects.local_writes`",
-        flag="--object-hosts",
         derive=lambda values: _LOOPBACK_HOSTS if values["objects.local_writes"] else (),
     )
 
@@ -365,7 +367,6 @@ class AdminConfig:
         "rebinding attacks",
         reason="the built-in names cover most setups",
         default=(),
-        flag="--admin-names",
     )
     token_file: Path | None = option(
         PATH,
@@ -373,7 +374,6 @@ class AdminConfig:
         "the admin port, and for `PURGE` requests on the client port",
         reason="a purge can send all traffic to the origin",
         key="purge_token_file",
-        flag="--purge-token-file",
     )
     purge_from: tuple[Network, ...] = option(
         NETWORKS,
@@ -382,7 +382,6 @@ class AdminConfig:
         "`X-Forwarded-For`; otherwise all its clients appear to have its address",
         reason="behind a local proxy, even 127.0.0.1 can be any client",
         default=(),
-        flag="--purge-from",
     )
 
 
@@ -432,11 +431,9 @@ SECTIONS: dict[str, type[Any]] = {
 
 
 OPTIONS = tuple(
-    dataclasses.replace(
-        declared, section=section, flag=declared.flag or f"--{section}-{key}".replace("_", "-")
-    )
+    dataclasses.replace(declared, section=section)
     for section, section_type in SECTIONS.items()
-    for key, declared in keys_of(section_type).items()
+    for declared in keys_of(section_type).values()
 )
 """All node options, in the order of the reference page. A derived default may depend only on
 earlier options.

@@ -112,14 +112,14 @@ def _find_address_errors(values: Values, *, format_error: Any) -> Iterator[str]:
             "edge.extra_binds",
             f"too many addresses: found {len(extra_binds)}, expected at most {_EXTRA_BINDS_MAX}",
         )
-    families = {":" in address.host for address in (edge, *values["edge.extra_binds"])}
+    hosts = {address.host for address in (edge, *values["edge.extra_binds"])}
+    families = {False, True} if "::" in hosts else {":" in host for host in hosts}
     for host in values["dns.addresses"]:
         if (":" in host) not in families and not values["edge.proxy_protocol"]:
-            wanted = f"{'[::]' if ':' in host else '0.0.0.0'}:{edge.port}"  # noqa: S104
             yield format_error(
                 "dns.addresses",
-                f"the node does not listen on the IP version of `{host}`; add `{wanted}` to "
-                "`edge.extra_binds`",
+                f"the node does not listen on the IP version of `{host}`; set `edge.bind` to "
+                f"`:{edge.port}`",
             )
     if edge.port and edge == admin:
         yield format_error(
@@ -182,7 +182,7 @@ def _find_etcd_errors(values: Values, *, format_error: Any) -> Iterator[str]:
                 yield format_error(
                     "cluster.control_plane",
                     f"the connection to `{endpoint}` would not use TLS; set etcd's CA with "
-                    "`--etcd-ca FILE`, or allow it with `--insecure`",
+                    "`--set etcd.tls_ca_file=FILE`, or allow it with `--insecure`",
                 )
     needed = (
         ("etcd.tls_certificate_file", "etcd.tls_key_file"),

@@ -7,6 +7,7 @@ meaning in all three.
 from __future__ import annotations
 
 import re
+import socket
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -99,10 +100,26 @@ def _parse_path(text: str) -> Path:
     return Path(text)
 
 
+def has_ipv6() -> bool:
+    """Whether IPv6 is enabled on this host, even if it has no public IPv6 address."""
+    try:
+        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as probe:
+            probe.bind(("::1", 0))
+    except OSError:
+        return False
+    return True
+
+
 def _parse_listener(text: str) -> units.Address:
-    """Parse a listen address. `localhost` becomes 127.0.0.1, and `*` becomes 0.0.0.0."""
-    address = units.complete_address(re.sub(r"^\*:", "0.0.0.0:", text))
+    """Parse a listen address. `:PORT` becomes `::`, which includes IPv4, or else 0.0.0.0."""
+    if match := re.fullmatch(r"\*?(:[0-9]+)", text):
+        text = ("[::]" if has_ipv6() else "0.0.0.0") + match[1]  # noqa: S104
+    address = units.complete_address(text)
     return address._replace(host="127.0.0.1") if address.host == "localhost" else address
+
+
+def _format_listener(address: units.Address) -> str:
+    return str(address).removeprefix("[::]")
 
 
 _OTHER_PROTOCOLS = {
@@ -294,13 +311,13 @@ DURATION = ValueType(
     units.parse_duration_ms,
     units.format_duration_ms,
 )
-ADDRESS = ValueType("address", "`HOST:PORT`", "HOST:PORT", _parse_listener, str)
+ADDRESS = ValueType("address", "`HOST:PORT`", "HOST:PORT", _parse_listener, _format_listener)
 ADDRESSES = ValueType(
     "addresses",
     "`HOST:PORT,...`",
     "HOST:PORT,...",
     lambda text: tuple(map(_parse_listener, text.split(","))) if text else (),
-    lambda addresses: ",".join(map(str, addresses)),
+    lambda addresses: ",".join(map(_format_listener, addresses)),
     is_list=True,
 )
 PATH = ValueType("path", "a path", "PATH", _parse_path, str, is_path=True)

@@ -63,7 +63,7 @@ class NameServer:
             OSError: The address cannot be bound.
         """
         with contextlib.ExitStack() as stack:
-            listener = bind_listener(address.host, address.port)
+            listener = bind_listener(address.host, address.port, is_ipv6_only=True)
             acceptor = Listener(listener, lambda: _Stream(self), backlog=_BACKLOG, tls=None)
             stack.callback(acceptor.close)
             datagrams = stack.enter_context(socket.socket(listener.family, socket.SOCK_DGRAM))

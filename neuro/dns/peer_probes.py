@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from neuro.dns.zone.node_health import Report
 
 PORT: Final = 53
-WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::")  # noqa: S104
+_ALL_IPV4: Final = "0.0.0.0"  # noqa: S104
+WILDCARD_ADDRESSES: Final = (_ALL_IPV4, "::")
 PROBE_INTERVAL_S: Final = 2.0
 """Interval and timeout of a probe. Long enough for a lost SYN to be retransmitted."""
 FAILURES_MIN: Final = 2
@@ -84,9 +85,17 @@ async def detect_public_addresses(config: Config) -> tuple[str, ...]:
     if config.dns.addresses:
         return config.dns.addresses
     own = (peer.raft.host for peer in config.cluster.peers or () if peer.node == config.node.id)
-    edge, loop = config.edge.bind, asyncio.get_running_loop()
-    family = _family_of(edge.host)
-    found = await loop.getaddrinfo(next(own, edge.host), None, family=family)
+    name, edge = next(own, None), config.edge.bind
+    if edge.host == "::":  # It includes IPv4, which more clients can reach.
+        with contextlib.suppress(OSError):
+            return await _detect_address(name, edge._replace(host=_ALL_IPV4))
+    return await _detect_address(name, edge)
+
+
+async def _detect_address(name: str | None, edge: Address) -> tuple[str]:
+    """Resolve this node's name, or else its edge address, in the IP version of `edge`."""
+    family, loop = _family_of(edge.host), asyncio.get_running_loop()
+    found = await loop.getaddrinfo(name or edge.host, None, family=family)
     host = min(str(each[4][0]) for each in found)
     if Address(host, PORT).is_loopback and not edge.is_loopback:
         host = edge.host  # Debian's /etc/hosts maps the host's own name to 127.0.1.1.
@@ -96,7 +105,10 @@ async def detect_public_addresses(config: Config) -> tuple[str, ...]:
 def get_bind_addresses(config: Config, hosts: Sequence[str]) -> list[Address]:
     """Return `dns.bind`, or else port 53 on the local address for each public IP in `hosts`."""
     own = dict.fromkeys(map(_get_local_address, hosts))
-    return list(config.dns.bind or (Address(host, PORT) for host in own))
+    binds = config.dns.bind or [Address(host, PORT) for host in own]
+    # The name server has separate sockets for the two IP versions.
+    ipv4 = (Address(_ALL_IPV4, port) for host, port in binds if host == "::")
+    return list(dict.fromkeys([*ipv4, *binds]))
 
 
 def _get_local_address(host: str) -> str:

@@ -414,7 +414,7 @@ class DnsService:
 
 
 def _describe_failure(address: Address, error: OSError) -> str:
-    details = describe_bind_error(error, address, "--dns-bind")
+    details = describe_bind_error(error, address, "dns.bind")
     if error.errno == errno.EADDRINUSE:  # Resolvers use only port 53, so do not suggest another.
         return f"{details.message}; stop the other program, or bind it to loopback only"
     return f"{details.message}; {details.hint}"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from neuro.cluster.pki.ca import CertificateError, is_witness, read_identity
 from neuro.errors import StartError
-from neuro.listener import describe_bind_error
+from neuro.listener import bind_listener, describe_bind_error
 from neuro.peers.connections import PeerRejected
 from neuro.peers.service import PeerServiceParts
 from neuro.units import format_address
@@ -47,15 +47,11 @@ class PeerListener:
                 "plaintext with `--insecure`",
             )
         self._config = config
-        family = socket.AF_INET6 if ":" in bind.host else socket.AF_INET
-        self._socket: socket.socket | None = socket.socket(family, socket.SOCK_STREAM)
         try:
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            self._socket.bind((bind.host, bind.port))
-            self._socket.setblocking(False)
+            self._socket: socket.socket | None = bind_listener(*bind)
         except OSError as error:
-            self._socket.close()
             raise describe_bind_error(error, bind, "--content-bind") from error
+        self._socket.setblocking(False)
         self.port: int = self._socket.getsockname()[1]
 
     @property

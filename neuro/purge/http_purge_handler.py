@@ -110,9 +110,11 @@ class PurgeMethod:
         if not distrust_reason and self._clients.find(exchange.request):
             return True
         if distrust_reason:
-            hint = f"`--purge-from` does not apply, because {distrust_reason}"
+            hint = f"`admin.purge_from` does not apply, because {distrust_reason}"
         else:
-            hint = f"To purge without a token, start the node with `--purge-from {address}`"
+            hint = (
+                f"To purge without a token, start the node with `--set admin.purge_from={address}`"
+            )
         send_text(
             exchange,
             self._tokens.rejection_status,

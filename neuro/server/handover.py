@@ -189,7 +189,7 @@ class Inheritance:
     def _take_activated(self, fd: int, config: Config) -> None:
         hint = (
             "the socket unit may only have `ListenStream=` lines with the exact addresses of "
-            "`edge.bind` and `edge.extra_binds`, such as `ListenStream=0.0.0.0:443`"
+            "`edge.bind` and `edge.extra_binds`, such as `ListenStream=443` for `:443`"
         )
         try:
             listener = _adopt(fd)

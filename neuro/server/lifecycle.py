@@ -327,6 +327,7 @@ def make_banner(config: Config, node: Node) -> str:
     elif node.control is not None:
         lines.append(f"  kv      {node.control.client_address}")
     lines += [f"  admin   {admin}/  (dashboard)", "try:"]
+    edge = edge.replace("[::]", "127.0.0.1")
     if config.sites:
         host = config.sites[0].hosts[0].removeprefix("*.")
         header = "" if any(site.is_default for site in config.sites) else f" -H 'Host: {host}'"

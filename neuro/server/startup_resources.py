@@ -21,7 +21,7 @@ from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read
 from neuro.config.sections.https import AUTO, OFF, certificate_names
 from neuro.errors import SlabError, StartError
 from neuro.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
-from neuro.listener import describe_bind_error
+from neuro.listener import bind_listener, describe_bind_error
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder
@@ -162,7 +162,7 @@ def warn_about_limits(config: Config) -> None:
 
 def probe_addresses(config: Config, inheritance: Inheritance) -> None:
     """Fail early if a configured port is in use, unless this process has inherited its socket."""
-    extra = dict.fromkeys(config.edge.extra_binds, "--edge-extra-binds")
+    extra = dict.fromkeys(config.edge.extra_binds, "edge.extra_binds")
     for address, option in ({config.edge.bind: "--edge"} | extra).items():
         if address not in inheritance.edge:
             probe_address(address, option)
@@ -200,14 +200,11 @@ def probe_address(address: Address, option: str) -> None:
     """
     if address.port == 0:
         return
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((address.host, address.port))
+    try:
+        with bind_listener(*address) as probe:
             probe.listen(1)
-        except OSError as error:
-            raise describe_bind_error(error, address, option) from error
+    except OSError as error:
+        raise describe_bind_error(error, address, option) from error
 
 
 def open_store(config: Config) -> ObjectStore:

@@ -365,25 +365,36 @@ class LocalCluster:
         args = [
             *("serve", "--id", str(node.id), "--origin", self.state.origin_url),
             *("--edge", f"{host}:{node.edge}", "--admin", f"{host}:{node.admin}"),
-            *("--memory", self.state.memory, "--threads", "1", "--shutdown-timeout", "10s"),
+            *(
+                "--memory",
+                self.state.memory,
+                "--threads",
+                "1",
+                "--set",
+                "node.shutdown_timeout=10s",
+            ),
             *("--data", str(self.location.directory / f"node-{node.id}")),
-            *("--purge-token-file", str(self.location.directory / "purge.token"), "--local-writes"),
-            *("--cluster-name", f"test-{self.state.name}", "--peers", peers),
+            *(
+                "--set",
+                f"admin.purge_token_file={self.location.directory / 'purge.token'}",
+                "--local-writes",
+            ),
+            *("--set", f"cluster.name=test-{self.state.name}", "--peers", peers),
         ]
         if has_relays:
             args += ["--raft-bind", f"{host}:{node.raft}"]
         if node.content != node.raft + CONTENT_PORT_OFFSET:
             args += ["--content-bind", f"{host}:{node.content}"]
         if self.state.transport == "quic":
-            args += ["--raft-transport", "quic"]
+            args += ["--set", "cluster.transport=quic"]
             files = self._certificates(f"node-{node.id}")
             args += [
-                "--cluster-tls-ca",
-                str(files.ca),
-                "--cluster-tls-cert",
-                str(files.certificate),
+                "--set",
+                f"cluster.tls_ca_file={files.ca}",
+                "--set",
+                f"cluster.tls_certificate_file={files.certificate}",
             ]
-            args += ["--cluster-tls-key", str(files.key)]
+            args += ["--set", f"cluster.tls_key_file={files.key}"]
         return args
 
     def _write_token(self) -> None:

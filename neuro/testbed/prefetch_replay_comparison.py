@@ -177,10 +177,12 @@ def replay(
     Raises:
         LocalClusterError: A node or an origin failed to start.
     """
-    speed_args = ["--prediction-time-scale", f"{options.pace:.0f}"]
+    speed_args = ["--set", f"prediction.time_scale={options.pace:.0f}"]
     cluster_options = {"count": 1, "memory": options.memory}
     with (
-        running_cluster(directory, "off", extra=["--no-prediction"], **cluster_options) as off,
+        running_cluster(
+            directory, "off", extra=["--set", "prediction.enabled=false"], **cluster_options
+        ) as off,
         running_cluster(directory, "on", extra=speed_args, **cluster_options) as on,
     ):
         runs = [_Run(off, ReplayResult("off")), _Run(on, ReplayResult("on"))]

@@ -288,7 +288,7 @@ class _ErrorTranslator:
             raise AcmeFailed(
                 f"`{self._subject}`: the ACME server requires external account binding (EAB): get "
                 "a key ID and an HMAC key from the CA, write both to a file, and pass it with "
-                "`--tls-eab FILE`"
+                "`--set https.acme_eab_file=FILE`"
             ) from error
         if isinstance(error, messages.Error):
             text = f"`{self._subject}`: {error.detail or error.description or error.typ}"

@@ -137,7 +137,7 @@ async def test_dns_rebinding_reads_nothing(
         }
         told = (await admin.get("/metrics", host="evil.example")).json()["error"]
     assert statuses == dict.fromkeys(refused, 421) | dict.fromkeys(accepted, 200)
-    assert "--admin-names" in told
+    assert "admin.names" in told
 
 
 async def test_cross_origin_requests_are_rejected(admin: Admin) -> None:

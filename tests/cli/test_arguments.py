@@ -129,15 +129,30 @@ def test_node_selects_a_local_node_by_its_id(capsys: pytest.CaptureFixture[str])
         assert "`127.0.0.1:9987`" in capsys.readouterr().err
 
 
-def test_serve_accepts_underscores_and_values_for_switches() -> None:
-    given = ["-c", "a.toml", "--origin=:9000", "--access_log", "--insecure=false", "--memory=4G"]
-    flags = {"--origin": ":9000", "--access-log": "true", "--insecure": "false", "--memory": "4G"}
+def test_serve_collects_values_switches_and_assignments() -> None:
+    given = [
+        "-c",
+        "a.toml",
+        "--origin=:9000",
+        "--access-log",
+        "--set",
+        "node.insecure=false",
+        "--memory=4G",
+    ]
+    flags = {
+        "--origin": ":9000",
+        "--access-log": "true",
+        "node.insecure": "false",
+        "--memory": "4G",
+    }
     assert read_flags(given) == (flags, Path("a.toml"), False)
 
 
 @pytest.mark.parametrize(
     ("args", "hint"),
     [
+        (["--log-format", "json"], "--set log.format=VALUE"),
+        (["--set", "log.format"], "--set log.format=VALUE"),
         (["--orign", "x"], "--origin"),
         (["http://localhost:9000"], "neurocache serve --origin http://localhost:9000"),
         (["site.toml"], "neurocache serve --config site.toml"),
@@ -173,6 +188,9 @@ def test_a_leading_option_may_have_a_subcommand_name_as_its_value() -> None:
         ["nc1_SECRET0123456789abcdef"],
         ["join", "nc1_0123456789abcdef", "nc1_SECRET0123456789abcdef"],
         ["serve", "-t", "--origin", "http://user:SECRET@example.org"],
+        ["serve", "-t", "--set", "etcd.password=SECRET"],
+        ["serve", "-t", "--site", "a.test=http://user:SECRET@example.org"],
+        ["serve", "-t", "--set", "\x1b[2J=1"],
         ["serve", "-t", "--region", "\x1b[2J"],
         ["ctl", "health", "--admin", "a..b:1"],
         ["ctl", "get", "k", "--endpoints", "a..b:1"],

@@ -71,7 +71,12 @@ def test_drill_all_three_hosts_are_lost_and_https_is_served_again(
         port = old[0].edge.port
         with running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble:
             root = write(tmp_path / "root.pem", pebble.read_root())
-            acme = ["--acme-directory", pebble.directory_url, "--acme-ca", str(pebble.ca_file)]
+            acme = [
+                "--set",
+                f"https.acme_directory={pebble.directory_url}",
+                "--set",
+                f"https.acme_ca_file={pebble.ca_file}",
+            ]
             site = ["--site", f"{HOST}={origin.url}", "--address", "127.0.0.1"]
             for host, token in zip(
                 old[1:], find_tokens(old[0].run("up", *site, *acme)), strict=True

@@ -17,7 +17,7 @@ from neuro.config import OPTIONS, load_config
 from neuro.config.option_declaration import COMMON_PATHS
 from neuro.errors import AdminError
 from neuro.units import Address
-from tests.cli.parsing import unwrap
+from tests.cli.parsing import parse_context, unwrap
 from tests.ports import reserve_port
 
 if TYPE_CHECKING:
@@ -98,27 +98,26 @@ def test_an_unknown_command_names_the_nearest(capsys: pytest.CaptureFixture[str]
     assert shown.out == ""
 
 
-def test_every_option_has_its_flag_in_the_help(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["serve", "--help-all"]) == exit_codes.OK
-    text = capsys.readouterr().out
-    assert all(f"{option.flag} " in text for option in OPTIONS)
-
-
-def test_short_help_lists_only_common_options(capsys: pytest.CaptureFixture[str]) -> None:
+def test_serve_has_at_most_30_flags_and_hides_none(capsys: pytest.CaptureFixture[str]) -> None:
+    ctx = parse_context(["serve"])
+    names = [
+        name for each in ctx.command.get_params(ctx) for name in (*each.opts, *each.secondary_opts)
+    ]
+    flags = [name for name in names if name.startswith("--")]
+    assert len(flags) <= 30
     assert main(["serve", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
-    shown = {option.path for option in OPTIONS if f"\n│ {option.flag} " in text}
-    assert shown == set(COMMON_PATHS)
-    assert len(COMMON_PATHS) == 21
+    assert [flag for flag in flags if f"\n│ {flag} " not in text] == []
+    assert {option.path for option in OPTIONS if option.flag} == set(COMMON_PATHS)
 
 
 def test_the_help_names_each_variable_that_is_not_the_flag_in_capitals(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """`NEUROCACHE_TLS` belongs to `ctl`, so a node would silently ignore it."""
-    main(["serve", "--help-all"])
+    main(["serve", "--help"])
     text = capsys.readouterr().out
-    for option in OPTIONS:
+    for option in (each for each in OPTIONS if each.flag):
         usual = "NEUROCACHE_" + option.flag.removeprefix("--").replace("-", "_").upper()
         assert option.environment_name in (usual, *text.replace(")", " ").split())
 

@@ -41,7 +41,14 @@ class Host:
         self.port = reserve_port(following=2)
         self.words = ["--config", str(self.file), "--data", str(place / "data")]
         self.words += ["--edge", str(self.edge), "--admin", str(self.admin)]
-        self.words += ["--port", str(self.port), "--cache-size", "16MiB", "--no-prediction"]
+        self.words += [
+            "--port",
+            str(self.port),
+            "--cache-size",
+            "16MiB",
+            "--set",
+            "prediction.enabled=false",
+        ]
 
     def run(self, *args: str, code: int = 0) -> str:
         own = ["--config", str(self.file)] if args[0] == "ctl" else self.words

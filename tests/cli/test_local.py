@@ -88,8 +88,10 @@ def test_doctor_counts_open_files_as_the_node_does(
     """A tunnel has a second connection, to the origin."""
     monkeypatch.setattr("resource.getrlimit", lambda _: (23_000, 23_000))
     args = ["doctor", "--data", str(tmp_path), *free_ports()]
-    assert "LimitNOFILE=26624" in run(capsys, *args, "--edge-tunnels-max", "4096")[1]
-    assert "sufficient for all connections" in run(capsys, *args, "--edge-tunnels-max", "100")[1]
+    assert "LimitNOFILE=26624" in run(capsys, *args, "--set", "edge.tunnels_max=4096")[1]
+    assert (
+        "sufficient for all connections" in run(capsys, *args, "--set", "edge.tunnels_max=100")[1]
+    )
 
 
 def test_doctor_lists_each_configuration_error(
@@ -122,9 +124,9 @@ def test_doctor_checks_member_certificates(tmp_path: Path) -> None:
     write(tmp_path / "own.key", own.key_pem())
     write(tmp_path / "own.pem", own.pem)
     args = {
-        "--cluster-tls-ca": "ca.pem",
-        "--cluster-tls-cert": "own.pem",
-        "--cluster-tls-key": "own.key",
+        "cluster.tls_ca_file": "ca.pem",
+        "cluster.tls_certificate_file": "own.pem",
+        "cluster.tls_key_file": "own.key",
     }
     config = load_config(args, {}, directory=tmp_path).config
     for text, levels in (
@@ -143,7 +145,7 @@ def test_doctor_shows_the_acme_server_error(
     rows = [{**facts, "reason": "no such name", "next_try_at": "2030-01-01T00:00:00Z"}]
     document = json.dumps({"https": {"acme": rows}}).encode()
     monkeypatch.setattr(admin_client, "fetch", lambda *_, **__: (200, document))
-    config = load_config({"--tls": "acme", "--tls-names": "a.example.org"}, {}).config
+    config = load_config({"--tls": "acme", "https.names": "a.example.org"}, {}).config
     (finding,) = check_https(config)
     assert finding.level == "fail"
     assert "no such name" in finding.text
@@ -289,10 +291,10 @@ def test_a_recipe_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> No
         admin,
         "--origin",
         "https://10.0.0.5",
-        "--origin-host",
-        "example.org",
-        "--purge-from",
-        "10.0.0.5",
+        "--set",
+        "origin.host=example.org",
+        "--set",
+        "admin.purge_from=10.0.0.5",
     )
     assert run(capsys, "config", "init", "--for", "wordpress", *args)[0] == exit_codes.OK
     tables = tomllib.loads(Path("neurocache.toml").read_text())

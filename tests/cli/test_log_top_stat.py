@@ -182,7 +182,7 @@ def metric(node: ServedNode, name: str) -> float:
 
 def test_every_access_log_line_has_a_cache_status_and_a_reason(tmp_path: Path) -> None:
     file = tmp_path / "access.log"
-    log = ["--access-log", "--access-log-file", str(file), "--access-log-format", "json"]
+    log = ["--access-log", "--access-log-file", str(file), "--set", "log.access_format=json"]
     log += ["--no-cluster", "--local-writes"]
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *log) as node:
         # Each request with its allowed cache statuses.

@@ -38,11 +38,13 @@ def test_ctl_uses_the_node_and_certificate_of_the_config_file(
     me = issue_client(tmp_path / "ca", "me")
     file = tmp_path / "neurocache.toml"
     file.write_text(
-        f'[node]\nid = 2\n[admin]\nbind = ":{admin}"\n'
+        f'[node]\nid = 2\n[admin]\nbind = "127.0.0.1:{admin}"\n'
         f'[cluster]\nclient_bind = "0.0.0.0:{client}"\ntls_ca_file = "ca/ca.pem"\n'
         'tls_certificate_file = "ca/node-2.pem"\ntls_key_file = "ca/node-2.key"\n'
     )
-    with served(tmp_path, "--admin", f":{admin}", "--raft-bind", f":{raft}") as node:
+    with served(
+        tmp_path, "--admin", f"127.0.0.1:{admin}", "--raft-bind", f"127.0.0.1:{raft}"
+    ) as node:
         assert ctl.run("put", "k", "v", *PATIENT) == exit_codes.OK, ctl.error
         assert ctl.run("members", "add", "3", f"127.0.0.1:{absent}", *PATIENT) == exit_codes.OK
         wait_until(lambda: node.get_json("/api/v1/status")[1]["shared"]["nodes"], "it shares")

@@ -96,5 +96,5 @@ def test_a_shell_completes_commands_options_and_values(shell: str, tmp_path: Pat
     assert complete("ctl members ad") == {"add"}
     assert complete("ctl get --end") == {"--endpoints"}
     assert complete("ctl get k --output json") == {"json", "jsonl"}
-    assert complete("serve --log-format con") == {"console"}
+    assert complete("serve --log-level deb") == {"debug"}
     assert complete("serve --id 2 --mem") == {"--memory"}

@@ -73,7 +73,7 @@ def test_startup_prints_next_steps(tmp_path: Path) -> None:
 
 
 def test_top_fits_the_screen(tmp_path: Path) -> None:
-    args = ("--access-log-clients", "none", "--no-cluster")
+    args = ("--set", "log.access_clients=none", "--no-cluster")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
         for at in range(30):
             request(node.edge, "GET", f"/{'long' * 30}/{at}")

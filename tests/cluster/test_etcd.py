@@ -41,7 +41,7 @@ def origin() -> Iterator[TaggingOrigin]:
 
 @pytest.fixture
 def group(server: EtcdServer, origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
-    words = ("--control-plane", server.url, "--client-bind", "127.0.0.1:0")
+    words = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
     made = SharingCluster(tmp_path, origin, *words)
     try:
         for node in NODES:  # one after the other: on a busy machine each has its own deadline
@@ -151,9 +151,16 @@ def test_new_etcd_ca_is_trusted_without_a_restart(origin: TaggingOrigin, tmp_pat
         scheme="https",
     )
     server.start()
-    words = ["--control-plane", server.url, "--client-bind", "127.0.0.1:0"]
-    words += ["--etcd-ca", str(used / "ca.pem"), "--etcd-cert", str(used / "client-edge.pem")]
-    group = SharingCluster(tmp_path, origin, *words, "--etcd-key", str(used / "client-edge.key"))
+    words = ["--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0"]
+    words += [
+        "--set",
+        f"etcd.tls_ca_file={used / 'ca.pem'}",
+        "--set",
+        f"etcd.tls_certificate_file={used / 'client-edge.pem'}",
+    ]
+    group = SharingCluster(
+        tmp_path, origin, *words, "--set", f"etcd.tls_key_file={used / 'client-edge.key'}"
+    )
     try:
         node = group.spawn(1)
         node.wait_until_ready()

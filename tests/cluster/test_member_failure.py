@@ -42,7 +42,12 @@ class Cluster:
         peers = ",".join(f"{n}=127.0.0.1:{self.ports[n][0]}/{self.ports[n][1]}" for n in {1, node})
         url = f"http://127.0.0.1:{self.origin.server_address[1]}"
         words = ["--id", str(node), "--threads", "1", "--origin", url, "--peers", peers]
-        words += ["--zone", "cdn.example.test", "--dns-bind", f"127.0.0.1:{self.dns_ports[node]}"]
+        words += [
+            "--zone",
+            "cdn.example.test",
+            "--set",
+            f"dns.bind=127.0.0.1:{self.dns_ports[node]}",
+        ]
         self.nodes[node] = ServedNode(place, *words, *(["--join"] if node > 1 else []))
         return self.nodes[node]
 

@@ -32,7 +32,7 @@ but much less often on a busy host.
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    extra = ("--drain-delay", DRAIN_DELAY)
+    extra = ("--set", f"node.drain_delay={DRAIN_DELAY}")
     with running_cluster(tmp_path, count=3, memory="32MiB", extra=extra) as running:
         yield running
 

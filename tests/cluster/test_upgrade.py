@@ -68,7 +68,7 @@ priority_paths = ["/checkout*"]
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     config = tmp_path / "old.toml"
     config.write_text(CONFIG, encoding="utf-8")
-    extra = ("--drain-delay", "2s", "--config", str(config))
+    extra = ("--set", "node.drain_delay=2s", "--config", str(config))
     with running_cluster(tmp_path, count=3, memory="32MiB", extra=extra, program=OLDER) as running:
         yield running
 

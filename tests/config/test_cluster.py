@@ -10,6 +10,7 @@ from neuro.config import Config, load_config
 from neuro.config.value_types import CONTROL_PLANE, PEERS, Peer
 from neuro.errors import ConfigError, UnitError
 from neuro.units import Address
+from tests.config.flags import make_flags
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -18,7 +19,7 @@ THREE = "1=10.0.0.1:7001,2=10.0.0.2:7002/9002,3=db.example:7003"
 
 
 def load(directory: Path, **flags: str) -> Config:
-    given = {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
+    given = make_flags(**flags)
     return load_config(given, {}, directory=directory).config
 
 
@@ -71,9 +72,11 @@ def test_member_listens_on_its_advertised_address(tmp_path: Path) -> None:
 def test_plaintext_is_allowed_on_loopback_only(tmp_path: Path) -> None:
     faults = errors_of(tmp_path, id="1", peers=THREE)
     assert faults == ["cluster.client_bind", "cluster.raft_bind"]
-    for name in ("ca", "cert", "key"):
+    for name in ("ca", "certificate", "key"):
         (tmp_path / name).touch(mode=0o600)
-    files = {f"cluster_tls_{name}": str(tmp_path / name) for name in ("ca", "cert", "key")}
+    files = {
+        f"cluster__tls_{name}_file": str(tmp_path / name) for name in ("ca", "certificate", "key")
+    }
     assert load(tmp_path, id="1", peers=THREE, **files).cluster.tls_key_file == tmp_path / "key"
 
 
@@ -83,19 +86,21 @@ def test_a_member_listens_on_a_numeric_address(tmp_path: Path) -> None:
 
 
 def test_certificates_come_in_threes_and_keys_are_private(tmp_path: Path) -> None:
-    for name, mode in (("ca", 0o644), ("cert", 0o644), ("key", 0o644)):
+    for name, mode in (("ca", 0o644), ("certificate", 0o644), ("key", 0o644)):
         (tmp_path / name).touch()
         (tmp_path / name).chmod(mode)
-    files = {f"cluster_tls_{name}": str(tmp_path / name) for name in ("ca", "cert", "key")}
+    files = {
+        f"cluster__tls_{name}_file": str(tmp_path / name) for name in ("ca", "certificate", "key")
+    }
     assert errors_of(tmp_path, **files) == ["cluster.tls_key_file"]
     (tmp_path / "key").chmod(0o600)
     load(tmp_path, **files)
-    missing = errors_of(tmp_path, cluster_tls_ca=files["cluster_tls_ca"])
+    missing = errors_of(tmp_path, cluster__tls_ca_file=files["cluster__tls_ca_file"])
     assert missing == ["cluster.tls_certificate_file", "cluster.tls_key_file"]
 
 
 def test_quic_needs_certificates(tmp_path: Path) -> None:
-    assert errors_of(tmp_path, raft_transport="quic") == ["cluster.transport"]
+    assert errors_of(tmp_path, cluster__transport="quic") == ["cluster.transport"]
 
 
 def test_initial_members_are_listed_and_joining_needs_a_peer(tmp_path: Path) -> None:
@@ -105,14 +110,16 @@ def test_initial_members_are_listed_and_joining_needs_a_peer(tmp_path: Path) -> 
 
 
 def test_cluster_options_are_ignored_without_the_kv_store(tmp_path: Path) -> None:
-    assert not load(tmp_path, cluster="false", raft_transport="quic", join="true").cluster.enabled
+    assert not load(
+        tmp_path, cluster__enabled="false", cluster__transport="quic", join="true"
+    ).cluster.enabled
 
 
 def test_control_plane_is_raft_or_an_etcd_url(tmp_path: Path) -> None:
     assert load(tmp_path).cluster.control_plane == ()
-    assert load(tmp_path, control_plane="raft").cluster.control_plane == ()
+    assert load(tmp_path, cluster__control_plane="raft").cluster.control_plane == ()
     text = "etcd://127.0.0.1:2379,[::1]:2380"
-    endpoints = load(tmp_path, control_plane=text).cluster.control_plane
+    endpoints = load(tmp_path, cluster__control_plane=text).cluster.control_plane
     assert endpoints == (Address("127.0.0.1", 2379), Address("::1", 2380))
     assert CONTROL_PLANE.format(endpoints) == text
     assert CONTROL_PLANE.format(()) == "raft"
@@ -132,24 +139,32 @@ def test_invalid_control_plane_is_rejected_with_an_example(text: str) -> None:
 
 def test_options_that_conflict_with_etcd_are_reported(tmp_path: Path) -> None:
     etcd = "etcd://127.0.0.1:2379"
-    assert errors_of(tmp_path, control_plane=etcd, peers="1=127.0.0.1:7001", join="true") == [
+    assert errors_of(
+        tmp_path, cluster__control_plane=etcd, peers="1=127.0.0.1:7001", join="true"
+    ) == [
         "cluster.join",
         "cluster.peers",
     ]
-    assert errors_of(tmp_path, control_plane="etcd://10.0.0.1:2379") == ["cluster.control_plane"]
-    load(tmp_path, control_plane="etcd://10.0.0.1:2379", insecure="true")
+    assert errors_of(tmp_path, cluster__control_plane="etcd://10.0.0.1:2379") == [
+        "cluster.control_plane"
+    ]
+    load(tmp_path, cluster__control_plane="etcd://10.0.0.1:2379", insecure="true")
     secret = tmp_path / "secret"
     secret.write_text("pass")
     secret.chmod(0o600)
     missing = "etcd.password_file"
-    assert errors_of(tmp_path, control_plane=etcd, etcd_user="me") == [missing]
-    load(tmp_path, control_plane=etcd, etcd_user="me", etcd_password_file=str(secret))
+    assert errors_of(tmp_path, cluster__control_plane=etcd, etcd__user="me") == [missing]
+    load(tmp_path, cluster__control_plane=etcd, etcd__user="me", etcd__password_file=str(secret))
     secret.chmod(0o644)
-    given = {"etcd_user": "me", "etcd_password_file": str(secret)}
-    assert errors_of(tmp_path, control_plane=etcd, **given) == [missing]
-    assert errors_of(tmp_path, control_plane=etcd, etcd_cert=str(secret)) == [
+    given = {"etcd__user": "me", "etcd__password_file": str(secret)}
+    assert errors_of(tmp_path, cluster__control_plane=etcd, **given) == [missing]
+    assert errors_of(
+        tmp_path, cluster__control_plane=etcd, etcd__tls_certificate_file=str(secret)
+    ) == [
         "etcd.tls_ca_file",
         "etcd.tls_key_file",
     ]
     everywhere = {"content_bind": "0.0.0.0:7501", "insecure": "true"}
-    assert errors_of(tmp_path, control_plane=etcd, **everywhere) == ["sharing.content_bind"]
+    assert errors_of(tmp_path, cluster__control_plane=etcd, **everywhere) == [
+        "sharing.content_bind"
+    ]

@@ -45,10 +45,10 @@ def test_rules_without_a_site_are_for_the_origin(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("server", ["acme-v02", "acme-staging-v02"])
 def test_lets_encrypt_is_not_used_for_a_private_name(tmp_path: Path, server: str) -> None:
-    flags = {"--tls": "acme", "--tls-names": "app.internal"}
-    flags["--acme-directory"] = f"https://{server}.api.letsencrypt.org/directory"
+    flags = {"--tls": "acme", "https.names": "app.internal"}
+    flags["https.acme_directory"] = f"https://{server}.api.letsencrypt.org/directory"
     (fault,) = errors_of(tmp_path, flags=flags)
-    assert "`--acme-directory URL`" in fault
+    assert "`--set https.acme_directory=URL`" in fault
 
 
 @pytest.mark.parametrize(
@@ -233,8 +233,8 @@ def test_cross_option_constraints_are_checked(tmp_path: Path) -> None:
             "--admin": "127.0.0.1:7000",
             "--origin": "http://127.0.0.1:7000",
             "--memory": "8MiB",
-            "--object-bytes-max": "9MiB",
-            "--cache-default-ttl": "1500ms",
+            "cache.object_bytes_max": "9MiB",
+            "cache.default_ttl": "1500ms",
             "--token-file": str(tmp_path),
         },
     )
@@ -248,12 +248,12 @@ def test_cross_option_constraints_are_checked(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "flags", [{}, {"--join": "true", "--peers": "2=127.0.0.1:7002", "--witness": "true"}]
+    "flags", [{}, {"--join": "true", "--peers": "2=127.0.0.1:7002", "cluster.witness": "true"}]
 )
 def test_voters_and_witnesses_cannot_leave_on_shutdown(
     tmp_path: Path, flags: dict[str, str]
 ) -> None:
-    (error,) = errors_of(tmp_path, flags={"--leave-on-shutdown": "true", **flags})
+    (error,) = errors_of(tmp_path, flags={"cluster.leave_on_shutdown": "true", **flags})
     assert "cluster.leave_on_shutdown: requires etcd, or a learner" in error
 
 
@@ -306,7 +306,12 @@ def test_an_origin_with_a_port_needs_no_scheme(tmp_path: Path, text: str, url: s
 
 @pytest.mark.parametrize(
     ("text", "host"),
-    [(":80", "127.0.0.1"), ("localhost:80", "127.0.0.1"), ("*:80", "0.0.0.0"), ("[::1]:80", "::1")],
+    [
+        ("80", "127.0.0.1"),
+        ("localhost:80", "127.0.0.1"),
+        ("0.0.0.0:80", "0.0.0.0"),
+        ("[::1]:80", "::1"),
+    ],
 )
 def test_listener_without_a_port_gets_the_default(tmp_path: Path, text: str, host: str) -> None:
     flags = {"--edge": text, "--insecure": "yes"}
@@ -322,7 +327,7 @@ def test_peers_may_be_on_localhost(tmp_path: Path) -> None:
 
 def test_names_of_options_are_unique_and_formats_read_back(tmp_path: Path) -> None:
     assert len({option.path for option in OPTIONS}) == len(OPTIONS)
-    assert len({option.flag for option in OPTIONS}) == len(OPTIONS)
+    assert len({option.environment_name for option in OPTIONS}) == len(OPTIONS)
     for value in load_config({}, {}, directory=tmp_path).values:
         if value.value is not None:
             assert value.option.kind.parse(value.option.format(value.value)) == value.value
@@ -365,6 +370,6 @@ def test_the_page_in_the_repository_is_up_to_date() -> None:
 def test_every_option_says_why_its_default_is_what_it_is() -> None:
     text = render_reference()
     for option in OPTIONS:
-        assert f"`{option.flag}`" in text
+        assert f"`{option.environment_name}`" in text
         assert option.help
         assert option.reason or option.default is None, option.path

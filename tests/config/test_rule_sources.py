@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.config import LoadedConfig, key_lines, load_config, rule_sources
+from tests.config.flags import make_flags
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,7 +22,7 @@ MARK = "# here"
 
 def load(directory: Path, text: str, **flags: str) -> LoadedConfig:
     (directory / "neurocache.toml").write_text(text)
-    given = {f"--{name}": value for name, value in flags.items()}
+    given = make_flags(**flags)
     return load_config({"--data": str(directory), **given}, {}, directory=directory)
 
 
@@ -64,11 +65,11 @@ def test_rule_is_located(text: str, name: str, index: int, tmp_path: Path) -> No
 
 def test_rules_without_a_site_and_node_settings_are_located(tmp_path: Path) -> None:
     text = '[https]\ncertificates = "auto"\nredirect = true\n[[site.bypass]]\n[[site.bypass]]\n'
-    loaded = load(tmp_path, text, origin=ORIGIN, hsts="5m")
+    loaded = load(tmp_path, text, origin=ORIGIN, https__hsts="5m")
     locator, (site,) = loaded.make_rule_locator(), loaded.config.sites
     assert str(locator.locate(site, "bypass", 1)) == "`[[site.bypass]]` at neurocache.toml:5"
     assert locator.locate(site, "https.redirect", 0).location == "neurocache.toml:3"
-    assert locator.locate(site, "https.hsts", 0).location == "--hsts"
+    assert locator.locate(site, "https.hsts", 0).location == "--set"
 
 
 def test_site_of_another_configuration_has_no_location(tmp_path: Path) -> None:

@@ -214,7 +214,7 @@ def run_against(root: Path, base_url: str, ids: Sequence[str] = ()) -> list[Row]
 
 
 def run_on_node(directory: Path, profile: str, protocol: str, root: Path) -> list[Row]:
-    """Run the suite against `neurocache serve --origin ... --profile PROFILE`.
+    """Run the suite against `neurocache serve --origin ... --set cache.profile=PROFILE`.
 
     A test that fails unexpectedly is retried in isolation, because a busy host may stretch the
     suite's pauses beyond what its tests tolerate.
@@ -222,7 +222,9 @@ def run_on_node(directory: Path, profile: str, protocol: str, root: Path) -> lis
     directory.mkdir(parents=True, exist_ok=True)
     with (
         running_origin(root, directory) as origin,
-        served(directory, "--origin", origin, "--no-cluster", "--profile", profile) as node,
+        served(
+            directory, "--origin", origin, "--no-cluster", "--set", f"cache.profile={profile}"
+        ) as node,
         contextlib.ExitStack() as stack,
     ):
         url = f"http://{node.edge}"

@@ -25,6 +25,7 @@ from neuro.server.startup_resources import RestoreLogger
 from neuro.storage import ObjectStore, RestoreStatus
 from neuro.units import Address
 from tests.admin.conftest import run_admin
+from tests.config.flags import make_flags
 from tests.nodes.node_process import served
 from tests.ports import reserve_port
 from tests.slab.slab_driver import MIB
@@ -39,7 +40,7 @@ def in_memory() -> Iterator[Path]:
 
 def examine(folder: Path, **flags: str) -> list[CheckResult]:
     given = {"--data": str(folder / "data"), "--admin": f"127.0.0.1:{reserve_port()}"}
-    given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
+    given |= make_flags(**flags)
     return [*check_cache(load_config(given, {}, directory=folder).config)]
 
 

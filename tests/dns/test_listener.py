@@ -12,7 +12,7 @@ import pytest
 from neuro.cli.local.dns_delegation import is_authoritative
 from neuro.cli.setup.install_layout import Home, check
 from neuro.dns.listener import STREAMS_MAX, NameServer
-from neuro.dns.peer_probes import detect_public_addresses
+from neuro.dns.peer_probes import detect_public_addresses, get_bind_addresses
 from neuro.errors import ConfigError
 from neuro.units import Address
 from tests.dns.dns_client import ZONE, pack_query, read_values, send_query
@@ -105,11 +105,20 @@ async def test_address_from_the_hosts_file_is_not_advertised() -> None:
     assert await detect_public_addresses(check(settings | AS_JOINED)) == ("192.0.2.7",)
 
 
-def test_unusable_edge_address_is_not_advertised() -> None:
+def test_unusable_edge_address_is_not_advertised(monkeypatch: pytest.MonkeyPatch) -> None:
     both = {"dns.addresses": "192.0.2.7,2001:db8::7"}
     with pytest.raises(ConfigError) as refused:
         check(both)
     assert "2001:db8::7" in refused.value.faults[0]
-    home = Home.find(["--dns-addresses", both["dns.addresses"]], 7001)
-    also = check(home.make_settings("192.0.2.7") | AS_JOINED).edge.extra_binds
-    assert sorted(map(str, also)) == ["0.0.0.0:80", "[::]:443", "[::]:80"]
+    home = Home.find(["--set", f"dns.addresses={both['dns.addresses']}"], 7001)
+    monkeypatch.setattr("neuro.config.value_types.has_ipv6", lambda: True)
+    edge = check(home.make_settings("192.0.2.7") | AS_JOINED).edge
+    assert [*map(str, (edge.bind, *edge.extra_binds))] == ["[::]:443", "[::]:80"]
+
+
+@pytest.mark.parametrize("host", ["192.0.2.7", "[2001:db8::7]"])
+async def test_a_node_on_all_addresses_advertises_its_peer_address(host: str) -> None:
+    settings = {"cluster.peers": f"1={host}:7001", "edge.bind": "[::]:443", "dns.bind": "[::]:53"}
+    config = check(settings | AS_JOINED)
+    assert await detect_public_addresses(config) == (host.strip("[]"),)
+    assert [*map(str, get_bind_addresses(config, ()))] == ["0.0.0.0:53", "[::]:53"]

@@ -169,7 +169,7 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
 def test_standalone_node_responds_with_its_own_address(tmp_path: Path) -> None:
     server = ("127.0.0.1", reserve_port())
     write(tmp_path / "neurocache.toml", f'[zone]\nname = "{ZONE}"\n'.encode())
-    with served(tmp_path, "--no-cluster", "--dns-bind", f"127.0.0.1:{server[1]}"):
+    with served(tmp_path, "--no-cluster", "--set", f"dns.bind=127.0.0.1:{server[1]}"):
         wait_until(
             lambda: read_values(send_query(server, pack_query())) == ["127.0.0.1"], "an answer"
         )
@@ -181,7 +181,7 @@ def test_standalone_node_serves_once_it_has_a_zone_and_its_port(tmp_path: Path) 
     file = write(tmp_path / "neurocache.toml", b"")
     # One unavailable address does not affect the other.
     binds = f"192.0.2.7:{server[1]},127.0.0.1:{server[1]}"
-    args = ("--no-cluster", "--dns-bind", binds, "--dns-responses-per-s", "1")
+    args = ("--no-cluster", "--set", f"dns.bind={binds}", "--set", "dns.responses_per_s=1")
     with served(tmp_path, *args) as node, contextlib.ExitStack() as stack:
 
         def describe() -> dict[str, object]:

@@ -23,8 +23,8 @@ from tests.ranges import Span, parse_range
 Start = Callable[..., contextlib.AbstractContextManager[Target]]
 MIB = 1 << 20
 SHORT = (
-    *("--edge-header-timeout", "1s", "--edge-body-timeout", "1s"),
-    *("--edge-send-timeout", "1s", "--edge-idle-timeout", "1s"),
+    *("--set", "edge.header_timeout=1s", "--set", "edge.body_timeout=1s"),
+    *("--set", "edge.send_timeout=1s", "--set", "edge.idle_timeout=1s"),
 )
 
 
@@ -308,7 +308,7 @@ def test_flood_of_unique_urls_neither_stops_hits_nor_mixes_bodies(start_target: 
 @pytest.mark.slow
 def test_out_of_memory_for_readers_of_many_large_objects_is_no_failure(start_target: Start) -> None:
     """Attack 46: slow readers pin all memory, and other responses pass through uncached."""
-    with start_target("--memory", "8MiB", "--object-bytes-max", "2MiB") as target:
+    with start_target("--memory", "8MiB", "--set", "cache.object_bytes_max=2MiB") as target:
         target.origin.default = lambda request: request.send(
             build_response(big_body(request.target), FRESH)
         )
@@ -336,7 +336,10 @@ def big_body(path: bytes) -> bytes:
 @pytest.mark.slow
 def test_connections_beyond_the_limit_get_an_error(start_target: Start) -> None:
     """Attack 37."""
-    with start_target("--edge-connections-max", "50") as target, contextlib.ExitStack() as stack:
+    with (
+        start_target("--set", "edge.connections_max=50") as target,
+        contextlib.ExitStack() as stack,
+    ):
         for _ in range(50):  # These must be busy, because idle connections would be evicted.
             client = stack.enter_context(contextlib.closing(target.client()))
             client.send(b"GET / HTTP/1.1\r\n")

@@ -48,7 +48,7 @@ def test_the_life_of_a_url_is_reported(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text(TOKEN)
     token.chmod(0o600)
-    args = ("--no-cluster", "--purge-token-file", str(token))
+    args = ("--no-cluster", "--set", f"admin.purge_token_file={token}")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
         url = f"http://{node.edge}/fresh"
         assert explain(node, url)["decision"]["reason"] == "uri-miss"

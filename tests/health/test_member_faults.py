@@ -65,7 +65,7 @@ class Cluster:
         if not place.exists():
             place.mkdir()
             (place / "origin.sock").symlink_to("../origin.sock")
-        if "--control-plane" in args:
+        if any(arg.startswith("cluster.control_plane=") for arg in args):
             args = (*args, "--config", str(self.directory / "sites.toml"))
         own = ("--id", str(node), "--region", f"r{node}", "--threads", "1")
         self.nodes[node] = ServedNode(place, *own, *args)
@@ -143,7 +143,7 @@ def lone_voter(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]
 def lone_etcd_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     """A node that leaves on shutdown and cannot reach etcd. It waits like `lone_voter`."""
     etcd = f"etcd://127.0.0.1:{reserve_ports(1)[0]}"
-    args = ("--control-plane", etcd, "--leave-on-shutdown")
+    args = ("--set", f"cluster.control_plane={etcd}", "--set", "cluster.leave_on_shutdown=true")
     node = ServedNode(tmp_path_factory.mktemp("etcd-node"), *args)
     yield node
     node.process.kill()
@@ -152,10 +152,17 @@ def lone_etcd_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedN
 
 def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Cluster) -> None:
     for node in (1, 2, 3):
-        sites = ("--shared-config", "--initial-config", "../sites.toml")
+        sites = (
+            "--set",
+            "cluster.shared_config=true",
+            "--set",
+            "cluster.initial_config=../sites.toml",
+        )
         cluster.spawn(node, *cluster.format_peers(1, 2, 3), *sites)
     for node in (4, 5):
-        cluster.spawn(node, *cluster.format_peers(1, 2, 3, node), "--join", "--witness")
+        cluster.spawn(
+            node, *cluster.format_peers(1, 2, 3, node), "--join", "--set", "cluster.witness=true"
+        )
     for node, running in cluster.nodes.items():
         if node > 3:
             addresses = (f"127.0.0.1:{port}" for port in cluster.ports[node])
@@ -285,7 +292,7 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
         etcd.start()
         stack.callback(etcd.kill)
         for node in (1, 2):
-            cluster.spawn(node, "--control-plane", etcd.url)
+            cluster.spawn(node, "--set", f"cluster.control_plane={etcd.url}")
         for running in cluster.nodes.values():
             running.wait_until_ready()
         cluster.wait_for_states("up up", on=(1, 2))
@@ -297,7 +304,7 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
         # Without a snapshot, etcd has no trace of the lease. Only the reports name the member.
         wait_until(lambda: b'"last_seen":[[2,' in read_values(etcd), "the report of node 1")
         cluster.kill(1)
-        cluster.spawn(1, "--control-plane", etcd.url).wait_until_ready()
+        cluster.spawn(1, "--set", f"cluster.control_plane={etcd.url}").wait_until_ready()
         assert "node 2 is down: last seen" in cluster.run(1, "ctl", "status")
         assert cluster.read_members(1)[2]["region"] == "r2"
         cluster.run(1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
@@ -318,7 +325,10 @@ def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster)
 
 def test_a_learner_that_shuts_down_is_not_a_fault_but_a_voter_is(cluster: Cluster) -> None:
     cluster.spawn(1, *cluster.format_peers(1)).wait_until_ready()
-    args = {n: (*cluster.format_peers(1, n), "--join", "--leave-on-shutdown") for n in (2, 3, 4)}
+    args = {
+        n: (*cluster.format_peers(1, n), "--join", "--set", "cluster.leave_on_shutdown=true")
+        for n in (2, 3, 4)
+    }
     for node, options in ((2, ()), (3, ()), (4, ("--learner",))):
         addresses = [f"127.0.0.1:{port}" for port in cluster.ports[node]]
         add = ("members", "add", str(node), *addresses, *options)
@@ -353,7 +363,13 @@ def test_a_node_on_etcd_that_shuts_down_is_not_a_fault(cluster: Cluster) -> None
         etcd.start()
         stack.callback(etcd.kill)
         for node in (1, 2):
-            cluster.spawn(node, "--control-plane", etcd.url, "--leave-on-shutdown")
+            cluster.spawn(
+                node,
+                "--set",
+                f"cluster.control_plane={etcd.url}",
+                "--set",
+                "cluster.leave_on_shutdown=true",
+            )
         for running in cluster.nodes.values():
             running.wait_until_ready()
         cluster.wait_for_states("up up", on=(1,))

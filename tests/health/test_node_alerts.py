@@ -90,7 +90,7 @@ def test_a_surge_overloads_the_origin_and_then_the_node(tmp_path: Path) -> None:
     with RecordingOrigin() as origin, contextlib.ExitStack() as stack:
         origin.default = work
         write(tmp_path / "data" / "baseline-latency", json.dumps({origin.url: [0.01, 0]}).encode())
-        limit = ("--edge-requests-in-flight-max", "100")
+        limit = ("--set", "edge.requests_in_flight_max=100")
         node = stack.enter_context(served(tmp_path, "--origin", origin.url, "--no-cluster", *limit))
         with observe(node) as healthy:
             assert node.get("/")[0] == 200
@@ -114,8 +114,13 @@ def test_a_surge_overloads_the_origin_and_then_the_node(tmp_path: Path) -> None:
 def test_certificates_that_are_about_to_expire(tmp_path: Path) -> None:
     ca.init_ca(tmp_path / "ca")
     files = ca.issue_node(tmp_path / "ca", 1)
-    args = ["--cluster-tls-ca", str(files.ca), "--cluster-tls-cert", str(files.certificate)]
-    args += ["--cluster-tls-key", str(files.key), "--tls", "site.pem"]
+    args = [
+        "--set",
+        f"cluster.tls_ca_file={files.ca}",
+        "--set",
+        f"cluster.tls_certificate_file={files.certificate}",
+    ]
+    args += ["--set", f"cluster.tls_key_file={files.key}", "--tls", "site.pem"]
 
     def observe_with_site_certificate(days: float) -> Observation:
         issued = issue("a.test", names=("a.test",), days=days)

@@ -183,7 +183,11 @@ def test_values_in_the_guide_give_a_valid_configuration(example: str, tmp_path: 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "ordinal", "expected"),
-    [({}, 0, "--id 1 "), ({}, 3, "--join --leave-on-shutdown"), (ETCD, 0, "etcd://etcd:2379")],
+    [
+        ({}, 0, "--id 1 "),
+        ({}, 3, "--join --set cluster.leave_on_shutdown=true"),
+        (ETCD, 0, "etcd://etcd:2379"),
+    ],
     ids=["voter", "learner", "etcd"],
 )
 def test_start_script_passes_options_that_the_node_accepts(

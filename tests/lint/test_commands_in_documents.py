@@ -83,7 +83,7 @@ def check(args: list[str]) -> None:
     if args[0] == "serve" or ctx.ignore_unknown_options:
         flags, _, _ = read_flags(args[1:] if args[0] == "serve" else ctx.args)
         for option in OPTIONS:
-            text = flags.get(option.flag)
+            text = flags.get(option.path, flags.get(option.flag))
             if text is not None and not re.fullmatch(r"[A-Z_,]+", text):
                 option.kind.parse(text)
 

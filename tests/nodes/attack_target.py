@@ -16,7 +16,7 @@ from tests.nodes.recording_origin import RecordingOrigin
 HOST = b"Host: site.test\r\n"
 LOCAL = b"Host: localhost\r\n"
 FRESH = b"Cache-Control: max-age=600"
-OBJECTS_ON_ALL_HOSTS = ("--object-hosts", "*")
+OBJECTS_ON_ALL_HOSTS = ("--set", "objects.hosts=*")
 _numbers = itertools.count()
 
 

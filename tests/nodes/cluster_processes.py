@@ -66,7 +66,7 @@ class ProcessCluster:
         args = [
             *("--id", str(node), "--data", str(directory / "data"), "--memory", "8MiB"),
             *("--threads", "1", "--edge", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
-            *("--log-format", "json", "--raft-transport", self._transport),
+            *("--set", "log.format=json", "--set", f"cluster.transport={self._transport}"),
             *("--peers", self.peers_text(initial_members)),
             *("--raft-bind", f"127.0.0.1:{self.raft_ports[node]}"),
             *("--client-bind", f"127.0.0.1:{self.client_ports[node]}"),
@@ -76,8 +76,13 @@ class ProcessCluster:
             args.append("--join")
         tls = self._tls.get(node)
         if tls is not None:
-            args += ["--cluster-tls-ca", str(tls.ca), "--cluster-tls-cert", str(tls.certificate)]
-            args += ["--cluster-tls-key", str(tls.key)]
+            args += [
+                "--set",
+                f"cluster.tls_ca_file={tls.ca}",
+                "--set",
+                f"cluster.tls_certificate_file={tls.certificate}",
+            ]
+            args += ["--set", f"cluster.tls_key_file={tls.key}"]
         with (directory / "log.jsonl").open("ab") as log:
             self._killed.discard(node)
             self.processes[node] = subprocess.Popen(

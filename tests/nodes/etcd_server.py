@@ -33,7 +33,7 @@ class EtcdServer:
 
     @property
     def url(self) -> str:
-        """The value for `--control-plane`."""
+        """The value for `cluster.control_plane`."""
         return f"etcd://{self.address}"
 
     @property

@@ -118,7 +118,7 @@ class ServedNode:
         self.output_file = directory / "output.txt"
         command = [*launcher, *program, "serve"]
         command += ["--memory", memory] if memory else []
-        command += ["--data", str(directory / "data"), "--log-format", "json", *args]
+        command += ["--data", str(directory / "data"), "--set", "log.format=json", *args]
         if "--edge" not in args:
             command += ["--edge", "127.0.0.1:0"]
         if "--admin" not in args:

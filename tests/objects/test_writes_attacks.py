@@ -128,7 +128,7 @@ def test_configured_token_is_required_on_loopback_too(start_target: Start, tmp_p
 @pytest.mark.slow
 def test_large_object_is_rejected_by_length_and_by_what_arrives(start_target: Start) -> None:
     """Attack 33: the limit also applies to a body of unknown length."""
-    with start_target("--object-bytes-max", "100KiB", "--local-writes") as target:
+    with start_target("--set", "cache.object_bytes_max=100KiB", "--local-writes") as target:
         client = target.client()
         client.send(b"PUT /cache/big HTTP/1.1\r\n" + LOCAL + b"Content-Length: 102401\r\n\r\n")
         assert client.read_response().status == 413

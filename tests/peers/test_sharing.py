@@ -50,7 +50,7 @@ class SharingCluster:
             "--threads",
             "1",
         ]
-        self._words += ["--purge-token-file", str(token), "--local-writes"]
+        self._words += ["--set", f"admin.purge_token_file={token}", "--local-writes"]
         self.nodes: dict[int, ServedNode] = {}
 
     def spawn(self, node: int) -> ServedNode:

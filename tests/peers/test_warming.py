@@ -85,7 +85,7 @@ def test_new_node_is_ready_once_it_has_the_popular_objects(tmp_path: Path) -> No
         origin.default = lambda requested: requested.send(build_response(requested.target, FRESH))
         origin.responses[b"/varies"] = build_response(b"varies", FRESH, b"Vary: Accept-Encoding")
         origin.responses[b"/large"] = build_response(bytes(600_000), FRESH)
-        args = ("--origin", origin.url, "--no-prediction", "--peers")
+        args = ("--origin", origin.url, "--set", "prediction.enabled=false", "--peers")
         first = stack.enter_context(served(tmp_path / "1", *args, peers[0]))
         store = ("--endpoints", f"127.0.0.1:{ports[1]}")
         addresses = [f"127.0.0.1:{port}" for port in ports[2:]]

@@ -55,8 +55,8 @@ def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
         origin.url,
         "--threads",
         "1",
-        "--prediction-time-scale",
-        "450",
+        "--set",
+        "prediction.time_scale=450",
     ]
     made: dict[int, ServedNode] = {}
     try:

@@ -22,7 +22,7 @@ def state(**changes: Any) -> Any:
 
 def test_a_node_that_does_not_predict_says_how_to_begin() -> None:
     (line,) = describe({"enabled": False})
-    assert "--prediction" in line
+    assert "prediction.enabled" in line
 
 
 def test_unused_features_are_omitted() -> None:

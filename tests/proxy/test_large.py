@@ -90,7 +90,7 @@ class Reader(threading.Thread):
 @pytest.mark.slow
 def test_large_body_is_joined_midway_and_stored_whole(tmp_path: Path) -> None:
     origin = SlowOrigin()
-    args = ("--memory", "256MiB", "--object-bytes-max", "120MiB", "--origin", origin.url)
+    args = ("--memory", "256MiB", "--set", "cache.object_bytes_max=120MiB", "--origin", origin.url)
     try:
         with served(tmp_path, *args) as node:
             address = (node.edge.host, node.edge.port)

@@ -307,7 +307,12 @@ async def test_mixed_load_serves_every_body_right_and_frees_its_buffers(
     args += ["--threads", threads, "--local-writes"]
     # A well-behaved client may stall on a busy host and must never be disconnected.
     if not is_honest:
-        args += ["--origin-between-bytes-timeout", "400ms", "--origin-first-byte-timeout", "2s"]
+        args += [
+            "--set",
+            "origin.between_bytes_timeout=400ms",
+            "--set",
+            "origin.first_byte_timeout=2s",
+        ]
     with served(tmp_path, *args) as node:
         load = Load(node.edge.port, seed)
         clients = [asyncio.create_task(load.run_client(number)) for number in range(CLIENT_COUNT)]

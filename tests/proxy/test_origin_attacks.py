@@ -229,7 +229,7 @@ def test_private_responses_are_not_stored(target: Target, lines: tuple[bytes, ..
 @pytest.mark.slow
 def test_default_ttl_of_the_operator_never_overrules_the_origin(start_target: object) -> None:
     """Attack 24: it does not store responses that set cookies either."""
-    with start_target("--cache-default-ttl", "10m") as target:  # type: ignore[operator]
+    with start_target("--set", "cache.default_ttl=10m") as target:  # type: ignore[operator]
         for line in (b"Cache-Control: no-store", b"Cache-Control: private", b"Set-Cookie: a=b"):
             path = target.fresh_path("ttl")
             target.origin.responses[path] = build_response(b"x", line)

@@ -237,7 +237,7 @@ def run_nodes(directory: Path, count: int) -> Iterator[tuple[SharingCluster, Ver
     """Run a cluster whose node 1 has both URLs in its cache."""
     nodes, origin = range(1, count + 1), VersionedOrigin()
     origin.default = origin.respond
-    flags = () if FAULT_S else ("--purge-lag-max", f"{INTERVAL_S}s")
+    flags = () if FAULT_S else ("--set", f"cluster.purge_lag_max={INTERVAL_S}s")
     with origin:
         cluster = SharingCluster(directory, origin, *bootstrap_args(*nodes), *flags)
         try:

@@ -82,7 +82,7 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
 def test_rescued_member_serves_nothing_that_may_have_been_purged(
     origin: TaggingOrigin, tmp_path: Path
 ) -> None:
-    cluster = SharingCluster(tmp_path, origin, "--cluster-name", "rescued")
+    cluster = SharingCluster(tmp_path, origin, "--set", "cluster.name=rescued")
     args = ["cluster", "force-new", str(tmp_path / "1" / "data" / "raft"), "--yes"]
     try:
         cluster.spawn(1).wait_until_ready()
@@ -100,7 +100,7 @@ def test_rescued_member_serves_nothing_that_may_have_been_purged(
 @pytest.mark.needs("etcd", "etcdctl")
 def test_a_node_starts_and_serves_while_etcd_is_down(origin: TaggingOrigin, tmp_path: Path) -> None:
     server = EtcdServer(tmp_path / "etcd")
-    args = ("--control-plane", server.url, "--client-bind", "127.0.0.1:0")
+    args = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
     cluster = SharingCluster(tmp_path, origin, *args)
     try:
         start(cluster, 1)

@@ -77,7 +77,7 @@ def origin() -> Iterator[TaggingOrigin]:
 def words(origin: TaggingOrigin, tmp_path: Path) -> list[str]:
     token = tmp_path / "purge.token"
     token.write_text(TOKEN + "\n")
-    return ["--origin", origin.url, "--no-cluster", "--purge-token-file", str(token)]
+    return ["--origin", origin.url, "--no-cluster", "--set", f"admin.purge_token_file={token}"]
 
 
 def curl(url: str, *more: str) -> tuple[int, str, str]:
@@ -234,13 +234,13 @@ def test_allowed_addresses_purge_without_a_token_and_cannot_be_spoofed(
         (application, {"Via": "1.1 proxy"}, False),
         (application, {"Origin": "http://evil.example"}, False),
     )
-    with served(tmp_path, *args, "--object-hosts", "127.0.0.1") as node:
+    with served(tmp_path, *args, "--set", "objects.hosts=127.0.0.1") as node:
         for client, headers, may in cases:
             before = get(node, "/x")
             status, _, text = request(node.edge, "PURGE", "/x", headers=headers, client=client)
             assert status == (200 if may else 403), (client, headers, text)
             assert (get(node, "/x") != before) == may
-        assert b"`--purge-from 127.0.0.1`" in request(node.edge, "PURGE", "/x")[2]
+        assert b"`--set admin.purge_from=127.0.0.1`" in request(node.edge, "PURGE", "/x")[2]
         assert request(node.edge, "PUT", "/cache/a", b"a", client=application)[0] == 403
         assert request(node.admin, "POST", "/api/v1/purge", b"{}", client=application)[0] == 403
         file.write_text("")

@@ -55,7 +55,7 @@ def words(origin: RecordingOrigin, tmp_path: Path) -> list[str]:
     config.write_text(
         f'[[site]]\nhosts = ["*"]\norigins = ["{origin.url}"]\ncache.slice_bytes = "64KiB"\n'
     )
-    return ["--config", str(config), "--no-cluster", "--purge-token-file", str(token)]
+    return ["--config", str(config), "--no-cluster", "--set", f"admin.purge_token_file={token}"]
 
 
 def read(node: ServedNode, offset: int, *more: str) -> bytes:

@@ -188,7 +188,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
     tmp_path: Path, capsys: Capture
 ) -> None:
     etcd, port, name = EtcdServer(tmp_path / "etcd"), reserve_port(), "a.example.org"
-    words = ("--control-plane", etcd.url)
+    words = ("--set", f"cluster.control_plane={etcd.url}")
     with (
         running_pebble(tmp_path / "pebble", http_port=port, tls_port=port) as pebble,
         revision_cluster(tmp_path, 2, *words) as group,

@@ -139,10 +139,10 @@ def test_a_login_works_behind_tls_and_the_node(tmp_path: Path) -> None:
     # HTTPS.
     words = ("--origin", f"http://127.0.0.1:{origin_port}", "--trusted-proxies", "127.0.0.1")
     nginx = [str(find_program("nginx")), "-e", str(tmp_path / "log"), "-c", str(tmp_path / "conf")]
-    objects = ("--object-hosts", "127.0.0.1")
+    objects = ("--set", "objects.hosts=127.0.0.1")
     with (
         running(application, origin_port),
-        served(tmp_path, *words, *objects, "--no-cluster", "--cache-default-ttl", "1m") as node,
+        served(tmp_path, *words, *objects, "--no-cluster", "--set", "cache.default_ttl=1m") as node,
     ):
         write_configuration(tmp_path, node, port=port, tls_port=tls_port, plain_port=plain_port)
         site = f"https://localhost:{tls_port}"

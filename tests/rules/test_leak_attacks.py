@@ -50,8 +50,8 @@ PROMISES = (
 def test_type_that_the_path_does_not_promise_is_not_stored_where_told_so(
     start_target: Start,
 ) -> None:
-    """Scenario 25, with `--check-content-type`."""
-    with start_target("--check-content-type") as target:
+    """Scenario 25, with `--set cache.check_content_type=true`."""
+    with start_target("--set", "cache.check_content_type=true") as target:
         for number, (tail, media_type, is_stored) in enumerate(PROMISES):
             path = b"/account/%d%b" % (number, tail)
             lines = (FRESH, b"Content-Type: " + media_type) if media_type else (FRESH,)

@@ -83,7 +83,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
             )
         )
         words = ("--config", "sites.toml", "--no-cluster", "--trusted-proxies", "127.0.0.1")
-        with served(directory, *words, "--object-hosts", "objects.test") as running:
+        with served(directory, *words, "--set", "objects.hosts=objects.test") as running:
             yield Target(running, origin)
 
 

@@ -19,6 +19,7 @@ from neuro.config import load_config
 from neuro.errors import StartError
 from tests.cluster.log.fault_disk import FaultDisk
 from tests.cluster.member.in_memory_cluster import InMemoryCluster
+from tests.config.flags import make_flags
 from tests.ports import reserve_port
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ THREE = ",".join(PEERS)
 async def start_member(directory: Path, **flags: str) -> tuple[Options, bool]:
     """The core's options in a node with these flags, and whether suspended time counts there."""
     given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0"}
-    given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
+    given |= make_flags(**flags)
     plane = RaftControlPlane(load_config(given, {}, directory=directory).config)
     await plane.start()
     try:
@@ -49,7 +50,7 @@ async def start_member(directory: Path, **flags: str) -> tuple[Options, bool]:
 @pytest.mark.slow
 @pytest.mark.parametrize("is_requested", [False, True])
 async def test_lease_reads_are_enabled_by_their_flag(tmp_path: Path, is_requested: bool) -> None:
-    flags = {"lease_reads": "true"} if is_requested else {}
+    flags = {"cluster__lease_reads": "true"} if is_requested else {}
     options, counts_suspended = await start_member(tmp_path, data=str(tmp_path), **flags)
     assert counts_suspended == is_requested
     group = InMemoryCluster(3, lambda _: FaultDisk(), options=options)
@@ -76,15 +77,15 @@ async def refuse_start(directory: Path, **flags: str) -> StartError:
 @pytest.mark.parametrize(
     ("flags", "remedy"),
     [
-        ({"id": "5"}, "`--cluster-name rescued`"),
-        ({"id": "6", "cluster_name": "rescued"}, "`--id 5`"),
-        ({"id": "6"}, "`--cluster-name rescued --id 5`"),
+        ({"id": "5"}, "`--set cluster.name=rescued`"),
+        ({"id": "6", "cluster__name": "rescued"}, "`--id 5`"),
+        ({"id": "6"}, "`--set cluster.name=rescued --id 5`"),
     ],
 )
 async def test_a_directory_of_another_member_is_led_to_its_flags(
     tmp_path: Path, flags: dict[str, str], remedy: str
 ) -> None:
-    await start_member(tmp_path, data=str(tmp_path), id="5", cluster_name="rescued")
+    await start_member(tmp_path, data=str(tmp_path), id="5", cluster__name="rescued")
     error = await refuse_start(tmp_path, **flags)
     assert error.hint.startswith(f"start it with {remedy},")
 
@@ -106,13 +107,13 @@ async def test_peers_that_were_removed_since_are_no_reason_not_to_start(tmp_path
     await start_member(tmp_path, data=str(tmp_path), id="1", peers=THREE)
     with closing(RealDisk(tmp_path / "raft")) as disk:
         force_new(disk, "rescued")
-    await start_member(tmp_path, data=str(tmp_path), id="1", peers=THREE, cluster_name="rescued")
+    await start_member(tmp_path, data=str(tmp_path), id="1", peers=THREE, cluster__name="rescued")
 
 
 async def list_members_after_start(directory: Path, **flags: str) -> list[int]:
     """Start node 1 on the directory. No members means that it waits to rejoin its cluster."""
     given = {"--raft-bind": "127.0.0.1:0", "--client-bind": "127.0.0.1:0", "--id": "1"}
-    given |= {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
+    given |= make_flags(**flags)
     plane = RaftControlPlane(load_config(given | {"--data": str(directory)}, {}).config)
     await plane.start()
     try:
@@ -126,7 +127,7 @@ async def list_members_after_start(directory: Path, **flags: str) -> list[int]:
     [
         pytest.param((), {}, [1], id="always alone"),
         pytest.param((2,), {}, [], id="had a peer"),
-        pytest.param((2,), {"cluster_name": "other"}, [1], id="another cluster"),
+        pytest.param((2,), {"cluster__name": "other"}, [1], id="another cluster"),
         pytest.param((2, 3), {"peers": THREE}, [1, 2, 3], id="the initial members"),
         pytest.param((2, 3, 4), {"peers": THREE}, [], id="grown since"),
     ],

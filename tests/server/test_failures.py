@@ -24,7 +24,7 @@ async def fail() -> None:
 async def test_failed_work_of_any_kind_is_counted_and_needs_attention(
     tmp_path: Path, until: Any
 ) -> None:
-    flags = {"--id": "1", "--data": str(tmp_path), "--memory": "32MiB", "--cluster": "false"}
+    flags = {"--id": "1", "--data": str(tmp_path), "--memory": "32MiB", "cluster.enabled": "false"}
     flags |= {"--edge": "127.0.0.1:0", "--admin": "127.0.0.1:0"}
     loaded = load_config(flags, {}, directory=tmp_path)
     logs = start_logs("info", "json", node_id=1, stream=io.StringIO())

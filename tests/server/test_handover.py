@@ -77,7 +77,7 @@ def origin() -> Iterator[RecordingOrigin]:
 @contextlib.contextmanager
 def restartable(directory: Path, *args: str, **options: Any) -> Iterator[ServedNode]:
     """Yield a ready node in its own process group, which is killed afterward."""
-    args = (*args, "--shutdown-timeout", "30m")
+    args = (*args, "--set", "node.shutdown_timeout=30m")
     with served(directory, *args, memory="64MiB", launcher=("setsid",), **options) as node:
         try:
             yield node

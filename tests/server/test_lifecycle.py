@@ -72,7 +72,7 @@ def test_the_second_signal_ends_at_once(tmp_path: Path, number: signal.Signals, 
 def test_the_deadline_cuts_what_does_not_end(tmp_path: Path) -> None:
     with (
         running_origin() as origin,
-        served(tmp_path, "--origin", origin.url, "--shutdown-timeout", "200ms") as node,
+        served(tmp_path, "--origin", origin.url, "--set", "node.shutdown_timeout=200ms") as node,
     ):
         connection = http.client.HTTPConnection(node.edge.host, node.edge.port, timeout=DEADLINE_S)
         connection.request("GET", "/slow")
@@ -87,7 +87,7 @@ def test_the_deadline_cuts_what_does_not_end(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_an_idle_node_stops_without_waiting(tmp_path: Path) -> None:
-    with served(tmp_path, "--shutdown-timeout", "1h") as node:
+    with served(tmp_path, "--set", "node.shutdown_timeout=1h") as node:
         idle = socket.create_connection(node.edge, timeout=DEADLINE_S)
         node.signal(signal.SIGTERM)
         assert node.wait() == 0

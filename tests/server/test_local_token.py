@@ -41,7 +41,7 @@ def run_ctl(node: ServedNode, *words: str, token_file: str = "") -> tuple[int, s
 
 @pytest.mark.slow
 def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> None:
-    objects = ("--object-hosts", "127.0.0.1")
+    objects = ("--set", "objects.hosts=127.0.0.1")
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *objects) as node:
         url = f"http://{node.edge}/fresh"
         wait_until(lambda: "; hit" in request(node.edge, "GET", "/fresh")[1]["cache-status"], "hit")

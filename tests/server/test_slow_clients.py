@@ -271,7 +271,7 @@ def test_frozen_disk_delays_no_body(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_buffered_response_frees_its_connection_slot(tmp_path: Path) -> None:
     with (
-        start_site(tmp_path, "--origin-connections-max=1") as site,
+        start_site(tmp_path, "--set=origin.connections_max=1") as site,
         site.send(path := f"/slot/{LARGE}") as client,
     ):
         site.wait_for_origin(path)
@@ -282,7 +282,7 @@ def test_buffered_response_frees_its_connection_slot(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_node_stops_cleanly_with_a_buffered_response(tmp_path: Path) -> None:
     with (
-        start_site(tmp_path, "--shutdown-timeout=100ms") as site,
+        start_site(tmp_path, "--set=node.shutdown_timeout=100ms") as site,
         site.send(f"/stop/{len(DATA)}"),
     ):
         site.wait_for_spill(BODY_BYTES_MAX)
@@ -294,7 +294,7 @@ def test_node_stops_cleanly_with_a_buffered_response(tmp_path: Path) -> None:
 def test_always_buffers_an_upload_that_expects_continue(tmp_path: Path) -> None:
     headers = ("Expect: 100-continue", f"Content-Length: {2 * MIB}")
     with (
-        start_site(tmp_path, "--edge-request-buffering=always") as site,
+        start_site(tmp_path, "--set=edge.request_buffering=always") as site,
         site.send("/up", *headers, method="POST") as client,
     ):
         assert client.recv(100).startswith(b"HTTP/1.1 100 ")

@@ -25,8 +25,8 @@ encodings = ["gzip"]
 """
 PURGE_TOKEN: Final = "a-token-for-the-purges-of-a-soak"
 _WORDS: Final = (
-    *("--log-level", "info", "--log-format", "json", "--no-cluster"),
-    *("--origin-first-byte-timeout", "1s", "--origin-between-bytes-timeout", "1s"),
+    *("--log-level", "info", "--set", "log.format=json", "--no-cluster"),
+    *("--set", "origin.first_byte_timeout=1s", "--set", "origin.between_bytes_timeout=1s"),
 )
 _START_S: Final = 120.0  # at the lowest priority of a busy machine
 _STOP_S: Final = 30.0
@@ -41,7 +41,7 @@ class CacheNode:
         config = directory / "neurocache.toml"
         token = directory / "purge.token"
         token.write_text(PURGE_TOKEN, encoding="ascii")
-        words = (*words, "--purge-token-file", str(token))
+        words = (*words, "--set", f"admin.purge_token_file={token}")
         config.write_text(_CONFIG.format(port=origin_port) + site_toml, encoding="ascii")
         self.port, admin_port = reserve_port(), reserve_port()
         self._log = directory / "node.log"

@@ -97,10 +97,29 @@ class Cluster:
         words = [
             *("--id", str(node), "--data", str(directory / "data"), "--memory", "8MiB"),
             *("--threads", "1", "--edge", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
-            *("--log-format", "json", "--raft-transport", self._transport, "--peers", peers),
-            *("--raft-bind", raft, "--client-bind", client, "--cluster-tls-ca", str(tls.ca)),
+            *(
+                "--set",
+                "log.format=json",
+                "--set",
+                f"cluster.transport={self._transport}",
+                "--peers",
+                peers,
+            ),
+            *(
+                "--raft-bind",
+                raft,
+                "--client-bind",
+                client,
+                "--set",
+                f"cluster.tls_ca_file={tls.ca}",
+            ),
             *("--content-bind", raft.rpartition(":")[0] + ":0"),
-            *("--cluster-tls-cert", str(tls.certificate), "--cluster-tls-key", str(tls.key)),
+            *(
+                "--set",
+                f"cluster.tls_certificate_file={tls.certificate}",
+                "--set",
+                f"cluster.tls_key_file={tls.key}",
+            ),
         ]
         environment = clean_environment()
         if self._preload is not None:

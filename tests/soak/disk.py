@@ -106,7 +106,12 @@ class Soak:
         return ServedNode(
             self._folder,
             *("--origin", self._origin.url, "--edge", str(self._edge), "--no-cluster"),
-            *("--cache-size", f"{self._options.cache_mib}MiB", "--purge-token-file", "purge.token"),
+            *(
+                "--cache-size",
+                f"{self._options.cache_mib}MiB",
+                "--set",
+                "admin.purge_token_file=purge.token",
+            ),
             memory="",
             launcher=self._group.launcher,
         )

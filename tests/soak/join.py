@@ -176,8 +176,8 @@ def main() -> int:
         machines = Machines(place, network, pebble.read_root())
         stack.callback(machines.kill)
         # Set on the first host only. The others get it from the cluster.
-        authority = {"NEUROCACHE_ACME_DIRECTORY": pebble.directory_url}
-        authority["NEUROCACHE_ACME_CA"] = str(pebble.ca_file)
+        authority = {"NEUROCACHE_HTTPS_ACME_DIRECTORY": pebble.directory_url}
+        authority["NEUROCACHE_HTTPS_ACME_CA_FILE"] = str(pebble.ca_file)
         try:
             third, taken_s = begin(machines, f"http://{outside}:{site.server_port}", authority)
             orders = pebble.log_file.read_text().count("Issued certificate")

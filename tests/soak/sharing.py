@@ -298,9 +298,16 @@ class SharingNodes:
             f"{node}={network.address(node)}/{network.binds(node)[1].rpartition(':')[2]}"
             for node in nodes
         )
-        self._words = ["--peers", peers, "--origin", origin, "--purge-token-file", str(token)]
+        self._words = [
+            "--peers",
+            peers,
+            "--origin",
+            origin,
+            "--set",
+            f"admin.purge_token_file={token}",
+        ]
         self._words += ["--memory", "32MiB", "--threads", "1", "--insecure"]
-        self._words += ["--log-format", "json", "--shutdown-timeout", "5s"]
+        self._words += ["--set", "log.format=json", "--set", "node.shutdown_timeout=5s"]
 
     def host(self, node: int) -> str:
         """A node's address."""
@@ -318,8 +325,13 @@ class SharingNodes:
             *("--data", str(directory / "data"), "--raft-bind", raft, "--client-bind", client),
             *("--edge", f"{self.host(node)}:{EDGE_PORT}"),
             *("--admin", f"{self.host(node)}:{ADMIN_PORT}"),
-            *("--cluster-tls-ca", str(tls.ca), "--cluster-tls-cert", str(tls.certificate)),
-            *("--cluster-tls-key", str(tls.key), *self._words),
+            *(
+                "--set",
+                f"cluster.tls_ca_file={tls.ca}",
+                "--set",
+                f"cluster.tls_certificate_file={tls.certificate}",
+            ),
+            *("--set", f"cluster.tls_key_file={tls.key}", *self._words),
         ]
         with (directory / "log.jsonl").open("ab") as log:
             self.processes[node] = subprocess.Popen(

@@ -31,7 +31,10 @@ _DESCRIPTORS_KEPT: Final = 200
 _CONNECTING_MAX: Final = 256
 _PIECE_BYTES: Final = 1 << 18
 _ARRIVAL_S: Final = 30.0
-_TIMEOUT_FLAGS: Final = ("--origin-first-byte-timeout=5m", "--origin-between-bytes-timeout=5m")
+_TIMEOUT_FLAGS: Final = (
+    "--set=origin.first_byte_timeout=5m",
+    "--set=origin.between_bytes_timeout=5m",
+)
 """The origins share CPUs with the clients, so a slow origin is not the node's fault."""
 SLOW_BYTES_MAX: Final = 1536 << 10
 """What one slow exchange may cost beside the slab (docs/development/internals/edge-engine.md, Memory)."""
@@ -196,7 +199,12 @@ async def stampede(options: argparse.Namespace, directory: Path) -> str:
     origin = PlainOrigin(options.bytes, delay_s=options.delay)
     await origin.start()
     count = str(options.clients + 100)
-    words = ["--edge-connections-max", count, "--edge-requests-in-flight-max", count]
+    words = [
+        "--set",
+        f"edge.connections_max={count}",
+        "--set",
+        f"edge.requests_in_flight_max={count}",
+    ]
     node = CacheNode(directory, origin.port, options.memory, *_TIMEOUT_FLAGS, *words)
     target = b"/cold"
     wanted = wanted_of(target, options.bytes)
@@ -233,7 +241,10 @@ async def slow(options: argparse.Namespace, directory: Path) -> str:
     origin = PlainOrigin(options.bytes)
     await origin.start()
     # What is to be stored is fetched on when its client has left.
-    words = [f"--origin-connections-max={2 * options.clients + 2}", "--shutdown-timeout=1s"]
+    words = [
+        f"--set=origin.connections_max={2 * options.clients + 2}",
+        "--set=node.shutdown_timeout=1s",
+    ]
     # On a busy host this origin counts as overloaded, and queued requests would never reach it.
     site_toml = '[site.overload]\nmode = "off"\n'
     node = CacheNode(

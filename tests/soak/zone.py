@@ -57,9 +57,11 @@ EXCUSED = re.compile("PRIVATE|ONE_ASN|EMPTY_ASN|ERROR_ASN|ONE_PREFIX")
 
 def begin(machines: Machines, origin: str, authority: dict[str, str]) -> None:
     up = f"neurocache up --zone {ZONE} --region eu --site {WWW},*.shop.{ZONE}={origin}"
-    second, third = find_lines(machines.type(1, f"{up} --zone-networks 9.0.0.0/8=us", **authority))
+    second, third = find_lines(
+        machines.type(1, f"{up} --set zone.networks=9.0.0.0/8=us", **authority)
+    )
     machines.type(2, f"{second} --region us")
-    machines.type(3, f"{third} --region asia --dns-responses-per-s 0")
+    machines.type(3, f"{third} --region asia --set dns.responses_per_s=0")
 
 
 def visit(world: World, trusted: ssl.SSLContext, name: str = WWW) -> bytes | None:
@@ -206,8 +208,8 @@ def main() -> int:
         )
         machines = Machines(place, network, pebble.read_root())
         stack.callback(machines.kill)
-        authority = {"NEUROCACHE_ACME_DIRECTORY": pebble.directory_url}
-        authority["NEUROCACHE_ACME_CA"] = str(pebble.ca_file)
+        authority = {"NEUROCACHE_HTTPS_ACME_DIRECTORY": pebble.directory_url}
+        authority["NEUROCACHE_HTTPS_ACME_CA_FILE"] = str(pebble.ca_file)
         try:
             begin(machines, f"http://{outside}:{site.server_port}", authority)
             trusted = ssl.create_default_context(cadata=pebble.read_root().decode())

@@ -75,7 +75,7 @@ for it and alert on it. Variable data goes into fields. Individual requests are 
 
 ## Format
 
-Set the format with `--log-format` (`log.format`). The default, `auto`, uses `console` on a terminal
+Set the format with `log.format`. The default, `auto`, uses `console` on a terminal
 and `json` otherwise. This is the same record in both formats:
 
 ```text

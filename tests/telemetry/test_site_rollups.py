@@ -236,7 +236,7 @@ def test_a_clock_that_was_far_ahead_or_behind_moves_no_other_count(
     clock: Path,  # noqa: F811
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    words = ("--origin", "http://127.0.0.1:1", "--no-cluster", "--no-prediction")
+    words = ("--origin", "http://127.0.0.1:1", "--no-cluster", "--set", "prediction.enabled=false")
     for count, wall_s in ((1, 800 * DAY_S), (2, 0), (3, -800 * DAY_S)):
         step(clock, wall_s=wall_s)
         with served(tmp_path, *words) as node:

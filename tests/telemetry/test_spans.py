@@ -109,8 +109,8 @@ def test_a_traced_miss_names_the_origin_and_the_store(tmp_path: Path) -> None:
         collector.responses[b"/v1/traces"] = build_response(
             b"{}", b"Content-Type: application/json"
         )
-        words = ("--no-cluster", "--no-prediction", "--traces-sample", "0")
-        urls = ("--origin", origin.url, "--traces-endpoint", collector.url)
+        words = ("--no-cluster", "--set", "prediction.enabled=false", "--set", "traces.sample=0")
+        urls = ("--origin", origin.url, "--set", f"traces.endpoint={collector.url}")
         with served(tmp_path, *words, *urls) as node:
             fields = {"traceparent": f"00-{TRACE}-{PARENT}-01"}
             assert request(node.edge, "GET", "/page?a=1", headers=fields)[0] == 200

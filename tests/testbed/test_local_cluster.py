@@ -197,7 +197,7 @@ def test_a_monitor_tells_afterwards_what_it_saw(shell: Shell) -> None:
     shell.wait_until_healthy()
     said = shell.call("monitor", "start", "--interval", "0.2").stderr
     (port,) = re.findall(r"dashboard: http://localhost:(\d+)", said)
-    wait_until(lambda: _find_status(int(port)) == 200, "the dashboard is there")
+    assert _find_status(int(port)) == 200, "the port accepts requests when the command returns"
     if (found := re.search(r"Prometheus: http://localhost:(\d+)", said)) is not None:
         wait_until(lambda: _count_scraped(int(found[1])) == 3, "Prometheus has scraped all nodes")
     assert "is already being monitored" in shell.run("monitor", "start", code=1)

@@ -52,7 +52,7 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
         return server
 
     monkeypatch.setattr(AcmeIssuer, "_get_client", find)
-    config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
     vault = LocalSecretStore(tmp_path)
     proofs = ChallengeResponses(vault, NoEngine())
     before = AcmeIssuer(config, ["a.test"], vault, proofs, lambda _: None)

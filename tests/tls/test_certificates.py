@@ -25,6 +25,7 @@ from neuro.tls.certificate_store import CertificateStore
 from neuro.tls.pem import read_certificates
 from neuro.tls.session_tickets import KEY_BYTES, KEY_COUNT, ROTATE_S, TicketKeys
 from tests.certificate_files import issue, write
+from tests.config.flags import make_flags
 from tests.engine.engine_driver import EngineDriver
 from tests.ports import reserve_port
 from tests.waiting import wait_for
@@ -60,7 +61,7 @@ class RecordingEngine:
 
 
 def config_of(tmp_path: Path, **flags: str) -> Config:
-    words = {f"--{name.replace('_', '-')}": value for name, value in flags.items()}
+    words = make_flags(**flags)
     return load_config(words, {}, directory=tmp_path).config
 
 
@@ -117,7 +118,10 @@ async def test_expiring_certificate_is_logged_once_a_day(
     for at, each in enumerate((good, late)):
         write(tmp_path / "served" / f"{at}.pem", each.pem, each.key_pem())
     write(tmp_path / "clients.pem", issue("clients", is_authority=True, days=0.1).pem)
-    words = {"client_certificates": "optional", "client_ca": str(tmp_path / "clients.pem")}
+    words = {
+        "https__client_certificates": "optional",
+        "https__client_ca_file": str(tmp_path / "clients.pem"),
+    }
     manager = CertificateStore(RecordingEngine(tmp_path), tmp_path, poll_s=0.005)
     manager.install(await manager.prepare(config_of(tmp_path, tls="served", **words)))
     manager.start()
@@ -155,7 +159,7 @@ async def test_local_ca_is_created_once_and_reissues_its_certificate(
 ) -> None:
     engine = RecordingEngine(tmp_path)
     manager = CertificateStore(engine, tmp_path, poll_s=0.005)
-    config = config_of(tmp_path, tls="auto", tls_names="shop.test,10.0.0.5")
+    config = config_of(tmp_path, tls="auto", https__names="shop.test,10.0.0.5")
     manager.install(await manager.prepare(config))
     authority = internal_ca.get_local_ca_path(tmp_path)
     assert stat.S_IMODE(authority.with_suffix(".key").stat().st_mode) == 0o600
@@ -209,7 +213,7 @@ def _handshake(served: Certificate, authority: Path, name: str, directory: Path)
 async def test_cas_of_clients_are_followed(tmp_path: Path) -> None:
     first, second = (issue("Clients", is_authority=True) for _ in range(2))
     file = write(tmp_path / "clients.pem", b"# ours\n", first.pem)
-    options = {"client_ca": str(file), "client_certificates": "optional"}
+    options = {"https__client_ca_file": str(file), "https__client_certificates": "optional"}
     engine = RecordingEngine(tmp_path)
     manager = CertificateStore(engine, tmp_path, poll_s=0.005)
     manager.install(await manager.prepare(config_of(tmp_path, **options)))
@@ -230,9 +234,16 @@ async def test_cas_of_clients_are_followed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("flags", "text"),
     [
-        ({"client_certificates": "required"}, "--client-ca FILE"),
-        ({"client_ca": "ca.pem"}, "--client-certificates required"),
-        ({"client_ca": "ca.pem", "client_certificates": "required", "tls": "off"}, "--tls off"),
+        ({"https__client_certificates": "required"}, "--set https.client_ca_file=FILE"),
+        ({"https__client_ca_file": "ca.pem"}, "--set https.client_certificates=required"),
+        (
+            {
+                "https__client_ca_file": "ca.pem",
+                "https__client_certificates": "required",
+                "tls": "off",
+            },
+            "--tls off",
+        ),
     ],
 )
 def test_half_of_the_options_for_clients_is_rejected(

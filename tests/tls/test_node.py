@@ -90,7 +90,14 @@ def test_https_works_at_once_and_changes_while_the_node_runs(tmp_path: Path) -> 
     with running_origin() as origin:
         config.write_text(SITE.format(origin=origin.url))
         other = Address("127.0.0.1", reserve_port())
-        words = ("--config", str(config), "--edge-extra-binds", str(other), "--alt-svc-port", "443")
+        words = (
+            "--config",
+            str(config),
+            "--set",
+            f"edge.extra_binds={other}",
+            "--set",
+            "edge.alt_svc_port=443",
+        )
         with served(tmp_path, *words) as node:
             own = tmp_path / "data" / "https" / "ca" / "ca.pem"
             status, fields = get(node.edge, "localhost", own)
@@ -153,12 +160,12 @@ def test_only_clients_with_a_certificate_get_in(tmp_path: Path) -> None:
     pem = write(tmp_path / "me.pem", client.pem, client.key_pem())
     authority = write(tmp_path / "clients.pem", root.pem)
     options = (
-        "--client-certificates",
-        "required",
-        "--client-ca",
-        str(authority),
-        "--object-hosts",
-        "127.0.0.1",
+        "--set",
+        "https.client_certificates=required",
+        "--set",
+        f"https.client_ca_file={authority}",
+        "--set",
+        "objects.hosts=127.0.0.1",
     )
     with running_origin() as origin, served(tmp_path, "--origin", origin.url, *options) as node:
         url = f"https://localhost:{node.edge.port}/fresh"

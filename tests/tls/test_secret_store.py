@@ -61,7 +61,7 @@ async def test_a_restart_finds_the_certificate_of_every_host(tmp_path: Path, hos
 
 @pytest.mark.parametrize("server", ["acme.test", "10.0.0.1:14000", "[2001:db8::1]:14000"])
 async def test_an_account_has_a_place_forevery_server(tmp_path: Path, server: str) -> None:
-    config = load_config({"--acme-directory": f"https://{server}/directory"}, {}).config.https
+    config = load_config({"https.acme_directory": f"https://{server}/directory"}, {}).config.https
     vault = LocalSecretStore(tmp_path)
     manager = AcmeIssuer(
         config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
@@ -71,7 +71,7 @@ async def test_an_account_has_a_place_forevery_server(tmp_path: Path, server: st
 
 
 async def test_corrupt_certificate_is_requested_again(tmp_path: Path) -> None:
-    config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
     vault = LocalSecretStore(tmp_path)
     await vault.put("certificate/127.0.0.1-1/a.test", b"-----BEGIN PRIVATE KEY-----")
     manager = AcmeIssuer(
@@ -84,7 +84,7 @@ async def test_corrupt_certificate_is_requested_again(tmp_path: Path) -> None:
 
 
 async def test_what_is_read_ahead_is_handed_over_by_the_start(tmp_path: Path) -> None:
-    config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
     vault, one = LocalSecretStore(tmp_path), issue("a", names=("a.test",))
     await vault.put("certificate/127.0.0.1-1/a.test", one.pem + one.key_pem())
     given: list[ServerCertificate] = []
@@ -115,7 +115,7 @@ async def test_nodes_share_the_acme_backoff(
         raise AcmeFailed("no such name", is_counted=True)
 
     monkeypatch.setattr(AcmeIssuer, "_get_client", refuse)
-    config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
     vault, other = LocalSecretStore(tmp_path), OthersTurn(tmp_path)
     other._values, other._on_change = vault._values, vault._on_change
     managers = [
@@ -145,7 +145,7 @@ class Joining(LocalSecretStore):
 async def test_joining_node_retries_failed_orders_immediately(
     tmp_path: Path,
 ) -> None:
-    config = load_config({"--acme-directory": "https://127.0.0.1:1/dir"}, {}).config.https
+    config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
     vault = Joining(tmp_path)
     manager = AcmeIssuer(
         config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
@@ -163,8 +163,8 @@ async def test_joining_node_retries_failed_orders_immediately(
         ({}, True),
         ({"--raft-bind": "10.0.0.1:7001"}, False),
         ({"--client-bind": "10.0.0.1:3001"}, False),
-        ({"--control-plane": "etcd://127.0.0.1:2379"}, True),
-        ({"--control-plane": "etcd://10.0.0.9:2379"}, False),
+        ({"cluster.control_plane": "etcd://127.0.0.1:2379"}, True),
+        ({"cluster.control_plane": "etcd://10.0.0.9:2379"}, False),
     ],
 )
 def test_keys_are_shared_only_over_authenticated_connections(

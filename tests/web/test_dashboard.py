@@ -40,7 +40,7 @@ def two_sites(directory: Path) -> Iterator[tuple[ServedNode, PathOrigin]]:
     with running_origin() as origin, running_origin() as shop:
         text = origin.site(host=OTHER) + SHOP.format(port=shop.server_port)
         (directory / "neurocache.toml").write_text(text)
-        with served(directory, "--no-cluster", "--no-prediction") as node:
+        with served(directory, "--no-cluster", "--set", "prediction.enabled=false") as node:
             for host in SHOP_HOSTS * 2:
                 request(node.edge, "GET", "/page", headers={"Host": host})
             for turn in range(3 * (TOP_COUNT + 1)):

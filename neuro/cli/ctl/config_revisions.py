@@ -290,6 +290,6 @@ def _warn_about_nodes(history: "Revisions") -> None:
     )
     print_warnings(
         f"node {node} does not use the cluster configuration: "
-        "start it with this version and `--shared-config`"
+        "start it with this version and `--set cluster.shared_config=true`"
         for node in history["unmanaged_nodes"]
     )

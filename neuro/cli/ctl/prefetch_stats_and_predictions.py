@@ -76,7 +76,7 @@ def _make_row(successor: "Successor") -> dict[str, str]:
 def describe(state: "Prediction") -> Iterator[str]:
     """Format the prediction status as lines of text."""
     if not state["enabled"]:
-        yield "prediction is disabled: enable it with `--prediction` or `prediction.enabled`"
+        yield "prediction is disabled: enable it with `prediction.enabled`"
         return
     for name, text in _KINDS:
         if name in state and state[name]["fetched"] + state[name]["failed"]:

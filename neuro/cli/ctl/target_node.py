@@ -28,7 +28,7 @@ TLS_FILES: Final = {
     "key": "cluster.tls_key_file",
 }
 """Suffix of each `--tls-*` option, and the configuration key that provides its default."""
-_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104
+_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}  # noqa: S104
 
 
 def find_admin_address(admin: Address | None, config_file: str | None) -> Address:

@@ -144,7 +144,7 @@ def top(
     """Show a node's top URLs, clients, networks and User-Agents, and its response times.
 
     Runs until Ctrl-C unless `--once` is given. The statistics are computed from the entries that
-    `ctl log` shows, so with `--access-log-sample` the rates are those of the sample.
+    `ctl log` shows, so with `log.access_sample` the rates are those of the sample.
     """
     if totals:
         _print_totals(node, output, filters, span or "hour", count)

@@ -18,10 +18,11 @@ from neuro.cli import exit_codes
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load, load_running
 from neuro.cli.local.site_config_templates import RECIPES
-from neuro.cli.serve import render_effective
+from neuro.cli.serve import read_flags, render_effective
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
+from neuro.config.flags_and_env_vars import render_sites
 from neuro.config.option_declaration import COMMON_PATHS
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
@@ -82,12 +83,16 @@ def init(
     file = Path(args.pop(0) if has_file else "neurocache.toml")
     if file.exists():
         fail(f"`{file}` already exists", f"neurocache config validate {file}", exit_codes.FAILED)
+    sites = render_sites(read_flags(args)[0])
+    if recipe is not None and sites:
+        fail("`--for` cannot be combined with `--site`", "use `--origin URL`, then edit `hosts`")
     try:
         values = load_running(args)[0].values
     except ConfigError as error:
         _fail_invalid(error)
     chosen = {item.option.path: item.value for item in values if item.source.startswith("--")}
     text = render_recipe(recipe, chosen) if recipe else render_file(chosen, wants_all=wants_all)
+    text += sites
     if str(file) == "-":
         sys.stdout.write(text)
         return

@@ -63,10 +63,10 @@ def load_running(args: Sequence[str]) -> tuple[LoadedConfig, str]:
         for _ in range(3):  # Defaults depend on other options, up to three levels deep.
             own = found.describe()
             differing = [one for one in OPTIONS if running[one.path] != own[one.path]]
-            flags |= {option.flag: str(running[option.path]) for option in differing}
+            flags |= {option.flag or option.path: str(running[option.path]) for option in differing}
             found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
     except (AdminError, ConfigError, ValueError, KeyError, TypeError):
         return loaded, "no file, all defaults"
     if running.keys() - found.describe().keys():
-        return found, "the running node uses a configuration file; pass it with `--config FILE`"
+        return found, "the running node has other sites; pass its `--config FILE` or `--site`"
     return found, "no file, using the settings of the running node"

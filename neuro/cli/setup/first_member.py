@@ -79,7 +79,7 @@ def restore(home: Home, host: str, sites: str, backup: Path) -> None:
         if not sites:
             raise BackupUnusable(
                 f"`{backup}` has no sites: its node did not use a cluster configuration",
-                hint="add `--site HOST=URL`, then push the full configuration",
+                hint="add `--site HOST=ORIGIN`, then push the full configuration",
             )
         create(home, host, sites, backup)
         return
@@ -101,11 +101,11 @@ def was_restored_from(data_dir: Path, backup: Path) -> bool:
     return marker.exists() and marker.read_text("ascii") == hash_bytes(backup.read_bytes())
 
 
-def adopt(home: Home, host: str, loaded: LoadedConfig) -> None:
+def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
     """Make the stopped single node with the configuration `loaded` the first member.
 
     Its sites and shared settings become the cluster configuration. It keeps its ID, its listen
-    addresses for clients, and its data directory.
+    addresses for clients, and its data directory. `sites` holds the tables of its `--site` flags.
 
     Raises:
         StartError: The node is running, or is not a single node.
@@ -115,7 +115,7 @@ def adopt(home: Home, host: str, loaded: LoadedConfig) -> None:
     settings, first = home.make_settings(host), ""
     if loaded.shared is None:
         shared = {path: settings.pop(path) for path in filter(is_shared, home.given)}
-        first = _INITIAL_HEADER + homes.render(shared) + _extract_sites(loaded.file)
+        first = _INITIAL_HEADER + homes.render(shared) + _extract_sites(loaded.file) + sites
     elif cluster.initial_config is not None:
         settings["cluster.initial_config"] = str(cluster.initial_config)
     # A log whose membership is rewritten needs a new name, like any other `force-new`.
@@ -157,7 +157,7 @@ def _check_adoptable(loaded: LoadedConfig) -> None:
     if not config.sites:
         raise StartError(
             "the node has no site",
-            hint="pass the same `--config` and `--origin` as to `neurocache serve`",
+            hint="pass the same `--config`, `--site` and `--origin` as to `neurocache serve`",
         )
     if loaded.shared is not None and loaded.local.sites:
         raise StartError(
@@ -197,9 +197,7 @@ def _extract_sites(file: Path | None) -> str:
 
 def _choose_shared(home: Home) -> Settings:
     shared = {path: text for path, text in home.given.items() if is_shared(path)}
-    if shared.setdefault("https.certificates", "acme") == "acme":
-        shared.setdefault("https.redirect", "true")
-    return shared
+    return {"https.certificates": "acme"} | shared
 
 
 def _check_revision(settings: Settings, revision: Revision) -> Config:

@@ -22,7 +22,7 @@ from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config import OPTIONS, Config, load_config
-from neuro.config.flags_and_env_vars import resolve_arguments
+from neuro.config.flags_and_env_vars import SITE_FLAG, resolve_arguments
 from neuro.config.load import load_values
 from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
@@ -168,11 +168,7 @@ class Home:
             settings |= {"edge.bind": "127.0.0.1:0", "edge.threads": "1", "node.cache_size": "8MiB"}
             settings |= {"prediction.enabled": "false", "https.certificates": "off"}
         elif "edge.bind" not in self.given:
-            settings["edge.bind"] = format_address(wildcard, 443)
-            named = filter(None, self.given.get("dns.addresses", "").split(","))
-            others = set(map(_get_wildcard, named)) - {wildcard}
-            also = [(wildcard, 80), *((other, port) for other in others for port in (443, 80))]
-            settings["edge.extra_binds"] = ",".join(format_address(*each) for each in also)
+            settings["edge.bind"] = ":443"
         return settings | self.given
 
     def write(self, command: str, settings: Settings, node: int, peers: str) -> None:
@@ -201,13 +197,16 @@ def _choose_file() -> Path:
 
 def _read_given(flags: Mapping[str, str]) -> Settings:
     """Return what flags and environment set; exit if they are invalid."""
+    if SITE_FLAG in flags:
+        message = f"cannot use `{SITE_FLAG}` for one node: sites are in the cluster configuration"
+        fail(message, "neurocache ctl config push FILE")
     from_environment, from_flags = resolve_arguments(flags, os.environ)
     given, arguments = Settings(), from_environment | from_flags
     for option in OPTIONS:
         if option.path.startswith(_AUTOMATIC_OPTIONS) and option.path in from_flags:
-            flag = from_flags[option.path].source
             fail(
-                f"`{flag}` is not allowed: this command sets it automatically",
+                f"`{option.flag or option.path}` is not allowed: this command sets it "
+                f"automatically",
                 "omit it, or configure the node manually with `neurocache serve`",
             )
         if option.path in arguments and not option.path.startswith(_AUTOMATIC_OPTIONS):
@@ -245,8 +244,9 @@ def check(settings: Settings, sites: str = "", shared: SharedText | None = None)
 
 def probe(config: Config) -> None:
     """Raise `StartError` unless the node could bind all of its addresses."""
-    for address in (config.edge.bind, *config.edge.extra_binds):
-        probe_address(address, "--edge")
+    probe_address(config.edge.bind, "--edge")
+    for address in config.edge.extra_binds:
+        probe_address(address, "edge.extra_binds")
     probe_address(config.admin.bind, "--admin")
     cluster = config.cluster
     try:
@@ -324,7 +324,10 @@ def _normalize(option: Option, text: str) -> str:
     try:
         value = option.kind.parse(text)
     except UnitError as error:
-        fail(f"invalid value for `{option.flag}`: {error.message}", "neurocache serve --help-all")
+        fail(
+            f"invalid value for `{option.flag or option.path}`: {error.message}",
+            "neurocache serve --help",
+        )
     if isinstance(value, Path):
         value = value.expanduser().absolute()
     elif option.kind.is_path and isinstance(value, tuple):

@@ -18,15 +18,16 @@ import typer
 from neuro.cli.ctl.join_tokens import create_token, format_expiry
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
-from neuro.cli.serve import read_flags
+from neuro.cli.serve import SiteOption, read_flags
 from neuro.cli.setup import first_member
 from neuro.cli.setup import install_layout as homes
-from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption, quote
+from neuro.cli.setup.install_layout import PORT, PORT_COUNT, AddressOption, Home, PortOption
 from neuro.cli.setup.service_launcher import Service, get_store
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.pki import ca
 from neuro.config import load_config
+from neuro.config.flags_and_env_vars import SITE_FLAG, render_sites
 from neuro.config.load import load_values
 from neuro.config_paths import CONFIG_VARIABLE, default_files
 from neuro.errors import StartError
@@ -52,15 +53,7 @@ app = App()
 def up(
     ctx: typer.Context,
     *,
-    sites: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--site",
-            metavar="HOST=URL",
-            help="Host name, or a comma-separated list of them, and the URL of its origin. "
-            "Repeat it for more sites. Required without `--restore` or `--adopt`.",
-        ),
-    ] = None,
+    sites: SiteOption = None,
     backup: Annotated[
         Path | None,
         typer.Option(
@@ -87,18 +80,18 @@ def up(
     runs as a background process. Also accepts the options of `neurocache serve`, such as `--region`
     or `--cache-size`, except for the node ID and cluster settings that it chooses itself.
     """
-    if is_adopting and (sites or backup):
-        fail("`--adopt` cannot be combined with `--site` or `--restore`")
+    if is_adopting and backup:
+        fail("`--adopt` cannot be combined with `--restore`")
     if not (sites or backup or is_adopting):
-        fail("missing option `--site HOST=URL`", f"neurocache {_EXAMPLES[0]}")
-    tables = "".join(map(_render_site, sites or ()))
+        fail("missing option `--site HOST=ORIGIN`", f"neurocache {_EXAMPLES[0]}")
+    args = [*ctx.args, *(f"{SITE_FLAG}={site}" for site in sites or ())]
     host = "" if address is None else homes.read_host(address)
     with homes.reporting_errors():
         if is_adopting:
-            home = _adopt(ctx.args, port, host)
+            home = _adopt(args, port, host)
         else:
             home = Home.find(ctx.args, port)
-            _set_up(home, host, tables, backup)
+            _set_up(home, host, render_sites(read_flags(args)[0]), backup)
         _start(home)
 
 
@@ -138,7 +131,7 @@ def _adopt(args: list[str], port: int, host: str) -> Home:
     loaded = load_config(flags, os.environ, config_file=file)
     check_data_format(loaded.config.node.data_dir)
     home = Home.of_node(loaded, port)
-    first_member.adopt(home, host or _find_own_host(), loaded)
+    first_member.adopt(home, host or _find_own_host(), loaded, render_sites(flags))
     return home
 
 
@@ -183,15 +176,6 @@ def _print_join_commands(service: Service, count: int) -> None:
     flag = " --insecure" if values["node.insecure"] else ""
     for token in tokens:
         print(f"neurocache join {token.to_text()}{flag}")
-
-
-def _render_site(text: str) -> str:
-    """Render one `--site` value as a `[[site]]` table."""
-    hosts, _, origin = text.partition("=")
-    if not hosts or not origin:
-        fail(f"invalid `--site` value `{text}`: expected HOST=URL", f"neurocache {_EXAMPLES[0]}")
-    names = ", ".join(map(quote, hosts.split(",")))
-    return f"\n[[site]]\nhosts = [{names}]\norigins = [{quote(origin)}]\n"
 
 
 def _find_own_host() -> str:

@@ -199,4 +199,6 @@ async def reject_clients(
         OSError: The address cannot be bound.
     """
     loop = asyncio.get_running_loop()
-    return await loop.create_server(lambda: _RejectingProtocol(reason), host, port, ssl=tls)
+    return await loop.create_server(
+        lambda: _RejectingProtocol(reason), sock=bind_listener(host, port), ssl=tls
+    )

@@ -138,7 +138,8 @@ class EtcdControlPlane:
             except CertificateError as error:
                 raise StartError(
                     error.message,
-                    hint="check the files given with `--etcd-ca`, `--etcd-cert` and `--etcd-key`",
+                    hint="check the files given with `etcd.tls_ca_file`, "
+                    "`etcd.tls_certificate_file` and `etcd.tls_key_file`",
                 ) from error
             files = (config.tls_ca_file, config.tls_certificate_file, config.tls_key_file)
             watch = CertificateWatch([file for file in files if file is not None], [load])

@@ -21,6 +21,7 @@ from neuro.cluster.pki.ca import CertificateError
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft import RaftError
 from neuro.tasks import keep_running
+from neuro.units import unmap_ipv4
 
 if TYPE_CHECKING:
     import socket
@@ -109,7 +110,7 @@ class JoinService:
         Raises:
             OSError: The client disconnected or timed out.
         """
-        host = client.getpeername()[0]
+        host = unmap_ipv4(client.getpeername()[0])
         line = await read_request(client)
         request, response = decode_request(line), b""
         if request is not None and request.fields.get("op") == PUSH_OP:

@@ -351,7 +351,7 @@ class RaftControlPlane:
             # It was bootstrapped with an address that other hosts may be unable to reach.
             move = (
                 f"make it reachable with `neurocache ctl cluster force-new {directory} "
-                f"--cluster-id {name} --address '{own}' --yes`, set `--cluster-name {name}` on "
+                f"--cluster-id {name} --address '{own}' --yes`, add `--set cluster.name={name}` on "
                 "every node, "
             )
         raise StartError(
@@ -409,7 +409,7 @@ def _suggest_fix(error: NeuroCacheError, directory: Path, config: Config) -> str
     if isinstance(error, WrongMember):
         flags = []
         if error.cluster_id != config.cluster.name:
-            flags.append(f"--cluster-name {error.cluster_id}")
+            flags.append(f"--set cluster.name={error.cluster_id}")
         if error.node != config.node.id:
             flags.append(f"--id {error.node}")
         return f"start it with `{' '.join(flags)}`, or choose another directory with `--data DIR`"

@@ -191,7 +191,7 @@ class FrameWriter:
 
 
 _REJECTION_HINTS: Final = {
-    "cluster_id": "the cluster names differ; check `--cluster-name`",
+    "cluster_id": "the cluster names differ; check `cluster.name`",
     "bootstrap_id": "the nodes belong to different clusters with the same name",
     "wrong_node": "the address belongs to another node ID; check `--peers`",
     "node_id": "the node ID is invalid or used by both nodes; check `--id`",

@@ -25,7 +25,6 @@ class CacheConfig:
         "the object API gets a 413",
         reason="one object must not evict everything else",
         default_text="25% of `node.cache_size`",
-        flag="--object-bytes-max",
         minimum=1,
         maximum=256 * _GIB,
         derive=lambda values: int(values["node.cache_size"]) // 4,
@@ -35,7 +34,6 @@ class CacheConfig:
         "Algorithm that selects which objects to evict when the cache is full",
         reason="it beats every fixed policy on most traces and adapts when traffic changes",
         default="adaptive",
-        flag="--eviction-policy",
     )
     profile: str = option(
         choice("strict", "permissive"),
@@ -45,7 +43,6 @@ class CacheConfig:
         reason="the responses that `strict` excludes have caused data leaks and cache poisoning "
         "in other caches",
         default="strict",
-        flag="--profile",
     )
     default_ttl_ms: int = option(
         DURATION,
@@ -93,7 +90,6 @@ class CacheConfig:
         "not match the file extension of its path, such as HTML at `/account/x.css`",
         reason="origins that send incorrect content types would not be cached",
         default=False,
-        flag="--check-content-type",
     )
     request_directives: bool = option(
         BOOLEAN,

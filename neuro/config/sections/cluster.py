@@ -47,14 +47,14 @@ class ClusterConfig:
         "Run a member of the Raft-replicated KV store",
         reason="a single node is a cluster of one, so nodes can be added later",
         default=True,
-        flag="--cluster",
+        flag="--no-cluster",
+        variable="NEUROCACHE_CLUSTER",
     )
     name: str = option(
         NAME,
         "Cluster name. Nodes with a different cluster name are rejected",
         reason="keeps two clusters separate even if they know each other's addresses",
         default="neurocache",
-        flag="--cluster-name",
     )
     control_plane: tuple[Address, ...] = option(
         CONTROL_PLANE,
@@ -62,7 +62,6 @@ class ClusterConfig:
         "built-in Raft or an existing etcd cluster",
         reason="there is nothing else to install, run or monitor",
         default=(),
-        flag="--control-plane",
     )
     peers: tuple[Peer, ...] | None = option(
         PEERS,
@@ -86,7 +85,6 @@ class ClusterConfig:
         "scaled in and out. Requires etcd or `cluster.join`; a Raft voter always counts",
         reason="a stopped node is usually a fault that someone should see",
         default=False,
-        flag="--leave-on-shutdown",
     )
     purge_lag_max_ms: int = option(
         DURATION,
@@ -95,7 +93,6 @@ class ClusterConfig:
         "At least 1s; 0 disables the limit. A single node is exempt",
         reason="longer than a leader election, so that a failover causes no origin requests",
         default=15_000,
-        flag="--purge-lag-max",
         minimum=0,
     )
     shared_config: bool = option(
@@ -105,13 +102,11 @@ class ClusterConfig:
         "all nodes",
         reason="each node uses only its own file unless you opt in",
         default=False,
-        flag="--shared-config",
     )
     initial_config: Path | None = option(
         PATH,
         "File with the cluster configuration that becomes revision 1, if the cluster has no "
         "revision yet. Requires `cluster.shared_config`",
-        flag="--initial-config",
     )
     raft_bind: Address = option(
         ADDRESS,
@@ -134,7 +129,6 @@ class ClusterConfig:
         "Transport protocol for Raft traffic. `quic` requires the cluster TLS files",
         reason="TCP uses less CPU",
         default="tcp",
-        flag="--raft-transport",
     )
     lease_reads: bool = option(
         BOOLEAN,
@@ -143,24 +137,23 @@ class ClusterConfig:
         "20%, and virtual machines must not be paused",
         reason="a paused clock could cause undetected stale reads",
         default=False,
-        flag="--lease-reads",
     )
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificate for mutual TLS between nodes and with KV store clients. Create it with "
         "`neurocache ctl ca`",
-        flag="--cluster-tls-ca",
+        variable="NEUROCACHE_CLUSTER_TLS_CA",
     )
     tls_certificate_file: Path | None = option(
         PATH,
         "This node's certificate for mutual TLS within the cluster. It is not served to HTTPS "
         "clients",
-        flag="--cluster-tls-cert",
+        variable="NEUROCACHE_CLUSTER_TLS_CERT",
     )
     tls_key_file: Path | None = option(
         PATH,
         "Private key for `cluster.tls_certificate_file`. The file must not be world-readable",
-        flag="--cluster-tls-key",
+        variable="NEUROCACHE_CLUSTER_TLS_KEY",
     )
     managed_ca: bool = option(
         BOOLEAN,
@@ -170,7 +163,6 @@ class ClusterConfig:
         "directory of `cluster.tls_ca_file`. `neurocache up` and `neurocache join` set this option",
         reason="if enabled, every member except a witness holds the CA's private key",
         default=False,
-        flag="--managed-ca",
     )
     witness: bool = option(
         BOOLEAN,
@@ -178,7 +170,6 @@ class ClusterConfig:
         "sharing or purges. Requires `cluster.join`",
         reason="members normally serve traffic",
         default=False,
-        flag="--witness",
     )
 
 
@@ -200,7 +191,6 @@ class SharingConfig:
         "Fetch misses from other nodes of the cluster, and serve cached objects to them",
         reason="the origin receives one request, however many nodes miss",
         default=True,
-        flag="--sharing",
     )
     content_bind: Address = option(
         ADDRESS,
@@ -218,7 +208,6 @@ class SharingConfig:
         "during that time. 0 disables it",
         reason="a new node serves hits immediately, without extra load on the origin",
         default_text="`30s` with `cluster.managed_ca` or `cluster.join`, otherwise `0s`",
-        flag="--warm-up",
         derive=lambda values: 30_000 * (values["cluster.managed_ca"] or values["cluster.join"]),
         minimum=0,
         maximum=3_600_000,
@@ -230,34 +219,29 @@ class SharingConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdConfig:
-    """Connection to etcd, used with `--control-plane etcd://...`."""
+    """Connection to etcd, used with `--set cluster.control_plane=etcd://...`."""
 
     tls_ca_file: Path | None = option(
         PATH,
         "CA certificate for verifying etcd. Setting it enables TLS",
-        flag="--etcd-ca",
     )
     tls_certificate_file: Path | None = option(
         PATH,
         "Client certificate for etcd, if etcd requires mutual TLS",
-        flag="--etcd-cert",
     )
     tls_key_file: Path | None = option(
         PATH,
         "Private key for `etcd.tls_certificate_file`. The file must not be world-readable",
-        flag="--etcd-key",
     )
     user: str | None = option(
         TEXT,
         "etcd user name. The user needs `readwrite` permission on the prefix `/neurocache/NAME/`, "
         "where NAME is `cluster.name`",
-        flag="--etcd-user",
     )
     password_file: Path | None = option(
         PATH,
         "File with the password of `etcd.user`",
         reason="other processes can read flags and environment variables",
-        flag="--etcd-password-file",
     )
     history_ms: int = option(
         DURATION,
@@ -265,7 +249,6 @@ class EtcdConfig:
         "etcd. 0 leaves compaction to etcd's own settings",
         reason="the same as in Kubernetes; without compaction etcd eventually runs out of space",
         default=300_000,
-        flag="--etcd-history",
         minimum=0,
         maximum=86_400_000,
     )

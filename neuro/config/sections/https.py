@@ -140,12 +140,10 @@ class HttpsConfig:
         reason="the sites already list their hosts",
         default=(),
         default_text="the hosts of all sites; `auto` adds this host's names and addresses",
-        flag="--tls-names",
     )
     email: str | None = option(
         EMAIL,
         "Contact address for the ACME account. The CA may use it to report problems",
-        flag="--tls-email",
     )
     acme_directory: str = option(
         DIRECTORY_URL,
@@ -153,19 +151,16 @@ class HttpsConfig:
         "service. For testing, use `https://acme-staging-v02.api.letsencrypt.org/directory`",
         reason="Let's Encrypt is free and trusted by all common clients",
         default=LETS_ENCRYPT,
-        flag="--acme-directory",
     )
     acme_ca_file: Path | None = option(
         PATH,
         "CA certificates for verifying a private ACME server. If unset, the system trust store is "
         "used",
-        flag="--acme-ca",
     )
     acme_eab_file: Path | None = option(
         PATH,
         "File with the key ID and HMAC key for ACME external account binding (EAB). Let's Encrypt "
         "does not require it",
-        flag="--tls-eab",
     )
     client_certificates: str = option(
         choice(OFF, OPTIONAL, REQUIRED),
@@ -174,18 +169,18 @@ class HttpsConfig:
         "certificate",
         reason="public sites do not authenticate clients",
         default=OFF,
-        flag="--client-certificates",
     )
     client_ca_file: Path | None = option(
         PATH,
         "CA certificates (PEM) for verifying client certificates",
-        flag="--client-ca",
     )
     redirect: bool = option(
         BOOLEAN,
         "Redirect HTTP requests to HTTPS with status 308",
         reason="without a trusted certificate, the redirect would end in a browser error",
         default=False,
+        default_text="true with `acme`, otherwise false",
+        derive=lambda values: values["https.certificates"] == ACME,
         flag="--https-redirect",
     )
     hsts_ms: int = option(
@@ -194,7 +189,6 @@ class HttpsConfig:
         "use only HTTPS until it expires, so start with `5m`",
         reason="it commits the site to HTTPS, which only you can decide",
         default=0,
-        flag="--hsts",
         minimum=0,
         maximum=2 * _YEAR_MS,
     )
@@ -220,17 +214,18 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
     if verifies_clients and values["https.certificates"] == OFF:
         yield "client certificates require HTTPS, which is disabled; remove `--tls off`"
     if verifies_clients and values["https.client_ca_file"] is None:
-        yield "client certificates require a CA to verify them; set `--client-ca FILE`"
+        yield "client certificates require a CA; add `--set https.client_ca_file=FILE`"
     if not verifies_clients and values["https.client_ca_file"] is not None:
         yield (
-            "a client CA is set, but client certificates are off; add `--client-certificates "
+            "a client CA is set, but client certificates are off; add "
+            "`--set https.client_certificates="
             "required`"
         )
     if values["https.certificates"] != ACME:
         return
     names = certificate_names(values["https.names"], sites)
     if not names:
-        yield "`acme` requires host names; add `--tls-names example.org,www.example.org`"
+        yield "`acme` requires host names; add `--site HOST=ORIGIN`, or set `https.names`"
     # The naming restrictions of other CAs are unknown, so only Let's Encrypt's are checked.
     is_public = (urlsplit(values["https.acme_directory"]).hostname or "").endswith(
         _LETS_ENCRYPT_HOSTS
@@ -239,10 +234,10 @@ def find_https_conflicts(values: Values, sites: Sequence[SiteConfig]) -> Iterato
         if name.startswith("*.") and values["zone.name"] is None:
             yield (
                 f"the wildcard `{name}` requires the DNS-01 challenge, which needs `--zone`; list "
-                "each host with `--tls-names`, or obtain the certificate with another ACME client"
+                "each host with `https.names`, or obtain the certificate with another ACME client"
             )
         elif is_public and ("." not in name or name.endswith(_PRIVATE_SUFFIXES)):
             yield (
                 f"Let's Encrypt cannot issue a certificate for the private name `{name}`; use "
-                "`--tls auto`, or your own CA with `--acme-directory URL`"
+                "`--tls auto`, or your own CA with `--set https.acme_directory=URL`"
             )

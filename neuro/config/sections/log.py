@@ -26,7 +26,6 @@ class LogConfig:
         "Log format. `auto` selects `console` on a terminal and `json` otherwise",
         reason="suits both interactive use and a service manager",
         default="auto",
-        flag="--log-format",
     )
     access: bool = option(
         BOOLEAN,
@@ -48,14 +47,12 @@ class LogConfig:
         "reason, duration in seconds and host",
         reason="common log tools can read it",
         default="combined",
-        flag="--access-log-format",
     )
     access_sample: int = option(
         INTEGER,
         "Log 1 in N requests. Malformed requests are always logged",
         reason="every request is logged",
         default=1,
-        flag="--access-log-sample",
         minimum=1,
         maximum=1_000_000,
     )
@@ -65,7 +62,6 @@ class LogConfig:
         "it to /24 (IPv4) or /48 (IPv6), and `none` omits it",
         reason="needed to investigate abuse; truncate it if your privacy rules require that",
         default="full",
-        flag="--access-log-clients",
     )
 
 

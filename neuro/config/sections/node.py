@@ -101,7 +101,6 @@ class NodeConfig:
         "balancer, set it to twice the health check interval",
         reason="no delay is needed without a load balancer",
         default=0,
-        flag="--drain-delay",
         minimum=0,
         maximum=_HOUR_MS,
     )
@@ -111,7 +110,6 @@ class NodeConfig:
         "it aborts them",
         reason="common service managers kill the process after 30 s",
         default=25_000,
-        flag="--shutdown-timeout",
         minimum=0,
         maximum=_HOUR_MS,
     )

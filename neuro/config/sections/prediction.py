@@ -20,7 +20,6 @@ class PredictionConfig:
         reason="a 304 response is cheap for the origin, and the budgets limit all background "
         "requests",
         default=True,
-        flag="--prediction",
     )
     next_pages: bool = option(
         BOOLEAN,
@@ -50,7 +49,6 @@ class PatternsConfig:
         reason="the records exclude client addresses, logged-in requests and URLs that only a few "
         "clients request; see docs/guides/prefetch/prediction.md",
         default=True,
-        flag="--patterns",
     )
     cookies: bool = option(
         BOOLEAN,

@@ -17,8 +17,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.testbed.cluster import LocalCluster
-from neuro.testbed.errors import LocalClusterError
+from neuro.testbed.cluster import READY_DEADLINE_S, LocalCluster
+from neuro.testbed.errors import LocalClusterError, NotReady
 from neuro.testbed.monitoring.prometheus_grafana import (
     ToolPorts,
     choose_tool_ports,
@@ -37,6 +37,7 @@ _SUMMARY_NAME: Final = "monitor.json"
 _RESIDENT: Final = re.compile(r"^VmRSS:\s+(\d+) kB$", re.MULTILINE)
 DASHBOARD_PORT: Final = 3_000
 """Preferred port of the dashboard proxy, next to the nodes' client ports (3000 + node ID)."""
+_POLL_S: Final = 0.05
 _HOST: Final = "127.0.0.1"
 _BLOCK_BYTES: Final = 1 << 16
 COLUMNS: Final = (
@@ -153,7 +154,7 @@ def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, ToolPo
     ports.
 
     Raises:
-        LocalClusterError: The monitor is already running.
+        LocalClusterError: The monitor is already running, or did not open the dashboard port.
     """
     if cluster.state.monitor.is_running():
         raise LocalClusterError(
@@ -166,7 +167,20 @@ def start_monitor(cluster: LocalCluster, interval_s: float) -> tuple[int, ToolPo
     args = (str(cluster.location.directory), *map(str, arguments))
     cluster.state.monitor = cluster.spawn_role("monitor", *args)
     cluster.save()
+    _wait_until_listening(cluster, port)
     return port, tool_ports
+
+
+def _wait_until_listening(cluster: LocalCluster, port: int) -> None:
+    until_s = time.monotonic() + READY_DEADLINE_S
+    while cluster.state.monitor.is_running() and time.monotonic() < until_s:
+        with contextlib.suppress(OSError), socket.create_connection((_HOST, port), timeout=1):
+            return
+        time.sleep(_POLL_S)
+    cluster.state.monitor.stop()
+    raise NotReady(
+        f"the monitor did not open port {port}", hint=f"read {cluster.location.log_path('monitor')}"
+    )
 
 
 def stop_monitor(cluster: LocalCluster) -> dict[str, Any]:

@@ -20,19 +20,26 @@ issue_certificate() {
     # NEUROCACHE_TLS gives `neurocache ctl` these names, which are the same in every pod.
     ln -s "node-$id.pem" /tmp/ca/own.pem
     ln -s "node-$id.key" /tmp/ca/own.key
-    options+=(--cluster-tls-ca /tmp/ca/ca.pem)
-    options+=(--cluster-tls-cert "/tmp/ca/node-$id.pem" --cluster-tls-key "/tmp/ca/node-$id.key")
+    options+=(--set cluster.tls_ca_file=/tmp/ca/ca.pem)
+    options+=(--set cluster.tls_certificate_file="/tmp/ca/node-$id.pem")
+    options+=(--set cluster.tls_key_file="/tmp/ca/node-$id.key")
 }
 
 use_etcd() {
     local secret=/etc/neurocache/etcd
-    options+=(--control-plane "etcd://$ETCD_ENDPOINTS" --leave-on-shutdown)
+    options+=(--set cluster.control_plane="etcd://$ETCD_ENDPOINTS")
+    options+=(--set cluster.leave_on_shutdown=true)
     # Other pods connect to this address, so it cannot be 0.0.0.0.
     options+=(--content-bind "$POD_IP:7501")
-    [[ ! -d $secret ]] || options+=(--etcd-ca "$secret/ca.crt")
-    [[ ! -e $secret/tls.crt ]] || options+=(--etcd-cert "$secret/tls.crt" --etcd-key "$secret/tls.key")
-    [[ ! -e $secret/username ]] ||
-        options+=(--etcd-user "$(<"$secret/username")" --etcd-password-file "$secret/password")
+    [[ ! -d $secret ]] || options+=(--set etcd.tls_ca_file="$secret/ca.crt")
+    if [[ -e $secret/tls.crt ]]; then
+        options+=(--set etcd.tls_certificate_file="$secret/tls.crt")
+        options+=(--set etcd.tls_key_file="$secret/tls.key")
+    fi
+    if [[ -e $secret/username ]]; then
+        options+=(--set etcd.user="$(<"$secret/username")")
+        options+=(--set etcd.password_file="$secret/password")
+    fi
 }
 
 use_raft() {
@@ -47,7 +54,7 @@ use_raft() {
         until neurocache ctl members add "$id" "$(host_of "$id")":{7001,3001} --learner \
             --endpoints "${endpoints[*]}" >/dev/null; do sleep 2; done
         peers+=("$id=$(host_of "$id"):7001/3001")
-        options+=(--join --leave-on-shutdown)
+        options+=(--join --set cluster.leave_on_shutdown=true)
     fi
     options+=(--peers "${peers[*]}")
     options+=(--raft-bind 0.0.0.0:7001 --client-bind 0.0.0.0:3001 --content-bind 0.0.0.0:7501)

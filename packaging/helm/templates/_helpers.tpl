@@ -28,7 +28,7 @@ url = {{ quote . }}
 - --edge=0.0.0.0:8080
 - --admin=0.0.0.0:9001
 - --insecure
-- --drain-delay=5s
+- --set=node.drain_delay=5s
 - --cache-size={{ .Values.cacheSize }}
 {{- with .Values.trustedProxies }}
 - --trusted-proxies={{ join "," . }}

@@ -39,10 +39,10 @@ spec:
           command: [bash, /etc/neurocache/config/start.sh]
           args:
             - --config=/etc/neurocache/config/neurocache.toml
-            - --purge-token-file=/etc/neurocache/cluster/purge-token
+            - --set=admin.purge_token_file=/etc/neurocache/cluster/purge-token
             {{- /* Unique in a shared etcd, and at most 63 characters. */}}
             {{- $release := printf "%s.%s" .Release.Name .Release.Namespace }}
-            - --cluster-name={{ gt (len $release) 63 | ternary (sha1sum $release) $release }}
+            - --set=cluster.name={{ gt (len $release) 63 | ternary (sha1sum $release) $release }}
             {{- include "neurocache.options" . | nindent 12 }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

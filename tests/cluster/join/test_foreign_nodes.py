@@ -16,6 +16,7 @@ from neuro.config import load_config
 from neuro.errors import StartError
 from tests.cluster.join.test_join_attacks import Cluster, Host, group  # noqa: F401  (a fixture)
 from tests.cluster.join.test_revocation import is_admitted_as_peer, remove, running
+from tests.config.flags import make_flags
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -25,9 +26,9 @@ pytestmark = pytest.mark.slow
 def make_member(host: Host, peers: str, **more: str) -> RaftControlPlane:
     flags = {"--id": host.node, "--data": host.place, "--peers": peers}
     flags |= {"--raft-bind": host.raft, "--client-bind": host.join_address}
-    flags |= {"--cluster-tls-ca": host.files.ca, "--cluster-tls-key": host.files.key}
-    flags |= {"--cluster-tls-cert": host.files.certificate}
-    flags |= {f"--{name.replace('_', '-')}": text for name, text in more.items()}
+    flags |= {"cluster.tls_ca_file": host.files.ca, "cluster.tls_key_file": host.files.key}
+    flags |= {"cluster.tls_certificate_file": host.files.certificate}
+    flags |= make_flags(**more)
     return RaftControlPlane(load_config({k: str(v) for k, v in flags.items()}, {}).config)
 
 
@@ -41,7 +42,7 @@ async def test_clone_is_rejected_and_its_original_stays(
         await cluster.running.pop(original.node).stop()
         shutil.copytree(original.place, copy.place, dirs_exist_ok=True)
         copy.node = original.node
-        options = {"join": "true", "managed_ca": "true", "raft_transport": transport}
+        options = {"join": "true", "cluster__managed_ca": "true", "cluster__transport": transport}
 
         early = cluster.running[99] = make_member(copy, original.peers, **options)
         await early.start()  # Its original is down, so it cannot tell yet.

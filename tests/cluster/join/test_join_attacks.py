@@ -126,12 +126,12 @@ class Cluster:
         files = machine.files
         flags = {"--id": machine.node, "--data": machine.place, "--peers": machine.peers}
         flags |= {
-            "--cluster-tls-ca": files.ca,
-            "--cluster-tls-cert": files.certificate,
-            "--cluster-tls-key": files.key,
-            "--raft-transport": self.transport,
+            "cluster.tls_ca_file": files.ca,
+            "cluster.tls_certificate_file": files.certificate,
+            "cluster.tls_key_file": files.key,
+            "cluster.transport": self.transport,
         }
-        flags |= dict.fromkeys(("--managed-ca", *switches), "true")
+        flags |= dict.fromkeys(("cluster.managed_ca", *switches), "true")
         flags["--join"] = "true" if machine.node > 1 else "false"
         config = load_config({flag: str(text) for flag, text in flags.items()}, {}).config
         self.running[machine.node] = member = RaftControlPlane(config)
@@ -155,7 +155,7 @@ class Cluster:
     async def grow(self, *, is_witness: bool = False) -> Host:
         machine = self.make_machine()
         await machine.redeem(await self.create_token(witness=is_witness))
-        await self.start(machine, *["--witness"] * is_witness)
+        await self.start(machine, *["cluster.witness"] * is_witness)
         for node in self.running:
             await self.wait_for_kind(node, machine.node, "witness" if is_witness else "voter")
         await machine.call(self.first, "health")  # the change is committed
@@ -454,7 +454,7 @@ async def test_certificates_renew_at_two_thirds_and_after_long_downtime(group: C
         group.age(machine.files.certificate, begin=-490 * DAY, end=-400 * DAY)
         group.age(machine.files.ca, begin=-490 * DAY, end=-DAY)
     for machine in machines:
-        await group.start(machine, *["--witness"] * (machine.node == 3))
+        await group.start(machine, *["cluster.witness"] * (machine.node == 3))
     await wait_for(lambda: all(group.describe(node)["ready"] for node in (1, 2, 3)))
     for machine in machines:
         renewed = read_certificate(machine.files.certificate)

@@ -26,7 +26,7 @@ export function Configuration({ live, query }: PageProps) {
         <p className="notice">
           This node uses a local configuration. To change it, edit the file and run <Command text="neurocache ctl config reload" />
           <span className="muted block">
-            The editor, canary rollouts and rollback need the cluster configuration: use <code>neurocache up</code>, or start the node with <code>--shared-config</code>.
+            The editor, canary rollouts and rollback need the cluster configuration: use <code>neurocache up</code>, or start the node with <code>--set cluster.shared_config=true</code>.
           </span>
         </p>
         <Settings query={query} />

@@ -30,7 +30,7 @@ export function Learning({ live, query }: PageProps) {
   const { prediction } = live;
   const policy = live.policy?.knobs ? live.policy : null;
   if (!prediction.enabled && !policy?.stale?.active.requests) {
-    return <p className="notice">Prediction is disabled on this node, and no site has a staleness budget. To enable prediction, start the node without <code>--no-prediction</code>.</p>;
+    return <p className="notice">Prediction is disabled on this node, and no site has a staleness budget. To enable prediction, start the node without <code>--set prediction.enabled=false</code>.</p>;
   }
   return (
     <>
