@@ -180,7 +180,7 @@ def test_full_disk_for_output_gives_an_error_message(
     ctl: Terminal, running: RunningCluster
 ) -> None:
     ctl.run("put", "k", "v")
-    for args in (["get", "k"], ["scan"], ["status"]):
+    for args in (["get", "k"], ["kv", "scan"], ["status"]):
         with Path("/dev/full").open("wb") as full:
             done = subprocess.run(
                 [sys.executable, "-m", "neuro.cli.main", "ctl", *args],

@@ -199,6 +199,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         root = write(tmp_path / "root.pem", pebble.read_root())
         shutil.copy(pebble.ca_file, tmp_path / "acme.pem")
         https = f'[https]\ncertificates = "acme"\nnames = ["{name}"]\nacme_ca_file = "acme.pem"\n'
+        https += "redirect = false\n"
         https += f'acme_directory = "{pebble.directory_url}"\n'
         (tmp_path / "initial.toml").write_text(https + group.origin.site())
         # The ACME server validates against the node that has only its local file.
