@@ -270,7 +270,7 @@ def test_the_method_purge_and_the_command_purge(
         )
         assert get(node, "/x") == "/x 3"
         command = [sys.executable, "-m", "neuro.cli.main", "ctl", "purge", "--tag", "all-pages"]
-        command += ["--admin", str(node.admin), "--token-file", words[-1]]
+        command += ["--admin", str(node.admin), "--token-file", words[-1].partition("=")[2]]
         done = subprocess.run(command, capture_output=True, text=True, check=True)
         assert done.stdout == "purge 3: 1 object purged\n"
         assert get(node, "/x") == "/x 4"
