@@ -28,6 +28,7 @@ analysis = Analysis(
     excludes=[
         *("torch", "onnxruntime", "numpy", "tkinter", "IPython", "setuptools", "Cython", "ziglang"),
         *("readline", "_gdbm", "_dbm"),  # These link libraries that are under the GPL.
+        "cython",  # An optional import of pydantic.
         *("pytest", "_pytest", "hypothesis", "mypy", "ast_serialize", "librt", "PIL"),
     ],
     noarchive=False,
