@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -95,3 +97,20 @@ def test_both_ip_versions_are_served_before_and_after_a_reload(tmp_path: Path) -
             assert (
                 json.loads(request(admin, "GET", "/api/v1/config")[2])["cache.default_ttl"] == "7s"
             )
+
+
+@pytest.mark.slow
+@pytest.mark.root
+@pytest.mark.needs("ip")
+@pytest.mark.skipif(not value_types.has_ipv6(), reason="IPv6 is disabled")
+def test_ipv4_is_served_if_the_host_defaults_to_ipv6_only_sockets(tmp_path: Path) -> None:
+    script = 'ip link set lo up && echo 1 >/proc/sys/net/ipv6/bindv6only && exec "$@"'
+    test = f"{__file__}::{test_both_ip_versions_are_served_before_and_after_a_reload.__name__}"
+    command = [sys.executable, "-m", "pytest", "-n0", f"--basetemp={tmp_path}/inner", test]
+    done = subprocess.run(
+        ["unshare", "--net", "sh", "-c", script, "sh", *command],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert "1 passed" in done.stdout, done.stdout + done.stderr

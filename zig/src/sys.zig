@@ -17,6 +17,13 @@ pub fn setOption(fd: c_int, level: i32, name: u32, value: anytype) bool {
     return std.c.setsockopt(fd, level, name, value, @sizeOf(@TypeOf(value.*))) == 0;
 }
 
+/// Make an unbound IPv6 socket accept IPv4 too, even if `net.ipv6.bindv6only` is set.
+pub fn enableDualStack(fd: c_int, address: *const Address) bool {
+    const off: c_int = 0;
+    return address.family() != linux.AF.INET6 or
+        setOption(fd, linux.IPPROTO.IPV6, linux.IPV6.V6ONLY, &off);
+}
+
 /// Read a socket option into `out`. An older kernel may fill only the start of it.
 fn getOption(fd: c_int, level: i32, name: u32, out: anytype) bool {
     var length: linux.socklen_t = @sizeOf(@TypeOf(out.*));
@@ -363,6 +370,7 @@ pub fn listenOn(address: *Address) c_int {
     const backlog = 4096;
     const failed = !setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEADDR, &on) or
         !setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEPORT, &on) or
+        !enableDualStack(fd, address) or
         std.c.bind(fd, @ptrCast(&address.bytes), address.length) != 0 or
         std.c.listen(fd, backlog) != 0 or
         std.c.getsockname(fd, @ptrCast(&address.bytes), &address.length) != 0;

@@ -39,6 +39,7 @@ pub fn open(address: *const sys.Address) c_int {
     if (fd < 0) return -1;
     const on: c_int = 1;
     if (!sys.setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEPORT, &on) or
+        !sys.enableDualStack(fd, address) or
         std.c.bind(fd, @ptrCast(&address.bytes), address.length) != 0)
     {
         _ = std.c.close(fd);

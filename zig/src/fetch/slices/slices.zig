@@ -95,8 +95,7 @@ pub fn retire(miss: *Miss, file: File, cause: range_fetch.Check) void {
 
 // ---------------------------------------------------------------- the request
 
-/// Whether a lookup may return this object. Earlier releases stored a 206 under the key of its
-/// file.
+/// Whether a lookup may return this object. A 206 is never a complete response.
 pub fn isUsable(miss: *const Miss, object: *const Object) bool {
     return object.status() != 206 and
         (miss.slices.restart_count < restarts_max or Layout.of(object) == null);
