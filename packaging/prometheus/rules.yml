@@ -14,6 +14,7 @@ groups:
       - record: instance:neurocache_overload_shed:rate5m
         expr: >
           sum by (instance) (rate(neurocache_overload_shed_total[5m]))
+          or 0 * sum by (instance) (rate(neurocache_responses_total[5m]))
       - record: instance:neurocache_server_error:ratio_rate5m
         expr: >
           (sum by (instance) (rate(neurocache_responses_total{status_class="5xx"}[5m])) - instance:neurocache_overload_shed:rate5m)
