@@ -23,8 +23,9 @@ from typing import Final
 
 from bench.freshness.scenario_sampler import sample_times
 from neuro.http.dates import format_date
-from tests.nodes.edge import Client, Origin, OriginRequest, Reply
+from tests.nodes.edge import Client, Reply
 from tests.nodes.node_process import ServedNode, served
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 HOUR_S: Final = 3_600
 LIFETIME_S: Final = 300
@@ -44,7 +45,7 @@ class Site:
     """The simulated origin. Times are simulated seconds. Odd-numbered pages have no validator."""
 
     def __init__(self, speed: int) -> None:
-        self.origin = Origin()
+        self.origin = ScriptedOrigin()
         self.origin.on(b"/page")(self._respond)
         self.began_s = time.monotonic()
         self.speed = speed

@@ -33,9 +33,10 @@ from neuro.stale.budget import PROJECTED_ONE_IN
 from neuro.stale.change_history import DURATION, PAGE
 from neuro.train.policy.prediction_annotated_trace import annotate
 from neuro.train.policy.scenario_simulation import NO_PREFETCH
-from tests.nodes.edge import Client, Origin, OriginRequest
+from tests.nodes.edge import Client
 from tests.nodes.node_process import ServedNode, served
 from tests.nodes.program import SOURCES
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -57,7 +58,7 @@ class LoggedSite:
         self.scenario, self.pace, self.began_s = scenario, pace, time.monotonic()
         self.targets = [_encode_target(item.url) for item in scenario.traffic.objects]
         self._numbers = {target: number for number, target in enumerate(self.targets)}
-        self.origin = Origin()
+        self.origin = ScriptedOrigin()
         self.origin.paths = defaultdict(lambda: self._respond)
 
     @property

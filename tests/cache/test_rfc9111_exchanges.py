@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.nodes.edge import Edge, Origin, poll_until, run_edge
+from tests.nodes.edge import Edge, poll_until, run_edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=600"
 EXPIRED = b"Cache-Control: max-age=0"
@@ -14,7 +15,7 @@ NOT_MODIFIED = b"304 Not Modified"
 HIT = b"NeuroCache; hit"
 
 
-async def store(edge: Edge, origin: Origin, *lines: bytes, path: bytes = b"/x") -> None:
+async def store(edge: Edge, origin: ScriptedOrigin, *lines: bytes, path: bytes = b"/x") -> None:
     origin.gives(path, b"stored", *lines)
     assert (await edge.get(path)).cache_status.endswith(b"; stored")
 
@@ -28,7 +29,7 @@ async def store(edge: Edge, origin: Origin, *lines: bytes, path: bytes = b"/x") 
     ],
 )
 async def test_4_3_2_a_get_for_the_origin_neither_uses_nor_fills_the_cache(
-    edge: Edge, origin: Origin, lines: list[bytes], body: bytes, reason: bytes
+    edge: Edge, origin: ScriptedOrigin, lines: list[bytes], body: bytes, reason: bytes
 ) -> None:
     await store(edge, origin, FRESH, ETAG)
     origin.gives(b"/x", b"other", FRESH, b"Connection: close")
@@ -38,7 +39,7 @@ async def test_4_3_2_a_get_for_the_origin_neither_uses_nor_fills_the_cache(
 
 
 async def test_3_5_an_authorized_response_does_not_evict_the_shared_one(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     await store(edge, origin, FRESH)
     origin.gives(b"/x", b"own", FRESH)
@@ -46,7 +47,7 @@ async def test_3_5_an_authorized_response_does_not_evict_the_shared_one(
     assert (await edge.get(b"/x")).body == b"stored"
 
 
-async def test_4_1_another_selecting_value_is_a_miss(edge: Edge, origin: Origin) -> None:
+async def test_4_1_another_selecting_value_is_a_miss(edge: Edge, origin: ScriptedOrigin) -> None:
     await store(edge, origin, FRESH, b"Vary: Foo")
     assert b"fwd=vary-miss" in (await edge.get(b"/x", b"Foo: 2")).cache_status
     for lines in ([], [b"Foo: 2"], [b"Foo: 3", b"Connection: Foo"]):
@@ -54,7 +55,7 @@ async def test_4_1_another_selecting_value_is_a_miss(edge: Edge, origin: Origin)
 
 
 async def test_4_3_1_a_validation_has_the_selecting_headers_and_the_stored_validators(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/x", b"stored", EXPIRED, ETAG, b"Vary: Abc")
     await edge.get(b"/x", b"Abc: 123")
@@ -65,7 +66,9 @@ async def test_4_3_1_a_validation_has_the_selecting_headers_and_the_stored_valid
     assert (reply.status, reply.body) == (206, b"st")
 
 
-async def test_4_3_3_a_304_freshens_and_replaces_headers(edge: Edge, origin: Origin) -> None:
+async def test_4_3_3_a_304_freshens_and_replaces_headers(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     await store(edge, origin, EXPIRED, ETAG, b"A: 1", b"B: 1")
     origin.gives(b"/x", b"", FRESH, ETAG, b"A: 2", status=NOT_MODIFIED)
     for _ in range(2):
@@ -75,7 +78,7 @@ async def test_4_3_3_a_304_freshens_and_replaces_headers(edge: Edge, origin: Ori
 
 
 async def test_4_3_4_a_304_with_another_strong_validator_updates_nothing(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     await store(edge, origin, EXPIRED, ETAG)
     origin.gives(b"/x", b"", FRESH, b'ETag: "b"', b"A: 2", status=NOT_MODIFIED)
@@ -90,7 +93,7 @@ async def test_4_3_4_a_304_with_another_strong_validator_updates_nothing(
     "line", [b"Cache-Control: no-store", b"Cache-Control: private", b"Set-Cookie: a=b"]
 )
 async def test_4_3_4_a_validation_that_forbids_storing_drops_the_stored_response(
-    edge: Edge, origin: Origin, line: bytes, status: bytes
+    edge: Edge, origin: ScriptedOrigin, line: bytes, status: bytes
 ) -> None:
     await store(edge, origin, EXPIRED, ETAG)
     origin.gives(b"/x", b"", line, status=status)
@@ -101,7 +104,7 @@ async def test_4_3_4_a_validation_that_forbids_storing_drops_the_stored_response
 
 @pytest.mark.parametrize(("directive", "status"), [(b"", 503), (b", stale-if-error=600", 200)])
 async def test_4_3_3_a_server_error_on_validation_is_forwarded_or_hidden_by_stale_if_error(
-    edge: Edge, origin: Origin, directive: bytes, status: int
+    edge: Edge, origin: ScriptedOrigin, directive: bytes, status: int
 ) -> None:
     await store(edge, origin, EXPIRED + directive, ETAG)
     origin.gives(b"/x", b"", status=b"503 Service Unavailable")
@@ -112,7 +115,7 @@ async def test_4_3_3_a_server_error_on_validation_is_forwarded_or_hidden_by_stal
 
 @pytest.mark.parametrize(("etag", "then"), [(ETAG, b"; hit"), (b'ETag: "b"', b"fwd=uri-miss")])
 async def test_4_3_5_a_head_response_freshens_or_drops_the_stored_get(
-    origin: Origin, etag: bytes, then: bytes
+    origin: ScriptedOrigin, etag: bytes, then: bytes
 ) -> None:
     async with run_edge(origin.url, ignore_request_cache_control=False) as edge:
         await store(edge, origin, EXPIRED + b", public", ETAG)
@@ -125,7 +128,7 @@ async def test_4_3_5_a_head_response_freshens_or_drops_the_stored_get(
 
 
 async def test_4_3_5_a_personal_head_does_not_invalidate_the_shared_response(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     await store(edge, origin, EXPIRED + b", public", ETAG)
     origin.gives(b"/x", b"a longer body", FRESH, b'ETag: "b"')
@@ -135,7 +138,9 @@ async def test_4_3_5_a_personal_head_does_not_invalidate_the_shared_response(
     assert (await edge.get(b"/x")).body == b"stored"
 
 
-async def test_4_4_a_successful_post_invalidates_its_locations(edge: Edge, origin: Origin) -> None:
+async def test_4_4_a_successful_post_invalidates_its_locations(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     for path in (b"/y", b"/z"):
         await store(edge, origin, FRESH, path=path)
     origin.gives(b"/x", b"", b"Location: /y", b"Content-Location: z", status=b"201 Created")
@@ -146,7 +151,7 @@ async def test_4_4_a_successful_post_invalidates_its_locations(edge: Edge, origi
 
 @pytest.mark.parametrize(("status", "forwarded"), [(b"200 OK", b'"z"'), (b"500 Error", None)])
 async def test_client_preconditions_are_forwarded_only_if_the_url_is_uncacheable(
-    edge: Edge, origin: Origin, status: bytes, forwarded: bytes | None
+    edge: Edge, origin: ScriptedOrigin, status: bytes, forwarded: bytes | None
 ) -> None:
     origin.gives(b"/x", b"", status=status)
     for _ in range(2):
@@ -154,12 +159,14 @@ async def test_client_preconditions_are_forwarded_only_if_the_url_is_uncacheable
     assert [request.get(b"if-none-match") for request in origin.requests] == [None, forwarded]
 
 
-async def test_1_2_2_a_huge_lifetime_does_not_overflow(edge: Edge, origin: Origin) -> None:
+async def test_1_2_2_a_huge_lifetime_does_not_overflow(edge: Edge, origin: ScriptedOrigin) -> None:
     await store(edge, origin, b"Cache-Control: max-age=99999999999")
     assert (await edge.get(b"/x")).cache_status.startswith(HIT)
 
 
-async def test_5_2_1_only_if_cached_and_max_stale_never_reach_the_origin(origin: Origin) -> None:
+async def test_5_2_1_only_if_cached_and_max_stale_never_reach_the_origin(
+    origin: ScriptedOrigin,
+) -> None:
     async with run_edge(origin.url, ignore_request_cache_control=False) as edge:
         assert (await edge.get(b"/x", b"Cache-Control: only-if-cached")).status == 504
         await store(edge, origin, EXPIRED, ETAG)
@@ -171,7 +178,7 @@ async def test_5_2_1_only_if_cached_and_max_stale_never_reach_the_origin(origin:
 
 @pytest.mark.parametrize("lines", [[], [b"Cache-Control: no-transform"]])
 async def test_5861_3_the_background_revalidation_of_a_head_is_a_get(
-    origin: Origin, lines: list[bytes]
+    origin: ScriptedOrigin, lines: list[bytes]
 ) -> None:
     async with run_edge(origin.url, ignore_request_cache_control=False) as edge:
         await store(edge, origin, EXPIRED + b", stale-while-revalidate=600", ETAG)
@@ -184,7 +191,7 @@ async def test_5861_3_the_background_revalidation_of_a_head_is_a_get(
 
 @pytest.mark.parametrize("query_bytes", [4_000, 8_000])
 async def test_variants_of_a_long_url_are_stored_and_revalidated(
-    edge: Edge, origin: Origin, query_bytes: int
+    edge: Edge, origin: ScriptedOrigin, query_bytes: int
 ) -> None:
     target, codings = b"/x?" + b"a" * query_bytes, b"Accept-Encoding: gzip, deflate, br, zstd"
     origin.gives(b"/x", b"stored", EXPIRED, ETAG, b"Vary: Accept-Encoding, Accept-Language")

@@ -13,8 +13,9 @@ from neuro.cli.main import main
 from neuro.cluster.pki import ca
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import request, wait_until
+from tests.nodes.recording_origin import RecordingOrigin, start_tagging_origin
 from tests.peers.test_sharing import SharingCluster, purge_everywhere
-from tests.purge.test_node import TaggingOrigin, purge
+from tests.purge.test_node import purge
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,14 +34,14 @@ def server(tmp_path: Path) -> Iterator[EtcdServer]:
 
 
 @pytest.fixture
-def origin() -> Iterator[TaggingOrigin]:
-    running = TaggingOrigin()
+def origin() -> Iterator[RecordingOrigin]:
+    running = start_tagging_origin()
     yield running
     running.close()
 
 
 @pytest.fixture
-def group(server: EtcdServer, origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
+def group(server: EtcdServer, origin: RecordingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
     words = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
     made = SharingCluster(tmp_path, origin, *words)
     try:
@@ -57,7 +58,7 @@ def group(server: EtcdServer, origin: TaggingOrigin, tmp_path: Path) -> Iterator
 
 
 def test_nodes_share_and_purge_through_etcd_and_serve_on_without_it(
-    group: SharingCluster, origin: TaggingOrigin, server: EtcdServer
+    group: SharingCluster, origin: RecordingOrigin, server: EtcdServer
 ) -> None:
     assert {group.get(node, path) for node in NODES for path in ("/a", "/c")} == {"/a 1", "/c 1"}
     assert origin.request_counts == {"/a": 1, "/c": 1}, "a miss was served by the other node"
@@ -117,7 +118,7 @@ def number_of(page: str) -> int:
     return int(page.split()[1])
 
 
-def purge_and_look(group: SharingCluster, origin: TaggingOrigin) -> None:
+def purge_and_look(group: SharingCluster, origin: RecordingOrigin) -> None:
     """Purge, and check that no node serves the old response. A slow peer causes an origin fetch."""
     before = origin.request_counts["/a"]
     assert purge_everywhere(group.nodes[2], [1, 2], tags=["page-a"]) == ([], [])
@@ -141,7 +142,7 @@ def test_status_and_metrics_tell_of_etcd_and_there_is_no_store(
 
 
 @pytest.mark.slow
-def test_new_etcd_ca_is_trusted_without_a_restart(origin: TaggingOrigin, tmp_path: Path) -> None:
+def test_new_etcd_ca_is_trusted_without_a_restart(origin: RecordingOrigin, tmp_path: Path) -> None:
     used = tmp_path / "used"
     copy_new_certificates(tmp_path / "first", used)
     server = EtcdServer(

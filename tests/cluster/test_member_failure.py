@@ -16,8 +16,9 @@ from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import FrameWriter, Member
 from neuro.raft import messages as m
 from tests.nodes.node_process import DEADLINE_S, ServedNode, wait_until
+from tests.nodes.recording_origin import RecordingOrigin
 from tests.ports import reserve_ports
-from tests.rollout.cluster_fixture import PathOrigin
+from tests.rollout.cluster_fixture import running_origin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,7 +30,7 @@ pytestmark = pytest.mark.slow
 class Cluster:
     """Node 1 starts with only itself in `--peers`; the others are added by hand."""
 
-    def __init__(self, directory: Path, origin: PathOrigin) -> None:
+    def __init__(self, directory: Path, origin: RecordingOrigin) -> None:
         self.directory = directory
         self.origin = origin
         self.ports = {node: reserve_ports(2) for node in (1, 2, 3)}
@@ -40,7 +41,7 @@ class Cluster:
         place = self.directory / str(node)
         place.mkdir(exist_ok=True)
         peers = ",".join(f"{n}=127.0.0.1:{self.ports[n][0]}/{self.ports[n][1]}" for n in {1, node})
-        url = f"http://127.0.0.1:{self.origin.server_address[1]}"
+        url = self.origin.url
         words = ["--id", str(node), "--threads", "1", "--origin", url, "--peers", peers]
         words += [
             "--zone",
@@ -74,14 +75,14 @@ class Cluster:
         return main(["ctl", "purge", "--all", "--admin", admin, "--timeout", "60s"])
 
     def fetch_reaches_origin(self, node: int) -> bool:
-        count = self.origin.requested["/fresh"]
+        count = self.origin.request_counts["/fresh"]
         assert self.nodes[node].get("/fresh")[0] == 200
-        return self.origin.requested["/fresh"] > count
+        return self.origin.request_counts["/fresh"] > count
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"), PathOrigin())
+    cluster = Cluster(tmp_path_factory.mktemp("cluster"), running_origin())
     try:
         for node in cluster.ports:
             cluster.spawn(node)
@@ -95,8 +96,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     finally:
         for node in cluster.nodes:
             cluster.kill(node)
-        cluster.origin.shutdown()
-        cluster.origin.server_close()
+        cluster.origin.close()
 
 
 def send_false_messages(cluster: Cluster) -> bool:

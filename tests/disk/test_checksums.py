@@ -13,8 +13,9 @@ from tests.disk import kernel
 from tests.disk.small_memory_slab import count, noise, open_scarce, push_out
 from tests.disk.test_serving import put_on_disk
 from tests.engine.engine_driver import HOST, EngineDriver
-from tests.nodes.edge import Origin, run_edge
+from tests.nodes.edge import run_edge
 from tests.nodes.node_process import wait_until
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.slab.arena_file import change_in_memory, die_by_machine, open_slab
 from tests.slab.slab_driver import MIB, begin, put, read
 
@@ -61,7 +62,7 @@ def test_a_bit_that_flips_while_the_node_is_stopped_aborts_the_response(
 
 
 async def test_a_short_body_is_verified_after_a_restart_and_refetched_if_corrupt(
-    path: str, origin: Origin
+    path: str, origin: ScriptedOrigin
 ) -> None:
     bodies = {b"/intact": noise("intact", 500_000), b"/corrupt": noise("corrupt", 500_000)}
     async with run_edge(origin.url, slab=open_scarce(path)) as edge:

@@ -26,7 +26,7 @@ from tests.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.nodes.node_process import DEADLINE_S, ServedNode, served, wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port, reserve_ports
-from tests.rollout.cluster_fixture import RevisionCluster, revision_cluster
+from tests.rollout.cluster_fixture import RevisionCluster, revision_cluster, site_table
 from tests.tls.test_node import get
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def test_cluster_lists_healthy_nodes_and_serves_wildcard_challenges(tmp_path: Pa
             return cluster.spawn(node, own + "responses_per_s = 0", "--edge", f"127.0.0.{edge}:0")
 
         text = f'[zone]\nname = "{ZONE}"\naddresses = 3\nttl = "1s"\n'
-        text += cluster.origin.site(host=f"*.{ZONE}")
+        text += site_table(cluster.origin, host=f"*.{ZONE}")
         write(tmp_path / "initial.toml", text.encode())
         # Node 3 is unreachable at its advertised address.
         nodes = [spawn(1, 1), spawn(2, 2), spawn(3, 9)]

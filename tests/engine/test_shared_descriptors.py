@@ -9,7 +9,8 @@ import socket
 from pathlib import Path
 
 from tests.engine.engine_driver import listen_settings
-from tests.nodes.edge import Client, Origin, OriginRequest, poll_until, run_edge
+from tests.nodes.edge import Client, poll_until, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 
 def duplicate_server_socket(client: Client) -> socket.socket:
@@ -25,7 +26,7 @@ def duplicate_server_socket(client: Client) -> socket.socket:
     raise AssertionError("the engine has no socket for this client")
 
 
-async def test_events_of_a_closed_connection_do_not_reach_the_next(origin: Origin) -> None:
+async def test_events_of_a_closed_connection_do_not_reach_the_next(origin: ScriptedOrigin) -> None:
     has_arrived = asyncio.Event()
     origin.gives(b"/next", b"body")
 

@@ -16,7 +16,8 @@ from tests.nodes.peer_cluster import run_cluster
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.nodes.edge import Edge, Origin
+    from tests.nodes.edge import Edge
+    from tests.nodes.scripted_origin import ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=600"
 
@@ -25,7 +26,9 @@ def format_lines(document: Any) -> list[str]:
     return [line.strip() for line in describe("URL", document | {"node": "1"})]
 
 
-async def test_first_line_says_why_the_response_was_not_stored(origin: Origin, edge: Edge) -> None:
+async def test_first_line_says_why_the_response_was_not_stored(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     origin.gives(b"/a", b"page", b"Cache-Control: private")
     assert format_lines(explain(edge, b"/a"))[2] == "MISS: uri-miss"
     await edge.get(b"/a")
@@ -33,7 +36,7 @@ async def test_first_line_says_why_the_response_was_not_stored(origin: Origin, e
     assert format_lines(explain(edge, b"/a"))[2] == "MISS: not cacheable (private)"
 
 
-async def test_stored_variants_are_listed(origin: Origin, edge: Edge) -> None:
+async def test_stored_variants_are_listed(origin: ScriptedOrigin, edge: Edge) -> None:
     origin.gives(b"/a", b"page", FRESH, b"Vary: Accept-Language")
     await edge.get(b"/a")
     await edge.get(b"/a", b"Accept-Language: de")
@@ -44,7 +47,9 @@ async def test_stored_variants_are_listed(origin: Origin, edge: Edge) -> None:
 
 
 @pytest.mark.parametrize("name", [b"Cookie", b"X-Api-Key"])
-async def test_variants_do_not_reveal_credentials(origin: Origin, edge: Edge, name: bytes) -> None:
+async def test_variants_do_not_reveal_credentials(
+    origin: ScriptedOrigin, edge: Edge, name: bytes
+) -> None:
     origin.gives(b"/a", b"page", FRESH, b"Vary: " + name)
     await edge.get(b"/a", name + b": _ga=secret")
     document = explain(edge, b"/a")
@@ -53,7 +58,7 @@ async def test_variants_do_not_reveal_credentials(origin: Origin, edge: Edge, na
 
 
 async def test_advice_for_vary_cookie_makes_clients_share_the_response(
-    origin: Origin, edge: Edge, tmp_path: Path
+    origin: ScriptedOrigin, edge: Edge, tmp_path: Path
 ) -> None:
     origin.gives(b"/a", b"page", FRESH, b"Vary: Cookie")
     await edge.get(b"/a", b"Cookie: _ga=1")
@@ -69,7 +74,7 @@ async def test_advice_for_vary_cookie_makes_clients_share_the_response(
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_node_that_fetched_through_a_peer_knows_the_reason(origin: Origin) -> None:
+async def test_node_that_fetched_through_a_peer_knows_the_reason(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"page", FRESH, b"Set-Cookie: a=1")
     async with run_cluster(run_edge, origin.url) as cluster:
         owner, other_node, other = cluster.ranked(b"/a")

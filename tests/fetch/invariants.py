@@ -12,7 +12,8 @@ from tests.rules.site_toml import read_site
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.nodes.edge import Edge, Origin, OriginRequest
+    from tests.nodes.edge import Edge
+    from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 _UNSHAREABLE = re.compile(rb"^(Cache-Control:.*(no-store|private(?!=))|Vary: \*$)", re.MULTILINE)
 _TARGETED = re.compile(rb"^(CDN-Cache|Surrogate)-Control:", re.MULTILINE)
@@ -26,7 +27,7 @@ class Case(NamedTuple):
     requests: Sequence[Sequence[bytes]]
 
 
-async def check_cases(origin: Origin, cases: Sequence[Case], rules: str = "") -> None:
+async def check_cases(origin: ScriptedOrigin, cases: Sequence[Case], rules: str = "") -> None:
     """Assert that each client gets an intact response for its URL, and nothing private."""
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
         for number, case in enumerate(cases):
@@ -35,7 +36,7 @@ async def check_cases(origin: Origin, cases: Sequence[Case], rules: str = "") ->
 
 
 async def _check_case(
-    edge: Edge, origin: Origin, case: Case, target: bytes, *, has_rules: bool
+    edge: Edge, origin: ScriptedOrigin, case: Case, target: bytes, *, has_rules: bool
 ) -> None:
     bodies: list[bytes] = []
 

@@ -9,20 +9,21 @@ import pytest
 from neuro.engine.abi_constants import Control
 from neuro.engine.settings import EdgeLimits
 from tests.engine.engine_driver import listen_settings
-from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
+from tests.nodes.edge import Edge, poll_until, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 CLIENT_COUNT = 20
 FRESH = b"Cache-Control: max-age=600"
 THREADS = listen_settings(port=0, thread_count=4)
 
 
-async def store_expired(edge: Edge, origin: Origin, directives: bytes = b"public") -> None:
+async def store_expired(edge: Edge, origin: ScriptedOrigin, directives: bytes = b"public") -> None:
     """Store `/a`, so that its waiters do not start to fetch after 3 s as those of a cold key do."""
     origin.gives(b"/a", b"old", b"Cache-Control: max-age=1, " + directives, b"Age: 9", b'ETag: "1"')
     assert b"stored" in (await edge.get(b"/a")).cache_status
 
 
-def hold_response(origin: Origin, status: bytes = b"200 OK") -> asyncio.Event:
+def hold_response(origin: ScriptedOrigin, status: bytes = b"200 OK") -> asyncio.Event:
     resume = asyncio.Event()
 
     @origin.on(b"/a")
@@ -47,7 +48,7 @@ def count_waiters(edge: Edge) -> int:
     ],
 )
 async def test_waiters_on_all_threads_share_one_response_or_failure(
-    origin: Origin, directives: bytes, status: bytes, expected: tuple[int, bytes]
+    origin: ScriptedOrigin, directives: bytes, status: bytes, expected: tuple[int, bytes]
 ) -> None:
     async with run_edge(origin.url, listen=THREADS) as edge:
         await store_expired(edge, origin, directives)
@@ -59,7 +60,9 @@ async def test_waiters_on_all_threads_share_one_response_or_failure(
         assert (origin.counts[b"/a"], count_waiters(edge)) == (2, -1)
 
 
-async def test_last_waiter_is_served_after_the_other_clients_have_left(origin: Origin) -> None:
+async def test_last_waiter_is_served_after_the_other_clients_have_left(
+    origin: ScriptedOrigin,
+) -> None:
     async with run_edge(origin.url, listen=THREADS) as edge:
         await store_expired(edge, origin)
         resume = hold_response(origin)
@@ -75,7 +78,7 @@ async def test_last_waiter_is_served_after_the_other_clients_have_left(origin: O
         clients[2].close()
 
 
-async def test_waiters_fetch_separately_after_their_deadline(origin: Origin) -> None:
+async def test_waiters_fetch_separately_after_their_deadline(origin: ScriptedOrigin) -> None:
     async with run_edge(origin.url, limits=EdgeLimits(collapse_wait_ms=50)) as edge:
         await store_expired(edge, origin)
         resume = hold_response(origin)
@@ -86,7 +89,7 @@ async def test_waiters_fetch_separately_after_their_deadline(origin: Origin) -> 
 
 
 @pytest.mark.slow
-async def test_hung_fetch_of_a_cold_key_does_not_block_its_waiters(origin: Origin) -> None:
+async def test_hung_fetch_of_a_cold_key_does_not_block_its_waiters(origin: ScriptedOrigin) -> None:
     resume = hold_response(origin)
     async with run_edge(origin.url, listen=THREADS) as edge:
         first = asyncio.ensure_future(edge.get(b"/a"))
@@ -98,7 +101,9 @@ async def test_hung_fetch_of_a_cold_key_does_not_block_its_waiters(origin: Origi
         assert (await first).body == b"new"
 
 
-async def test_requests_collapse_again_after_their_fetch_is_invalidated(origin: Origin) -> None:
+async def test_requests_collapse_again_after_their_fetch_is_invalidated(
+    origin: ScriptedOrigin,
+) -> None:
     resume = asyncio.Event()
 
     @origin.on(b"/a")

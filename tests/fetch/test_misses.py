@@ -12,7 +12,8 @@ import pytest
 
 from neuro.engine import abi_constants
 from tests.engine.engine_driver import listen_settings
-from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
+from tests.nodes.edge import Edge, poll_until, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -25,7 +26,7 @@ THREADS = listen_settings(port=0, thread_count=4)
 
 
 @pytest.fixture
-async def edge(origin: Origin) -> AsyncIterator[Edge]:
+async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
     async with run_edge(origin.url, listen=THREADS) as running:
         yield running
 
@@ -42,7 +43,7 @@ async def edge(origin: Origin) -> AsyncIterator[Edge]:
     ids=["page", "new", "coding", "language", "post"],
 )
 async def test_plain_misses_do_not_reach_python(
-    origin: Origin, edge: Edge, method: bytes, lines: tuple[bytes, ...], request_count: int
+    origin: ScriptedOrigin, edge: Edge, method: bytes, lines: tuple[bytes, ...], request_count: int
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
@@ -60,7 +61,9 @@ async def test_plain_misses_do_not_reach_python(
 
 
 @pytest.mark.parametrize("count", [1, 4_000, 20_000])  # A long body has its Date rebased on read.
-async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, count: int) -> None:
+async def test_a_validation_that_changes_times_only(
+    origin: ScriptedOrigin, edge: Edge, count: int
+) -> None:
     body = b"hello" * count
 
     @origin.on(b"/a")
@@ -78,7 +81,7 @@ async def test_a_validation_that_changes_times_only(origin: Origin, edge: Edge, 
     assert origin.counts[b"/a"] == 11
 
 
-async def test_the_limit_of_an_origin_holds_over_all_threads(origin: Origin) -> None:
+async def test_the_limit_of_an_origin_holds_over_all_threads(origin: ScriptedOrigin) -> None:
     inside = most = 0
 
     @origin.on(b"/a")
@@ -96,7 +99,9 @@ async def test_the_limit_of_an_origin_holds_over_all_threads(origin: Origin) -> 
         assert most <= 6
 
 
-async def test_a_post_whose_connection_dies_is_not_sent_again(origin: Origin, edge: Edge) -> None:
+async def test_a_post_whose_connection_dies_is_not_sent_again(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     @origin.on(b"/pay")
     async def respond(request: OriginRequest) -> None:
         if await request.read_body() == b"last":
@@ -143,7 +148,9 @@ def test_python_enums_match_the_c_header(name: str, prefix: str) -> None:
     assert re.findall(rf"{prefix}_(\w+)", code) == list(getattr(abi_constants, name).__members__)
 
 
-async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(origin: Origin) -> None:
+async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(
+    origin: ScriptedOrigin,
+) -> None:
     origin.gives(b"/a", b"hello")
     async with run_edge(origin.url, default_ttl_s=600) as edge:
         for _ in range(3):
@@ -151,7 +158,9 @@ async def test_browser_reload_of_a_configured_ttl_is_a_hit_in_the_engine(origin:
         assert (origin.counts[b"/a"], edge.count("slow_path")) == (1, 0)
 
 
-async def test_unusual_requests_are_handled_in_the_engine(origin: Origin, edge: Edge) -> None:
+async def test_unusual_requests_are_handled_in_the_engine(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     for target in (b"/a", b"*", b"/.env", b"/.well-known/acme-challenge/unknown"):
         origin.gives(target, b"origin")
     many = [b"X-%d: %b" % (number, b"x" * 100) for number in range(90)]

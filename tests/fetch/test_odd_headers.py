@@ -15,7 +15,7 @@ from tests.rules.site_toml import read_site
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from tests.nodes.edge import Origin
+    from tests.nodes.scripted_origin import ScriptedOrigin
 
 CASE_COUNT = 300
 RESPONSE_DELIMITERS_MAX = 512
@@ -88,11 +88,11 @@ def draw_case(rng: random.Random) -> Case:
 
 
 @pytest.mark.slow
-async def test_odd_header_values_are_served_intact(origin: Origin) -> None:
+async def test_odd_header_values_are_served_intact(origin: ScriptedOrigin) -> None:
     await check_cases(origin, [draw_case(random.Random(seed)) for seed in range(CASE_COUNT)])
 
 
-async def test_hits_and_misses_evaluate_odd_conditionals_alike(origin: Origin) -> None:
+async def test_hits_and_misses_evaluate_odd_conditionals_alike(origin: ScriptedOrigin) -> None:
     headers = (b"Cache-Control: max-age=600", b'ETag: "abc"', b"Last-Modified: " + MODIFIED)
     origin.gives(b"/a", b"body", *headers)
     cases = {
@@ -112,7 +112,7 @@ async def test_hits_and_misses_evaluate_odd_conditionals_alike(origin: Origin) -
 
 @pytest.mark.parametrize("has_stale", [False, True])
 async def test_response_that_exhausts_the_working_memory_counts_as_an_origin_failure(
-    origin: Origin, has_stale: bool
+    origin: ScriptedOrigin, has_stale: bool
 ) -> None:
     lines = (b"Cache-Control: max-age=1, stale-if-error=9000", b"Age: 900")
     # The TTL rule and the caching rules each parse this list.
@@ -144,7 +144,7 @@ async def test_response_that_exhausts_the_working_memory_counts_as_an_origin_fai
     ],
 )
 async def test_response_with_too_many_list_members_is_rejected(
-    origin: Origin, template: bytes
+    origin: ScriptedOrigin, template: bytes
 ) -> None:
     half = template % (b"a," * (RESPONSE_DELIMITERS_MAX // 2))
     unparsed = b"Link: " + b"</a>;rel=next," * 1000

@@ -15,7 +15,7 @@ from tests.fetch.invariants import Case, check_cases
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from tests.nodes.edge import Origin
+    from tests.nodes.scripted_origin import ScriptedOrigin
 
 
 NOW_S = int(time.time())
@@ -89,6 +89,6 @@ def draw_case(dice: random.Random) -> Case:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("site", SITES)
-async def test_random_traffic_is_served_intact(origin: Origin, site: str) -> None:
+async def test_random_traffic_is_served_intact(origin: ScriptedOrigin, site: str) -> None:
     cases = [draw_case(random.Random(f"{site} {seed}")) for seed in range(CASE_COUNT)]
     await check_cases(origin, cases, SITES[site])

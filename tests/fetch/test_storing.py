@@ -6,13 +6,14 @@ import asyncio
 from dataclasses import replace
 
 from tests.engine.engine_driver import listen_settings
-from tests.nodes.edge import Origin, OriginRequest, run_edge
+from tests.nodes.edge import run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 ROUNDS = 30
 VARIANT_COUNT = 8
 
 
-async def test_concurrent_variants_are_all_stored(origin: Origin) -> None:
+async def test_concurrent_variants_are_all_stored(origin: ScriptedOrigin) -> None:
     barrier = asyncio.Barrier(VARIANT_COUNT)
 
     async def respond(request: OriginRequest) -> None:

@@ -13,7 +13,8 @@ import pytest
 
 from neuro.cache.purge_rule import Selector, SelectorKind
 from neuro.purge.log import LocalPurgeLog
-from tests.nodes.edge import Client, Edge, Origin, OriginRequest, Reply, poll_until, run_edge
+from tests.nodes.edge import Client, Edge, Reply, poll_until, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.rules.site_toml import read_site
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ FRAMINGS = pytest.mark.parametrize("is_chunked", [False, True], ids=["length", "
 
 
 def serve_in_two_parts(
-    origin: Origin, *lines: bytes, is_chunked: bool = False, body: bytes = BODY
+    origin: ScriptedOrigin, *lines: bytes, is_chunked: bool = False, body: bytes = BODY
 ) -> asyncio.Event:
     """Make `/a` send the start of its body at once, and the rest when the result is set."""
     resume = asyncio.Event()
@@ -65,7 +66,7 @@ async def finish_reading(client: Client, reply: Reply) -> bytes:
 @FRAMINGS
 @pytest.mark.parametrize("rules", ["", COMPRESSION], ids=["plain", "compressed"])
 async def test_later_requests_read_the_fill_after_its_client_has_left(
-    origin: Origin, rules: str, is_chunked: bool
+    origin: ScriptedOrigin, rules: str, is_chunked: bool
 ) -> None:
     resume = serve_in_two_parts(origin, FRESH, is_chunked=is_chunked)
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
@@ -78,7 +79,7 @@ async def test_later_requests_read_the_fill_after_its_client_has_left(
         assert (origin.counts[b"/a"], edge.count("slow_path")) == (1, 0)
 
 
-async def test_range_request_reads_the_fill(origin: Origin) -> None:
+async def test_range_request_reads_the_fill(origin: ScriptedOrigin) -> None:
     resume = serve_in_two_parts(origin, FRESH, b"Vary: Accept-Encoding")
     async with run_edge(origin.url) as edge:
         first = await start_reading(edge)
@@ -90,7 +91,7 @@ async def test_range_request_reads_the_fill(origin: Origin) -> None:
 @FRAMINGS
 @pytest.mark.parametrize("cause", ["url", "prefix", "tag", "method", "other-tag"])
 async def test_fill_is_discarded_only_by_a_matching_invalidation(
-    origin: Origin, tmp_path: Path, cause: str, is_chunked: bool
+    origin: ScriptedOrigin, tmp_path: Path, cause: str, is_chunked: bool
 ) -> None:
     lines = (FRESH, b"Surrogate-Key: tag", b"Vary: Accept-Encoding")
     resume = serve_in_two_parts(origin, *lines, is_chunked=is_chunked)
@@ -116,7 +117,9 @@ async def test_fill_is_discarded_only_by_a_matching_invalidation(
 
 
 @pytest.mark.parametrize("rules", ["", COMPRESSION], ids=["plain", "compressed"])
-async def test_first_client_gets_a_body_that_outgrows_the_cache(origin: Origin, rules: str) -> None:
+async def test_first_client_gets_a_body_that_outgrows_the_cache(
+    origin: ScriptedOrigin, rules: str
+) -> None:
     body = BODY * 5
     resume = serve_in_two_parts(origin, FRESH, is_chunked=True, body=body)
     site = read_site(rules)
@@ -129,7 +132,9 @@ async def test_first_client_gets_a_body_that_outgrows_the_cache(origin: Origin, 
 
 
 @pytest.mark.parametrize("line", [FRESH, b"Cache-Control: no-store"])
-async def test_compressed_bytes_arrive_while_the_origin_pauses(origin: Origin, line: bytes) -> None:
+async def test_compressed_bytes_arrive_while_the_origin_pauses(
+    origin: ScriptedOrigin, line: bytes
+) -> None:
     serve_in_two_parts(origin, line, is_chunked=True)
     async with run_edge(origin.url, rules=read_site(COMPRESSION)) as edge:
         client, _ = await start_reading(edge, GZIP)
@@ -144,7 +149,7 @@ async def test_compressed_bytes_arrive_while_the_origin_pauses(origin: Origin, l
 
 @pytest.mark.parametrize("status", [b"304", b"200"])
 async def test_stale_hit_is_revalidated_anonymously_without_python(
-    origin: Origin, status: bytes
+    origin: ScriptedOrigin, status: bytes
 ) -> None:
     stale = (b"Cache-Control: max-age=60, stale-while-revalidate=600", b"Age: 90", b'ETag: "1"')
     origin.gives(b"/a", BODY, *stale, b"Content-Type: text/html")
@@ -162,7 +167,7 @@ async def test_stale_hit_is_revalidated_anonymously_without_python(
 
 
 @pytest.mark.slow
-async def test_expired_fill_is_revalidated_only_when_complete(origin: Origin) -> None:
+async def test_expired_fill_is_revalidated_only_when_complete(origin: ScriptedOrigin) -> None:
     lines = (b"Cache-Control: max-age=2, stale-while-revalidate=600", b'ETag: "1"')
     resume = serve_in_two_parts(origin, *lines)
     async with run_edge(origin.url) as edge:

@@ -6,7 +6,8 @@ import pytest
 
 from neuro.http.caching.cache_status import CacheStatus
 from tests.http.structured_values import Item, Token, parse_list
-from tests.nodes.edge import Edge, Origin
+from tests.nodes.edge import Edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 
 
 def read(status: bytes) -> dict[str, object]:
@@ -20,7 +21,9 @@ def test_2_each_member_is_a_token_that_names_the_cache() -> None:
     assert read(CacheStatus().to_bytes()) == {}
 
 
-async def test_2_2_a_miss_has_fwd_with_fwd_status_and_stored(edge: Edge, origin: Origin) -> None:
+async def test_2_2_a_miss_has_fwd_with_fwd_status_and_stored(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/x", b"body", b"Cache-Control: max-age=600")
     miss = read((await edge.get(b"/x")).cache_status)
     assert miss == {"fwd": Token("uri-miss"), "fwd-status": 200, "stored": True}
@@ -29,7 +32,7 @@ async def test_2_2_a_miss_has_fwd_with_fwd_status_and_stored(edge: Edge, origin:
 @pytest.mark.parametrize("lines", [[], [b"Range: bytes=0-0,2-2"]])
 @pytest.mark.parametrize("age_s", [0, 1_000])
 async def test_2_1_a_hit_has_no_fwd_and_a_ttl_that_is_negative_when_stale(
-    edge: Edge, origin: Origin, age_s: int, lines: list[bytes]
+    edge: Edge, origin: ScriptedOrigin, age_s: int, lines: list[bytes]
 ) -> None:
     control = b"Cache-Control: max-age=600, stale-while-revalidate=9000"
     origin.gives(b"/x", b"body", control, b"Age: %d" % age_s)

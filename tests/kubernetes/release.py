@@ -12,7 +12,6 @@ import subprocess
 import threading
 import time
 from collections import Counter
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
 from PIL import Image
@@ -20,6 +19,7 @@ from PIL import Image
 from neuro.units import Address
 from tests.lint.repository import ROOT
 from tests.nodes.node_process import request
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -48,37 +48,12 @@ def wait_until(is_true: Callable[[], object], what: str) -> None:
         time.sleep(2)
 
 
-class Origin(ThreadingHTTPServer):
-    """An origin that serves its current `version`, or an image at `*.png`, and counts the requests."""
-
-    request_queue_size = 128
-
-    def __init__(self) -> None:
-        super().__init__((NODE_IP, 0), _OriginHandler)
-        self.url = f"http://{NODE_IP}:{self.server_port}"
-        self.version = 0
-        self.requests = Counter[str]()
-
-
-class _OriginHandler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    server: Origin
-
-    def do_GET(self) -> None:
-        self.server.requests[self.path] += 1
-        body = b"%d" % self.server.version
-        head = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=86400\r\n"
-        if self.path.endswith(".png"):
-            file = io.BytesIO()
-            Image.effect_noise((256, 256), 64).save(file, "PNG")
-            head, body = head + b"Content-Type: image/png\r\n", file.getvalue()
-        self.wfile.write(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
-
-
 class Release:
     """The release `neurocache` in its own namespace. `values` are those of the last upgrade."""
 
-    def __init__(self, namespace: str, origin: Origin) -> None:
+    def __init__(self, namespace: str, origin: RecordingOrigin) -> None:
+        self.version = 0
+        origin.default = self._respond
         self.namespace, self.origin = namespace, origin
         self.values: dict[str, Any] = {
             "image": {"repository": "neurocache", "pullPolicy": "Never"},
@@ -87,6 +62,16 @@ class Release:
             "resources": {"requests": {"cpu": "10m", "memory": "100Mi"}},
         }
         self._paths = (f"/{namespace}/{number}" for number in itertools.count())
+
+    def _respond(self, request: RecordedRequest) -> None:
+        """Serve the current `version` from the origin, or an image at `*.png`."""
+        body, headers = b"%d" % self.version, [b"Cache-Control: max-age=86400"]
+        if request.target.endswith(b".png"):
+            file = io.BytesIO()
+            Image.effect_noise((256, 256), 64).save(file, "PNG")
+            body = file.getvalue()
+            headers.append(b"Content-Type: image/png")
+        request.respond(body, *headers)
 
     def kubectl(self, *args: object, stdin: str = "") -> str:
         """Run kubectl in the release's namespace."""
@@ -153,7 +138,7 @@ class Release:
 
     def purge(self, path: str) -> dict[str, list[int]]:
         """Change the origin's content, send one purge to the Service, and return its `nodes`."""
-        self.origin.version += 1
+        self.version += 1
         secret = self.get("secret", self.values.get("existingSecret", NAME))
         token = base64.b64decode(secret["data"]["purge-token"]).decode()
         headers = HOST | {"Authorization": f"Bearer {token}"}

@@ -11,16 +11,16 @@ import contextlib
 import json
 import secrets
 import subprocess
-import threading
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.kubernetes.release import HOST, NAME, NODE_IP, Origin, Release, run, wait_until
+from tests.kubernetes.release import HOST, NAME, NODE_IP, Release, run, wait_until
 from tests.lint.repository import ROOT
 from tests.nodes.node_process import request
 from tests.nodes.program import SOURCES
+from tests.nodes.recording_origin import RecordingOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -98,9 +98,7 @@ def release(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Release]:
     with contextlib.ExitStack() as stack:
-        origin = stack.enter_context(Origin())
-        threading.Thread(target=origin.serve_forever).start()
-        stack.callback(origin.shutdown)
+        origin = stack.enter_context(RecordingOrigin(NODE_IP))
         made = Release(request.param, origin)
         made.kubectl("create", "namespace", made.namespace)
         policy = "pod-security.kubernetes.io/enforce=restricted"
@@ -141,19 +139,19 @@ def check_cluster(release: Release, count: int) -> None:
 
     def is_sharing() -> bool:
         paths = (release.cache_new_path() for _ in range(4 * count))  # A few for each owner.
-        return all(release.origin.requests[path] == 1 for path in paths)
+        return all(release.origin.request_counts[path] == 1 for path in paths)
 
     wait_until(is_healthy, f"{count} members are up")
     # A replaced pod has a new address. Peers that kept the old one would fall back to the origin.
     wait_until(is_sharing, "every object costs one origin request")
     path = release.cache_new_path()
     assert release.purge(path) == {"applied": [*range(1, count + 1)], "pending": [], "down": []}
-    assert release.fetch_from_all(path) == {release.origin.version}
+    assert release.fetch_from_all(path) == {release.version}
 
 
 def test_pods_share_objects_and_one_purge_reaches_all(release: Release) -> None:
     check_cluster(release, 3)
-    assert release.origin.requests[release.cache_new_path()] == 1
+    assert release.origin.request_counts[release.cache_new_path()] == 1
     assert "3 of 3 members up" in release.ctl("status")
     assert "applied on 3 of 3 nodes" in release.ctl("purge", "--all")
     if release.namespace == "raft":
@@ -176,7 +174,7 @@ def test_scaling_needs_no_commands_and_removed_pods_are_not_failures(release: Re
         assert release.purge(path) == {"applied": [1, 2, 3], "pending": [], "down": []}
         check_cluster(release, 3)
         release.upgrade("--force-conflicts", replicas=4)  # kubectl now owns the field.
-        assert release.fetch_from_all(path) == {release.origin.version}
+        assert release.fetch_from_all(path) == {release.version}
         check_cluster(release, 4)
         release.upgrade(replicas=3)
 
@@ -203,14 +201,14 @@ def test_pod_that_lost_its_volume_returns(release: Release) -> None:
 
 def test_rolling_upgrade_fails_no_request(release: Release) -> None:
     path, before = release.cache_new_path(), list_pod_ids(release)
-    fetches = release.origin.requests[path]
+    fetches = release.origin.request_counts[path]
     with release.under_load():
         release.upgrade(image=release.values["image"] | {"tag": "latest"})
     assert before.isdisjoint(list_pod_ids(release))
     check_cluster(release, 3)
     if release.namespace == "raft":
         release.fetch_from_all(path)
-        assert release.origin.requests[path] == fetches
+        assert release.origin.request_counts[path] == fetches
 
 
 def test_configuration_and_secrets_change_without_a_restart(release: Release) -> None:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import socket
 import struct
-from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from ipaddress import ip_network
@@ -33,109 +32,13 @@ from neuro.purge.log import LocalPurgeLog
 from neuro.server.edge_service import EdgeService
 from neuro.storage import ObjectStore
 from tests.engine.engine_driver import listen_settings
+from tests.nodes.scripted_origin import ScriptedOrigin
 
 MIB = 1 << 20
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
 """Long timeouts for tests that do not test them. Origin, node and clients share a loop that may
 stall.
 """
-Handler = Callable[["OriginRequest"], Awaitable[None]]
-
-
-@dataclass
-class OriginRequest:
-    """One request as the origin received it."""
-
-    method: bytes
-    target: bytes
-    lines: list[tuple[bytes, bytes]]
-    reader: asyncio.StreamReader
-    writer: asyncio.StreamWriter
-
-    def get(self, name: bytes) -> bytes | None:
-        return next((value for key, value in self.lines if key.lower() == name.lower()), None)
-
-    async def send(self, data: bytes) -> None:
-        self.writer.write(data)
-        await self.writer.drain()
-
-    async def respond(self, body: bytes = b"", *lines: bytes, status: bytes = b"200 OK") -> None:
-        head = b"".join(line + b"\r\n" for line in lines)
-        length = b"Content-Length: %d\r\n\r\n" % len(body)
-        data = b"" if self.method == b"HEAD" else body
-        await self.send(b"HTTP/1.1 " + status + b"\r\n" + head + length + data)
-
-    async def read_body(self) -> bytes:
-        length = self.get(b"content-length")
-        if length is not None:
-            return await self.reader.readexactly(int(length))
-        body = b""
-        while size := int(await self.reader.readline(), 16):
-            body += await self.reader.readexactly(size)
-            await self.reader.readline()
-        await self.reader.readline()
-        return body
-
-    def cut(self) -> None:
-        self.writer.transport.abort()
-
-
-class Origin:
-    """A programmable origin: one coroutine for each path."""
-
-    def __init__(self) -> None:
-        self.paths: dict[bytes, Handler] = {}
-        self.counts: Counter[bytes] = Counter()
-        self.requests: list[OriginRequest] = []
-        self.connection_count = 0
-        self.port = 0
-        self._server: asyncio.Server | None = None
-        self._writers: set[asyncio.StreamWriter] = set()
-
-    @property
-    def url(self) -> str:
-        return f"http://127.0.0.1:{self.port}"
-
-    async def start(self) -> None:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", self.port)
-        self.port = self._server.sockets[0].getsockname()[1]
-
-    async def stop(self) -> None:
-        assert self._server is not None
-        self._server.close()
-        for writer in list(self._writers):
-            writer.transport.abort()
-
-    def on(self, path: bytes) -> Callable[[Handler], Handler]:
-        def register(response: Handler) -> Handler:
-            self.paths[path] = response
-            return response
-
-        return register
-
-    def gives(self, path: bytes, body: bytes, *lines: bytes, status: bytes = b"200 OK") -> None:
-        @self.on(path)
-        async def respond(request: OriginRequest) -> None:
-            await request.respond(body, *lines, status=status)
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.connection_count += 1
-        self._writers.add(writer)
-        try:
-            while True:
-                head = await reader.readuntil(b"\r\n\r\n")
-                first, *rest = head[:-4].split(b"\r\n")
-                method, target, _ = first.split(b" ")
-                lines = [tuple(line.split(b": ", 1)) for line in rest]
-                request = OriginRequest(method, target, lines, reader, writer)  # type: ignore[arg-type]
-                self.counts[target] += 1
-                self.requests.append(request)
-                await self.paths[target.partition(b"?")[0]](request)
-        except (asyncio.IncompleteReadError, ConnectionError, KeyError):
-            pass
-        finally:
-            self._writers.discard(writer)
-            writer.close()
 
 
 @dataclass
@@ -336,15 +239,15 @@ async def run_edge(
 
 
 @pytest_asyncio.fixture
-async def origin() -> AsyncIterator[Origin]:
-    server = Origin()
+async def origin() -> AsyncIterator[ScriptedOrigin]:
+    server = ScriptedOrigin()
     await server.start()
     yield server
     await server.stop()
 
 
 @pytest_asyncio.fixture
-async def edge(origin: Origin) -> AsyncIterator[Edge]:
+async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
     async with run_edge(origin.url) as running:
         yield running
 

@@ -11,14 +11,13 @@ import json
 import os
 import re
 import subprocess
-import threading
 import time
 from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
 from neuro.units import Address, parse_address
 from tests.nodes.program import SOURCES
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
 
 if TYPE_CHECKING:
     import signal
@@ -37,62 +36,6 @@ def wait_until(is_true: Callable[[], object], what: str) -> None:
     while not is_true():
         assert time.monotonic() < deadline, f"not within {DEADLINE_S:.0f} s: {what}"
         time.sleep(_POLL_S)
-
-
-class Origin:
-    """Test origin. `/fresh` is cacheable, and `/slow` waits for `gate` halfway through its body."""
-
-    def __init__(self, ttl_s: int = 60) -> None:
-        self.gate = threading.Event()
-        self.slow_started = threading.Event()
-        self.request_count = 0
-        origin = self
-
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-
-            def do_GET(self) -> None:
-                origin.request_count += 1
-                if self.path == "/slow":
-                    self._respond_slowly()
-                    return
-                body = b"hello from the origin"
-                self.send_response(200)
-                self.send_header("Content-Length", str(len(body)))
-                self.send_header("Cache-Control", f"max-age={ttl_s}")
-                self.end_headers()
-                self.wfile.write(body)
-
-            def _respond_slowly(self) -> None:
-                self.send_response(200)
-                self.send_header("Content-Length", "20")
-                self.end_headers()
-                self.wfile.write(b"first half")
-                self.wfile.flush()
-                origin.slow_started.set()
-                origin.gate.wait(DEADLINE_S)
-                with contextlib.suppress(OSError):
-                    self.wfile.write(b"other half")
-
-            def log_message(self, *_: object) -> None:
-                """Suppress request logging."""
-
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self._server.daemon_threads = True
-        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,))
-        self._thread.start()
-
-    @property
-    def url(self) -> str:
-        """The value for `--origin`."""
-        return f"http://127.0.0.1:{self._server.server_address[1]}"
-
-    def close(self) -> None:
-        """Release waiting handlers and stop the server."""
-        self.gate.set()
-        self._server.shutdown()
-        self._server.server_close()
-        self._thread.join()
 
 
 class ServedNode:
@@ -229,11 +172,16 @@ def served(directory: Path, *args: str, **options: Any) -> Iterator[ServedNode]:
         node.process.wait()
 
 
-@contextlib.contextmanager
-def running_origin(ttl_s: int = 60) -> Iterator[Origin]:
-    """Run an origin for one test."""
-    origin = Origin(ttl_s)
-    try:
-        yield origin
-    finally:
-        origin.close()
+def running_origin(ttl_s: int = 60) -> RecordingOrigin:
+    """Start an origin whose paths are cacheable, except `/slow`, which it holds in mid-body."""
+    origin = RecordingOrigin()
+
+    def respond_slowly(request: RecordedRequest) -> None:
+        request.send(b"HTTP/1.1 200 OK\r\nContent-Length: 20\r\n\r\nfirst half")
+        origin.hold()
+        request.send(b"other half")
+
+    cache_control = b"Cache-Control: max-age=%d" % ttl_s
+    origin.default = lambda request: request.respond(b"hello from the origin", cache_control)
+    origin.responses[b"/slow"] = respond_slowly
+    return origin

@@ -10,9 +10,10 @@ import contextlib
 import socket
 import struct
 import threading
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from types import TracebackType
+from email.utils import formatdate
 
 WAIT_S = 20.0
 """Read timeout. A stalled read ends its thread."""
@@ -45,6 +46,12 @@ class RecordedRequest:
         assert self.socket is not None
         self.socket.sendall(data)
 
+    def respond(self, body: bytes, *lines: bytes, status: bytes = b"200 OK") -> None:
+        """Send a complete response with a Date header."""
+        date = b"Date: " + formatdate(usegmt=True).encode()
+        response = build_response(body, date, *lines, status=status)
+        self.send(response.removesuffix(body) if self.method == b"HEAD" else response)
+
     def cut(self) -> None:
         """Reset the connection."""
         assert self.socket is not None
@@ -64,24 +71,22 @@ def build_response(body: bytes, *lines: bytes, status: bytes = b"200 OK") -> byt
 class RecordingOrigin:
     """Origin that responds by path, with bytes or a handler. Other paths get a no-store 200."""
 
-    def __init__(self) -> None:
+    def __init__(self, host: str = "127.0.0.1") -> None:
         self.responses: dict[bytes, bytes | Handler] = {}
         self.early_responses: dict[bytes, bytes] = {}  # Sent before the body is read.
         self.default: Handler = self._say_target
         self.requests: list[RecordedRequest] = []
+        self.request_counts = Counter[str]()  # By target. `take` does not reset it.
+        self.held, self.gate = threading.Event(), threading.Event()
         self.streams: list[bytearray] = []
         self.faults: list[str] = []
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
-        self._listener = socket.create_server(("127.0.0.1", 0), backlog=512)
+        self._listener = socket.create_server((host, 0), backlog=512)
         self.port: int = self._listener.getsockname()[1]
+        self.url = f"http://{host}:{self.port}"
         self._thread = threading.Thread(target=self._accept, daemon=True)
         self._thread.start()
-
-    @property
-    def url(self) -> str:
-        """The value for `--origin`."""
-        return f"http://127.0.0.1:{self.port}"
 
     @property
     def byte_count(self) -> int:
@@ -93,6 +98,16 @@ class RecordingOrigin:
         """Requests for a target so far."""
         return sum(request.target == target for request in list(self.requests))
 
+    def has_received(self, text: str) -> bool:
+        """Whether `text` has arrived on any connection, even in an incomplete request."""
+        with self._lock:
+            return any(text.encode() in stream for stream in self.streams)
+
+    def hold(self) -> None:
+        """Set `held`, and block the calling handler until the test sets `gate` or ends."""
+        self.held.set()
+        self.gate.wait()
+
     def take(self) -> list[RecordedRequest]:
         """Return the requests received since the last call."""
         with self._lock:
@@ -102,13 +117,14 @@ class RecordingOrigin:
     def __enter__(self) -> RecordingOrigin:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self._listener.shutdown(socket.SHUT_RDWR)
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release held handlers, and close the listener and all connections."""
+        self.gate.set()
+        with contextlib.suppress(OSError):  # Already closed.
+            self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
         with self._lock:
             for connection in self._open:
@@ -152,6 +168,7 @@ class RecordingOrigin:
                     return
                 with self._lock:
                     self.requests.append(request)
+                    self.request_counts[request.target.decode("latin-1")] += 1
                 if early is not None:
                     continue
                 response = self.responses.get(request.target.partition(b"?")[0], self.default)
@@ -167,6 +184,25 @@ class RecordingOrigin:
             with self._lock:
                 self._open.discard(connection)
             connection.close()
+
+
+def start_tagging_origin() -> RecordingOrigin:
+    """Start an origin with tagged, numbered responses. It holds the first request for `/held`."""
+    origin = RecordingOrigin()
+
+    def respond(request: RecordedRequest) -> None:
+        target, number = request.target, origin.request_counts[request.target.decode("latin-1")]
+        if target == b"/held" and number == 1:
+            origin.hold()
+        headers = [
+            b"Cache-Control: max-age=600, stale-while-revalidate=600",
+            b"Surrogate-Key: all-pages page" + target.replace(b"/", b"-"),
+            *([b"Vary: X-Kind"] if target.startswith(b"/vary") else []),
+        ]
+        request.respond(b"%b %d" % (target, number), *headers)
+
+    origin.default = respond
+    return origin
 
 
 class _Reader:

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest_asyncio
 
-from tests.nodes.edge import Origin
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.overload.overloaded_edge import OverloadedSite, open_overloaded_site
 
 
 @pytest_asyncio.fixture
-async def site(origin: Origin, tmp_path: Path) -> AsyncIterator[OverloadedSite]:
+async def site(origin: ScriptedOrigin, tmp_path: Path) -> AsyncIterator[OverloadedSite]:
     async with open_overloaded_site(origin, tmp_path) as crowded:
         yield crowded

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from neuro.proxy.explain_query_parser import parse_explain_query
-from tests.nodes.edge import Origin, poll_until
+from tests.nodes.edge import poll_until
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.overload.overloaded_edge import open_overloaded_site
 
 AGENT = "Mozilla/5.0 (compatible; Googlebot/2.1; +http://www.google.com/bot.html)"
@@ -54,7 +55,7 @@ class NameServer(asyncio.DatagramProtocol):
 
 
 async def main(directory: Path) -> None:
-    loop, origin = asyncio.get_running_loop(), Origin()
+    loop, origin = asyncio.get_running_loop(), ScriptedOrigin()
     _, server = await loop.create_datagram_endpoint(NameServer, ("127.0.0.1", 53))
     await origin.start()
     async with open_overloaded_site(origin, directory) as site:

@@ -12,7 +12,8 @@ from typing import Any
 from neuro.clock import SystemClock
 from neuro.config.sites.site_loader import read_sites
 from neuro.overload.admission import AdmissionController
-from tests.nodes.edge import Edge, Origin, OriginRequest, Reply, poll_until, run_edge
+from tests.nodes.edge import Edge, Reply, poll_until, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 BROWSER = (b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)", b"Accept: text/html,*/*;q=0.8")
 _addresses = (f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}" for n in itertools.count(1))
@@ -39,7 +40,7 @@ class OverloadedSite:
     cacheable.
     """
 
-    def __init__(self, edge: Edge, origin: Origin, clock: FrozenClock) -> None:
+    def __init__(self, edge: Edge, origin: ScriptedOrigin, clock: FrozenClock) -> None:
         self.edge, self.origin, self.clock = edge, origin, clock
         self.controller: AdmissionController = edge.service.overload.get_controller(origin.url)
         self.tasks: list[asyncio.Task[Reply]] = []
@@ -146,7 +147,7 @@ def read_site(directory: Path, **tables: Any) -> Any:
 
 @contextlib.asynccontextmanager
 async def open_overloaded_site(
-    origin: Origin, directory: Path, connections_max: int = 8_192, **tables: Any
+    origin: ScriptedOrigin, directory: Path, connections_max: int = 8_192, **tables: Any
 ) -> AsyncIterator[OverloadedSite]:
     """With these tables of `[[site]]`."""
     clock = FrozenClock()

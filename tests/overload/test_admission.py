@@ -14,8 +14,9 @@ from neuro.overload.waiting_page import PAGE
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.rollout.state_machine import Counts
 from neuro.telemetry.request_stats_history import COLUMNS, read_counters
-from tests.nodes.edge import Origin, poll_until
+from tests.nodes.edge import poll_until
 from tests.nodes.peer_cluster import run_cluster
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.overload.overloaded_edge import (
     BROWSER,
     FrozenClock,
@@ -82,7 +83,7 @@ async def test_normal_load_leaves_requests_unaffected(site: OverloadedSite) -> N
 
 
 async def test_request_waiting_for_a_connection_joins_the_queue(
-    origin: Origin, tmp_path: Path
+    origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     async with open_overloaded_site(origin, tmp_path, connections_max=4) as site:
         await site.hold(4)
@@ -175,7 +176,7 @@ async def test_hits_bypass_the_queue_and_stale_is_served_instead_of_shedding(
     ],
 )
 async def test_priority_requests_never_get_the_waiting_page(
-    origin: Origin, tmp_path: Path, method: bytes, target: bytes, lines: list[bytes]
+    origin: ScriptedOrigin, tmp_path: Path, method: bytes, target: bytes, lines: list[bytes]
 ) -> None:
     line = {"priority_paths": ["/checkout*"], "session_cookies": ["session*"]}
     async with open_overloaded_site(origin, tmp_path, overload=line) as site:
@@ -240,7 +241,7 @@ async def test_background_requests_go_last(site: OverloadedSite) -> None:
 
 @pytest.mark.parametrize("mode", ["dry-run", "off"])
 async def test_dry_run_and_off_modes_admit_every_request(
-    origin: Origin, tmp_path: Path, mode: str
+    origin: ScriptedOrigin, tmp_path: Path, mode: str
 ) -> None:
     async with open_overloaded_site(origin, tmp_path, overload={"mode": mode}) as site:
         await site.fill()
@@ -276,7 +277,7 @@ async def test_explain_reports_priority_without_side_effects(site: OverloadedSit
     assert (await site.browse(b"/page", client="192.0.2.2")).body == PAGE  # Served immediately.
 
 
-async def test_baseline_latency_survives_a_restart(origin: Origin, tmp_path: Path) -> None:
+async def test_baseline_latency_survives_a_restart(origin: ScriptedOrigin, tmp_path: Path) -> None:
     async with open_overloaded_site(origin, tmp_path) as site:
         site.controller.limiter.baseline_latency_s = 0.25
     async with open_overloaded_site(origin, tmp_path) as site:
@@ -288,7 +289,7 @@ async def test_baseline_latency_survives_a_restart(origin: Origin, tmp_path: Pat
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_client_queues_on_its_own_node(start_edge: Any, origin: Origin) -> None:
+async def test_client_queues_on_its_own_node(start_edge: Any, origin: ScriptedOrigin) -> None:
     """The key's owner does not know the client, and gives a peer only a slot that is free."""
     clock = FrozenClock()
     options: dict[str, Any] = {"count": 2, "clock": clock, "trusted_proxies": ("127.0.0.1",)}

@@ -19,7 +19,8 @@ from neuro.overload.client_history import (
 from neuro.overload.waiting_page import PAGE
 from neuro.upstream import fair_queue
 from tests.manual_clock import ManualClock
-from tests.nodes.edge import OriginRequest, poll_until
+from tests.nodes.edge import poll_until
+from tests.nodes.scripted_origin import OriginRequest
 from tests.overload.overloaded_edge import BROWSER, OverloadedSite
 
 

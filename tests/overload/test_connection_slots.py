@@ -10,9 +10,10 @@ import threading
 
 import pytest
 
-from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
+from tests.nodes.edge import Edge, poll_until, run_edge
 from tests.nodes.node_process import wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.overload.overloaded_edge import OverloadedSite
 
 LIMIT = 4
@@ -62,7 +63,7 @@ async def test_only_the_connection_limit_applies_while_python_is_stalled() -> No
             await poll_until(lambda: are_all_slots_free(edge))
 
 
-async def test_disconnects_and_origin_failures_leak_no_slot(origin: Origin) -> None:
+async def test_disconnects_and_origin_failures_leak_no_slot(origin: ScriptedOrigin) -> None:
     generator = random.Random(1)
 
     @origin.on(b"/")

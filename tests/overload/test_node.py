@@ -17,8 +17,9 @@ from neuro.overload.client_history import QueueCookies
 from neuro.tls.session_tickets import TicketKeys
 from tests.lint.repository import ROOT
 from tests.manual_clock import ManualClock
-from tests.nodes.edge import Client, Edge, Origin, OriginRequest, poll_until
+from tests.nodes.edge import Client, Edge, poll_until
 from tests.nodes.node_process import ServedNode, clean_environment, served
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.overload.overloaded_edge import BROWSER, OverloadedSite
 from tests.web.browser import find_accessibility_violations, open_browser, open_page
 
@@ -44,7 +45,7 @@ async def flood(node: ServedNode, stack: contextlib.ExitStack) -> None:
 
 
 @pytest.fixture
-def node(origin: Origin, tmp_path: Path) -> Iterator[ServedNode]:
+def node(origin: ScriptedOrigin, tmp_path: Path) -> Iterator[ServedNode]:
     """Yield a node whose origin has one worker and used to be 10 times as fast."""
     worker = asyncio.Lock()
 
@@ -61,7 +62,7 @@ def node(origin: Origin, tmp_path: Path) -> Iterator[ServedNode]:
 
 
 async def test_node_that_starts_during_a_surge_detects_and_reports_it(
-    origin: Origin, node: ServedNode
+    origin: ScriptedOrigin, node: ServedNode
 ) -> None:
     with contextlib.ExitStack() as stack:
         await flood(node, stack)

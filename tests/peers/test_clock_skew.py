@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     import pytest
 
-    from tests.purge.test_node import TaggingOrigin
+    from tests.nodes.recording_origin import RecordingOrigin
 
 __all__ = ["clock", "origin"]
 HOUR_S = 3_600
@@ -24,7 +24,7 @@ HOUR_S = 3_600
 
 @pytest.mark.slow
 def test_a_page_is_stored_and_shared_by_nodes_whose_clocks_are_wrong(
-    origin: TaggingOrigin, tmp_path: Path, clock: Path, monkeypatch: pytest.MonkeyPatch
+    origin: RecordingOrigin, tmp_path: Path, clock: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
     try:

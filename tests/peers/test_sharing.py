@@ -14,10 +14,10 @@ import pytest
 from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model
 from neuro.prefetch.predictors.model_store import ModelStore
 from tests.nodes.node_process import ServedNode, request, wait_until
-from tests.nodes.recording_origin import RecordingOrigin
+from tests.nodes.recording_origin import RecordingOrigin, start_tagging_origin
 from tests.ports import reserve_port
 from tests.prefetch.predictors.test_model_store import make_model
-from tests.purge.test_node import TOKEN, TaggingOrigin, purge
+from tests.purge.test_node import TOKEN, purge
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -36,9 +36,7 @@ def bootstrap_args(*nodes: int) -> tuple[str, str]:
 class SharingCluster:
     """Node processes by ID."""
 
-    def __init__(
-        self, directory: Path, origin: TaggingOrigin | RecordingOrigin, *cluster: str
-    ) -> None:
+    def __init__(self, directory: Path, origin: RecordingOrigin, *cluster: str) -> None:
         """`cluster` holds the discovery arguments. Without it, the nodes bootstrap a cluster."""
         token = directory / "purge.token"
         token.write_text(TOKEN)
@@ -88,14 +86,14 @@ class SharingCluster:
 
 
 @pytest.fixture
-def origin() -> Iterator[TaggingOrigin]:
-    running = TaggingOrigin()
+def origin() -> Iterator[RecordingOrigin]:
+    running = start_tagging_origin()
     yield running
     running.close()
 
 
 @pytest.fixture
-def group(origin: TaggingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
+def group(origin: RecordingOrigin, tmp_path: Path) -> Iterator[SharingCluster]:
     made = SharingCluster(tmp_path, origin)
     try:
         # Start them in sequence, so that each has its own deadline on a busy host.
@@ -154,7 +152,7 @@ def wait_for_model(cluster: SharingCluster, name: str, *nodes: int) -> None:
 
 @pytest.mark.slow
 def test_nodes_share_the_directory_and_catch_up_after_downtime(
-    group: SharingCluster, origin: TaggingOrigin
+    group: SharingCluster, origin: RecordingOrigin
 ) -> None:
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     for node, path in ((1, "/a"), (2, "/a"), (3, "/b"), (2, "/c")):
@@ -201,7 +199,7 @@ def test_nodes_share_the_directory_and_catch_up_after_downtime(
 
 @pytest.mark.slow
 def test_without_a_quorum_hits_continue_and_purges_are_rejected(
-    group: SharingCluster, origin: TaggingOrigin
+    group: SharingCluster, origin: RecordingOrigin
 ) -> None:
     body = group.get(1, "/a")
     group.kill(2)
@@ -217,7 +215,7 @@ def test_without_a_quorum_hits_continue_and_purges_are_rejected(
 
 
 def test_objects_and_pages_of_one_node_are_had_from_any(
-    group: SharingCluster, origin: TaggingOrigin
+    group: SharingCluster, origin: RecordingOrigin
 ) -> None:
     wait_until(lambda: all(len(group.shared(n)["nodes"]) == 3 for n in NODES), "all nodes")
     assert {group.get(node, "/page") for node in NODES for _ in range(2)} == {"/page 1"}

@@ -12,8 +12,9 @@ import pytest
 
 from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.peers.connections import TIMEOUTS
-from tests.nodes.edge import CALM, Origin, OriginRequest, poll_until, run_edge
+from tests.nodes.edge import CALM, poll_until, run_edge
 from tests.nodes.peer_cluster import PATIENT, SITE_KEY, run_cluster
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 pytestmark = pytest.mark.usefixtures("patient_peers")
 
@@ -24,7 +25,7 @@ HALF = b"HTTP/1.1 200 OK\r\nCache-Control: %b\r\nContent-Length: 4\r\n\r\nab"
 @contextlib.asynccontextmanager
 async def fake_peer(response: bytes) -> AsyncIterator[str]:
     """Yield the address of a peer that sends these bytes and then freezes."""
-    peer = Origin()
+    peer = ScriptedOrigin()
     peer.on(b"/a")(lambda request: request.send(response))
     await peer.start()
     try:
@@ -33,7 +34,9 @@ async def fake_peer(response: bytes) -> AsyncIterator[str]:
         await peer.stop()
 
 
-async def test_owner_repeats_its_heartbeat_until_the_origin_responds(origin: Origin) -> None:
+async def test_owner_repeats_its_heartbeat_until_the_origin_responds(
+    origin: ScriptedOrigin,
+) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a")
@@ -60,7 +63,7 @@ async def test_owner_repeats_its_heartbeat_until_the_origin_responds(origin: Ori
         assert origin.counts[b"/a"] == 1
 
 
-async def test_number_of_heartbeats_is_not_limited(origin: Origin) -> None:
+async def test_number_of_heartbeats_is_not_limited(origin: ScriptedOrigin) -> None:
     response = HEARTBEAT * 2_000 + HALF % b"no-store\r\nNeuroCache-Peer: plain" + b"cd"
     async with fake_peer(response) as address, run_cluster(run_edge, origin.url) as cluster:
         owner, other, _ = cluster.ranked(b"/a")
@@ -68,7 +71,7 @@ async def test_number_of_heartbeats_is_not_limited(origin: Origin) -> None:
         assert (await other.edge.get(b"/a")).body == b"abcd"
 
 
-async def test_peer_that_freezes_after_a_heartbeat_is_abandoned(origin: Origin) -> None:
+async def test_peer_that_freezes_after_a_heartbeat_is_abandoned(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"hello")
     rules = replace(PATIENT, silent_timeout_ms=200)
     async with (
@@ -82,7 +85,7 @@ async def test_peer_that_freezes_after_a_heartbeat_is_abandoned(origin: Origin) 
 
 @pytest.mark.parametrize("directives", [b"no-store", b"max-age=600"])
 async def test_slow_body_is_streamed_with_the_sites_timeout(
-    origin: Origin, directives: bytes, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, directives: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     timeouts = replace(TIMEOUTS, connect_ms=60_000, between_bytes_ms=100)
     monkeypatch.setattr("neuro.peers.connections.TIMEOUTS", timeouts)
@@ -99,7 +102,9 @@ async def test_slow_body_is_streamed_with_the_sites_timeout(
 
 
 @pytest.mark.parametrize("sent", [b"", HALF % b"no-store", HALF % b"max-age=600"])
-async def test_origin_timeout_at_the_owner_is_not_repeated(origin: Origin, sent: bytes) -> None:
+async def test_origin_timeout_at_the_owner_is_not_repeated(
+    origin: ScriptedOrigin, sent: bytes
+) -> None:
     origin.on(b"/a")(lambda request: request.send(sent))
     timeouts = replace(CALM, between_bytes_ms=300) if sent else replace(CALM, first_byte_ms=300)
     async with run_cluster(run_edge, origin.url, count=2, timeouts=timeouts) as cluster:
@@ -113,11 +118,11 @@ async def test_origin_timeout_at_the_owner_is_not_repeated(origin: Origin, sent:
 
 
 @pytest.mark.slow
-async def test_owner_does_not_send_a_request_that_it_has_declined(origin: Origin) -> None:
+async def test_owner_does_not_send_a_request_that_it_has_declined(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"hello")
     owner, other = rank_nodes(SITE_KEY + b"/a", (1, 2))
     rules, timeouts = replace(PATIENT, connect_timeout_ms=0), replace(CALM, connect_ms=600_000)
-    late = Origin()
+    late = ScriptedOrigin()
     late.gives(b"/a", b"hello")
     # The owner cannot connect while another connection fills the backlog.
     with (

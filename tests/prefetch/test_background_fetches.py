@@ -15,7 +15,8 @@ from neuro.http.dates import format_date
 from tests.nodes.edge import run_edge
 
 if TYPE_CHECKING:
-    from tests.nodes.edge import Edge, Origin, OriginRequest
+    from tests.nodes.edge import Edge
+    from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 KEY = b"http://site.test/a"
 FRESH = b"Cache-Control: max-age=600"
@@ -35,7 +36,9 @@ def read_times(edge: Edge) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("size_bytes", [10, 700_000])
-async def test_prefetch_reports_the_size_of_a_chunked_body(origin: Origin, size_bytes: int) -> None:
+async def test_prefetch_reports_the_size_of_a_chunked_body(
+    origin: ScriptedOrigin, size_bytes: int
+) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n%b\r\nTransfer-Encoding: chunked\r\n\r\n" % FRESH)
@@ -51,7 +54,9 @@ async def test_prefetch_reports_the_size_of_a_chunked_body(origin: Origin, size_
 
 
 @pytest.mark.parametrize("status", [206, 404, 429, 503])
-async def test_rejected_prefetch_is_reported_and_not_repeated(origin: Origin, status: int) -> None:
+async def test_rejected_prefetch_is_reported_and_not_repeated(
+    origin: ScriptedOrigin, status: int
+) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
         await request.respond(b"no", FRESH, b"Retry-After: 7", status=b"%d No" % status)
@@ -64,7 +69,7 @@ async def test_rejected_prefetch_is_reported_and_not_repeated(origin: Origin, st
         assert not fetcher.needs_prefetch(KEY)
 
 
-async def test_truncated_prefetch_fails(origin: Origin) -> None:
+async def test_truncated_prefetch_fails(origin: ScriptedOrigin) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
         await request.send(b"HTTP/1.1 200 OK\r\n%b\r\nContent-Length: 700000\r\n\r\nx" % FRESH)
@@ -75,7 +80,7 @@ async def test_truncated_prefetch_fails(origin: Origin) -> None:
 
 
 @pytest.mark.parametrize("suffix", [b" b", b"\xff", b" HTTP/1.1\r\nCookie: a"])
-async def test_malformed_url_is_not_requested(origin: Origin, suffix: bytes) -> None:
+async def test_malformed_url_is_not_requested(origin: ScriptedOrigin, suffix: bytes) -> None:
     async with run_edge(origin.url) as edge:
         assert (await prefetch(edge, KEY + suffix)).outcome == FetchOutcome.SKIPPED
     assert not origin.requests
@@ -83,7 +88,7 @@ async def test_malformed_url_is_not_requested(origin: Origin, suffix: bytes) -> 
 
 @pytest.mark.parametrize(("expiry_offset_s", "ttl_s"), [(0, 100), (1, 1_010)])
 async def test_heuristic_ttl_follows_the_hits_of_the_same_lifetime(
-    origin: Origin, expiry_offset_s: int, ttl_s: int
+    origin: ScriptedOrigin, expiry_offset_s: int, ttl_s: int
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
@@ -104,7 +109,9 @@ async def test_heuristic_ttl_follows_the_hits_of_the_same_lifetime(
     assert expires_s - born_s == ttl_s
 
 
-async def test_refresh_is_skipped_if_the_url_has_begun_to_vary(edge: Edge, origin: Origin) -> None:
+async def test_refresh_is_skipped_if_the_url_has_begun_to_vary(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
     origin.gives(b"/a", b"page", FRESH, b"Vary: X-Theme")
     await edge.get(b"/a")
     assert edge.service.make_background_fetcher(()).revalidate(KEY) is None

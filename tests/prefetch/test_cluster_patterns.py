@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.nodes.node_process import ServedNode, clean_environment, request, wait_until
+from tests.nodes.recording_origin import start_tagging_origin
 from tests.ports import reserve_port
-from tests.purge.test_node import TaggingOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -45,7 +45,7 @@ def patterns_at(node: ServedNode) -> list[dict[str, Any]]:
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[dict[int, ServedNode]]:
-    origin = TaggingOrigin()
+    origin = start_tagging_origin()
     ports = {node: (reserve_port(), reserve_port()) for node in NODES}
     peers = ",".join(f"{node}=127.0.0.1:{raft}/{api}" for node, (raft, api) in ports.items())
     args = [

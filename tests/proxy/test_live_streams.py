@@ -8,14 +8,15 @@ from collections.abc import Callable
 from typing import Any
 
 from neuro.engine.settings import UpstreamTimeouts
-from tests.nodes.edge import Edge, Origin, OriginRequest
+from tests.nodes.edge import Edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\nTransfer-Encoding: chunked\r\n\r\n"
 EVENT = b"9\r\ndata: 1\n\n\r\n"
 WAIT_S = 30
 
 
-def serve_events(origin: Origin, event: asyncio.Event) -> None:
+def serve_events(origin: ScriptedOrigin, event: asyncio.Event) -> None:
     @origin.on(b"/events")
     async def respond(request: OriginRequest) -> None:
         await request.send(HEAD % b"text/event-stream; charset=utf-8" + EVENT)
@@ -24,7 +25,7 @@ def serve_events(origin: Origin, event: asyncio.Event) -> None:
 
 
 async def test_an_event_stream_may_be_silent_for_longer_than_a_page(
-    origin: Origin, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
+    origin: ScriptedOrigin, start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]]
 ) -> None:
     event = asyncio.Event()
     serve_events(origin, event)

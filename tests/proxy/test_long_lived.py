@@ -13,7 +13,8 @@ import pytest_asyncio
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
-from tests.nodes.edge import Client, Edge, Origin, OriginRequest
+from tests.nodes.edge import Client, Edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.ports import reserve_port
 from tests.programs import find_program
 from tests.proxy.test_websocket import WAIT_S, run_chat, say
@@ -80,7 +81,7 @@ async def wait_for(port: int) -> None:
 @pytest_asyncio.fixture
 async def chain(
     tmp_path: Path,
-    origin: Origin,
+    origin: ScriptedOrigin,
     start_edge: Callable[..., contextlib.AbstractAsyncContextManager[Edge]],
 ) -> AsyncIterator[Chain]:
     front, back = reserve_port(), reserve_port()
@@ -106,7 +107,7 @@ async def test_websocket_passes_nginx_on_both_sides(chain: Chain) -> None:
 
 @pytest.mark.parametrize("lines", [(), (b"Accept-Encoding: gzip",)])
 async def test_events_arrive_one_by_one_for_as_long_as_they_come(
-    chain: Chain, origin: Origin, lines: tuple[bytes, ...]
+    chain: Chain, origin: ScriptedOrigin, lines: tuple[bytes, ...]
 ) -> None:
     seen = asyncio.Event()
 
@@ -132,7 +133,7 @@ async def test_events_arrive_one_by_one_for_as_long_as_they_come(
 
 
 async def test_a_long_poll_gets_its_response_when_there_is_one(
-    chain: Chain, origin: Origin
+    chain: Chain, origin: ScriptedOrigin
 ) -> None:
     events: asyncio.Queue[bytes] = asyncio.Queue()
 

@@ -25,6 +25,7 @@ from pathlib import Path
 import pytest
 
 from tests.nodes.node_process import ServedNode, served, wait_until
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.seeds import choose_seed
 
 LOAD_S = 4.0
@@ -51,33 +52,18 @@ def check_body(name: bytes, body: bytes) -> None:
     assert body == make_body(name, int(version)), f"{name!r} is damaged"
 
 
-class Origin:
-    """Origin that responds according to the path and injects random faults."""
+class RandomResponses:
+    """Origin script that responds according to the path and injects random faults."""
 
     def __init__(self, seed: int, is_honest: bool) -> None:
         self.rng = random.Random(seed)
         self.is_honest = is_honest
-        self.port = 0
-        self._open_count = 0
 
-    async def start(self) -> asyncio.Server:
-        server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        self.port = server.sockets[0].getsockname()[1]
-        return server
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._open_count += 1
+    async def __call__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
             while await self._respond(reader, writer):
                 pass
         writer.transport.abort()
-        self._open_count -= 1
-
-    async def wait_closed(self) -> None:
-        """Wait until the node has closed all its connections."""
-        async with asyncio.timeout(30):
-            while self._open_count:
-                await asyncio.sleep(0.01)
 
     async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         head = await reader.readuntil(b"\r\n\r\n")
@@ -301,8 +287,9 @@ async def test_mixed_load_serves_every_body_right_and_frees_its_buffers(
     print(
         f"repeat: NEUROCACHE_TEST_SEED={seed} NEUROCACHE_LOAD_S={load_s} python -m pytest {__file__}"
     )
-    origin = Origin(seed, is_honest)
-    server = await origin.start()
+    origin = ScriptedOrigin()
+    origin.scripts.append(RandomResponses(seed, is_honest))
+    await origin.start()
     args = ["--origin", f"http://127.0.0.1:{origin.port}", "--memory", memory]
     args += ["--threads", threads, "--local-writes"]
     # A well-behaved client may stall on a busy host and must never be disconnected.
@@ -327,8 +314,8 @@ async def test_mixed_load_serves_every_body_right_and_frees_its_buffers(
         wait_until(
             lambda: node.read_metric("buffer_bytes") < IDLE_BUFFER_BYTES_MAX, "buffers are freed"
         )
-    await origin.wait_closed()
-    server.close()
+    await origin.wait_until_idle()
+    await origin.stop()
     assert load.counts["200"] > 100 * load_s / 4
     assert load.counts["left"] > 5
     if is_honest:

@@ -11,13 +11,14 @@ import pytest
 from neuro.config.sites.rules import ErrorPage
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry, StatusRange
-from tests.nodes.edge import Edge, Origin, OriginRequest
+from tests.nodes.edge import Edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 FRESH = b"Cache-Control: max-age=3600"
 EXPIRED = (FRESH, b"Age: 3601")
 
 
-async def test_other_origin_ports_are_not_exposed(edge: Edge, origin: Origin) -> None:
+async def test_other_origin_ports_are_not_exposed(edge: Edge, origin: ScriptedOrigin) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
         other = b'Alt-Svc: h3=":8443"'
@@ -33,7 +34,7 @@ async def test_other_origin_ports_are_not_exposed(edge: Edge, origin: Origin) ->
 
 @pytest.mark.parametrize(("zone", "count"), [(b"GMT", 1), (b"UTC", 2), (b"+0000", 2)])
 async def test_what_expires_in_another_zone_than_gmt_has_expired(
-    edge: Edge, origin: Origin, zone: bytes, count: int
+    edge: Edge, origin: ScriptedOrigin, zone: bytes, count: int
 ) -> None:
     """No heuristic freshness applies instead. Source: RFC 9111 sections 4.2 and 5.3."""
     old = b"Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT"
@@ -43,7 +44,7 @@ async def test_what_expires_in_another_zone_than_gmt_has_expired(
     assert origin.counts[b"/a"] == count
 
 
-async def test_the_end_of_an_empty_file_is_all_of_it(edge: Edge, origin: Origin) -> None:
+async def test_the_end_of_an_empty_file_is_all_of_it(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/empty", b"", FRESH)
     await edge.get(b"/empty")
     for requested, status in ((b"-5", 200), (b"-5,-7", 200), (b"-0", 416), (b"0-", 416)):
@@ -53,7 +54,7 @@ async def test_the_end_of_an_empty_file_is_all_of_it(edge: Edge, origin: Origin)
 
 @pytest.mark.parametrize("told", [b"bytes 0-199/200", b"items 0-24/319"])
 async def test_a_content_range_of_a_200_is_in_no_part_of_it(
-    edge: Edge, origin: Origin, told: bytes
+    edge: Edge, origin: ScriptedOrigin, told: bytes
 ) -> None:
     origin.gives(b"/a", b"x" * 200, FRESH, b"Content-Range: " + told)
     for _ in range(2):
@@ -66,7 +67,7 @@ async def test_a_content_range_of_a_200_is_in_no_part_of_it(
 
 
 async def test_partial_body_with_status_200_is_not_stored_as_complete(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
@@ -85,7 +86,7 @@ async def test_partial_body_with_status_200_is_not_stored_as_complete(
     ids=["Apache", "Jetty", "nginx"],
 )
 async def test_304_revalidates_a_response_compressed_under_another_etag(
-    edge: Edge, origin: Origin, stored: bytes, known: bytes
+    edge: Edge, origin: ScriptedOrigin, stored: bytes, known: bytes
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
@@ -101,7 +102,7 @@ async def test_304_revalidates_a_response_compressed_under_another_etag(
 
 
 async def test_many_variants_that_are_requested_in_turn_are_all_hits(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
@@ -126,7 +127,7 @@ async def test_many_variants_that_are_requested_in_turn_are_all_hits(
     ],
 )
 async def test_stale_page_is_served_if_the_application_behind_a_proxy_is_down(
-    edge: Edge, origin: Origin, status: int, allows: bytes, is_stale: bool
+    edge: Edge, origin: ScriptedOrigin, status: int, allows: bytes, is_stale: bool
 ) -> None:
     origin.gives(b"/a", b"old", *EXPIRED, b"Cache-Control: " + allows, b'ETag: "1"')
     await edge.get(b"/a")
@@ -138,7 +139,11 @@ async def test_stale_page_is_served_if_the_application_behind_a_proxy_is_down(
 
 @pytest.mark.parametrize(("replaces", "replaced"), [(None, {502, 504}), (False, set())])
 async def test_error_page_replaces_only_proxy_errors(
-    start_edge: Any, origin: Origin, tmp_path: Path, replaces: bool | None, replaced: set[int]
+    start_edge: Any,
+    origin: ScriptedOrigin,
+    tmp_path: Path,
+    replaces: bool | None,
+    replaced: set[int],
 ) -> None:
     (tmp_path / "sorry.html").write_text("sorry")
     said: dict[str, Any] = {} if replaces is None else {"replace_origin": replaces}
@@ -156,7 +161,7 @@ async def test_error_page_replaces_only_proxy_errors(
 
 @pytest.mark.parametrize(("method", "body"), [(b"GET", b""), (b"POST", b"form")])
 async def test_half_closed_client_gets_its_responses(
-    edge: Edge, origin: Origin, method: bytes, body: bytes
+    edge: Edge, origin: ScriptedOrigin, method: bytes, body: bytes
 ) -> None:
     has_begun = asyncio.Event()
 

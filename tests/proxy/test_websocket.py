@@ -19,7 +19,8 @@ from websockets.http11 import Request, Response
 
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.engine.engine_driver import listen_settings
-from tests.nodes.edge import Client, Edge, Origin, OriginRequest
+from tests.nodes.edge import Client, Edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.upstream import test_upstream_tls
 
 MIB = 1 << 20
@@ -263,7 +264,7 @@ async def send_request(edge: Edge, path: bytes, early: bytes = b"") -> Client:
 
 
 async def test_bytes_behind_a_request_that_is_not_upgraded_go_nowhere(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     """CVE-2026-2833: the origin would parse them as the next request, bypassing all rules."""
 
@@ -281,7 +282,7 @@ async def test_bytes_behind_a_request_that_is_not_upgraded_go_nowhere(
     assert origin.connection_count == 2
 
 
-async def test_early_bytes_wait_for_the_origins_101(edge: Edge, origin: Origin) -> None:
+async def test_early_bytes_wait_for_the_origins_101(edge: Edge, origin: ScriptedOrigin) -> None:
     @origin.on(b"/ws")
     async def respond(request: OriginRequest) -> None:
         assert request.get(b"connection") == b"Upgrade"
@@ -309,7 +310,7 @@ async def test_early_bytes_wait_for_the_origins_101(edge: Edge, origin: Origin) 
     ],
 )
 async def test_upgrade_to_another_protocol_is_an_origin_error(
-    edge: Edge, origin: Origin, response: bytes
+    edge: Edge, origin: ScriptedOrigin, response: bytes
 ) -> None:
     @origin.on(b"/ws")
     async def agree(request: OriginRequest) -> None:
@@ -321,7 +322,7 @@ async def test_upgrade_to_another_protocol_is_an_origin_error(
     client.writer.close()
 
 
-async def test_unsolicited_101_is_an_origin_error(edge: Edge, origin: Origin) -> None:
+async def test_unsolicited_101_is_an_origin_error(edge: Edge, origin: ScriptedOrigin) -> None:
     @origin.on(b"/page")
     async def agree(request: OriginRequest) -> None:
         await request.send(ACCEPTS)

@@ -20,7 +20,7 @@ from tests.disk.file_system import frozen, mounted
 from tests.nodes.edge import poll_until, run_edge
 from tests.nodes.node_process import wait_until
 from tests.nodes.peer_cluster import run_cluster
-from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.nodes.recording_origin import Handler, RecordedRequest, RecordingOrigin, build_response
 from tests.peers.test_sharing import SharingCluster, bootstrap_args, purge_everywhere
 from tests.purge.test_isolated_node import start
 
@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from tests.nodes.edge import Edge, Origin, OriginRequest
+    from tests.nodes.edge import Edge
+    from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 
 FAULT_S = float(os.environ.get("FAULT_S", "0"))
 """Minimum duration of a fault in a real cluster."""
@@ -38,7 +39,7 @@ INTERVAL_S = 15 if FAULT_S else 1
 class Resource:
     """The origin's `/a`, which supports conditional requests."""
 
-    def __init__(self, origin: Origin, *headers: bytes) -> None:
+    def __init__(self, origin: ScriptedOrigin, *headers: bytes) -> None:
         self.version = b"1"
         self.failure = ""
         self.gate = asyncio.Event()
@@ -70,7 +71,7 @@ class Resource:
     ],
 )
 async def test_object_is_revalidated_once_per_round(
-    origin: Origin, edge: Edge, headers: list[bytes]
+    origin: ScriptedOrigin, edge: Edge, headers: list[bytes]
 ) -> None:
     resource = Resource(origin, *headers)
     await edge.get(b"/a")
@@ -86,7 +87,9 @@ async def test_object_is_revalidated_once_per_round(
     assert b"; hit" in (await edge.get(b"/a")).cache_status
 
 
-async def test_concurrent_requests_share_one_revalidation(origin: Origin, edge: Edge) -> None:
+async def test_concurrent_requests_share_one_revalidation(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     resource = Resource(origin)
     await edge.get(b"/a")
     edge.slab.begin_revalidation_round()
@@ -102,7 +105,7 @@ async def test_concurrent_requests_share_one_revalidation(origin: Origin, edge: 
 @pytest.mark.parametrize("failure", ["reset", "500"])
 @pytest.mark.parametrize("directives", [b"max-age=600", b"s-maxage=600, must-revalidate"])
 async def test_cached_response_is_served_if_the_origin_fails(
-    origin: Origin, edge: Edge, failure: str, directives: bytes
+    origin: ScriptedOrigin, edge: Edge, failure: str, directives: bytes
 ) -> None:
     resource = Resource(origin, b"Cache-Control: " + directives)
     await edge.get(b"/a")
@@ -115,7 +118,9 @@ async def test_cached_response_is_served_if_the_origin_fails(
     assert origin.counts[b"/a"] == count, "a failed attempt counts for the round"
 
 
-async def test_object_that_the_origin_removed_is_not_served(origin: Origin, edge: Edge) -> None:
+async def test_object_that_the_origin_removed_is_not_served(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     Resource(origin)
     await edge.get(b"/a")
     edge.slab.begin_revalidation_round()
@@ -123,7 +128,7 @@ async def test_object_that_the_origin_removed_is_not_served(origin: Origin, edge
     assert [(await edge.get(b"/a")).status for _ in range(2)] == [404, 404]
 
 
-async def test_sliced_object_is_revalidated_once_per_round(origin: Origin) -> None:
+async def test_sliced_object_is_revalidated_once_per_round(origin: ScriptedOrigin) -> None:
     version, size = b"1", 1 << 16
     last_slice = b"%d-%d" % (99 * size, 100 * size - 1)  # It causes no read-ahead.
 
@@ -153,7 +158,7 @@ async def test_object_api_is_exempt(edge: Edge) -> None:
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_peer_that_may_miss_the_same_purges_is_not_used(origin: Origin) -> None:
+async def test_peer_that_may_miss_the_same_purges_is_not_used(origin: ScriptedOrigin) -> None:
     resource = Resource(origin)
     async with run_cluster(run_edge, origin.url, count=2) as cluster:
         owner, other = cluster.ranked(b"/a")
@@ -216,27 +221,24 @@ def test_single_node_and_interval_0_never_revalidate(has_peers: bool, lag_max_s:
 # -- Real clusters.
 
 
-class VersionedOrigin(RecordingOrigin):
-    """Origin whose `/changed` has the current version, and whose other URLs never change."""
+def serve_version(version: bytes) -> Handler:
+    """Return a handler whose body and ETag are `version`."""
 
-    version = b"1"
-    unchanged_count = 0
-
-    def respond(self, request: RecordedRequest) -> None:
-        self.unchanged_count += request.target == b"/unchanged"
-        body = self.version if request.target == b"/changed" else b"1"
-        headers = (b"Cache-Control: max-age=3600", b'ETag: "%b"' % body)
-        if request.get(b"if-none-match") == b'"%b"' % body:
+    def respond(request: RecordedRequest) -> None:
+        headers = (b"Cache-Control: max-age=3600", b'ETag: "%b"' % version)
+        if request.get(b"if-none-match") == b'"%b"' % version:
             request.send(build_response(b"", *headers, status=b"304 Not Modified"))
         else:
-            request.send(build_response(body, *headers))
+            request.send(build_response(version, *headers))
+
+    return respond
 
 
 @contextlib.contextmanager
-def run_nodes(directory: Path, count: int) -> Iterator[tuple[SharingCluster, VersionedOrigin]]:
+def run_nodes(directory: Path, count: int) -> Iterator[tuple[SharingCluster, RecordingOrigin]]:
     """Run a cluster whose node 1 has both URLs in its cache."""
-    nodes, origin = range(1, count + 1), VersionedOrigin()
-    origin.default = origin.respond
+    nodes, origin = range(1, count + 1), RecordingOrigin()
+    origin.default = serve_version(b"1")
     flags = () if FAULT_S else ("--set", f"cluster.purge_lag_max={INTERVAL_S}s")
     with origin:
         cluster = SharingCluster(directory, origin, *bootstrap_args(*nodes), *flags)
@@ -252,26 +254,27 @@ def run_nodes(directory: Path, count: int) -> Iterator[tuple[SharingCluster, Ver
                 cluster.kill(node)
 
 
-def assert_revalidates(cluster: SharingCluster, origin: VersionedOrigin) -> None:
+def assert_revalidates(cluster: SharingCluster, origin: RecordingOrigin) -> None:
     node = cluster.nodes[1]
     wait_until(lambda: cluster.get(1, "/changed") == "2", "the new version")
     wait_until(lambda: cluster.shared(1)["purge_revalidating"], "the report")
     status, readiness = node.get_json("/readyz")
     assert (status, "purges_lagging" in readiness["warnings"]) == (200, True)
     assert b"\nneurocache_purge_revalidating 1" in node.get("/metrics", admin=True)[2]
-    began_s, origin.unchanged_count = time.monotonic(), 0
-    while origin.unchanged_count < 2 or time.monotonic() < began_s + FAULT_S:
+    began_s = time.monotonic()
+    origin.take()
+    while origin.count(b"/unchanged") < 2 or time.monotonic() < began_s + FAULT_S:
         assert (cluster.get(1, "/unchanged"), cluster.get(1, "/changed")) == ("1", "2")
         assert time.monotonic() < began_s + FAULT_S + 60, "no further round has begun"
         time.sleep(0.02)
-    assert origin.unchanged_count <= 2 + (time.monotonic() - began_s) / INTERVAL_S
+    assert origin.count(b"/unchanged") <= 2 + (time.monotonic() - began_s) / INTERVAL_S
 
 
 @pytest.mark.slow
 def test_node_without_a_quorum_revalidates_and_stays_ready(tmp_path: Path) -> None:
     with run_nodes(tmp_path, 2) as (cluster, origin):
         cluster.nodes[2].process.send_signal(signal.SIGSTOP)
-        origin.version = b"2"
+        origin.responses[b"/changed"] = serve_version(b"2")
         assert_revalidates(cluster, origin)
         cluster.nodes[2].process.send_signal(signal.SIGCONT)
         wait_until(lambda: not cluster.shared(1)["purge_revalidating"], "node 1 is in sync")
@@ -282,7 +285,7 @@ def test_node_with_a_frozen_disk_stops_serving_purged_content(tmp_path: Path) ->
     (tmp_path / "1").mkdir()
     with mounted(tmp_path / "1") as disk, run_nodes(tmp_path, 3) as (cluster, origin):
         with frozen(disk):
-            origin.version = b"2"
+            origin.responses[b"/changed"] = serve_version(b"2")
             purge_everywhere(cluster.nodes[2], [2, 3], urls=["http://example.org/changed"])
             assert_revalidates(cluster, origin)
         wait_until(lambda: not cluster.shared(1)["purge_revalidating"], "node 1 is in sync")

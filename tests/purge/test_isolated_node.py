@@ -12,8 +12,8 @@ import pytest
 from neuro.cli.main import main
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import ServedNode, request, wait_until
+from tests.nodes.recording_origin import RecordingOrigin, start_tagging_origin
 from tests.peers.test_sharing import SharingCluster, bootstrap_args, purge_everywhere
-from tests.purge.test_node import TaggingOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,8 +25,8 @@ __all__ = ["origin"]
 
 
 @pytest.fixture
-def origin() -> Iterator[TaggingOrigin]:
-    running = TaggingOrigin()
+def origin() -> Iterator[RecordingOrigin]:
+    running = start_tagging_origin()
     yield running
     running.close()
 
@@ -46,7 +46,7 @@ def serves_without(node: ServedNode, fault: str) -> None:
 
 
 def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_away(
-    origin: TaggingOrigin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    origin: RecordingOrigin, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
     try:
@@ -80,7 +80,7 @@ def test_the_last_of_three_machines_serves_and_what_was_purged_meanwhile_stays_a
 
 
 def test_rescued_member_serves_nothing_that_may_have_been_purged(
-    origin: TaggingOrigin, tmp_path: Path
+    origin: RecordingOrigin, tmp_path: Path
 ) -> None:
     cluster = SharingCluster(tmp_path, origin, "--set", "cluster.name=rescued")
     args = ["cluster", "force-new", str(tmp_path / "1" / "data" / "raft"), "--yes"]
@@ -98,7 +98,9 @@ def test_rescued_member_serves_nothing_that_may_have_been_purged(
 
 
 @pytest.mark.needs("etcd", "etcdctl")
-def test_a_node_starts_and_serves_while_etcd_is_down(origin: TaggingOrigin, tmp_path: Path) -> None:
+def test_a_node_starts_and_serves_while_etcd_is_down(
+    origin: RecordingOrigin, tmp_path: Path
+) -> None:
     server = EtcdServer(tmp_path / "etcd")
     args = ("--set", f"cluster.control_plane={server.url}", "--client-bind", "127.0.0.1:0")
     cluster = SharingCluster(tmp_path, origin, *args)
@@ -132,7 +134,7 @@ def remove(cluster: SharingCluster, node: int, *, by: int) -> None:
 
 
 def test_removed_member_is_not_awaited_and_reports_not_ready(
-    origin: TaggingOrigin, tmp_path: Path
+    origin: RecordingOrigin, tmp_path: Path
 ) -> None:
     cluster = SharingCluster(tmp_path, origin, *bootstrap_args(1, 2, 3))
     try:

@@ -8,13 +8,15 @@ import signal
 import subprocess
 import sys
 import threading
-from collections import Counter
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.nodes.node_process import ServedNode, request, served, wait_until
+from tests.nodes.recording_origin import (
+    RecordingOrigin,
+    start_tagging_origin,
+)
 from tests.ports import reserve_port
 
 if TYPE_CHECKING:
@@ -24,57 +26,15 @@ if TYPE_CHECKING:
 TOKEN = "a-token-for-purges-only"
 
 
-class TaggingOrigin:
-    """Origin with numbered responses. `/held` waits for `gate` before it responds."""
-
-    def __init__(self) -> None:
-        self.request_counts: Counter[str] = Counter()
-        self.gate = threading.Event()
-        self.held = threading.Event()
-        origin = self
-
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-
-            def do_GET(self) -> None:
-                origin.request_counts[self.path] += 1
-                number = origin.request_counts[self.path]
-                if self.path == "/held" and number == 1:
-                    origin.held.set()
-                    origin.gate.wait(60)
-                body = f"{self.path} {number}".encode()
-                self.send_response(200)
-                self.send_header("Content-Length", str(len(body)))
-                self.send_header("Cache-Control", "max-age=600, stale-while-revalidate=600")
-                self.send_header("Surrogate-Key", f"all-pages page{self.path.replace('/', '-')}")
-                if self.path.startswith("/vary"):
-                    self.send_header("Vary", "X-Kind")
-                self.end_headers()
-                self.wfile.write(body)
-
-            def log_message(self, *_: object) -> None:
-                """Suppress request logging."""
-
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self._server.daemon_threads = True
-        threading.Thread(target=self._server.serve_forever, args=(0.02,), daemon=True).start()
-        self.url = f"http://127.0.0.1:{self._server.server_address[1]}"
-
-    def close(self) -> None:
-        self.gate.set()
-        self._server.shutdown()
-        self._server.server_close()
-
-
 @pytest.fixture
-def origin() -> Iterator[TaggingOrigin]:
-    running = TaggingOrigin()
+def origin() -> Iterator[RecordingOrigin]:
+    running = start_tagging_origin()
     yield running
     running.close()
 
 
 @pytest.fixture
-def words(origin: TaggingOrigin, tmp_path: Path) -> list[str]:
+def words(origin: RecordingOrigin, tmp_path: Path) -> list[str]:
     token = tmp_path / "purge.token"
     token.write_text(TOKEN + "\n")
     return ["--origin", origin.url, "--no-cluster", "--set", f"admin.purge_token_file={token}"]
@@ -104,7 +64,7 @@ def purge(node: ServedNode, token: str = TOKEN, **document: Any) -> tuple[int, d
 
 @pytest.mark.slow
 def test_purge_removes_implicit_vary_variants(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     ways = ((), ("-H", "Accept: application/json"), ("-H", "X-Requested-With: XMLHttpRequest"))
     with served(tmp_path, *words) as node:
@@ -119,7 +79,7 @@ def test_purge_removes_implicit_vary_variants(
 
 
 def test_each_kind_of_purge_takes_out_what_it_names_and_nothing_else(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
         base = f"http://{node.edge}"
@@ -156,7 +116,7 @@ def test_each_kind_of_purge_takes_out_what_it_names_and_nothing_else(
 
 @pytest.mark.slow
 def test_a_url_is_purged_with_all_its_variants(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
         documents: tuple[dict[str, Any], ...] = (
@@ -174,7 +134,7 @@ def test_a_url_is_purged_with_all_its_variants(
 
 @pytest.mark.slow
 def test_soft_purged_is_stale_and_revalidated(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
         assert get(node, "/soft") == get(node, "/soft") == "/soft 1"
@@ -190,7 +150,9 @@ def test_soft_purged_is_stale_and_revalidated(
 
 
 @pytest.mark.slow
-def test_purge_requires_the_token(origin: TaggingOrigin, words: list[str], tmp_path: Path) -> None:
+def test_purge_requires_the_token(
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
+) -> None:
     with served(tmp_path, *words) as node:
         get(node, "/x")
         assert purge(node, token="x" * 20, all=True)[0] == 401
@@ -209,7 +171,7 @@ def test_purge_requires_the_token(origin: TaggingOrigin, words: list[str], tmp_p
 
 @pytest.mark.slow
 def test_allowed_addresses_purge_without_a_token_and_cannot_be_spoofed(
-    origin: TaggingOrigin, tmp_path: Path
+    origin: RecordingOrigin, tmp_path: Path
 ) -> None:
     application, outsider, proxy = "127.0.0.2", "127.0.0.3", "127.0.0.4"
     file = tmp_path / "neurocache.toml"
@@ -252,7 +214,7 @@ def test_allowed_addresses_purge_without_a_token_and_cannot_be_spoofed(
 
 @pytest.mark.slow
 def test_the_method_purge_and_the_command_purge(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
         bearer = ("-H", f"Authorization: Bearer {TOKEN}", "-X", "PURGE")
@@ -283,7 +245,7 @@ def test_the_method_purge_and_the_command_purge(
 
 
 def test_fetch_started_before_a_purge_is_not_served_after_it(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
         responses: list[str] = []
@@ -301,7 +263,7 @@ def test_fetch_started_before_a_purge_is_not_served_after_it(
 
 
 @pytest.mark.slow
-def test_purges_survive_kill_9(origin: TaggingOrigin, words: list[str], tmp_path: Path) -> None:
+def test_purges_survive_kill_9(origin: RecordingOrigin, words: list[str], tmp_path: Path) -> None:
     # The address is part of the keys, so it must be the same in both runs.
     words += ["--edge", f"127.0.0.1:{reserve_port()}"]
     with served(tmp_path, *words) as node:
@@ -321,7 +283,7 @@ def test_purges_survive_kill_9(origin: TaggingOrigin, words: list[str], tmp_path
 
 @pytest.mark.slow
 def test_purges_resume_once_the_disk_has_space(
-    origin: TaggingOrigin, words: list[str], tmp_path: Path
+    origin: RecordingOrigin, words: list[str], tmp_path: Path
 ) -> None:
     with served(tmp_path, *words) as node:
 

@@ -6,7 +6,8 @@ import pytest
 
 from neuro.http.headers import Headers
 from tests.http.caching_rules import GROUPS_MAX, find_invalidation, parse_groups
-from tests.nodes.edge import Edge, Origin
+from tests.nodes.edge import Edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 
 
 def fields(*values: str, name: str = "Cache-Groups") -> Headers:
@@ -47,7 +48,7 @@ def test_2_what_is_beyond_the_limits_is_left_out() -> None:
     assert parse_groups(fields('"' + "x" * 500 + '", "ok"')) == (b"ok",)
 
 
-async def test_2_1_groups_belong_to_one_origin(edge: Edge, origin: Origin) -> None:
+async def test_2_1_groups_belong_to_one_origin(edge: Edge, origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"1", b"Cache-Control: max-age=600", b'Cache-Groups: "g"')
     origin.gives(b"/change", b"", b'Cache-Group-Invalidation: "g"')
     await edge.get(b"/a")

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import threading
-from collections import Counter
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
 from neuro.cli.admin_client import request_json
 from neuro.cli.main import main
 from tests.nodes.node_process import DEADLINE_S, ServedNode, request, wait_until
+from tests.nodes.recording_origin import (
+    RecordedRequest,
+    RecordingOrigin,
+)
 from tests.ports import reserve_ports
 
 if TYPE_CHECKING:
@@ -18,60 +19,32 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 HOST = "www.site.test"
-STATUSES = {"/wrong": 404, "/crash": 500}
+STATUSES = {b"/wrong": b"404 Not Found", b"/crash": b"500 Internal Server Error"}
 """Response status by path prefix."""
 
 
-class PathOrigin(ThreadingHTTPServer):
-    """Origin that echoes the request path with a one-hour TTL, except below `/private`."""
-
-    daemon_threads = True
-
-    def __init__(self) -> None:
-        self.requested = requested = Counter[str]()
-
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-            wbufsize = -1
-
-            def do_GET(self) -> None:
-                requested[self.path] += 1
-                self.send_response(STATUSES.get(self.path[:6], 200))
-                self.send_header("Content-Length", str(len(self.path)))
-                is_private = self.path.startswith("/private")
-                self.send_header("Cache-Control", "private" if is_private else "max-age=3600")
-                self.end_headers()
-                self.wfile.write(self.path.encode())
-
-            def log_message(self, *_: object) -> None:
-                """Suppress request logging."""
-
-        super().__init__(("127.0.0.1", 0), Handler)
-        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
-
-    def handle_error(self, *_: object) -> None:
-        """Ignore connection errors, because tests kill nodes."""
-
-    def site(self, more: str = "", host: str = HOST) -> str:
-        """Return the `[[site]]` table for this origin."""
-        url = f"http://127.0.0.1:{self.server_address[1]}"
-        return f'[[site]]\nhosts = ["{host}"]\norigins = ["{url}"]\n{more}'
+def site_table(origin: RecordingOrigin, more: str = "", host: str = HOST) -> str:
+    """Return the `[[site]]` table for an origin."""
+    return f'[[site]]\nhosts = ["{host}"]\norigins = ["{origin.url}"]\n{more}'
 
 
-@contextlib.contextmanager
-def running_origin() -> Iterator[PathOrigin]:
-    """Run an origin for one test."""
-    with PathOrigin() as origin:
-        try:
-            yield origin
-        finally:
-            origin.shutdown()
+def running_origin() -> RecordingOrigin:
+    """Start an origin that echoes the request path with a one-hour TTL, except below `/private`."""
+
+    def respond(request: RecordedRequest) -> None:
+        directive = b"private" if request.target.startswith(b"/private") else b"max-age=3600"
+        status = STATUSES.get(request.target[:6], b"200 OK")
+        request.respond(request.target, b"Cache-Control: " + directive, status=status)
+
+    origin = RecordingOrigin()
+    origin.default = respond
+    return origin
 
 
 class RevisionCluster:
     """Cluster in which node 1 supplies the first revision and the others have only a local file."""
 
-    def __init__(self, directory: Path, origin: PathOrigin, count: int, *words: str) -> None:
+    def __init__(self, directory: Path, origin: RecordingOrigin, count: int, *words: str) -> None:
         self.directory = directory
         self.origin = origin
         self.nodes: dict[int, ServedNode] = {}

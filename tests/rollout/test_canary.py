@@ -12,7 +12,7 @@ import pytest
 from neuro.cli import exit_codes
 from tests.nodes.node_process import wait_until
 from tests.ports import reserve_port
-from tests.rollout.cluster_fixture import HOST, RevisionCluster, revision_cluster
+from tests.rollout.cluster_fixture import HOST, RevisionCluster, revision_cluster, site_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,7 +29,7 @@ def make_site(host: str, url: str) -> str:
 def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RevisionCluster]:
     with revision_cluster(tmp_path_factory.mktemp("canary"), 2) as group:
         down = make_site("down.test", f"http://127.0.0.1:{reserve_port()}")
-        group.start(down + group.origin.site(host=NOISY) + group.origin.site())
+        group.start(down + site_table(group.origin, host=NOISY) + site_table(group.origin))
         yield group
 
 

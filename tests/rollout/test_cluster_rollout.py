@@ -22,7 +22,7 @@ from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port
-from tests.rollout.cluster_fixture import HOST, RevisionCluster, revision_cluster
+from tests.rollout.cluster_fixture import HOST, RevisionCluster, revision_cluster, site_table
 from tests.tls.test_acme_node import wait_for_certificate
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ def push_revision(group: RevisionCluster, node: int, text: str, **more: object) 
 
 def test_three_nodes_run_one_configuration(tmp_path: Path, capsys: Capture) -> None:
     with revision_cluster(tmp_path, 3) as group:
-        group.start(group.origin.site())
+        group.start(site_table(group.origin))
         assert not find_wrong(group) + find_wrong(group) + find_wrong(group)
         push_with_a_file(group, capsys)
         push_what_breaks_half_the_pages(group, capsys)
@@ -86,7 +86,7 @@ def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
     (group.directory / "gone.html").write_text("so sorry")
     rules = '[[site.bypass]]\npath = ["/q*"]\n'
     rules += '[[site.error_page]]\nstatus = [404]\nfile = "gone.html"\nreplace_origin = true\n'
-    assert group.push(2, group.origin.site(rules), "--canary", "1s") == exit_codes.OK
+    assert group.push(2, site_table(group.origin, rules), "--canary", "1s") == exit_codes.OK
     said = capsys.readouterr().out
     assert "+[[site.bypass]]" in said and "+file gone.html" in said
     cause = r"because of `\[\[site.bypass]]` at revision 2:4"
@@ -94,7 +94,7 @@ def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
     assert "runs it as a canary for 1s" in said or "requests failed on node" in said
     assert "revision 2 is active on 3 of 3 nodes" in said
     assert {group.get(node, "/wrong-page") for node in group.nodes} == {(404, "so sorry")}
-    assert group.origin.requested["/wrong-page"] == 1, (
+    assert group.origin.request_counts["/wrong-page"] == 1, (
         "they share, though each has the page elsewhere"
     )
 
@@ -105,13 +105,13 @@ def push_with_a_file(group: RevisionCluster, capsys: Capture) -> None:
         with mock.patch("sys.stdin", mock.Mock(isatty=lambda: True, readline=reply.lower)):
             assert group.ctl(3, "push", str(group.directory / "site.toml")) == code
         assert f"removes: site {HOST}\nPush it?" in capsys.readouterr().err
-    assert group.push(3, group.origin.site(), "--canary", "0s") == exit_codes.OK
+    assert group.push(3, site_table(group.origin), "--canary", "0s") == exit_codes.OK
 
 
 def push_what_breaks_half_the_pages(group: RevisionCluster, capsys: Capture) -> None:
     """All of them are in every cache, and would be for an hour."""
     with clients(group) as wrong:
-        code = group.push(1, group.origin.site(BREAKS_HALF), "--canary", "60s")
+        code = group.push(1, site_table(group.origin, BREAKS_HALF), "--canary", "60s")
         group.wait_for(3)
     said = capsys.readouterr()
     assert code == exit_codes.FAILED
@@ -124,7 +124,7 @@ def push_what_breaks_half_the_pages(group: RevisionCluster, capsys: Capture) -> 
 
 def push_twice_at_once(group: RevisionCluster) -> None:
     def push(node: int) -> int | str:
-        text = group.origin.site(f'[[site.rewrite]]\npath = "/p*"\nto = "/of-{node}"\n')
+        text = site_table(group.origin, f'[[site.rewrite]]\npath = "/p*"\nto = "/of-{node}"\n')
         try:
             return push_revision(group, node, text, base=3, canary_s=0)
         except AdminRejected as error:
@@ -147,14 +147,14 @@ def go_back_by_hand(group: RevisionCluster, capsys: Capture) -> None:
     said = capsys.readouterr().out
     assert '+to = "/wrong"' in said and "6\tactive\t1,2,3\t" in said and "4\taborted" in said
     assert group.ctl(3, "get") == exit_codes.OK
-    assert capsys.readouterr().out == group.origin.site()
+    assert capsys.readouterr().out == site_table(group.origin)
 
 
 def kill_canary_node(group: RevisionCluster) -> None:
     """Kill the canary node while it caches a wrong response that has a normal status."""
     assert not find_wrong(group)
     rule = '[[site.rewrite]]\npath = "/q*"\nto = "/other"\n'
-    number = push_revision(group, 1, group.origin.site(rule), canary_s=3_600)
+    number = push_revision(group, 1, site_table(group.origin, rule), canary_s=3_600)
     wait_until(lambda: group.history(1)["canary_node"], "a canary node")
     canary = group.history(1)["canary_node"]
     wait_until(lambda: group.get(canary, "/q0") == (200, "/other"), "the new rule")
@@ -179,7 +179,7 @@ def lose_the_majority(group: RevisionCluster, capsys: Capture) -> None:
     assert line["sites"] == [HOST]
     last.edge, last.admin = parse_address(line["edge"]), parse_address(line["admin"])
     assert not find_wrong(group)
-    assert group.push(3, group.origin.site(BREAKS_HALF)) == exit_codes.FAILED
+    assert group.push(3, site_table(group.origin, BREAKS_HALF)) == exit_codes.FAILED
     assert "the cluster has no quorum: nothing was changed" in capsys.readouterr().err
 
 
@@ -201,7 +201,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
         https = f'[https]\ncertificates = "acme"\nnames = ["{name}"]\nacme_ca_file = "acme.pem"\n'
         https += "redirect = false\n"
         https += f'acme_directory = "{pebble.directory_url}"\n'
-        (tmp_path / "initial.toml").write_text(https + group.origin.site())
+        (tmp_path / "initial.toml").write_text(https + site_table(group.origin))
         # The ACME server validates against the node that has only its local file.
         second = group.spawn(2, '[cache]\nnegative_ttl = "1s"\n', "--edge", f"127.0.0.1:{port}")
         second.wait_until_ready()
@@ -212,7 +212,7 @@ def test_in_etcd_a_node_without_sites_gets_them_and_their_certificate(
             wait_for_certificate(running, name, root)
         assert group.get(2, "/a") == (200, "/a")
 
-        text = f'[cache]\nnegative_ttl = "2s"\n{https}{group.origin.site()}'
+        text = f'[cache]\nnegative_ttl = "2s"\n{https}{site_table(group.origin)}'
         assert group.push(1, text) == exit_codes.FAILED
         both = "node 2: revision 2:2: cache.negative_ttl: also set in neurocache.toml:4"
         assert both in capsys.readouterr().err

@@ -18,13 +18,14 @@ from neuro.rollout.dry_run import RecentRequests, RequestSummary, replay
 from neuro.rollout.revision_admin_commands import summarize_replay
 from neuro.server.edge_settings import EdgeSettingsBuilder
 from tests.nodes.edge import poll_until, run_edge
-from tests.rollout.cluster_fixture import PathOrigin, running_origin
+from tests.nodes.recording_origin import RecordingOrigin
+from tests.rollout.cluster_fixture import running_origin, site_table
 
 HOST = "site.test"
 
 
 @pytest.fixture
-def origin() -> Iterator[PathOrigin]:
+def origin() -> Iterator[RecordingOrigin]:
     with running_origin() as running:
         yield running
 
@@ -40,11 +41,11 @@ def make(text: str, maker: EdgeSettingsBuilder | None = None) -> EdgeSettings:
 
 @pytest.mark.slow
 async def test_only_requested_or_changed_sites_are_compiled(
-    origin: PathOrigin,
+    origin: RecordingOrigin,
 ) -> None:
     maker, rules = EdgeSettingsBuilder("node"), '[site.key]\nquery = "none"\n'
-    many = "".join(origin.site(host=f"s{number}.test") for number in range(4_200))
-    first = make(many + origin.site(rules, HOST), maker)
+    many = "".join(site_table(origin, host=f"s{number}.test") for number in range(4_200))
+    first = make(many + site_table(origin, rules, HOST), maker)
     async with run_edge(None) as edge:
         await edge.service.reload(first)
         sites = edge.service._handler.sites
@@ -53,32 +54,32 @@ async def test_only_requested_or_changed_sites_are_compiled(
         await poll_until(lambda: edge.service.stats()["hits_native"] == 1)
         other = sites.find(b"s4000.test")
 
-        second = make(many + origin.site(host=HOST), maker)
+        second = make(many + site_table(origin, host=HOST), maker)
         assert sum(a is not b for a, b in zip(first.sites, second.sites, strict=True)) == 1
         await edge.service.reload(second)
         assert (await edge.get(b"/a?3")).body == b"/a?3"
         assert other is not None and edge.service._handler.sites.find(b"s4000.test") is other
 
 
-async def test_request_that_waits_for_its_site_survives_a_reload(origin: PathOrigin) -> None:
-    many = "".join(origin.site(host=f"s{number}.test") for number in range(EAGER_SITES_MAX))
+async def test_request_that_waits_for_its_site_survives_a_reload(origin: RecordingOrigin) -> None:
+    many = "".join(site_table(origin, host=f"s{number}.test") for number in range(EAGER_SITES_MAX))
     async with run_edge(None) as edge:
-        await edge.service.reload(make(many + origin.site(host=HOST)))
+        await edge.service.reload(make(many + site_table(origin, host=HOST)))
         queries, held = edge.service._engine_fetches.queries, asyncio.Queue[Query]()
         queries.register("open-site", held.put_nowait)
         reply = asyncio.ensure_future(edge.get(b"/a"))
         query = await held.get()
-        await edge.service.reload(make(many + origin.site("x_cache = true\n", HOST)))
+        await edge.service.reload(make(many + site_table(origin, "x_cache = true\n", HOST)))
         edge.service._handler.register(queries)
         query.reply()
         assert ((await reply).body, (await reply).get(b"x-cache")) == (b"/a", b"MISS")
 
 
 async def test_fetch_under_rolled_back_rules_is_not_stored(
-    origin: PathOrigin,
+    origin: RecordingOrigin,
 ) -> None:
-    old = make(origin.site(host=HOST) + origin.site(host="*"))
-    new = make(origin.site(host="*"))
+    old = make(site_table(origin, host=HOST) + site_table(origin, host="*"))
+    new = make(site_table(origin, host="*"))
     async with run_edge(None) as edge:
         # The catch-all site is unchanged but now serves one more host.
         await edge.service.reload(
@@ -89,12 +90,12 @@ async def test_fetch_under_rolled_back_rules_is_not_stored(
         assert [(await edge.get(b"/before")).body for _ in "12"] == [b"/before"] * 2
         edge.service.purge_history.block_rules(b"t")
         assert [(await edge.get(b"/after")).body for _ in "12"] == [b"/after"] * 2
-    assert origin.requested == {"/before": 1, "/after": 2}
+    assert origin.request_counts == {"/before": 1, "/after": 2}
 
 
-async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: PathOrigin) -> None:
-    old = make(origin.site('[[site.bypass]]\ncookies = ["session"]\n', HOST))
-    new = make(origin.site('[[site.redirect]]\npath = "/a"\nto = "/b"\n', HOST))
+async def test_a_replay_tells_what_changes_and_keeps_no_values(origin: RecordingOrigin) -> None:
+    old = make(site_table(origin, '[[site.bypass]]\ncookies = ["session"]\n', HOST))
+    new = make(site_table(origin, '[[site.redirect]]\npath = "/a"\nto = "/b"\n', HOST))
     async with run_edge(None) as edge:
         await edge.service.reload(old)
         recent = RecentRequests(edge.service._store.find_key)
@@ -145,11 +146,13 @@ def test_replay_names_the_rule_that_causes_a_change(rule: str, added: str, remov
 
 
 async def test_rejected_requests_do_not_displace_the_replayed_ones(
-    origin: PathOrigin, monkeypatch: pytest.MonkeyPatch
+    origin: RecordingOrigin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("neuro.rollout.dry_run.REQUESTS_MAX", 4)
     async with run_edge(None) as edge:
-        await edge.service.reload(make(origin.site('[[site.client]]\npath = ["/no"]\n', HOST)))
+        await edge.service.reload(
+            make(site_table(origin, '[[site.client]]\npath = ["/no"]\n', HOST))
+        )
         recent = RecentRequests(edge.service._store.find_key)
         edge.service.watch_responses(recent.record)
         edge.service.access.subscribe(pick=recent.pick)
@@ -160,11 +163,13 @@ async def test_rejected_requests_do_not_displace_the_replayed_ones(
 
 @pytest.mark.parametrize("is_enabled", [False, True])
 async def test_speculation_rules_path_of_an_unopened_site(
-    origin: PathOrigin, is_enabled: bool
+    origin: RecordingOrigin, is_enabled: bool
 ) -> None:
-    many = "".join(origin.site(host=f"s{number}.test") for number in range(EAGER_SITES_MAX + 1))
+    many = "".join(
+        site_table(origin, host=f"s{number}.test") for number in range(EAGER_SITES_MAX + 1)
+    )
     rules = "speculation_rules = true\n" if is_enabled else ""
     target = b"/.neurocache/next/a"
     async with run_edge(None) as edge:
-        await edge.service.reload(make(many + origin.site(rules, HOST)))
+        await edge.service.reload(make(many + site_table(origin, rules, HOST)))
         assert (await edge.get(target)).body == (b"{}" if is_enabled else target)

@@ -12,7 +12,7 @@ from neuro.config.sites.site_loader import read_sites
 from neuro.proxy.explain_query_parser import parse_explain_query
 from neuro.rules.compiler import PASSWORD_GUESSES as GUESSES
 from neuro.rules.compiler import THROTTLE_BURST as BURST
-from tests.nodes.edge import Origin
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.overload.overloaded_edge import OverloadedSite, open_overloaded_site
 
 BOT = b"User-Agent: Mozilla/5.0 (compatible; GPTBot/1.2)"
@@ -38,7 +38,7 @@ def password(tmp_path: Path) -> dict[str, str]:
 
 
 async def test_denied_user_agent_gets_no_cached_response_except_robots_txt(
-    origin: Origin, tmp_path: Path
+    origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     rules = [{"networks": ["192.0.2.0/24"], "action": "allow"}, {"user_agents": ["gptBOT"]}]
     origin.gives(b"/robots.txt", b"rules")
@@ -53,7 +53,7 @@ async def test_denied_user_agent_gets_no_cached_response_except_robots_txt(
 
 
 async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_native(
-    origin: Origin, tmp_path: Path
+    origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     origin.gives(b"/blame/a", b"blame", b"Cache-Control: max-age=600")
     rules = [{"user_agents": ["GPTBot"], "path": ["/blame/*"]}]
@@ -70,7 +70,7 @@ async def test_a_rule_for_paths_holds_for_each_spelling_and_leaves_other_hits_na
     "milder", [{"action": "throttle", "rate": "30/m"}, {"applies_to": "misses"}]
 )
 async def test_no_detour_leads_through_a_milder_rule(
-    origin: Origin, tmp_path: Path, milder: dict[str, str]
+    origin: ScriptedOrigin, tmp_path: Path, milder: dict[str, str]
 ) -> None:
     rules = [{"user_agents": ["GPTBot"], "path": ["/git/*"], **milder}, {"user_agents": ["GPTBot"]}]
     detours = (b"/git/../private", b"/git/%2e%2e/private")
@@ -83,7 +83,7 @@ async def test_no_detour_leads_through_a_milder_rule(
             )
 
 
-async def test_a_rule_for_misses_costs_hits_nothing(origin: Origin, tmp_path: Path) -> None:
+async def test_a_rule_for_misses_costs_hits_nothing(origin: ScriptedOrigin, tmp_path: Path) -> None:
     rules = [{"user_agents": ["GPTBot"], "applies_to": "misses"}]
     async with open_overloaded_site(origin, tmp_path, client=rules) as site:
         assert (await site.start_request(b"/cached", BOT)).status == 403
@@ -96,7 +96,7 @@ async def test_a_rule_for_misses_costs_hits_nothing(origin: Origin, tmp_path: Pa
 
 @pytest.mark.parametrize("counts", ["all", "misses"])
 async def test_throttled_client_shares_one_rate_across_addresses(
-    origin: Origin, tmp_path: Path, counts: str
+    origin: ScriptedOrigin, tmp_path: Path, counts: str
 ) -> None:
     rules = [
         {"networks": ["10.0.0.0/8"], "action": "throttle", "rate": "1/h", "applies_to": counts}
@@ -109,7 +109,7 @@ async def test_throttled_client_shares_one_rate_across_addresses(
 
 
 async def test_a_password_guards_what_is_cached_and_reaches_no_origin(
-    origin: Origin, tmp_path: Path, password: dict[str, str]
+    origin: ScriptedOrigin, tmp_path: Path, password: dict[str, str]
 ) -> None:
     right = login(b"team:open-sesame")
     async with open_overloaded_site(origin, tmp_path, access=password) as site:
@@ -125,7 +125,7 @@ async def test_a_password_guards_what_is_cached_and_reaches_no_origin(
 
 
 async def test_throttled_password_guesser_cannot_detect_a_correct_guess(
-    origin: Origin, tmp_path: Path, password: dict[str, str]
+    origin: ScriptedOrigin, tmp_path: Path, password: dict[str, str]
 ) -> None:
     async with open_overloaded_site(origin, tmp_path, access=password) as site:
         for index in range(GUESSES.events):

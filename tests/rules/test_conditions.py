@@ -9,7 +9,8 @@ import pytest
 
 from neuro.config.load import load_config
 from neuro.errors import ConfigError
-from tests.nodes.edge import Origin, OriginRequest, Reply, poll_until, run_edge
+from tests.nodes.edge import Reply, poll_until, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.rules.site_toml import read_site
 
 # A condition, a request that matches it, and one that nearly does. A request is a method, a query or
@@ -61,7 +62,7 @@ def contains(reply: Reply, text: bytes) -> bool:
 @pytest.mark.parametrize(("condition", "matching", "other"), CONDITIONS)
 @pytest.mark.parametrize("is_negated", [False, True])
 async def test_a_condition_selects_the_same_requests_in_every_rule(
-    origin: Origin,
+    origin: ScriptedOrigin,
     condition: str,
     matching: tuple[bytes, ...],
     other: tuple[bytes, ...],
@@ -112,7 +113,9 @@ def test_a_condition_outside_the_cache_key_is_rejected_with_its_line(
     assert "not in the cache key" in error
 
 
-async def test_a_method_in_lower_case_avoids_no_rule_and_gains_no_exception(origin: Origin) -> None:
+async def test_a_method_in_lower_case_avoids_no_rule_and_gains_no_exception(
+    origin: ScriptedOrigin,
+) -> None:
     """Django, for one, converts the method to upper case."""
     site = """
     client = [{ path = ["/a"], methods = ["POST"] }]
@@ -126,7 +129,7 @@ async def test_a_method_in_lower_case_avoids_no_rule_and_gains_no_exception(orig
 
 
 async def test_a_client_cannot_choose_the_error_page_that_is_cached(
-    origin: Origin, tmp_path: Path
+    origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     (page := tmp_path / "page.html").write_text("page")
     site = f"""
@@ -141,7 +144,9 @@ async def test_a_client_cannot_choose_the_error_page_that_is_cached(
         assert (await edge.get(b"/a")).body == b"page"
 
 
-async def test_background_revalidation_skips_a_rule_for_some_clients(origin: Origin) -> None:
+async def test_background_revalidation_skips_a_rule_for_some_clients(
+    origin: ScriptedOrigin,
+) -> None:
     """The node's own request has no `Referer`, so it would match the rule."""
     site = """
     request_headers = [{ unless = { headers = ["Referer"] }, cache = false, set = { X-Rule = "1" } }]

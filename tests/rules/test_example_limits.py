@@ -8,13 +8,14 @@ import pytest
 
 from neuro.cli.local.site_config_templates import RECIPES
 from tests.lint.repository import ROOT
-from tests.nodes.edge import Origin, run_edge
+from tests.nodes.edge import run_edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.rules.site_toml import read_site
 
 PAGE_REQUESTS = 250
 
 
-async def count_admitted(origin: Origin, rules: str, method: bytes, count: int) -> int:
+async def count_admitted(origin: ScriptedOrigin, rules: str, method: bytes, count: int) -> int:
     origin.gives(b"/a", b"", b"Cache-Control: max-age=600")
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
         client = await edge.connect()
@@ -36,7 +37,7 @@ async def count_admitted(origin: Origin, rules: str, method: bytes, count: int) 
         'client = [{ networks = ["127.0.0.1"], action = "throttle", rate = "10/s" }]',
     ],
 )
-async def test_default_burst_admits_a_page_load(origin: Origin, rules: str) -> None:
+async def test_default_burst_admits_a_page_load(origin: ScriptedOrigin, rules: str) -> None:
     assert await count_admitted(origin, rules, b"GET", PAGE_REQUESTS) == PAGE_REQUESTS
 
 
@@ -49,7 +50,7 @@ async def test_default_burst_admits_a_page_load(origin: Origin, rules: str) -> N
         ('rate_limit = [{ methods = ["POST"], rate = "5/h" }]', 5),
     ],
 )
-async def test_burst_is_limited(origin: Origin, rules: str, admitted: int) -> None:
+async def test_burst_is_limited(origin: ScriptedOrigin, rules: str, admitted: int) -> None:
     assert await count_admitted(origin, rules, b"POST", admitted + 5) == admitted
 
 
@@ -60,7 +61,9 @@ def test_no_example_sets_a_site_limit_below_a_page_load() -> None:
 
 
 @pytest.mark.parametrize("name", RECIPES)
-async def test_recipe_forwards_the_credentials_of_api_requests(origin: Origin, name: str) -> None:
+async def test_recipe_forwards_the_credentials_of_api_requests(
+    origin: ScriptedOrigin, name: str
+) -> None:
     origin_tables = r"\[+site\.(route|bucket)\].*?\n\n"
     rules = re.sub(origin_tables, "", RECIPES[name].rules, flags=re.DOTALL)
     async with run_edge(origin.url, rules=read_site(rules)) as edge:

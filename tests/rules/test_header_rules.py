@@ -12,8 +12,9 @@ from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
-from tests.nodes.edge import Edge, Origin, OriginRequest, poll_until, run_edge
+from tests.nodes.edge import Edge, poll_until, run_edge
 from tests.nodes.peer_cluster import run_cluster
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.rules.site_toml import read_site, reload_site
 
 FRESH = b"Cache-Control: max-age=600"
@@ -27,7 +28,7 @@ def policy(value: str) -> str:
 
 
 async def test_delivery_headers_are_on_every_response_and_change_without_a_purge(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     origin.gives(b"/a", b"page", FRESH, b'ETag: "1"', b"X-Policy: origin", b"X-Powered-By: PHP")
     for value in ("one", "two"):
@@ -49,7 +50,7 @@ async def test_delivery_headers_are_on_every_response_and_change_without_a_purge
     assert origin.counts[b"/a"] == 1
 
 
-async def test_a_request_keeps_its_rules_across_reloads(edge: Edge, origin: Origin) -> None:
+async def test_a_request_keeps_its_rules_across_reloads(edge: Edge, origin: ScriptedOrigin) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/slow")
@@ -69,7 +70,7 @@ async def test_a_request_keeps_its_rules_across_reloads(edge: Edge, origin: Orig
     assert values == [b"0" * 100, b"1" * 100, b"2" * 100]
 
 
-async def test_the_largest_added_headers_fit_beside_large_heads(origin: Origin) -> None:
+async def test_the_largest_added_headers_fit_beside_large_heads(origin: ScriptedOrigin) -> None:
     added = ", ".join(f'X-Added-{number:02} = "{"a" * 1_009}"' for number in range(32))
     text = f'response_headers = [{{ set = {{ {added} }} }}]\ncors.origins = ["https://*.a.test"]\n'
     text += 'redirect = [{ path = "/old/*", to = "/$1$1$1" }]'
@@ -96,7 +97,7 @@ async def test_the_largest_added_headers_fit_beside_large_heads(origin: Origin) 
         await asyncio.to_thread(fetch_in_streams, edge.service.port)
 
 
-async def test_a_wildcard_origin_allows_only_subdomains(edge: Edge, origin: Origin) -> None:
+async def test_a_wildcard_origin_allows_only_subdomains(edge: Edge, origin: ScriptedOrigin) -> None:
     await reload_site(edge, 'cors = { origins = ["https://*.a.test"], credentials = true }')
     origin.gives(b"/a", b"page", FRESH, b"Access-Control-Allow-Origin: *")
     allowed = [b"https://b.a.test", b"https://c.b.a.test"]
@@ -113,7 +114,7 @@ async def test_a_wildcard_origin_allows_only_subdomains(edge: Edge, origin: Orig
 
 
 async def test_removed_cookies_reach_no_origin_and_prevent_no_hit(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     await reload_site(edge, 'request_headers = [{ remove_cookies = ["track_*"] }]')
     origin.gives(b"/a", b"page", FRESH)
@@ -127,7 +128,7 @@ async def test_removed_cookies_reach_no_origin_and_prevent_no_hit(
     "forged", [b"X-Real-IP: 192.0.2.1", b"Connection: X-Real-IP", b"X_Real_IP: 192.0.2.1"]
 )
 async def test_the_client_address_cannot_be_forged_or_select_another_variant(
-    origin: Origin, forged: bytes
+    origin: ScriptedOrigin, forged: bytes
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
@@ -141,7 +142,7 @@ async def test_the_client_address_cannot_be_forged_or_select_another_variant(
             assert (await edge.get(b"/a", b"X-Forwarded-For: " + address, forged)).body == address
 
 
-async def test_rules_for_one_client_reach_no_other_through_a_peer(origin: Origin) -> None:
+async def test_rules_for_one_client_reach_no_other_through_a_peer(origin: ScriptedOrigin) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:
         body = (request.get(b"x-rule") or b"shared") + b" " + (request.get(b"x-real-ip") or b"")
@@ -167,7 +168,7 @@ async def test_rules_for_one_client_reach_no_other_through_a_peer(origin: Origin
 
 
 async def test_a_response_from_before_a_cookie_was_keyed_is_not_served(
-    edge: Edge, origin: Origin
+    edge: Edge, origin: ScriptedOrigin
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:

@@ -15,7 +15,8 @@ from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, listen_settings
 from tests.engine.protocols.http2_client import DATA, END_STREAM, Http2Client, frame
 from tests.engine.protocols.quic_client import QuicClient
-from tests.nodes.edge import Origin, OriginRequest, run_edge
+from tests.nodes.edge import run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.rules.site_toml import read_site, reload_site
 
 LOGIN = 'rate_limit = [{ path = ["/login"], methods = ["POST"], rate = "1/h", burst = 3 }]\n'
@@ -32,7 +33,7 @@ FOR_THE_NODE = [
 ]
 
 
-def accept_uploads(origin: Origin) -> list[bytes]:
+def accept_uploads(origin: ScriptedOrigin) -> list[bytes]:
     """Return the list to which the origin adds each complete body."""
     bodies: list[bytes] = []
 
@@ -45,7 +46,7 @@ def accept_uploads(origin: Origin) -> list[bytes]:
     return bodies
 
 
-async def test_one_client_cannot_exceed_or_use_up_a_login_limit(origin: Origin) -> None:
+async def test_one_client_cannot_exceed_or_use_up_a_login_limit(origin: ScriptedOrigin) -> None:
     origin.gives(b"/login", b"form")
     attacker, other = b"X-Forwarded-For: 192.0.2.1", b"X-Forwarded-For: 192.0.2.2"
     listen, site = listen_settings(thread_count=4), read_site(LOGIN)
@@ -63,7 +64,7 @@ async def test_one_client_cannot_exceed_or_use_up_a_login_limit(origin: Origin) 
 
 
 async def test_requests_that_the_node_may_handle_avoid_no_rule(
-    origin: Origin, tmp_path: Path
+    origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     (file := tmp_path / "password").write_text("team:open-sesame")
     file.chmod(0o600)
@@ -83,7 +84,7 @@ async def test_requests_that_the_node_may_handle_avoid_no_rule(
 @pytest.mark.parametrize("target", [b"/small", b"/fixed", b"/.well-known/acme-challenge/a"])
 @pytest.mark.parametrize("framing", ["declared", "late", "chunked", "expecting"])
 async def test_a_refused_body_is_never_read_as_a_request(
-    origin: Origin, target: bytes, framing: str
+    origin: ScriptedOrigin, target: bytes, framing: str
 ) -> None:
     bodies = accept_uploads(origin)
     site = 'body_limit = [{ bytes_max = 10, unless = { path = ["/fixed"] } }]\n'
@@ -109,7 +110,7 @@ async def test_a_refused_body_is_never_read_as_a_request(
     assert not origin.counts[b"/smuggled"]
 
 
-async def test_body_limits_are_exact_in_every_protocol(origin: Origin) -> None:
+async def test_body_limits_are_exact_in_every_protocol(origin: ScriptedOrigin) -> None:
     bodies = accept_uploads(origin)
     site = replace(read_site(BODY_LIMIT), hosts=("*",))
     cases = [("/small", 10, True), ("/small", 11, False), ("/big", 100, True), ("/big", 101, False)]
@@ -142,7 +143,7 @@ async def test_body_limits_are_exact_in_every_protocol(origin: Origin) -> None:
 
 
 async def test_the_largest_error_page_is_sent_whole_to_pipelined_and_multiplexed_requests(
-    origin: Origin, tmp_path: Path
+    origin: ScriptedOrigin, tmp_path: Path
 ) -> None:
     (file := tmp_path / "page.html").write_bytes(page := bytes(range(256)) * 4_096)
     text = f'error_page = [{{ status = [410], file = "{file}" }}]\n'

@@ -13,8 +13,9 @@ from neuro.cli.local.site_config_templates import RECIPES
 from neuro.explain.config_suggestions import suggest_for_uncacheable
 from tests.explain.test_explain import explain
 from tests.images.samples import PHOTO
-from tests.nodes.edge import Origin, OriginRequest, poll_until, run_edge
+from tests.nodes.edge import poll_until, run_edge
 from tests.nodes.peer_cluster import run_cluster
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.proxy.slices.test_slices import SLICE, Video
 from tests.rules.site_toml import read_site
 
@@ -36,7 +37,7 @@ OVERRIDE = 'ttl = [{ ttl = "5m", mode = "override" }]'
 STALE = 'ttl = [{ ttl = "5m", stale_while_revalidate = "5m" }]'
 
 
-def protect(origin: Origin, path: bytes, *lines: bytes, status: bytes = b"200 OK") -> None:
+def protect(origin: ScriptedOrigin, path: bytes, *lines: bytes, status: bytes = b"200 OK") -> None:
     """Serve a file to Alice, and 401 to all other clients."""
     lines = (*lines, *VALIDATORS, b"Content-Type: " + TYPES[path.rpartition(b".")[2]])
 
@@ -74,7 +75,7 @@ def protect(origin: Origin, path: bytes, *lines: bytes, status: bytes = b"200 OK
     ],
 )
 async def test_file_behind_a_login_is_not_stored(
-    origin: Origin, rules: str, directives: bytes, options: dict[str, Any]
+    origin: ScriptedOrigin, rules: str, directives: bytes, options: dict[str, Any]
 ) -> None:
     lines = [b"Cache-Control: " + directives] if directives else []
     cases = itertools.product(TYPES, LOGINS, ((), (b"Range: bytes=0-",)))
@@ -88,7 +89,7 @@ async def test_file_behind_a_login_is_not_stored(
 
 
 @pytest.mark.parametrize("rules", ["", 'ttl = [{ status = [404], ttl = "5m" }]'])
-async def test_error_behind_a_login_is_not_stored(origin: Origin, rules: str) -> None:
+async def test_error_behind_a_login_is_not_stored(origin: ScriptedOrigin, rules: str) -> None:
     protect(origin, b"/a.jpg", status=b"404 Not Found")
     async with run_edge(origin.url, rules=read_site(rules), negative_ttl_s=60) as edge:
         assert (await edge.get(b"/a.jpg", SESSION)).status == 404
@@ -96,7 +97,7 @@ async def test_error_behind_a_login_is_not_stored(origin: Origin, rules: str) ->
 
 
 @pytest.mark.parametrize("name", sorted(RECIPES.keys() - {"bucket"}))
-async def test_no_recipe_shares_a_file_behind_a_login(origin: Origin, name: str) -> None:
+async def test_no_recipe_shares_a_file_behind_a_login(origin: ScriptedOrigin, name: str) -> None:
     rules = re.sub(r"\[\[site\.route\]\].*?\n\n", "", RECIPES[name].rules, flags=re.DOTALL)
     prefixes = {"/", *re.findall(r'"\*?(/[^"*]+/)\*', rules)}
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
@@ -116,7 +117,7 @@ async def test_no_recipe_shares_a_file_behind_a_login(origin: Origin, name: str)
     ],
 )
 async def test_origin_or_force_rule_allows_sharing(
-    origin: Origin, rules: str, lines: tuple[bytes, ...]
+    origin: ScriptedOrigin, rules: str, lines: tuple[bytes, ...]
 ) -> None:
     protect(origin, b"/a.jpg", *lines)
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
@@ -124,7 +125,9 @@ async def test_origin_or_force_rule_allows_sharing(
         assert b"hit" in (await edge.get(b"/a.jpg")).cache_status
 
 
-async def test_logged_in_user_gets_the_image_of_an_anonymous_request(origin: Origin) -> None:
+async def test_logged_in_user_gets_the_image_of_an_anonymous_request(
+    origin: ScriptedOrigin,
+) -> None:
     origin.gives(b"/a.jpg", b"public", b"Content-Type: image/jpeg")
     async with run_edge(origin.url, rules=read_site(TTL)) as edge:
         assert b"cookie-without-freshness" in (await edge.get(b"/a.jpg", SESSION)).cache_status
@@ -135,7 +138,7 @@ async def test_logged_in_user_gets_the_image_of_an_anonymous_request(origin: Ori
 @pytest.mark.parametrize("login", LOGINS)
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
 async def test_revalidation_with_a_login_does_not_extend_the_ttl(
-    origin: Origin, login: bytes, method: bytes
+    origin: ScriptedOrigin, login: bytes, method: bytes
 ) -> None:
     lines = (b"Content-Type: image/jpeg", b"Cache-Control: public", b"Age: 400", *VALIDATORS)
     origin.gives(b"/a.jpg", b"private", *lines)
@@ -147,7 +150,7 @@ async def test_revalidation_with_a_login_does_not_extend_the_ttl(
         assert own.status == 200 and b"stored" not in own.cache_status
 
 
-async def test_collapsed_request_does_not_get_another_users_image(origin: Origin) -> None:
+async def test_collapsed_request_does_not_get_another_users_image(origin: ScriptedOrigin) -> None:
     release = asyncio.Event()
 
     @origin.on(b"/a.jpg")
@@ -163,7 +166,7 @@ async def test_collapsed_request_does_not_get_another_users_image(origin: Origin
         assert [reply.body for reply in await replies] == cookies
 
 
-async def test_no_peer_stores_a_file_behind_a_login(origin: Origin) -> None:
+async def test_no_peer_stores_a_file_behind_a_login(origin: ScriptedOrigin) -> None:
     protect(origin, b"/a.jpg")
     options = {node: {"rules": read_site(TTL)} for node in (1, 2)}
     async with run_cluster(run_edge, origin.url, count=2, own_options=options) as cluster:
@@ -175,7 +178,7 @@ async def test_no_peer_stores_a_file_behind_a_login(origin: Origin) -> None:
 
 @pytest.mark.parametrize("rules", ["", 'ttl = [{ ttl = "5m", stale_if_error = "1d" }]'])
 async def test_file_behind_a_login_is_not_served_during_an_outage(
-    origin: Origin, rules: str
+    origin: ScriptedOrigin, rules: str
 ) -> None:
     """`sendFile` of Express sends this Cache-Control by default."""
     protect(origin, b"/a.jpg", b"Cache-Control: public, max-age=0")
@@ -188,7 +191,7 @@ async def test_file_behind_a_login_is_not_served_during_an_outage(
 
 @pytest.mark.parametrize("login", LOGINS)
 async def test_revalidation_with_a_login_keeps_the_anonymous_copy(
-    origin: Origin, login: bytes
+    origin: ScriptedOrigin, login: bytes
 ) -> None:
     lines = (b"Content-Type: image/jpeg", b"Cache-Control: public", b"Age: 400", *VALIDATORS)
     origin.gives(b"/a.jpg", b"public", *lines)
@@ -202,7 +205,7 @@ async def test_revalidation_with_a_login_keeps_the_anonymous_copy(
 @pytest.mark.usefixtures("patient_peers")
 @pytest.mark.parametrize("rules", [TTL, HEADER_RULE])
 async def test_revalidation_through_a_peer_does_not_extend_the_ttl(
-    origin: Origin, rules: str
+    origin: ScriptedOrigin, rules: str
 ) -> None:
     origin.gives(b"/a.jpg", b"private", b"Content-Type: image/jpeg", b"Age: 700", *VALIDATORS)
     options = {node: {"rules": read_site(rules)} for node in (1, 2)}
@@ -218,7 +221,9 @@ async def test_revalidation_through_a_peer_does_not_extend_the_ttl(
 
 
 @pytest.mark.parametrize("login", LOGINS)
-async def test_shared_slices_are_fetched_without_the_login(origin: Origin, login: bytes) -> None:
+async def test_shared_slices_are_fetched_without_the_login(
+    origin: ScriptedOrigin, login: bytes
+) -> None:
     video = Video(origin, 4 * SLICE)
     video.cache_control = b"public"
     async with run_edge(origin.url, rules=read_site(TTL), slice_bytes=SLICE) as edge:
@@ -229,7 +234,7 @@ async def test_shared_slices_are_fetched_without_the_login(origin: Origin, login
 
 @pytest.mark.parametrize("login", LOGINS)
 async def test_image_behind_a_login_is_not_stored_in_any_variant(
-    origin: Origin, login: bytes
+    origin: ScriptedOrigin, login: bytes
 ) -> None:
     @origin.on(b"/a.jpg")
     async def respond(request: OriginRequest) -> None:
@@ -256,7 +261,7 @@ async def test_image_behind_a_login_is_not_stored_in_any_variant(
     ],
 )
 async def test_explain_says_why_a_file_behind_a_login_is_not_stored(
-    origin: Origin, login: bytes, reason: str
+    origin: ScriptedOrigin, login: bytes, reason: str
 ) -> None:
     protect(origin, b"/a.jpg")
     async with run_edge(origin.url, rules=read_site(TTL)) as edge:
@@ -271,7 +276,7 @@ async def test_explain_says_why_a_file_behind_a_login_is_not_stored(
 @pytest.mark.parametrize("login", LOGINS[:2])
 @pytest.mark.parametrize("status", [b"302 Found", b"401 Unauthorized", b"403 Forbidden"])
 async def test_missing_slice_that_now_needs_a_login_goes_to_that_user_only(
-    origin: Origin, login: bytes, status: bytes
+    origin: ScriptedOrigin, login: bytes, status: bytes
 ) -> None:
     video = Video(origin, 4 * SLICE)
     video.cache_control = b"public"
@@ -289,7 +294,7 @@ async def test_missing_slice_that_now_needs_a_login_goes_to_that_user_only(
         assert (await edge.get(b"/clip", b"Range: bytes=-9")).status >= 300
 
 
-async def test_suggestion_of_explain_caches_only_public_files(origin: Origin) -> None:
+async def test_suggestion_of_explain_caches_only_public_files(origin: ScriptedOrigin) -> None:
     suggestion = suggest_for_uncacheable("/files/*", "cookie-without-freshness", 200, ())
     assert suggestion is not None
     protect(origin, b"/files/private.jpg")

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.nodes.edge import Origin, run_edge
+from tests.nodes.edge import run_edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.rules.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=60"
 
 
 async def test_a_304_from_the_cache_gets_the_headers_of_the_response_it_confirms(
-    origin: Origin,
+    origin: ScriptedOrigin,
 ) -> None:
     origin.gives(b"/page", b"a", FRESH, b'ETag: "1"', b"Content-Type: text/html")
     origin.gives(b"/image", b"a", FRESH, b'ETag: "1"', b"Content-Type: image/png")
@@ -23,7 +24,9 @@ async def test_a_304_from_the_cache_gets_the_headers_of_the_response_it_confirms
             assert (reply.status, reply.get(b"x-policy")) == (304, expected)
 
 
-async def test_a_chunked_body_over_the_limit_gets_the_sites_response(origin: Origin) -> None:
+async def test_a_chunked_body_over_the_limit_gets_the_sites_response(
+    origin: ScriptedOrigin,
+) -> None:
     origin.gives(b"/upload", b"ok")
     site = 'body_limit = [{ bytes_max = 4 }]\ncors.origins = ["https://app.test"]'
     async with run_edge(origin.url, rules=read_site(site)) as edge:
@@ -39,7 +42,7 @@ async def test_a_chunked_body_over_the_limit_gets_the_sites_response(origin: Ori
 
 
 @pytest.mark.slow
-async def test_a_denied_client_cannot_flood_python(origin: Origin) -> None:
+async def test_a_denied_client_cannot_flood_python(origin: ScriptedOrigin) -> None:
     async with run_edge(origin.url, rules=read_site('access.deny = ["127.0.0.0/8"]')) as edge:
         assert (await edge.get(b"/\xc3\xa4")).status == 403
         assert edge.service.stats()["slow_path"] == 0
@@ -55,7 +58,9 @@ async def test_a_denied_client_cannot_flood_python(origin: Origin) -> None:
         assert edge.service.stats()["slow_path"] < sent
 
 
-async def test_an_address_header_is_trusted_only_where_a_rule_sets_it(origin: Origin) -> None:
+async def test_an_address_header_is_trusted_only_where_a_rule_sets_it(
+    origin: ScriptedOrigin,
+) -> None:
     for path in (b"/api/a", b"/page"):
         origin.gives(path, b"a", FRESH)
     site = 'request_headers = [{ path = ["/api/*"], set = { X-Visitor = "$remote_addr" } }]'
@@ -80,7 +85,7 @@ def test_a_rule_for_no_path_is_rejected(table: str) -> None:
     ],
 )
 async def test_only_pending_acme_challenges_skip_the_site(
-    origin: Origin, site: str, status: int
+    origin: ScriptedOrigin, site: str, status: int
 ) -> None:
     path = b"/.well-known/acme-challenge/"
     origin.gives(path + b"a", b"origin", b"Cache-Control: no-store")

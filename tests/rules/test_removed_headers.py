@@ -8,7 +8,8 @@ import pytest
 
 from neuro.native import call_caching_rule
 from tests.lint.repository import ROOT
-from tests.nodes.edge import Origin, OriginRequest, run_edge
+from tests.nodes.edge import run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.rules.site_toml import read_site
 
 FRESH = b"Cache-Control: max-age=600"
@@ -56,7 +57,7 @@ def test_reference_page_lists_the_removed_headers() -> None:
 
 @pytest.mark.parametrize(("method", "target", "lines", "body"), UNCACHED)
 async def test_uncached_request_loses_only_headers_that_spoof(
-    origin: Origin, method: bytes, target: bytes, lines: tuple[bytes, ...], body: bytes
+    origin: ScriptedOrigin, method: bytes, target: bytes, lines: tuple[bytes, ...], body: bytes
 ) -> None:
     origin.gives(b"/a", b"", FRESH, b"Connection: close")
     kept = make_lines("Kept if the cache is not used")
@@ -71,7 +72,7 @@ async def test_uncached_request_loses_only_headers_that_spoof(
         assert b"uri-miss" in (await edge.get(b"/a")).cache_status
 
 
-async def test_override_cannot_affect_a_cached_response(origin: Origin) -> None:
+async def test_override_cannot_affect_a_cached_response(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", b"", FRESH, b"Content-Location: /a")
     rules = """
     key.ignored_headers = ["X-*"]
@@ -101,7 +102,7 @@ async def test_override_cannot_affect_a_cached_response(origin: Origin) -> None:
     ],
 )
 async def test_rule_against_a_method_applies_to_its_overrides(
-    origin: Origin, rules: str, status: int
+    origin: ScriptedOrigin, rules: str, status: int
 ) -> None:
     origin.gives(b"/a", b"", b"Connection: close")
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
@@ -125,7 +126,7 @@ async def test_rule_against_a_method_applies_to_its_overrides(
     ],
 )
 async def test_override_does_not_hide_the_real_method(
-    origin: Origin, rules: str, status: int
+    origin: ScriptedOrigin, rules: str, status: int
 ) -> None:
     origin.gives(b"/a", b"")
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
@@ -135,7 +136,7 @@ async def test_override_does_not_hide_the_real_method(
 @pytest.mark.parametrize("name", [b"If-Match", b"If-Unmodified-Since"])
 @pytest.mark.parametrize("is_removed_by_rule", [False, True])
 async def test_removed_precondition_does_not_let_headers_into_the_cache(
-    origin: Origin, name: bytes, is_removed_by_rule: bool
+    origin: ScriptedOrigin, name: bytes, is_removed_by_rule: bool
 ) -> None:
     @origin.on(b"/a")
     async def respond(request: OriginRequest) -> None:

@@ -49,14 +49,14 @@ def test_ages_and_lifetimes_survive_a_wall_clock_that_steps(tmp_path: Path, cloc
             for wall_s in (DAY_S, -DAY_S, 40 * 365 * DAY_S, 0):
                 step(clock, wall_s=wall_s)
                 assert 0 <= age("/a") < 50
-                assert origin.request_count == 1
+                assert len(origin.requests) == 1
             step(clock, wall_s=-DAY_S, passed_s=50)
             assert 50 <= age("/a") < 60
-            assert origin.request_count == 1
+            assert len(origin.requests) == 1
             # It has a minute, whatever the date is.
             step(clock, wall_s=-DAY_S, passed_s=61)
             assert age("/a") < 50
-            assert origin.request_count == 2
+            assert len(origin.requests) == 2
             step(clock, wall_s=-61, passed_s=61)  # as the origin's
             assert age("/b") < 50
             step(clock, wall_s=DAY_S, passed_s=61)
@@ -65,4 +65,4 @@ def test_ages_and_lifetimes_survive_a_wall_clock_that_steps(tmp_path: Path, cloc
             node.wait()
         with served(tmp_path, *words) as node:
             assert age("/b") < 50
-            assert origin.request_count == 3
+            assert len(origin.requests) == 3

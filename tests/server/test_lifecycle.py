@@ -29,7 +29,7 @@ def test_a_stopping_node_finishes_the_request_in_flight(
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
         connection = http.client.HTTPConnection(node.edge.host, node.edge.port, timeout=DEADLINE_S)
         connection.request("GET", "/slow")
-        assert origin.slow_started.wait(DEADLINE_S)
+        assert origin.held.wait(DEADLINE_S)
         node.signal(number)
         wait_until(lambda: node.find("stopping"), "the first signal is noticed")
         assert node.get_json("/readyz") == (503, {"ready": False, "reasons": ["draining"]})
@@ -58,7 +58,7 @@ def test_the_second_signal_ends_at_once(tmp_path: Path, number: signal.Signals, 
     with running_origin() as origin, served(tmp_path, "--origin", origin.url) as node:
         connection = http.client.HTTPConnection(node.edge.host, node.edge.port, timeout=DEADLINE_S)
         connection.request("GET", "/slow")
-        assert origin.slow_started.wait(DEADLINE_S)
+        assert origin.held.wait(DEADLINE_S)
         node.signal(signal.SIGTERM)
         wait_until(lambda: node.find("stopping"), "the first signal is noticed")
         assert node.process.poll() is None
@@ -76,7 +76,7 @@ def test_the_deadline_cuts_what_does_not_end(tmp_path: Path) -> None:
     ):
         connection = http.client.HTTPConnection(node.edge.host, node.edge.port, timeout=DEADLINE_S)
         connection.request("GET", "/slow")
-        assert origin.slow_started.wait(DEADLINE_S)
+        assert origin.held.wait(DEADLINE_S)
         node.signal(signal.SIGTERM)
         assert node.wait() == 0
         with pytest.raises((http.client.IncompleteRead, OSError)):

@@ -25,17 +25,17 @@ from tests.nodes.node_process import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from tests.nodes.node_process import Origin
+    from tests.nodes.recording_origin import RecordingOrigin
 
 
 @pytest.fixture(scope="module")
-def origin() -> Iterator[Origin]:
+def origin() -> Iterator[RecordingOrigin]:
     with running_origin() as origin:
         yield origin
 
 
 @pytest.fixture(scope="module")
-def node(origin: Origin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+def node(origin: RecordingOrigin, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     directory = tmp_path_factory.mktemp("node")
     words = (
         "--origin",
@@ -69,10 +69,10 @@ def metric(node: ServedNode, name: str, **labels: str) -> float:
 
 
 def test_the_second_request_is_a_hit_that_the_metrics_count(
-    node: ServedNode, origin: Origin
+    node: ServedNode, origin: RecordingOrigin
 ) -> None:
     before = metric(node, "neurocache_requests_total", cache="hit")
-    requested = origin.request_count
+    requested = len(origin.requests)
     status, fields, body = node.get("/fresh?metrics")
     assert (status, body) == (200, b"hello from the origin")
     assert "cache-status" in fields
@@ -80,7 +80,7 @@ def test_the_second_request_is_a_hit_that_the_metrics_count(
     assert (status, body) == (200, b"hello from the origin")
     assert "hit" in fields["cache-status"]
     assert int(fields["age"]) >= 0
-    assert origin.request_count == requested + 1
+    assert len(origin.requests) == requested + 1
     wait_until(
         lambda: metric(node, "neurocache_requests_total", cache="hit") == before + 1, "a hit"
     )

@@ -16,7 +16,6 @@ import pytest
 from neuro.config import Config, load_config
 from neuro.server.reload import Reloader
 from tests.nodes.node_process import (
-    Origin,
     ServedNode,
     clean_environment,
     request,
@@ -24,6 +23,7 @@ from tests.nodes.node_process import (
     served,
     wait_until,
 )
+from tests.nodes.recording_origin import RecordingOrigin
 
 SITE = """
 [log]
@@ -44,13 +44,13 @@ to = "/elsewhere"
 
 
 @pytest.fixture
-def origin() -> Iterator[Origin]:
+def origin() -> Iterator[RecordingOrigin]:
     with running_origin() as running:
         yield running
 
 
 @pytest.fixture
-def file(tmp_path: Path, origin: Origin) -> Path:
+def file(tmp_path: Path, origin: RecordingOrigin) -> Path:
     path = tmp_path / "neurocache.toml"
     path.write_text(SITE.format(url=origin.url))
     return path
@@ -132,13 +132,13 @@ def test_what_needs_a_restart_is_named_and_stays_named(node: ServedNode, file: P
 
 @pytest.mark.slow
 def test_requests_in_flight_finish_by_the_old_rules(
-    node: ServedNode, origin: Origin, file: Path
+    node: ServedNode, origin: RecordingOrigin, file: Path
 ) -> None:
     responses: list[tuple[int, dict[str, str], bytes]] = []
     slow = threading.Thread(target=lambda: responses.append(request(node.edge, "GET", "/slow")))
     slow.start()
     try:
-        wait_until(origin.slow_started.is_set, "the slow response")
+        wait_until(origin.held.is_set, "the slow response")
         with running_origin() as other:
             file.write_text(SITE.format(url=other.url) + '[site.access]\ndeny = ["0.0.0.0/0"]\n')
             assert ctl(node, "reload").returncode == 0

@@ -12,13 +12,16 @@ from typing import Any
 
 import pytest
 
-from tests.nodes.node_process import Origin, ServedNode, running_origin, wait_until
+from tests.nodes.node_process import ServedNode, running_origin, wait_until
+from tests.nodes.recording_origin import RecordingOrigin
 
 BODY = b"hello from the origin"
 
 
 @contextlib.contextmanager
-def running(directory: Path, origin: Origin, name: str, *words: str) -> Iterator[ServedNode]:
+def running(
+    directory: Path, origin: RecordingOrigin, name: str, *words: str
+) -> Iterator[ServedNode]:
     """A node over the same data directory as the one before, with logs of its own."""
     directory.joinpath(name).mkdir()
     data = ["--data", str(directory / "data")]
@@ -57,7 +60,7 @@ def test_hits_go_on_and_removed_objects_stay_away(tmp_path: Path, number: signal
                 assert request(node, "PUT", f"/cache/{name}", b"one")[0] == 201
             assert request(node, "DELETE", "/cache/removed")[0] == 204
             assert request(node, "PUT", "/cache/replaced", b"two")[0] == 204
-            requested = origin.request_count
+            requested = len(origin.requests)
             node.signal(number)
             node.wait()
         with running(tmp_path, origin, "second") as node:
@@ -65,7 +68,7 @@ def test_hits_go_on_and_removed_objects_stay_away(tmp_path: Path, number: signal
             assert line["objects"] == 3
             assert line["previous_shutdown"] == ("clean" if number == signal.SIGTERM else "killed")
             assert fetch(node) == (200, BODY)
-            assert origin.request_count == requested
+            assert len(origin.requests) == requested
             assert request(node, "GET", "/cache/kept") == (200, b"one")
             assert request(node, "GET", "/cache/replaced") == (200, b"two")
             assert request(node, "GET", "/cache/removed")[0] == 404
@@ -76,12 +79,12 @@ def test_a_byte_that_changed_in_memory_is_not_served_but_fetched_again(tmp_path:
     with running_origin() as origin, running(tmp_path, origin, "only") as node:
         assert fetch(node) == (200, BODY)
         assert fetch(node) == (200, BODY)
-        assert origin.request_count == 1
+        assert len(origin.requests) == 1
         change_in_memory(tmp_path, BODY)
         assert fetch(node) == (200, BODY)
-        assert origin.request_count == 2
+        assert len(origin.requests) == 2
         assert fetch(node) == (200, BODY)
-        assert origin.request_count == 2
+        assert len(origin.requests) == 2
         _, _, metrics = node.get("/metrics", admin=True)
         assert b"objects_corrupt_total 1" in metrics
 
@@ -112,7 +115,7 @@ def test_another_origin_or_size_starts_empty_and_says_why(tmp_path: Path) -> Non
             reason = wait_for_line(node, "cache starting empty")["reason"]
             assert reason == "the origin has changed"
             assert fetch(node) == (200, BODY)
-            assert other.request_count == 1
+            assert len(other.requests) == 1
         with running(tmp_path, other, "third", "--memory", "24MiB") as node:
             reason = wait_for_line(node, "cache starting empty")["reason"]
             assert reason == "the configured cache size has changed"

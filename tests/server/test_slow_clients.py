@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import http.client
 import json
 import os
@@ -10,11 +11,9 @@ import re
 import resource
 import socket
 import struct
-import threading
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -26,6 +25,7 @@ from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
 from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served, wait_until
+from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
 
 MIB = 1 << 20
 DATA = Random(1).randbytes(MIB + 1) * 40
@@ -53,56 +53,37 @@ origins = ["{{origin}}"]
 """
 
 
-class Origin(ThreadingHTTPServer):
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.started: set[str] = set()
-        self.finished: set[str] = set()
-
-    def handle_error(self, *_: object) -> None:
-        """The node closes connections in mid-response."""
-
-
-class Handler(BaseHTTPRequestHandler):
-    """Serves `/OPTIONS/SIZE`, and responds to an upload with its checksum."""
-
-    protocol_version = "HTTP/1.1"
-    server: Origin
-
-    def do_GET(self) -> None:
-        self.server.started.add(self.path)
-        self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
-        if "silent" in self.path:
-            self.rfile.read()
-        body = DATA[: int(self.path.rpartition("/")[2])]
-        self.send_response(200)
-        self.send_header("Cache-Control", "max-age=600" if "cacheable" in self.path else "private")
-        if "chunked" in self.path:
-            self.send_header("Transfer-Encoding", "chunked")
-            body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
-        else:
-            self.send_header("Content-Length", str(len(body) + ("truncated" in self.path)))
-        self.send_header("Connection", "close")
-        self.end_headers()
-        self.wfile.write(body)
-        if "truncated" in self.path:
-            self.connection.shutdown(socket.SHUT_WR)
-        self.rfile.read()  # The node closes the connection when it has read everything.
-        self.server.finished.add(self.path)
-
-    def do_POST(self) -> None:
-        self.server.started.add(self.path)
-        body = b"%d" % zlib.crc32(self.rfile.read(int(self.headers["Content-Length"])))
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
-
-    def log_message(self, *_: object) -> None:
-        pass
+def respond(finished: set[str], request: RecordedRequest) -> None:
+    """Serve `/OPTIONS/SIZE`, or an upload's checksum. Add paths that the node has read to `finished`."""
+    if request.method == b"POST":
+        request.respond(b"%d" % zlib.crc32(request.body))
+        return
+    path, connection = request.target.decode(), request.socket
+    assert connection is not None
+    connection.settimeout(None)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
+    if "silent" in path:
+        connection.recv(1)
+    body = DATA[: int(path.rpartition("/")[2])]
+    directive = b"max-age=600" if "cacheable" in path else b"private"
+    framing = b"Content-Length: %d" % (len(body) + ("truncated" in path))
+    if "chunked" in path:
+        framing = b"Transfer-Encoding: chunked"
+        body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+    head = b"HTTP/1.1 200 OK\r\nConnection: close\r\nCache-Control: %b\r\n%b\r\n\r\n"
+    request.send(head % (directive, framing))
+    request.send(body)
+    if "truncated" in path:
+        connection.shutdown(socket.SHUT_WR)
+    connection.recv(1)  # The node closes the connection when it has read everything.
+    finished.add(path)
 
 
 @dataclass
 class Site:
     node: ServedNode
-    origin: Origin
+    origin: RecordingOrigin
+    finished: set[str]
     log: Path
 
     def send(
@@ -127,7 +108,7 @@ class Site:
         wait_until(lambda: self.read_metric("spill_bytes") == size_bytes, f"{size_bytes} on disk")
 
     def wait_for_origin(self, path: str) -> None:
-        wait_until(lambda: path in self.origin.finished, "the origin connection is released")
+        wait_until(lambda: path in self.finished, "the origin connection is released")
 
     def read_log(self, path: str) -> list[dict[str, Any]]:
         entries = map(json.loads, self.log.read_text().split("\n")[:-1])
@@ -150,15 +131,13 @@ def assert_body(body: bytes, size: int) -> None:
 
 @contextlib.contextmanager
 def start_site(directory: Path, *args: str) -> Iterator[Site]:
-    with Origin() as origin:
-        threading.Thread(target=origin.serve_forever, args=(0.02,), daemon=True).start()
+    with RecordingOrigin() as origin:
+        finished = set[str]()
+        origin.default = functools.partial(respond, finished)
         config, log = directory / "config.toml", directory / "access.log"
-        config.write_text(CONFIG.format(origin=f"http://127.0.0.1:{origin.server_port}", log=log))
-        try:
-            with served(directory, "--config", str(config), *args, memory="256MiB") as node:
-                yield Site(node, origin, log)
-        finally:
-            origin.shutdown()
+        config.write_text(CONFIG.format(origin=origin.url, log=log))
+        with served(directory, "--config", str(config), *args, memory="256MiB") as node:
+            yield Site(node, origin, finished, log)
 
 
 @pytest.fixture(scope="module")
@@ -240,7 +219,7 @@ def test_upload_is_received_before_the_origin_is_contacted(site: Site, size: int
     with site.send(path := f"/up/{size}", FORM, f"Content-Length: {size}", method="POST") as client:
         client.sendall(DATA[: 2 * MIB])
         site.wait_for_spill(2 * MIB)
-        assert path not in site.origin.started
+        assert not site.origin.has_received(path)
         client.sendall(DATA[2 * MIB : size])
         assert int(read_body(client)) == zlib.crc32(DATA[:size])
 
@@ -250,7 +229,7 @@ def test_abandoned_upload_never_reaches_the_origin(site: Site) -> None:
         client.sendall(DATA[:MIB])
         site.wait_for_spill(MIB)
     wait_until(lambda: site.read_log("/abandoned"), "a log line")
-    assert "/abandoned" not in site.origin.started
+    assert not site.origin.has_received("/abandoned")
 
 
 @pytest.mark.slow
@@ -300,7 +279,7 @@ def test_always_buffers_an_upload_that_expects_continue(tmp_path: Path) -> None:
         assert client.recv(100).startswith(b"HTTP/1.1 100 ")
         client.sendall(DATA[:MIB])
         site.wait_for_spill(MIB)
-        assert not site.origin.started
+        assert not site.origin.byte_count
         client.sendall(DATA[MIB : 2 * MIB])
         assert int(read_body(client)) == zlib.crc32(DATA[: 2 * MIB])
 
@@ -309,7 +288,7 @@ def abort_request(site: Site, protocol: str, path: str) -> None:
     """Disconnect once part of the body has arrived, or once a silent origin has the request."""
 
     def is_waiting() -> bool:
-        return "silent" in path and path in site.origin.started
+        return "silent" in path and site.origin.has_received(path)
 
     if protocol == "HTTP/3.0":
         quic = QuicClient(site.node.edge.port)

@@ -27,7 +27,8 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
-from tests.nodes.edge import CALM, Edge, Origin, run_edge
+from tests.nodes.edge import CALM, Edge, run_edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.ranges import Unsatisfiable, parse_ranges
 from tests.soak.range_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack
 
@@ -67,7 +68,7 @@ SETUPS: Final = (
 class World:
     """A running one."""
 
-    def __init__(self, setup: Setup, edge: Edge, origins: list[Origin]) -> None:
+    def __init__(self, setup: Setup, edge: Edge, origins: list[ScriptedOrigin]) -> None:
         self.setup = setup
         self.edge = edge
         self._origins = origins
@@ -96,7 +97,7 @@ class World:
 async def build(setup: Setup) -> AsyncIterator[World]:
     """A node of this kind, and its origins."""
     async with contextlib.AsyncExitStack() as stack:
-        origins = [Origin() for _ in range(setup.origin_count)]
+        origins = [ScriptedOrigin() for _ in range(setup.origin_count)]
         for origin in origins:
             await origin.start()
             stack.push_async_callback(origin.stop)

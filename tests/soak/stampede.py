@@ -23,6 +23,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.soak.cache_node import CacheNode
 from tests.soak.cache_origin import hang_up
 
@@ -46,48 +47,27 @@ def body_of(target: bytes, length: int) -> bytes:
     return (block * (length // len(block) + 1))[:length]
 
 
-class PlainOrigin:
-    """Origin that serves each target's body after `delay_s` and counts the requests.
+def make_origin(length: int, delay_s: float = 0.0) -> ScriptedOrigin:
+    """Return an origin that serves each target's body after `delay_s`.
 
     Responses below `/private/` are uncacheable. Those below `/drip/` stall after the first KiB.
     """
+    origin = ScriptedOrigin()
 
-    def __init__(self, length: int, delay_s: float = 0.0) -> None:
-        self._length = length
-        self._delay_s = delay_s
-        self._server: asyncio.Server | None = None
-        self._writers: set[asyncio.StreamWriter] = set()
-        self.counts: Counter[bytes] = Counter()
-        self.port = 0
+    async def respond(request: OriginRequest) -> None:
+        origin.requests.clear()  # A flood would fill the memory.
+        await asyncio.sleep(delay_s)
+        body = body_of(request.target, length)
+        directive = b"no-store" if request.target.startswith(b"/private/") else b"max-age=600"
+        head = b"HTTP/1.1 200 OK\r\nCache-Control: %b\r\nContent-Length: %d\r\n\r\n"
+        await request.send(head % (directive, len(body)))
+        if request.target.startswith(b"/drip/"):
+            await request.send(body[:1024])
+            await request.reader.read()
+        await request.send(body)
 
-    async def start(self) -> None:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        self.port = self._server.sockets[0].getsockname()[1]
-
-    async def close(self) -> None:
-        if self._server is not None:
-            self._server.close()
-        await hang_up(self._writers)
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._writers.add(writer)
-        try:
-            while True:
-                target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1]
-                self.counts[target] += 1
-                await asyncio.sleep(self._delay_s)
-                body = body_of(target, self._length)
-                rule = b"no-store" if target.startswith(b"/private/") else b"max-age=600"
-                writer.write(b"HTTP/1.1 200 OK\r\nCache-Control: %b\r\n" % rule)
-                writer.write(b"Content-Length: %d\r\n\r\n" % len(body))
-                if target.startswith(b"/drip/"):
-                    writer.write(body[:1024])
-                    await reader.read()
-                writer.write(body)
-                await writer.drain()
-        except (asyncio.IncompleteReadError, ConnectionError):
-            writer.close()
-            self._writers.discard(writer)
+    origin.default = respond
+    return origin
 
 
 async def fetch(
@@ -118,17 +98,18 @@ def wanted_of(target: bytes, length: int) -> tuple[int, int]:
 async def clear_up(
     streams: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]],
     node: CacheNode,
-    origin: PlainOrigin,
+    origin: ScriptedOrigin,
 ) -> None:
     """Release all resources, however the run ended."""
     await hang_up([writer for _, writer in streams])
     await node.kill()
-    await origin.close()
+    await origin.stop()
+    await origin.wait_until_idle()
 
 
 async def flood(options: argparse.Namespace, directory: Path) -> str:
     """Readers alone, then with the flood beside them."""
-    origin = PlainOrigin(options.bytes)
+    origin = make_origin(options.bytes)
     await origin.start()
     node = CacheNode(directory, origin.port, options.memory, *_TIMEOUT_FLAGS)
     hot = [b"/hot/%d" % number for number in range(_HOT_COUNT)]
@@ -196,7 +177,7 @@ async def stampede(options: argparse.Namespace, directory: Path) -> str:
     resource.setrlimit(resource.RLIMIT_NOFILE, (ceiling, ceiling))
     space = ceiling - _DESCRIPTORS_KEPT
     assert ceiling < 0 or options.clients <= space, f"`ulimit -Hn` allows {space} clients"
-    origin = PlainOrigin(options.bytes, delay_s=options.delay)
+    origin = make_origin(options.bytes, delay_s=options.delay)
     await origin.start()
     count = str(options.clients + 100)
     words = [
@@ -238,7 +219,7 @@ async def stampede(options: argparse.Namespace, directory: Path) -> str:
 
 async def slow(options: argparse.Namespace, directory: Path) -> str:
     """First an origin that hardly sends what is stored, then clients that do not read."""
-    origin = PlainOrigin(options.bytes)
+    origin = make_origin(options.bytes)
     await origin.start()
     # What is to be stored is fetched on when its client has left.
     words = [

@@ -14,7 +14,8 @@ from neuro.stale import change_history, retention
 from neuro.stale.budget import StalenessBudget, StalenessState
 from neuro.stale.change_history import DURATION, PAGE, CachedCopy, url_pattern
 from neuro.stale.retention import EVICT, Fetched, RetentionPolicy
-from tests.nodes.edge import MIB, Edge, Origin, OriginRequest, run_edge
+from tests.nodes.edge import MIB, Edge, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.stale.test_budget import PAGES, Site
 from tests.stale.test_serve_stale import STALE_DETAIL, count, fill_budget
 
@@ -47,7 +48,7 @@ def set_mode(edge: Edge, decision: Decision, mode: Mode) -> Learner:
     return learner
 
 
-async def browse_shop(origin: Origin, mode: Mode) -> tuple[int, Learner]:
+async def browse_shop(origin: ScriptedOrigin, mode: Mode) -> tuple[int, Learner]:
     """Each URL is requested twice. Search results always change, and articles never do."""
     async with run_edge(origin.url, outdated_one_in=100) as edge:
         learner = set_mode(edge, DURATION, mode)
@@ -62,7 +63,7 @@ async def browse_shop(origin: Origin, mode: Mode) -> tuple[int, Learner]:
         return stale, learner
 
 
-async def test_learned_policy_serves_stale_where_the_baseline_waits(origin: Origin) -> None:
+async def test_learned_policy_serves_stale_where_the_baseline_waits(origin: ScriptedOrigin) -> None:
     random = Random(0)
     origin.gives(b"/a", b"article", *EXPIRED)
 
@@ -77,7 +78,7 @@ async def test_learned_policy_serves_stale_where_the_baseline_waits(origin: Orig
     assert stale >= 45 > 5 > (await browse_shop(origin, "baseline"))[0]
 
 
-async def browse_during_crawl(origin: Origin, mode: Mode) -> tuple[int, Learner]:
+async def browse_during_crawl(origin: ScriptedOrigin, mode: Mode) -> tuple[int, Learner]:
     """Request 20 articles in a full cache. Once they have expired, a crawler requests new URLs."""
     async with run_edge(
         origin.url, outdated_one_in=10, arena_bytes=8 * MIB, object_bytes_max=MIB
@@ -93,7 +94,7 @@ async def browse_during_crawl(origin: Origin, mode: Mode) -> tuple[int, Learner]
 
 
 @pytest.mark.slow
-async def test_learned_policy_retains_what_the_baseline_evicts(origin: Origin) -> None:
+async def test_learned_policy_retains_what_the_baseline_evicts(origin: ScriptedOrigin) -> None:
     origin.gives(b"/a", bytes(100_000), b"Cache-Control: max-age=2", b"Content-Type: text/html")
     origin.gives(b"/crawled", bytes(100_000), b"Cache-Control: max-age=999")
     (stale, learner), (baseline_stale, _) = await asyncio.gather(

@@ -19,8 +19,9 @@ from neuro.http.dates import format_date
 from neuro.telemetry.schemas.tuning import StaleTally
 from neuro.tuning.core.controller import PolicySettings, TuningController
 from tests.explain.test_explain import explain
-from tests.nodes.edge import Edge, Origin, OriginRequest, run_edge
+from tests.nodes.edge import Edge, run_edge
 from tests.nodes.peer_cluster import run_cluster
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.rules.test_site_rules import site
 from tests.waiting import DEADLINE_S, wait_for
 
@@ -40,7 +41,7 @@ class Page:
 
     def __init__(
         self,
-        origin: Origin,
+        origin: ScriptedOrigin,
         path: bytes,
         control: bytes = b"max-age=10",
         *,
@@ -86,7 +87,10 @@ async def is_served_stale(edge: Edge, path: bytes, *lines: bytes) -> bool:
 
 
 async def fill_budget(
-    edge: Edge, origin: Origin, requests: int, account: Literal["active", "projected"] = "active"
+    edge: Edge,
+    origin: ScriptedOrigin,
+    requests: int,
+    account: Literal["active", "projected"] = "active",
 ) -> None:
     origin.gives(b"/fresh", b"fresh", b"Cache-Control: max-age=999")
     client = await edge.connect()
@@ -98,7 +102,7 @@ async def fill_budget(
 
 
 @contextlib.asynccontextmanager
-async def trusting(origin: Origin, **options: Any) -> AsyncIterator[Edge]:
+async def trusting(origin: ScriptedOrigin, **options: Any) -> AsyncIterator[Edge]:
     """An edge with a full budget whose site has never changed."""
     Page(origin, b"/steady")
     async with run_edge(origin.url, **{"outdated_one_in": ONE_IN, **options}) as edge:
@@ -111,7 +115,7 @@ async def trusting(origin: Origin, **options: Any) -> AsyncIterator[Edge]:
 
 @pytest.mark.parametrize("has_tag", [True, False])
 async def test_stale_hit_is_immediate_and_revalidation_counts_outdated_responses(
-    origin: Origin, has_tag: bool
+    origin: ScriptedOrigin, has_tag: bool
 ) -> None:
     page = Page(origin, b"/a", has_tag=has_tag)
     async with trusting(origin) as edge:
@@ -133,7 +137,7 @@ async def test_stale_hit_is_immediate_and_revalidation_counts_outdated_responses
         assert (await edge.get(b"/a")).body == b"other"
 
 
-async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: Origin) -> None:
+async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: ScriptedOrigin) -> None:
     page = Page(origin, b"/a")
     async with trusting(origin) as edge:
         await edge.get(b"/a")
@@ -155,13 +159,13 @@ async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: Origin) -> 
         assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
 
 
-async def test_client_goes_to_the_origin_if_python_does_not_reply(origin: Origin) -> None:
+async def test_client_goes_to_the_origin_if_python_does_not_reply(origin: ScriptedOrigin) -> None:
     async with trusting(origin) as edge:
         edge.service._engine_fetches.queries.register("serve-stale", lambda _: None)
         assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status
 
 
-async def test_origin_or_client_can_forbid_serving_stale(origin: Origin) -> None:
+async def test_origin_or_client_can_forbid_serving_stale(origin: ScriptedOrigin) -> None:
     forced = TtlRule(path=("/forced*",), ttl_ms=10_000, mode="force")
     ttl = (forced, TtlRule(path=("/graced",), ttl_ms=10_000, stale_if_error_ms=10_000))
     stale = (StaleRule(path=("/cart/*",), outdated_max=0),)
@@ -190,7 +194,7 @@ async def test_origin_or_client_can_forbid_serving_stale(origin: Origin) -> None
         assert await is_served_stale(edge, b"/steady", b"Cookie: _ga=1")
 
 
-async def test_a_rule_gives_a_budget_to_its_paths_alone(origin: Origin) -> None:
+async def test_a_rule_gives_a_budget_to_its_paths_alone(origin: ScriptedOrigin) -> None:
     rules = site(stale=(StaleRule(path=("/steady", "/fresh"), outdated_max=ONE_IN),))
     Page(origin, b"/other")
     async with trusting(origin, rules=rules, outdated_one_in=0) as edge:
@@ -198,7 +202,9 @@ async def test_a_rule_gives_a_budget_to_its_paths_alone(origin: Origin) -> None:
 
 
 @pytest.mark.parametrize("status", [b"404 Not Found", b"503 Service Unavailable"])
-async def test_next_client_waits_after_a_failed_revalidation(origin: Origin, status: bytes) -> None:
+async def test_next_client_waits_after_a_failed_revalidation(
+    origin: ScriptedOrigin, status: bytes
+) -> None:
     page = Page(origin, b"/a")
     async with trusting(origin) as edge:
         await edge.get(b"/a")
@@ -209,7 +215,7 @@ async def test_next_client_waits_after_a_failed_revalidation(origin: Origin, sta
         assert count(edge)["outdated"] == status.startswith(b"404")
 
 
-async def test_object_known_to_be_gone_is_not_served_stale(origin: Origin) -> None:
+async def test_object_known_to_be_gone_is_not_served_stale(origin: ScriptedOrigin) -> None:
     page = Page(origin, b"/a")
     async with trusting(origin) as edge:
         for _ in range(REVALIDATIONS):
@@ -230,7 +236,7 @@ def test_a_rule_without_paths_is_rejected() -> None:
 
 @pytest.mark.parametrize("how", ["post", "purge"])
 async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
-    origin: Origin, how: str
+    origin: ScriptedOrigin, how: str
 ) -> None:
     Page(origin, b"/image", media_type=b"image/png")
     origin.gives(b"/comment", b"thanks")
@@ -248,7 +254,7 @@ async def test_edit_suspends_stale_hits_until_some_objects_revalidate(
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tag", [True, False])
 async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
-    origin: Origin, has_tag: bool
+    origin: ScriptedOrigin, has_tag: bool
 ) -> None:
     Page(origin, b"/a", b"max-age=1", has_tag=has_tag, is_old=False)
     prediction = PredictionSettings(
@@ -272,7 +278,7 @@ async def test_without_a_budget_clients_wait_and_the_benefit_is_projected(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("patient_peers")
-async def test_revalidation_by_a_peer_counts_as_unchanged(origin: Origin) -> None:
+async def test_revalidation_by_a_peer_counts_as_unchanged(origin: ScriptedOrigin) -> None:
     Page(origin, b"/a", b"max-age=2", is_old=False)
     async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
         edge = group[1].edge
@@ -287,7 +293,7 @@ async def test_revalidation_by_a_peer_counts_as_unchanged(origin: Origin) -> Non
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: Origin) -> None:
+async def test_stale_response_from_a_peer_is_not_served_stale_again(origin: ScriptedOrigin) -> None:
     """It may have been purged softly, of which a copy has no mark."""
     Page(origin, b"/steady")
     page = Page(origin, b"/a", b"max-age=10, stale-while-revalidate=999")

@@ -28,7 +28,7 @@ from neuro.telemetry.site_rollups import (
     period_start,
 )
 from tests.nodes.node_process import request, served, wait_until
-from tests.rollout.cluster_fixture import revision_cluster
+from tests.rollout.cluster_fixture import revision_cluster, site_table
 from tests.server.test_clock_step import clock, step  # noqa: F401  (a fixture)
 from tests.telemetry.samples import make_metrics, overload_state, upstream_stats
 
@@ -145,7 +145,7 @@ def test_ctl_top_shows_the_sums_of_a_node(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with revision_cluster(tmp_path, 1) as group:
-        group.start(group.origin.site())
+        group.start(site_table(group.origin))
         for path in ("/a", "/a", "/wrong"):
             group.get(1, path)
 
@@ -164,7 +164,7 @@ def test_each_node_has_the_sums_of_all_access_logs(
 ) -> None:
     with revision_cluster(tmp_path, 3) as group:
         hosts = [f"s{n}.test" for n in range(EAGER_SITES_MAX + 2)]  # The last ones share a block.
-        sites = [group.origin.site(host=host) for host in (*hosts, "*.wild.test")]
+        sites = [site_table(group.origin, host=host) for host in (*hosts, "*.wild.test")]
         (tmp_path / "initial.toml").write_text("".join(sites))
         for node in (1, 2, 3):
             own = 'initial_config = "../initial.toml"\n' if node == 1 else ""

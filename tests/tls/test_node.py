@@ -181,7 +181,7 @@ def test_only_clients_with_a_certificate_get_in(tmp_path: Path) -> None:
             done = fetch(version)
             assert (done.returncode, done.stdout) == (REFUSED, ""), done.stderr
             assert "certificate required" in done.stderr
-        count = origin.request_count
+        count = len(origin.requests)
         token = (tmp_path / "data" / "token").read_text().strip()
         authorized = {"Authorization": f"Bearer {token}"}
         assert request(node.edge, "PUT", "/cache/a", b"mine", headers=authorized)[0] == 201
@@ -189,4 +189,4 @@ def test_only_clients_with_a_certificate_get_in(tmp_path: Path) -> None:
             status, fields, _ = request(node.edge, "GET", path)
             assert status == 308, path
             assert fields["location"] == f"https://{node.edge}{path}"
-        assert origin.request_count == count
+        assert len(origin.requests) == count

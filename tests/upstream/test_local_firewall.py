@@ -13,7 +13,7 @@ import pytest
 from neuro.config.sites.origins import RetryConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.nodes.edge import CALM, run_edge
-from tests.upstream.conftest import ScriptedOrigin
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.upstream.upstream_fixtures import OK
 
 CLONE_NEWNET = 0x4000_0000

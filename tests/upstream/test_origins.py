@@ -20,7 +20,7 @@ from neuro.engine.abi_constants import Health
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings, UpstreamTimeouts
 from neuro.upstream.health_check import HealthState
 from tests.nodes.edge import CALM, Edge, poll_until, run_edge
-from tests.upstream.conftest import ScriptedOrigin
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.upstream.upstream_fixtures import OK
 
 HOUR_MS = 3_600_000

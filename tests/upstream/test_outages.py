@@ -10,8 +10,9 @@ import pytest
 
 from neuro.config.sites.origins import HealthConfig, RetryConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
-from tests.nodes.edge import CALM, Origin, OriginRequest, origin, run_edge
+from tests.nodes.edge import CALM, origin, run_edge
 from tests.nodes.recording_origin import RecordingOrigin, build_response
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.waiting import DEADLINE_S, wait_for
 
 __all__ = ["origin"]
@@ -43,7 +44,9 @@ async def test_misses_get_new_connections_while_python_is_blocked(
 
 
 @pytest.mark.parametrize("evidence", ["request", "health check"])
-async def test_stale_responses_do_not_wait_for_a_hung_origin(origin: Origin, evidence: str) -> None:
+async def test_stale_responses_do_not_wait_for_a_hung_origin(
+    origin: ScriptedOrigin, evidence: str
+) -> None:
     has_recovered = asyncio.Event()
 
     async def hang(request: OriginRequest) -> None:
@@ -72,7 +75,9 @@ async def test_stale_responses_do_not_wait_for_a_hung_origin(origin: Origin, evi
 
 
 @pytest.mark.parametrize("status", [b"408 Request Timeout", b"429 Too Many Requests"])
-async def test_a_transient_4xx_keeps_the_stale_response(origin: Origin, status: bytes) -> None:
+async def test_a_transient_4xx_keeps_the_stale_response(
+    origin: ScriptedOrigin, status: bytes
+) -> None:
     async with run_edge(origin.url) as edge:
         origin.gives(b"/a", b"old", *EXPIRED)
         await edge.get(b"/a")
@@ -84,7 +89,7 @@ async def test_a_transient_4xx_keeps_the_stale_response(origin: Origin, status: 
 
 @pytest.mark.parametrize(("attempts_max", "status"), [(2, 200), (1, 502)])
 async def test_each_failed_attempt_is_counted_once_and_logged(
-    origin: Origin, caplog: pytest.LogCaptureFixture, attempts_max: int, status: int
+    origin: ScriptedOrigin, caplog: pytest.LogCaptureFixture, attempts_max: int, status: int
 ) -> None:
     origin.gives(b"/a", b"hello")
     dead = ["http://127.0.0.1:1", "http://127.0.0.2:1"]
@@ -103,7 +108,7 @@ async def test_each_failed_attempt_is_counted_once_and_logged(
 
 
 async def test_request_that_gets_no_connection_is_counted_and_logged(
-    origin: Origin, caplog: pytest.LogCaptureFixture
+    origin: ScriptedOrigin, caplog: pytest.LogCaptureFixture
 ) -> None:
     resume = asyncio.Event()
 

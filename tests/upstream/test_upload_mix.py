@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.engine.engine_driver import listen_settings
-from tests.nodes.edge import Edge, Origin, OriginRequest, run_edge
+from tests.nodes.edge import Edge, run_edge
+from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.waiting import wait_for
 
 DATA = random.Random(1).randbytes(1_500_000)
@@ -53,7 +54,7 @@ async def upload(edge: Edge, seed: int) -> None:
 
 @pytest.mark.parametrize("mode", ["auto", "always", "off"])
 async def test_every_byte_arrives_and_nothing_leaks(mode: str, tmp_path: Path) -> None:
-    origin = Origin()
+    origin = ScriptedOrigin()
     origin.on(b"/")(respond)
     await origin.start()
     listen = listen_settings(

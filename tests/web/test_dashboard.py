@@ -14,7 +14,8 @@ from playwright.async_api import expect
 from neuro.admin.cache_inspection_routes import TOP_COUNT
 from neuro.cli.main import main
 from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served
-from tests.rollout.cluster_fixture import PathOrigin, running_origin
+from tests.nodes.recording_origin import RecordingOrigin
+from tests.rollout.cluster_fixture import running_origin, site_table
 from tests.web import browser as web
 
 if TYPE_CHECKING:
@@ -35,10 +36,10 @@ OTHER = "ab.test"  # contains the shop's first host as a substring
 
 
 @contextlib.contextmanager
-def two_sites(directory: Path) -> Iterator[tuple[ServedNode, PathOrigin]]:
+def two_sites(directory: Path) -> Iterator[tuple[ServedNode, RecordingOrigin]]:
     """Yield the node and the shop's origin. The other site's URLs overflow the top list."""
     with running_origin() as origin, running_origin() as shop:
-        text = origin.site(host=OTHER) + SHOP.format(port=shop.server_port)
+        text = site_table(origin, host=OTHER) + SHOP.format(port=shop.port)
         (directory / "neurocache.toml").write_text(text)
         with served(directory, "--no-cluster", "--set", "prediction.enabled=false") as node:
             for host in SHOP_HOSTS * 2:
@@ -67,10 +68,10 @@ async def select_shop(page: Page) -> None:
     await expect(hit_ratio).to_have_text("50.0%")
 
 
-async def check_pages_of_shop(page: Page, shop: PathOrigin) -> None:
+async def check_pages_of_shop(page: Page, shop: RecordingOrigin) -> None:
     await web.navigate(page, "Origins")
     origins = page.get_by_role("table", name="Origin health").get_by_role("rowheader")
-    await expect(origins).to_have_text([f"http://127.0.0.1:{shop.server_port}shop"])
+    await expect(origins).to_have_text([f"http://127.0.0.1:{shop.port}shop"])
     await expect(page.get_by_label("Time range")).to_have_value("day")  # its longest range
     await web.navigate(page, "Learning")
     await page.get_by_text("Prediction is disabled").wait_for()
@@ -104,7 +105,7 @@ async def explain_live_request(page: Page, node: ServedNode) -> None:
     await page.get_by_text("accept-encoding: identity", exact=True).wait_for()  # as sent
 
 
-async def purge_after_login(page: Page, node: ServedNode, shop: PathOrigin) -> None:
+async def purge_after_login(page: Page, node: ServedNode, shop: RecordingOrigin) -> None:
     await page.get_by_role("link", name="Purge this URL").click()
     await expect(page.get_by_role("button", name="Dry run")).to_be_disabled()
     url = page.url
@@ -115,9 +116,9 @@ async def purge_after_login(page: Page, node: ServedNode, shop: PathOrigin) -> N
     await page.get_by_role("button", name="Dry run").click()
     await page.get_by_role("button", name="Purge 1 object").click()
     await page.get_by_text(re.compile("applied.*: 1 object")).wait_for()
-    count = shop.requested["/page"]
+    count = shop.request_counts["/page"]
     request(node.edge, "GET", "/page", headers={"Host": "www.b.test"})
-    assert shop.requested["/page"] == count + 1
+    assert shop.request_counts["/page"] == count + 1
 
 
 @pytest.mark.needs("chromium")

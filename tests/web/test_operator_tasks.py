@@ -14,7 +14,7 @@ import pytest
 from playwright.async_api import expect
 
 from tests.nodes.node_process import DEADLINE_S, request, wait_until
-from tests.rollout.cluster_fixture import HOST, revision_cluster
+from tests.rollout.cluster_fixture import HOST, revision_cluster, site_table
 from tests.web import browser as web
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ async def add_site_with_canary(page: Page, cluster: RevisionCluster) -> None:
     await page.get_by_text("Based on revision 3").wait_for()
     await page.get_by_role("button", name="Add a site").click()
     await page.get_by_label("Host names").fill("new.test")
-    await page.get_by_label("Origin URLs").fill(f"http://127.0.0.1:{cluster.origin.server_port}")
+    await page.get_by_label("Origin URLs").fill(cluster.origin.url)
     await page.get_by_role("button", name="Add to the configuration").click()
     await page.get_by_text('+hosts = ["new.test"]').wait_for()
     await page.get_by_label("Canary phase").select_option("10 minutes")
@@ -131,7 +131,7 @@ async def add_site_with_canary(page: Page, cluster: RevisionCluster) -> None:
 @pytest.mark.needs("chromium")
 async def test_an_operator_handles_an_incident_with_the_dashboard_alone(tmp_path: Path) -> None:
     with revision_cluster(tmp_path, 3) as cluster:
-        cluster.start(cluster.origin.site())
+        cluster.start(site_table(cluster.origin))
         leader = cluster.nodes[1].get_json("/api/v1/status")[1]["store"]["leader"]
         follower, dead = sorted(cluster.nodes.keys() - {leader})
         for _ in range(2):  # The first request may go through the key's owner.

@@ -16,7 +16,8 @@ from tests.engine.engine_driver import HOST, Client
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
 from tests.engine.test_pin_limit import NO_WINDOW, open_windows
-from tests.nodes.edge import Edge, Origin, poll_until, run_edge
+from tests.nodes.edge import Edge, poll_until, run_edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.proxy.slices.test_slices import MIB, SLICE, Video
 
 CERTIFICATE = make_certificate(HOST)
@@ -91,7 +92,7 @@ class Player:
 
 
 @pytest_asyncio.fixture
-async def edge(origin: Origin) -> AsyncIterator[Edge]:
+async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
     async with run_edge(origin.url, slice_bytes=SLICE) as running:
         yield running
 
@@ -106,7 +107,9 @@ async def player(edge: Edge, request: pytest.FixtureRequest) -> AsyncIterator[Pl
         client.close()
 
 
-async def test_every_kind_of_hit_is_served_without_python(origin: Origin, player: Player) -> None:
+async def test_every_kind_of_hit_is_served_without_python(
+    origin: ScriptedOrigin, player: Player
+) -> None:
     video = Video(origin, 3 * SLICE + 77)
     body = video.body
     await player.fill(video)
@@ -130,7 +133,9 @@ async def test_every_kind_of_hit_is_served_without_python(origin: Origin, player
     assert len(video.ranges) == 1
 
 
-async def test_download_continues_when_a_slice_is_evicted(origin: Origin, player: Player) -> None:
+async def test_download_continues_when_a_slice_is_evicted(
+    origin: ScriptedOrigin, player: Player
+) -> None:
     video = Video(origin, player.long_bytes)
     keys = await player.fill(video)
     finish = await player.begin_hit()
@@ -143,7 +148,7 @@ async def test_download_continues_when_a_slice_is_evicted(origin: Origin, player
 
 @pytest.mark.parametrize("has_changed", [False, True])
 async def test_download_of_a_removed_file_continues_only_in_its_version(
-    origin: Origin, player: Player, has_changed: bool
+    origin: ScriptedOrigin, player: Player, has_changed: bool
 ) -> None:
     video = Video(origin, player.long_bytes)
     body, keys = video.body, await player.fill(video)
@@ -157,7 +162,7 @@ async def test_download_of_a_removed_file_continues_only_in_its_version(
     assert player.edge.slab.stats()["objects_live"] == 0
 
 
-async def test_hits_and_lookups_send_the_same_headers(origin: Origin, edge: Edge) -> None:
+async def test_hits_and_lookups_send_the_same_headers(origin: ScriptedOrigin, edge: Edge) -> None:
     Video(origin, 3 * SLICE)
     await edge.get(b"/clip", b"Range: bytes=0-")
     await poll_until(lambda: edge.slab.stats()["objects_live"] == 4)
@@ -173,7 +178,9 @@ async def test_hits_and_lookups_send_the_same_headers(origin: Origin, edge: Edge
     assert head.get(b"content-length") == b"%d" % (3 * SLICE)
 
 
-async def test_each_variant_is_served_from_its_own_slices(origin: Origin, edge: Edge) -> None:
+async def test_each_variant_is_served_from_its_own_slices(
+    origin: ScriptedOrigin, edge: Edge
+) -> None:
     videos = {name: Video(origin, 2 * SLICE) for name in (b"de", b"en")}
     videos[b"en"].version = 2
     for video in videos.values():
@@ -192,7 +199,7 @@ async def test_each_variant_is_served_from_its_own_slices(origin: Origin, edge: 
 
 
 async def test_stale_file_is_served_while_one_request_revalidates(
-    origin: Origin, edge: Edge
+    origin: ScriptedOrigin, edge: Edge
 ) -> None:
     video = Video(origin, 2 * SLICE)
     video.cache_control = b"max-age=60, stale-while-revalidate=600\r\nAge: 100"
@@ -208,7 +215,9 @@ async def test_stale_file_is_served_while_one_request_revalidates(
     video.gate.set()
 
 
-async def test_gap_beyond_the_checked_slices_is_fetched_when_it_is_due(origin: Origin) -> None:
+async def test_gap_beyond_the_checked_slices_is_fetched_when_it_is_due(
+    origin: ScriptedOrigin,
+) -> None:
     video = Video(origin, 30_000)
     async with run_edge(origin.url, slice_bytes=100) as edge:
         await edge.get(b"/clip", b"Range: bytes=0-")

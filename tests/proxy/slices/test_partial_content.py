@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.nodes.edge import Edge, Origin, poll_until, run_edge
+from tests.nodes.edge import Edge, poll_until, run_edge
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.ranges import Span, parse_range
 
 SLICE = 4_096
@@ -22,7 +23,7 @@ PARTIAL = b"206 Partial Content"
 
 
 @pytest_asyncio.fixture
-async def edge(origin: Origin) -> AsyncIterator[Edge]:
+async def edge(origin: ScriptedOrigin) -> AsyncIterator[Edge]:
     async with run_edge(origin.url, slice_bytes=SLICE) as running:
         yield running
 

@@ -15,7 +15,8 @@ import pytest_asyncio
 
 from neuro.config.sites.origins import BreakerConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
-from tests.nodes.edge import CALM, Origin
+from tests.nodes.edge import CALM
+from tests.nodes.scripted_origin import ScriptedOrigin
 from tests.proxy.slices.test_slices import MIB, SLICE, Video
 
 WHOLE = (b"/clip",)
@@ -43,8 +44,8 @@ def round_robin(origin: Any, *videos: Video) -> list[Video]:
 
 
 @pytest_asyncio.fixture
-async def second() -> AsyncIterator[Origin]:
-    server = Origin()
+async def second() -> AsyncIterator[ScriptedOrigin]:
+    server = ScriptedOrigin()
     await server.start()
     yield server
     await server.stop()
