@@ -18,8 +18,8 @@ from neuro.admin.server import AdminServer
 from neuro.cli.admin_client import fetch
 from neuro.server.reports.node_status import describe_status
 from neuro.units import Address
-from tests.admin.conftest import Admin, run_admin
 from tests.manual_clock import ManualClock
+from tests.nodes.admin_node import Admin, run_admin
 from tests.telemetry.samples import upstream_stats
 
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import httpx
 
 from neuro.admin.dashboard_event_stream import LiveFeed
-from tests.admin.conftest import Admin
+from tests.nodes.admin_node import Admin
 
 
 async def test_all_subscribers_get_the_same_document() -> None:

@@ -15,7 +15,7 @@ from neuro.admin import static_files
 from neuro.cli import admin_endpoints
 
 if TYPE_CHECKING:
-    from tests.admin.conftest import Admin
+    from tests.nodes.admin_node import Admin
 
 SCRIPT_BYTES_MAX = 250_000
 HINT = "run: python build/admin_api.py"

@@ -12,12 +12,12 @@ from neuro.cluster.service.membership_admin import MembershipAdmin
 from neuro.errors import ClusterChangeRejected
 from neuro.http.bearer_auth import Tokens
 from neuro.learning.agent import encode_weights
-from tests.admin.conftest import TOKEN
+from tests.nodes.admin_node import TOKEN
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from tests.admin.conftest import Admin
+    from tests.nodes.admin_node import Admin
 
 ACTION = {"X-NeuroCache-Action": "1"}
 PURGE = {"urls": ["http://a/"]}

@@ -10,7 +10,7 @@ import pytest
 from bench.freshness import __main__ as freshness
 from bench.freshness import client_models, live, replay, traces
 from neuro.train.policy.prediction_annotated_trace import annotate
-from tests.train.test_policy_training import write_log
+from tests.train.sample_log import write_log
 
 if TYPE_CHECKING:
     from pathlib import Path

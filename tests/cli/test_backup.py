@@ -17,12 +17,12 @@ import pytest
 from neuro.cli.main import main
 from neuro.cluster.service.backup import read_backup
 from tests.certificate_files import write
-from tests.cli.test_join import HOST, Host, find_tokens, new_host  # noqa: F401  (a fixture)
+from tests.cli.hosts import HOST, Host, find_tokens, new_host  # noqa: F401  (a fixture)
 from tests.lint.repository import ROOT
+from tests.nodes.https import resumes
 from tests.nodes.node_process import ServedNode, wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.nodes.recording_origin import RecordingOrigin, build_response
-from tests.tls.test_acme_node import resumes
 
 pytestmark = pytest.mark.slow
 # ruff: noqa: F811

@@ -11,7 +11,7 @@ import pytest
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.cluster.kv import Op, make_payload
-from tests.cluster.member.test_replica_contract import start_driver
+from tests.cluster.member.in_memory_cluster import start_driver
 
 
 @pytest.fixture

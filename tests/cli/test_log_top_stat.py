@@ -5,8 +5,6 @@ from __future__ import annotations
 import functools
 import json
 import signal
-import subprocess
-import sys
 import threading
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -17,10 +15,10 @@ from neuro.explain.reason_codes import REASONS
 from tests.nodes.node_process import (
     DEADLINE_S,
     ServedNode,
-    clean_environment,
     request,
     running_origin,
     served,
+    start_ctl,
     wait_until,
 )
 
@@ -29,26 +27,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = pytest.mark.slow
-
-
-def start_ctl(node: ServedNode, *args: str) -> subprocess.Popen[str]:
-    command = [
-        sys.executable,
-        "-m",
-        "neuro.cli.main",
-        "ctl",
-        *args,
-        "--timeout=60s",
-        "--admin",
-        str(node.admin),
-    ]
-    return subprocess.Popen(
-        command,
-        env=clean_environment(),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
 
 
 @contextmanager

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import json
 import random
 import threading
 from collections.abc import Iterator
@@ -17,9 +16,9 @@ from pathlib import Path
 import pytest
 
 from neuro.testbed.cluster import LocalCluster, running_cluster
-from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.http_client import fetch
-from tests.nodes.balancer import HOST, Balancer, LoadResults, Page, is_hit
+from tests.nodes.balancer import Balancer, LoadResults, Page, is_hit
+from tests.nodes.cluster_processes import purge
 from tests.nodes.node_process import wait_until
 
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
@@ -97,20 +96,6 @@ def wait_for_responses(seen: LoadResults, count: int, *nodes: int) -> None:
 
     wanted = sum_up() + count
     wait_until(lambda: sum_up() >= wanted, f"{count} responses from {nodes}")
-
-
-def purge(cluster: LocalCluster, page: Page, *nodes: NodeState) -> None:
-    """Purge a URL through the first node, and wait until all given nodes have applied it."""
-    document = json.dumps({"urls": [f"http://{HOST}{page.target}"]}).encode()
-    fields = {"Authorization": f"Bearer {cluster.purge_token()}", "X-NeuroCache-Action": "1"}
-
-    def is_applied() -> bool:
-        path = "/api/v1/purge"
-        response = fetch(nodes[0].admin, path, method="POST", body=document, headers=fields)
-        wanted = [node.id for node in nodes]
-        return response.status == 200 and sorted(response.json()["nodes"]["applied"]) == wanted
-
-    wait_until(is_applied, f"the purge of {page.path}")
 
 
 async def write(cluster: LocalCluster, number: int) -> int:

@@ -25,8 +25,8 @@ from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.detached_processes import program_command
 from neuro.testbed.http_client import fetch
-from tests.cluster.test_rolling_restart import purge
 from tests.nodes.balancer import HOST, Balancer, Page, is_hit
+from tests.nodes.cluster_processes import purge
 from tests.nodes.node_process import wait_until
 
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")

@@ -6,6 +6,7 @@ import random
 from typing import cast
 
 from neuro._core.slab import Slab
+from tests.engine.engine_driver import HOST, EngineDriver
 from tests.nodes.node_process import wait_until
 from tests.slab.slab_driver import MIB, put
 
@@ -53,3 +54,12 @@ def forget(slab: Slab) -> None:
         assert filler is not None
         filler.load(0, MIB)
         filler.release()
+
+
+def put_on_disk(driver: EngineDriver, *lengths: int, scheme: str = "http") -> dict[str, bytes]:
+    bodies = {f"/{n}": noise(str(n), length) for n, length in enumerate(lengths)}
+    for name, body in bodies.items():
+        driver.put(body=body, key=f"{scheme}://{HOST}{name}".encode())
+    push_out(driver.slab)
+    forget(driver.slab)
+    return bodies

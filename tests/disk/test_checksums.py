@@ -10,8 +10,7 @@ import pytest
 
 from neuro.errors import ObjectCorrupt
 from tests.disk import kernel
-from tests.disk.small_memory_slab import count, noise, open_scarce, push_out
-from tests.disk.test_serving import put_on_disk
+from tests.disk.small_memory_slab import count, noise, open_scarce, push_out, put_on_disk
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.nodes.edge import run_edge
 from tests.nodes.node_process import wait_until

@@ -12,7 +12,7 @@ from neuro._core.engine import OUTCOME_MISS
 from neuro.storage.async_slab_io import is_resident
 from tests.certificates import make_certificate
 from tests.disk import kernel
-from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
+from tests.disk.small_memory_slab import count, noise, open_scarce, put_on_disk
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
@@ -27,15 +27,6 @@ LENGTHS = (17_000, 70_000, 300_000, MIB, MIB + 1, 3_333_333)
 def driver(path: str) -> Iterator[EngineDriver]:
     with EngineDriver(slab=open_scarce(path), thread_count=2) as running:
         yield running
-
-
-def put_on_disk(driver: EngineDriver, *lengths: int, scheme: str = "http") -> dict[str, bytes]:
-    bodies = {f"/{n}": noise(str(n), length) for n, length in enumerate(lengths)}
-    for name, body in bodies.items():
-        driver.put(body=body, key=f"{scheme}://{HOST}{name}".encode())
-    push_out(driver.slab)
-    forget(driver.slab)
-    return bodies
 
 
 def test_many_clients_at_once_get_their_bytes_from_the_disk_threads(driver: EngineDriver) -> None:

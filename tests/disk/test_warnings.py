@@ -24,8 +24,8 @@ from neuro.server.reports.node_status import describe_status
 from neuro.server.startup_resources import RestoreLogger
 from neuro.storage import ObjectStore, RestoreStatus
 from neuro.units import Address
-from tests.admin.conftest import run_admin
 from tests.config.flags import make_flags
+from tests.nodes.admin_node import run_admin
 from tests.nodes.node_process import served
 from tests.ports import reserve_port
 from tests.slab.slab_driver import MIB

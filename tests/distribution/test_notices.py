@@ -12,7 +12,7 @@ import h11
 import pytest
 
 from neuro.cli.main import main
-from tests.distribution.test_release import load
+from tests.distribution.scripts import load
 
 if TYPE_CHECKING:
     from types import ModuleType

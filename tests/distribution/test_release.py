@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import importlib.util
 import json
 import subprocess
 import tarfile
@@ -18,21 +17,13 @@ import pytest
 
 import neuro
 import protocol_libraries
+from tests.distribution.scripts import load
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.slow
 
 PROGRAM = "#!/bin/sh\necho neurocache 0.1.0\n"
 NAMES = ("neurocache-linux-x86_64", "neurocache-linux-aarch64")
-
-
-def load(path: str) -> ModuleType:
-    spec = importlib.util.spec_from_file_location(Path(path).stem, ROOT / path)
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from neuro.dns.peer_probes import detect_public_addresses, get_bind_addresses
 from neuro.errors import ConfigError
 from neuro.units import Address
 from tests.dns.dns_client import ZONE, pack_query, read_values, send_query
-from tests.dns.test_rfc_responses import make_answers
+from tests.dns.sample_zone import make_answers
 from tests.nodes.edge import poll_until
 from tests.nodes.node_process import DEADLINE_S
 from tests.ports import reserve_port

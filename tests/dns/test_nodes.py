@@ -23,11 +23,11 @@ from neuro.dns.service import LEAVE_TIMEOUT_S
 from neuro.dns.zone import messages
 from tests.certificate_files import write
 from tests.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
+from tests.nodes.https import get
 from tests.nodes.node_process import DEADLINE_S, ServedNode, served, wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port, reserve_ports
 from tests.rollout.cluster_fixture import RevisionCluster, revision_cluster, site_table
-from tests.tls.test_node import get
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

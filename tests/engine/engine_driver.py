@@ -9,6 +9,7 @@ import select
 import socket
 import time
 from dataclasses import dataclass, field
+from ipaddress import ip_network
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
@@ -23,7 +24,9 @@ from neuro._core.engine import (
 from neuro._core.slab import Slab
 from neuro.engine.abi_constants import Control
 from neuro.engine.settings import ListenSettings
+from neuro.rules.host_routing import encode_sites
 from neuro.units import Address
+from tests.waiting import DEADLINE_S
 
 WAIT_S = 30.0
 """Timeout for any single step, generous enough for a busy host."""
@@ -301,3 +304,17 @@ class EngineDriver:
         while (seen := self.engine.stats()[name]) != value:
             assert time.monotonic() < deadline, f"{name} is {seen}, not {value}"
             select.select([], [], [], 0.002)
+
+
+def trust(driver: EngineDriver, *networks: str) -> None:
+    table = encode_sites((), text_every=0, trusted=[ip_network(name) for name in networks])
+    driver.engine.set_sites(table)
+    while not driver.engine.are_sites_settled():
+        pass
+
+
+def install(driver: EngineDriver, encoded: bytes) -> None:
+    driver.engine.set_sites(encoded)
+    deadline = time.monotonic() + DEADLINE_S
+    while not driver.engine.are_sites_settled():
+        assert time.monotonic() < deadline

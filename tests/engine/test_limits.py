@@ -8,15 +8,13 @@ import socket
 import struct
 import time
 from collections.abc import Iterator
-from ipaddress import ip_network
 
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent, Engine, RequestEvent
 from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, SlabBusy
-from neuro.rules.host_routing import encode_sites
-from tests.engine.engine_driver import HOST, EngineDriver, listen_settings
+from tests.engine.engine_driver import HOST, EngineDriver, listen_settings, trust
 from tests.ports import needs_ipv6
 from tests.waiting import DEADLINE_S
 
@@ -349,13 +347,6 @@ def test_out_of_descriptors_pauses_accepting_and_recovers() -> None:
 
 
 # -- The PROXY protocol header, however its bytes are split.
-
-
-def trust(driver: EngineDriver, *networks: str) -> None:
-    table = encode_sites((), text_every=0, trusted=[ip_network(name) for name in networks])
-    driver.engine.set_sites(table)
-    while not driver.engine.are_sites_settled():
-        pass
 
 
 @pytest.fixture

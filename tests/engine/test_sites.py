@@ -25,7 +25,7 @@ from neuro.native import ANY_COOKIE
 from neuro.rules.host_routing import HostTable, encode_sites
 from neuro.rules.site_rules import SiteRules
 from neuro.telemetry.access_log_format import AccessJoiner
-from tests.engine.engine_driver import HOST, Client, EngineDriver
+from tests.engine.engine_driver import HOST, Client, EngineDriver, install
 from tests.http.caching_rules import needs_implicit_vary
 from tests.waiting import DEADLINE_S
 
@@ -69,13 +69,6 @@ def normalize_query(key: KeyConfig, target: str) -> str:
     if key.query_sort:
         kept.sort(key=lambda part: part.partition("=")[0])
     return f"{path}?{'&'.join(kept)}" if kept and key.query == "all" else path
-
-
-def install(driver: EngineDriver, encoded: bytes) -> None:
-    driver.engine.set_sites(encoded)
-    deadline = time.monotonic() + DEADLINE_S
-    while not driver.engine.are_sites_settled():
-        assert time.monotonic() < deadline
 
 
 @st.composite

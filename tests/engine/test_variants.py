@@ -31,8 +31,7 @@ from neuro.rules.host_routing import encode_sites
 from neuro.rules.site_rules import SiteRules
 from neuro.storage import ObjectHead
 from tests.cache.decisions import variant_suffix
-from tests.engine.engine_driver import HOST, Client, EngineDriver, Response
-from tests.engine.test_sites import install
+from tests.engine.engine_driver import HOST, Client, EngineDriver, Response, install
 from tests.http.caching_rules import select_headers
 from tests.waiting import DEADLINE_S
 

@@ -17,12 +17,11 @@ from neuro.config.sites.rules import BypassRule, TtlRule
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.proxy.cache_decision_log import DecisionLog
-from neuro.proxy.explain_query_parser import parse_explain_query
 from tests.nodes.edge import poll_until
-from tests.proxy.slices.test_slices import SLICE, Video
+from tests.nodes.explain import URL, explain
+from tests.nodes.video import SLICE, Video
 
 HOST = b"site.test"
-URL = "http://site.test"
 STEPS = 150
 AGREED_MIN = 30
 """Minimum number of checked steps. Steps that cross a clock second are not checked."""
@@ -54,16 +53,6 @@ BECOMES = {
 def site_config(origin: Any) -> SiteConfig:
     bypass = (BypassRule(headers=("x-pass",)),)
     return SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), x_cache=True, bypass=bypass)
-
-
-def explain(edge: Any, target: bytes, *lines: bytes, method: bytes = b"GET") -> Any:
-    pairs = [line.split(b": ", 1) for line in lines]
-    document: dict[str, Any] = {
-        "url": ("http://localhost" if target.startswith(b"/cache/") else URL) + target.decode(),
-        "method": method.decode(),
-        "headers": [[name.decode(), value.decode()] for name, value in pairs],
-    }
-    return edge.service.explainer.explain(parse_explain_query(**document))
 
 
 @pytest.mark.parametrize("obeys_requests", [False, True])

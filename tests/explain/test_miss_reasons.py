@@ -9,8 +9,8 @@ import pytest
 
 from neuro.cli.ctl.explain import describe
 from neuro.config import load_config
-from tests.explain.test_explain import explain
 from tests.nodes.edge import poll_until, run_edge
+from tests.nodes.explain import explain
 from tests.nodes.peer_cluster import run_cluster
 
 if TYPE_CHECKING:

@@ -16,11 +16,10 @@ import neuro
 from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.units import parse_address
-from tests.cli.test_log_top_stat import start_ctl
 from tests.health.alert_rules import Observation, assert_fires, observe
 from tests.nodes.etcd_server import EtcdServer
-from tests.nodes.node_process import ServedNode, request, running_origin, wait_until
-from tests.peers.test_sharing import bootstrap_args
+from tests.nodes.node_process import ServedNode, request, running_origin, start_ctl, wait_until
+from tests.nodes.sharing_cluster import bootstrap_args
 from tests.ports import reserve_ports
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
+from tests.lint.document_commands import DOCUMENTS, find_commands
 from tests.lint.repository import ROOT
-from tests.lint.test_commands_in_documents import DOCUMENTS, find_commands
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import signal
 import subprocess
 import sys
@@ -20,9 +21,13 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.protocol.errors import ClientError
+from neuro.testbed.cluster import LocalCluster
+from neuro.testbed.cluster_state import NodeState
+from neuro.testbed.http_client import fetch
 from neuro.testbed.network_partition_proxy import Relay
+from tests.nodes.balancer import HOST, Page
 from tests.nodes.failure_report import describe_cluster, find_ended
-from tests.nodes.node_process import clean_environment
+from tests.nodes.node_process import clean_environment, wait_until
 from tests.ports import reserve_port
 
 NODES = (1, 2, 3)
@@ -218,3 +223,17 @@ async def running_cluster(
         yield cluster
     finally:
         await cluster.close()
+
+
+def purge(cluster: LocalCluster, page: Page, *nodes: NodeState) -> None:
+    """Purge a URL through the first node, and wait until all given nodes have applied it."""
+    document = json.dumps({"urls": [f"http://{HOST}{page.target}"]}).encode()
+    fields = {"Authorization": f"Bearer {cluster.purge_token()}", "X-NeuroCache-Action": "1"}
+
+    def is_applied() -> bool:
+        path = "/api/v1/purge"
+        response = fetch(nodes[0].admin, path, method="POST", body=document, headers=fields)
+        wanted = [node.id for node in nodes]
+        return response.status == 200 and sorted(response.json()["nodes"]["applied"]) == wanted
+
+    wait_until(is_applied, f"the purge of {page.path}")

@@ -11,6 +11,7 @@ import json
 import os
 import re
 import subprocess
+import sys
 import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
@@ -185,3 +186,23 @@ def running_origin(ttl_s: int = 60) -> RecordingOrigin:
     origin.default = lambda request: request.respond(b"hello from the origin", cache_control)
     origin.responses[b"/slow"] = respond_slowly
     return origin
+
+
+def start_ctl(node: ServedNode, *args: str) -> subprocess.Popen[str]:
+    command = [
+        sys.executable,
+        "-m",
+        "neuro.cli.main",
+        "ctl",
+        *args,
+        "--timeout=60s",
+        "--admin",
+        str(node.admin),
+    ]
+    return subprocess.Popen(
+        command,
+        env=clean_environment(),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )

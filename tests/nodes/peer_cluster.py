@@ -19,6 +19,8 @@ from typing import Any
 from neuro import native
 from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.metadata.control_plane_interfaces import CacheEntry, NodeInfo, hash_key
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 from neuro.peers.service import PeerServiceParts
 from neuro.peers.settings import SharingRules
 from neuro.peers.topology import PeerRoute
@@ -223,3 +225,7 @@ async def run_cluster(
             cluster.members[node] = Member(node, edge, control)
             cluster.addresses[node] = f"127.0.0.1:{edge.service.peers.port}"
         yield cluster
+
+
+def make_site(**rules: Any) -> SiteConfig:
+    return SiteConfig(hosts=("*",), origins=(OriginEntry("http://origin.test"),), **rules)

@@ -7,9 +7,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.nodes.node_process import request, wait_until
-from tests.peers.test_sharing import SharingCluster, bootstrap_args, purge_everywhere
-from tests.purge.test_isolated_node import origin, start
-from tests.server.test_clock_step import clock, step
+from tests.nodes.sharing_cluster import (
+    SharingCluster,
+    bootstrap_args,
+    origin,
+    purge_everywhere,
+    start,
+)
+from tests.nodes.stepped_clock import clock, step
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -16,14 +16,13 @@ from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.config.load import load_config
 from neuro.config.sites.rules import RequestHeaderRule, ResponseHeaderRule, RewriteRule, TtlRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
-from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import OriginSettings, SiteSettings
 from neuro.peers.settings import SharingRules
 from neuro.peers.topology import PeerRoute
 from neuro.rules.cache_rules_hash import digest_rules
 from neuro.server.edge_settings import make_edge_settings
 from tests.nodes.edge import CALM
-from tests.nodes.peer_cluster import PATIENT, SITE_KEY, PeerCluster, run_cluster
+from tests.nodes.peer_cluster import PATIENT, SITE_KEY, PeerCluster, make_site, run_cluster
 
 REWRITE = RewriteRule(path="/page", to="/draft")
 FRESH = b"Cache-Control: max-age=600"
@@ -127,10 +126,6 @@ async def test_stale_copy_is_served_if_the_owners_fetch_times_out(
 
 
 # -- With differing site rules, each client gets the result of its own node's rules.
-
-
-def make_site(**rules: Any) -> SiteConfig:
-    return SiteConfig(hosts=("*",), origins=(OriginEntry("http://origin.test"),), **rules)
 
 
 def digest(config: SiteConfig, **settings: Any) -> bytes:

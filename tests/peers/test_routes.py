@@ -17,8 +17,7 @@ from neuro.config.sites.rules import ResponseHeaderRule
 from neuro.peers.connections import FAILURES_MAX
 from neuro.peers.topology import PeerRoute
 from neuro.rules.signed_urls import sign
-from tests.nodes.peer_cluster import SITE_KEY, PeerCluster, run_cluster
-from tests.peers.test_failures import make_site
+from tests.nodes.peer_cluster import SITE_KEY, PeerCluster, make_site, run_cluster
 from tests.rules.site_toml import reload_site
 
 pytestmark = pytest.mark.usefixtures("patient_peers")

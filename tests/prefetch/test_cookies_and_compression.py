@@ -13,8 +13,8 @@ from neuro.cli.ctl.prefetch_stats_and_predictions import describe
 from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import KeyConfig
 from neuro.prefetch.content_decoding import decode_start
-from tests.prefetch.test_prefetch import AGENT, GENEROUS
-from tests.rules.test_site_rules import FRESH, TEXT, site
+from tests.nodes.prefetch import AGENT, GENEROUS
+from tests.rules.site_toml import FRESH, TEXT, site
 
 BROWSER = (AGENT, b"Accept-Encoding: gzip, deflate, br, zstd")
 

@@ -12,8 +12,7 @@ import pytest
 
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.prefetch.predictors.online_predictor import Candidate
-from tests.prefetch.test_prefetch import GENEROUS, Certain, request_many
-from tests.prefetch.test_refresh_ahead import OWN
+from tests.nodes.prefetch import GENEROUS, OWN, Certain, request_many
 
 GROUPS = 40
 GROUP_SIZE = 5

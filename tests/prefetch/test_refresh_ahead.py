@@ -11,10 +11,10 @@ import pytest
 
 from neuro.engine.settings import PredictionSettings
 from tests.nodes.edge import Reply
+from tests.nodes.prefetch import OWN
 from tests.waiting import DEADLINE_S, wait_for
 
 TTL_S = 3
-OWN = (b"neurocache-purpose", b"prefetch")
 
 
 def background_requests(origin: Any, target: bytes) -> list[Any]:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from neuro.engine.settings import PredictionSettings
-from tests.prefetch.test_prefetch import AGENT
+from tests.nodes.prefetch import AGENT
 from tests.waiting import wait_for
 
 WEEK = b"Cache-Control: max-age=604800"

@@ -21,7 +21,7 @@ from neuro.prefetch.predictors.online_predictor import Candidate
 from neuro.train.gpt.model import GptConfig
 from neuro.train.gpt.onnx_export import write_model
 from neuro.train.gpt.training_loop import fit
-from tests.prefetch.test_prefetch import GENEROUS, TTL_S, request_many
+from tests.nodes.prefetch import GENEROUS, TTL_S, request_many
 
 START, NEXT = 2, 3
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
@@ -15,11 +14,11 @@ from neuro.config.sites.access import AccessRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.background_fetches import FetchOutcome
+from tests.nodes.nginx import Nginx, wait_for
 from tests.nodes.node_process import read_nginx_log
 from tests.nodes.peer_cluster import run_cluster
-from tests.prefetch.test_prefetch import AGENT, GENEROUS
+from tests.nodes.prefetch import AGENT, GENEROUS, refresh
 from tests.programs import find_program
-from tests.proxy.test_nginx import Nginx, wait_for
 from tests.waiting import DEADLINE_S
 
 STAFF, OUTSIDER = "127.0.0.1", "127.0.0.50"
@@ -76,11 +75,6 @@ async def request_from(edge: Any, address: str, target: bytes, *lines: bytes) ->
         return await client.read()
     finally:
         client.close()
-
-
-async def refresh(edge: Any, key: bytes) -> Any:
-    """Run a refresh-ahead request and return its outcome."""
-    return await asyncio.wait_for(edge.service.prediction._fetcher.revalidate(key), 30)
 
 
 async def settle(edge: Any, until: Any) -> None:

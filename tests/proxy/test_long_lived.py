@@ -17,7 +17,7 @@ from tests.nodes.edge import Client, Edge
 from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.ports import reserve_port
 from tests.programs import find_program
-from tests.proxy.test_websocket import WAIT_S, run_chat, say
+from tests.proxy.websocket_chat import WAIT_S, run_chat, say
 from tests.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.needs("nginx")

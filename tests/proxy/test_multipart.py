@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.proxy.slices.test_slices import SLICE, Video
+from tests.nodes.video import SLICE, Video
 
 BODY = bytes(range(256)) * 400
 LINES = (b"Cache-Control: max-age=60", b'ETag: "a"', b"Content-Type: text/x")

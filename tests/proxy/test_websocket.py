@@ -12,76 +12,19 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from websockets.asyncio.client import ClientConnection, connect
-from websockets.asyncio.server import Server, ServerConnection, serve
+from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, ConnectionClosedError, InvalidStatus
-from websockets.http11 import Request, Response
 
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
+from tests.certificate_files import certificate
 from tests.engine.engine_driver import listen_settings
 from tests.nodes.edge import Client, Edge
 from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
-from tests.upstream import test_upstream_tls
+from tests.proxy.websocket_chat import MIB, WAIT_S, Chat, run_chat, say
 
-MIB = 1 << 20
-WAIT_S = 30
-certificate = test_upstream_tls.certificate
+__all__ = ["certificate"]  # A fixture.
 UPGRADE_HEADERS = (b"Connection: Upgrade", b"Upgrade: websocket")
 ACCEPTS = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
-
-
-class Chat:
-    """Echo server. Some paths reject, close or crash."""
-
-    def __init__(self) -> None:
-        self.requests: list[Request] = []
-        self.connections: list[ServerConnection] = []
-        self.closed: asyncio.Queue[int | None] = asyncio.Queue()
-        self.server: Server | None = None
-
-    @property
-    def port(self) -> int:
-        assert self.server is not None
-        return next(iter(self.server.sockets)).getsockname()[1]  # type: ignore[no-any-return]
-
-    @property
-    def url(self) -> str:
-        return f"http://127.0.0.1:{self.port}"
-
-    def admit(self, connection: ServerConnection, request: Request) -> Response | None:
-        self.requests.append(request)
-        self.connections.append(connection)
-        return connection.respond(403, "not you\n") if request.path == "/refused" else None
-
-    async def talk(self, connection: ServerConnection) -> None:
-        try:
-            async for message in connection:
-                if message == "bye":
-                    await connection.close(4_321, "as you say")
-                elif message == "die":
-                    connection.transport.abort()
-                else:
-                    await connection.send(message)
-        except ConnectionClosed:
-            pass
-        self.closed.put_nowait(connection.close_code)
-
-
-@contextlib.asynccontextmanager
-async def run_chat(tls: ssl.SSLContext | None = None) -> AsyncIterator[Chat]:
-    chat = Chat()
-    chat.server = await serve(
-        chat.talk,
-        "127.0.0.1",
-        0,
-        process_request=chat.admit,
-        max_size=4 * MIB,
-        ping_interval=None,
-        ssl=tls,
-    )
-    yield chat
-    chat.server.close()
-    await chat.server.wait_closed()
 
 
 @pytest_asyncio.fixture
@@ -102,12 +45,6 @@ def enter(edge: Edge, path: str = "/chat", **options: Any) -> connect:
     url = f"ws://127.0.0.1:{edge.service.port}{path}"
     options = {"compression": None} | options
     return connect(url, max_size=4 * MIB, ping_interval=None, proxy=None, **options)
-
-
-async def say(client: ClientConnection, message: str | bytes) -> None:
-    await client.send(message)
-    async with asyncio.timeout(WAIT_S):
-        assert await client.recv() == message
 
 
 async def test_messages_of_every_size_come_back(site: Edge, chat: Chat) -> None:

@@ -21,8 +21,7 @@ from tests.nodes.edge import poll_until, run_edge
 from tests.nodes.node_process import wait_until
 from tests.nodes.peer_cluster import run_cluster
 from tests.nodes.recording_origin import Handler, RecordedRequest, RecordingOrigin, build_response
-from tests.peers.test_sharing import SharingCluster, bootstrap_args, purge_everywhere
-from tests.purge.test_isolated_node import start
+from tests.nodes.sharing_cluster import SharingCluster, bootstrap_args, purge_everywhere, start
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import json
 from http import HTTPStatus
 from typing import TYPE_CHECKING
@@ -12,29 +11,23 @@ import pytest
 from neuro.cli.main import main
 from tests.nodes.etcd_server import EtcdServer
 from tests.nodes.node_process import ServedNode, request, wait_until
-from tests.nodes.recording_origin import RecordingOrigin, start_tagging_origin
-from tests.peers.test_sharing import SharingCluster, bootstrap_args, purge_everywhere
+from tests.nodes.recording_origin import RecordingOrigin
+from tests.nodes.sharing_cluster import (
+    SharingCluster,
+    bootstrap_args,
+    origin,
+    purge_everywhere,
+    start,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from pathlib import Path
+
+__all__ = ["origin"]  # A fixture.
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["origin"]
-
-
-@pytest.fixture
-def origin() -> Iterator[RecordingOrigin]:
-    running = start_tagging_origin()
-    yield running
-    running.close()
-
-
-def start(cluster: SharingCluster, *nodes: int) -> None:
-    """Start the nodes in sequence, so that each has its own deadline on a busy host."""
-    for node in nodes:
-        wait_until(functools.partial(cluster.spawn(node).find, "ready"), f"node {node} has started")
 
 
 def serves_without(node: ServedNode, fault: str) -> None:

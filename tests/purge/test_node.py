@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.nodes.node_process import ServedNode, request, served, wait_until
+from tests.nodes.purge_client import TOKEN, curl, purge
 from tests.nodes.recording_origin import (
     RecordingOrigin,
     start_tagging_origin,
@@ -22,8 +23,6 @@ from tests.ports import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
-
-TOKEN = "a-token-for-purges-only"
 
 
 @pytest.fixture
@@ -40,26 +39,10 @@ def words(origin: RecordingOrigin, tmp_path: Path) -> list[str]:
     return ["--origin", origin.url, "--no-cluster", "--set", f"admin.purge_token_file={token}"]
 
 
-def curl(url: str, *more: str) -> tuple[int, str, str]:
-    """Run curl and return status, Cache-Status and body."""
-    command = ["curl", "-sS", "-m", "60", "-w", "\n%{http_code}\n%header{cache-status}", url, *more]
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
-    body, status, said = done.stdout.rsplit("\n", 2)
-    return int(status), said, body
-
-
 def get(node: ServedNode, path: str, *more: str) -> str:
     status, _, body = curl(f"http://{node.edge}{path}", *more)
     assert status == 200
     return body
-
-
-def purge(node: ServedNode, token: str = TOKEN, **document: Any) -> tuple[int, dict[str, Any]]:
-    """Send a purge request to the admin API."""
-    url = f"http://{node.admin}/api/v1/purge"
-    headers = ("-H", f"Authorization: Bearer {token}", "--data-binary", json.dumps(document))
-    status, _, body = curl(url, *headers)
-    return status, json.loads(body)
 
 
 @pytest.mark.slow

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.nodes.node_process import ServedNode, served
+from tests.nodes.purge_client import TOKEN, curl, purge
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin
-from tests.purge.test_node import TOKEN, curl, purge
 from tests.ranges import Span, parse_range
 
 if TYPE_CHECKING:

@@ -19,11 +19,11 @@ from neuro.errors import AdminRejected
 from neuro.units import parse_address
 from tests.certificate_files import write
 from tests.nodes.etcd_server import EtcdServer
+from tests.nodes.https import wait_for_certificate
 from tests.nodes.node_process import wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port
 from tests.rollout.cluster_fixture import HOST, RevisionCluster, revision_cluster, site_table
-from tests.tls.test_acme_node import wait_for_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,6 +9,7 @@ from typing import Any
 
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import read_sites
+from neuro.config.sites.site_value_types import OriginEntry
 
 _HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
 
@@ -26,3 +27,11 @@ async def reload_site(edge: Any, text: str) -> None:
     settings = edge.service._settings
     site = replace(settings.sites[0], rules=read_site(text))
     await edge.service.reload(replace(settings, sites=(site,)))
+
+
+FRESH = b"Cache-Control: max-age=600"
+TEXT = b"Content-Type: text/html"
+
+
+def site(**rules: Any) -> SiteConfig:
+    return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), **rules)

@@ -12,7 +12,7 @@ import pytest
 import zstandard
 
 from neuro.config.sites.rules import CompressionConfig
-from tests.rules.test_site_rules import TEXT, site
+from tests.rules.site_toml import TEXT, site
 
 DECODERS: dict[bytes, Any] = {
     b"gzip": lambda: zlib.decompressobj(31).decompress,

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from neuro.config.sites.rules import TtlRule
-from tests.explain.test_explain import explain
-from tests.rules.test_site_rules import site
+from tests.nodes.explain import explain
+from tests.rules.site_toml import site
 
 HOUR_MS = 3_600_000
 OLD = b"Age: 100"

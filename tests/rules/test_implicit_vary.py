@@ -11,8 +11,7 @@ from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.proxy.explain_query_parser import parse_explain_query
 from tests.nodes.peer_cluster import run_cluster
-from tests.prefetch.test_prefetch import GENEROUS
-from tests.proxy.test_background_requests import refresh
+from tests.nodes.prefetch import GENEROUS, refresh
 
 SCRIPT = (b"Accept: application/json", b"X-Requested-With: XMLHttpRequest")
 PAGE = b"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8"

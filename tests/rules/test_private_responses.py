@@ -11,12 +11,12 @@ import pytest
 
 from neuro.cli.local.site_config_templates import RECIPES
 from neuro.explain.config_suggestions import suggest_for_uncacheable
-from tests.explain.test_explain import explain
 from tests.images.samples import PHOTO
 from tests.nodes.edge import poll_until, run_edge
+from tests.nodes.explain import explain
 from tests.nodes.peer_cluster import run_cluster
 from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
-from tests.proxy.slices.test_slices import SLICE, Video
+from tests.nodes.video import SLICE, Video
 from tests.rules.site_toml import read_site
 
 SESSION = b"Cookie: sid=alice"

@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from neuro.units import Address
+from tests.certificate_files import certificate
 from tests.nodes.node_process import DEADLINE_S, request, served, wait_until
 from tests.ports import reserve_port
 from tests.programs import find_program
-from tests.upstream import test_upstream_tls
 
 pytestmark = [pytest.mark.needs("haproxy"), pytest.mark.needs("openssl")]
-certificate = test_upstream_tls.certificate
+__all__ = ["certificate"]  # A fixture.
 CLIENT = "127.0.0.5"
 
 NODE = """

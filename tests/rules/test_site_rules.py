@@ -29,15 +29,9 @@ from neuro.config.sites.rules import (
     TtlRule,
 )
 from neuro.config.sites.schema import KeyConfig, SiteCacheConfig, SiteConfig
-from neuro.config.sites.site_value_types import OriginEntry, Rate, StatusRange
+from neuro.config.sites.site_value_types import Rate, StatusRange
 from neuro.rules import signed_urls as rules_signed
-
-FRESH = b"Cache-Control: max-age=600"
-TEXT = b"Content-Type: text/html"
-
-
-def site(**rules: Any) -> SiteConfig:
-    return SiteConfig(hosts=("site.test",), origins=(OriginEntry("http://unused"),), **rules)
+from tests.rules.site_toml import FRESH, TEXT, site
 
 
 async def native_hits(edge: Any) -> int:

@@ -15,7 +15,7 @@ from neuro.prefetch.model_sync import MODELS_MAX, KnownModel, ModelRegistry, Mod
 from neuro.prefetch.predictors.model_card import ModelInvalid, hash_model
 from neuro.prefetch.predictors.model_store import ModelStore
 from neuro.telemetry.schemas.prediction import Forgotten
-from tests.prefetch.predictors.test_model_store import make_model
+from tests.nodes.models import make_model
 
 
 class Files:

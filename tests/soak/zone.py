@@ -32,7 +32,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from neuro.dns.zone import messages
 from neuro.testbed.detached_processes import find_orphans
 from tests.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
-from tests.dns.test_rfc_responses import break_queries
+from tests.dns.sample_zone import break_queries
 from tests.nodes.node_process import wait_until
 from tests.nodes.pebble import running_pebble
 from tests.soak.join import Machines, Site, find_lines

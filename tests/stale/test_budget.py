@@ -7,50 +7,12 @@ from typing import TYPE_CHECKING
 from hypothesis import given
 from hypothesis import strategies as st
 
-from neuro.learning.learner import Learner, Mode
-from neuro.stale.budget import CAPACITY_MIN, STALE_S_MAX, StalenessBudget, StalenessState
-from neuro.stale.change_history import DURATION, MEDIA, PAGE, CachedCopy
+from neuro.stale.budget import CAPACITY_MIN, STALE_S_MAX
+from neuro.stale.change_history import MEDIA, PAGE, CachedCopy
+from tests.stale.simulated_site import LIFETIME_S, PAGES, Site
 
 if TYPE_CHECKING:
-    from collections.abc import Container
-
-LIFETIME_S = 300
-PAGES = 100
-
-
-class Site:
-    """Simulated site. Each round requests every object once after it expired, plus 50 hits."""
-
-    def __init__(self, one_in: int = 1_000, mode: Mode = "auto") -> None:
-        self.state = StalenessState(Learner(DURATION, mode=mode))
-        self.budget = StalenessBudget(self.state)
-        self.budget.set_limit(one_in)
-        self.now_s = 1e6
-        self.born_s = [self.now_s] * PAGES
-
-    def hold(self, page: int, kind: int = PAGE) -> CachedCopy:
-        return CachedCopy(page, kind, self.born_s[page], self.born_s[page] + LIFETIME_S)
-
-    def go_round(self, changed: Container[int] = ()) -> list[int]:
-        """Run one round, and return the objects that were served stale."""
-        self.now_s += LIFETIME_S
-        served_stale = []
-        for page in range(PAGES):
-            self.now_s += 1
-            held = self.hold(page)
-            self.budget.record_requests(50, self.now_s)
-            if is_stale := self.budget.may_serve_stale(held, self.now_s):
-                served_stale.append(page)
-                self.budget.charge()
-            self.budget.learn(
-                held,
-                self.now_s,
-                is_changed=page in changed,
-                served_stale=is_stale,
-                waited=not is_stale,
-            )
-            self.born_s[page] = self.now_s
-        return served_stale
+    pass
 
 
 def make_steady() -> Site:

@@ -16,8 +16,8 @@ from neuro.stale.change_history import DURATION, PAGE, CachedCopy, url_pattern
 from neuro.stale.retention import EVICT, Fetched, RetentionPolicy
 from tests.nodes.edge import MIB, Edge, run_edge
 from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
-from tests.stale.test_budget import PAGES, Site
-from tests.stale.test_serve_stale import STALE_DETAIL, count, fill_budget
+from tests.stale.edge_budget import STALE_DETAIL, count, fill_budget
+from tests.stale.simulated_site import PAGES, Site
 
 if TYPE_CHECKING:
     from neuro.learning.learner import Decision

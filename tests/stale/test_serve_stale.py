@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 import time
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -16,22 +16,19 @@ from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.http.dates import format_date
-from neuro.telemetry.schemas.tuning import StaleTally
 from neuro.tuning.core.controller import PolicySettings, TuningController
-from tests.explain.test_explain import explain
 from tests.nodes.edge import Edge, run_edge
+from tests.nodes.explain import explain
 from tests.nodes.peer_cluster import run_cluster
 from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
-from tests.rules.test_site_rules import site
+from tests.rules.site_toml import site
+from tests.stale.edge_budget import STALE_DETAIL, count, fill_budget
 from tests.waiting import DEADLINE_S, wait_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-STALE_DETAIL = b"detail=stale-by-budget"
 ONE_IN = 10
-UNCOUNTED_MAX = 20
-"""The first response may come from a peer, and under load one response represents several."""
 REVALIDATIONS = 40
 """Unchanged revalidations after which the risk of one stale response fits any budget here."""
 
@@ -70,10 +67,6 @@ class Page:
             await request.respond(self.text, *lines, status=self.status)
 
 
-def count(edge: Edge, account: Literal["active", "projected"] = "active") -> StaleTally:
-    return edge.service.stale_budget.describe()[account]
-
-
 async def settle(edge: Edge) -> None:
     await wait_for(lambda: not edge.service.stats()["background_tasks"])
     assert edge.service._bridge is not None
@@ -84,21 +77,6 @@ async def is_served_stale(edge: Edge, path: bytes, *lines: bytes) -> bool:
     reply = await edge.get(path, *lines)
     await settle(edge)
     return STALE_DETAIL in reply.cache_status
-
-
-async def fill_budget(
-    edge: Edge,
-    origin: ScriptedOrigin,
-    requests: int,
-    account: Literal["active", "projected"] = "active",
-) -> None:
-    origin.gives(b"/fresh", b"fresh", b"Cache-Control: max-age=999")
-    client = await edge.connect()
-    for _ in range(requests + UNCOUNTED_MAX):
-        client.send(b"GET", b"/fresh")
-        await client.read()
-    client.close()
-    await wait_for(lambda: count(edge, account)["requests"] >= requests)
 
 
 @contextlib.asynccontextmanager

@@ -28,8 +28,8 @@ from neuro.telemetry.site_rollups import (
     period_start,
 )
 from tests.nodes.node_process import request, served, wait_until
+from tests.nodes.stepped_clock import clock, step  # noqa: F401  (a fixture)
 from tests.rollout.cluster_fixture import revision_cluster, site_table
-from tests.server.test_clock_step import clock, step  # noqa: F401  (a fixture)
 from tests.telemetry.samples import make_metrics, overload_state, upstream_stats
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from neuro.tls.acme_client import AcmeFailed, ChallengeResponse, _read_binding
 from neuro.tls.acme_issuer import AcmeIssuer, choose_backoff, choose_renewal
 from neuro.tls.pem import ServerCertificate
 from tests.certificates import make_certificate
-from tests.tls.test_secret_store import NoEngine
+from tests.nodes.https import NoEngine
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 END = START + timedelta(days=90)

@@ -4,66 +4,23 @@ from __future__ import annotations
 
 import base64
 import signal
-import socket
-import ssl
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
-from neuro.units import Address
 from tests.certificate_files import write
-from tests.nodes.node_process import DEADLINE_S, ServedNode, served, wait_until
-from tests.nodes.pebble import PROGRAMS, Pebble, running_pebble
+from tests.nodes.https import (
+    read_requested,
+    resumes,
+    wait_for_certificate,
+    write_config,
+)
+from tests.nodes.node_process import ServedNode, served, wait_until
+from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port, reserve_ports
-from tests.tls.test_node import get
 
 pytestmark = pytest.mark.needs(*PROGRAMS)
-REQUESTED = "certificate requested"
-
-
-def write_config(directory: Path, pebble: Pebble, source: str, *names: str, more: str = "") -> Path:
-    text = f"""
-[https]
-certificates = "{source}"
-names = {list(names)}
-email = "me@example.org"
-acme_directory = "{pebble.directory_url}"
-acme_ca_file = "{pebble.ca_file}"
-{more}
-"""
-    return write(directory / "neurocache.toml", text.encode())
-
-
-def wait_for_certificate(node: ServedNode, name: str, root: Path) -> None:
-    """Returns when clients that trust the server's root get one for the name."""
-
-    def has_it() -> bool:
-        certificates = node.get_json("/api/v1/status")[1]["https"]["certificates"]
-        return any(each["names"] == [name] for each in certificates)
-
-    wait_until(has_it, f"a certificate for {name}")
-    assert get(node.edge, name, root, "/")[0] == 421  # no site: only the handshake matters
-
-
-def read_requested(node: ServedNode) -> list[tuple[str, str]]:
-    lines = [line for line in node.log() if line["event"] == REQUESTED]
-    return [(line["host"], line["method"]) for line in lines]
-
-
-def resumes(first: Address, second: Address, name: str, root: Path) -> bool:
-    """Whether the second node takes a client's session with the first one up again."""
-    context = ssl.create_default_context(cafile=str(root))
-    # Its tickets come with the handshake, those of 1.3 some time after it.
-    context.maximum_version = ssl.TLSVersion.TLSv1_2
-    session, is_reused = None, None
-    for edge in (first, second):
-        with (
-            socket.create_connection(edge, DEADLINE_S) as plain,
-            context.wrap_socket(plain, server_hostname=name, session=session) as tls,
-        ):
-            session, is_reused = tls.session, tls.session_reused
-    return bool(is_reused)
 
 
 def test_a_name_is_proven_by_http_or_by_tls_and_its_certificate_kept(tmp_path: Path) -> None:

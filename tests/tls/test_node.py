@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import signal
 import socket
 import ssl
@@ -16,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from neuro.tls.pem import find_names
 from neuro.units import Address
 from tests.certificate_files import issue, write
+from tests.nodes.https import get
 from tests.nodes.node_process import (
     DEADLINE_S,
     ServedNode,
@@ -42,31 +42,6 @@ hsts = "5m"
 """
 REFUSED = 56
 """curl's exit code for a receive failure, which is how a TLS 1.3 rejection appears."""
-
-
-class NamedConnection(http.client.HTTPSConnection):
-    """Connection to the node with any server name."""
-
-    def __init__(self, edge: Address, name: str, authority: Path) -> None:
-        context = ssl.create_default_context(cafile=str(authority))
-        super().__init__(name, edge.port, timeout=DEADLINE_S, context=context)
-        self._edge, self._context = edge, context
-
-    def connect(self) -> None:
-        plain = socket.create_connection(self._edge, DEADLINE_S)
-        self.sock = self._context.wrap_socket(plain, server_hostname=self.host)
-
-
-def get(
-    edge: Address, name: str, authority: Path, path: str = "/fresh"
-) -> tuple[int, dict[str, str]]:
-    """Status and fields by https; the name and its certificate are checked as a browser does."""
-    connection = NamedConnection(edge, name, authority)
-    connection.request("GET", path)
-    response = connection.getresponse()
-    assert response.read()
-    connection.close()
-    return response.status, {key.lower(): value for key, value in response.getheaders()}
 
 
 def find_served_names(node: ServedNode, name: str) -> tuple[str, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 
@@ -15,7 +15,6 @@ from neuro.cluster.secrets import replicated_store
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.cluster.secrets.replicated_store import ReplicatedSecretStore
 from neuro.config import load_config
-from neuro.engine.settings import Certificate, ClientVerification
 from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.acme_client import AcmeFailed
 from neuro.tls.acme_issuer import AcmeIssuer
@@ -28,28 +27,11 @@ from tests.cluster.control_plane.cluster_fixtures import (
     RaftCluster,
     running_cluster,
 )
+from tests.nodes.https import NoEngine
 from tests.waiting import wait_for
 
 CERTIFICATE = "certificate/acme.test/a.test"
 OTHER = "certificate/acme.test/b.test"
-
-
-class NoEngine:
-    """Fake engine that discards everything."""
-
-    def set_certificates(
-        self, certificates: Sequence[Certificate], clients: ClientVerification | None = None
-    ) -> None:
-        raise NotImplementedError
-
-    def open_http3(self) -> None:
-        raise NotImplementedError
-
-    def set_ticket_keys(self, keys: Sequence[bytes]) -> None:
-        raise NotImplementedError
-
-    def set_challenges(self, challenges: Mapping[str, Certificate]) -> None:
-        raise NotImplementedError
 
 
 @pytest.mark.parametrize("host", ["example.org", "docs.new", "xn--bcher-kva.example"])

@@ -19,15 +19,10 @@ from neuro.cluster.log.snapshot_format import SnapshotReader
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.secrets.local_store import DIRECTORY_NAME
 from tests.certificate_files import write
+from tests.nodes.https import read_requested, resumes, wait_for_certificate, write_config
 from tests.nodes.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.nodes.pebble import PROGRAMS, running_pebble
 from tests.ports import reserve_port, reserve_ports
-from tests.tls.test_acme_node import (
-    read_requested,
-    resumes,
-    wait_for_certificate,
-    write_config,
-)
 
 pytestmark = pytest.mark.needs(*PROGRAMS)
 NAME = "a.example.org"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,22 +13,10 @@ from neuro.learning.agent import FILE_NAME
 from neuro.train.policy.change_inference import infer_changes
 from neuro.train.policy.prediction_annotated_trace import Access
 from tests.nodes.node_process import served
+from tests.train.sample_log import write_log
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-
-def write_log(file: Path, count: int) -> str:
-    """Write a log in which each URL is requested twice. Only search results change."""
-    random, lines = Random(0), []
-    for number in range(count // 2):
-        url = random.choice(["/article?id=", "/search?q="]) + str(number)
-        for later in (0, 1):
-            size = 5_000 + later * url.startswith("/search")
-            line = {"ts": 1e9 + 10 * number + 605 * later, "method": "GET", "url": url}
-            lines.append(json.dumps(line | {"status": 200, "bytes": size}))
-    file.write_text("\n".join(lines) + "\n")
-    return str(file)
 
 
 @pytest.mark.slow

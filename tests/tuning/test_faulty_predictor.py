@@ -12,7 +12,7 @@ from itertools import accumulate
 from neuro.prefetch.predictors.prefetch_budget import Budgets
 from neuro.prefetch.predictors.refresh_ahead import RefreshTable
 from neuro.tuning.core.controller import NodeStats, PolicySettings, TuningController
-from tests.prefetch.predictors.test_refresh_ahead import Site
+from tests.prefetch.predictors.simulated_site import Site
 
 OBJECTS = 400
 REQUESTS_PER_S = 50

@@ -6,7 +6,6 @@ import asyncio
 import socket
 import ssl
 import struct
-import subprocess
 import threading
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -18,6 +17,7 @@ from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.errors import UpstreamClosed, UpstreamConnectError
 from neuro.peers.connections import PeerCertificates, PeerPool
 from neuro.upstream.pool import OriginPool
+from tests.certificate_files import certificate
 from tests.upstream.proxy_fixtures import StartProxy, fetch_error, origin_stats
 from tests.upstream.upstream_fixtures import get_upstreams, open_pool, read_counts
 from tests.waiting import wait_for
@@ -26,30 +26,10 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
+__all__ = ["certificate"]  # A fixture.
+
 pytestmark = [pytest.mark.needs("openssl"), pytest.mark.usefixtures("engine")]
 CALM = UpstreamTimeouts(20_000, 20_000, 20_000)
-
-
-@pytest.fixture(scope="module")
-def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    folder = tmp_path_factory.mktemp("tls")
-    certificate, key = folder / "certificate.pem", folder / "key.pem"
-    command = [
-        "openssl",
-        "req",
-        "-x509",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-256",
-        "-nodes",
-        "-days",
-        "2",
-    ]
-    command += ["-subj", "/CN=origin", "-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost"]
-    command += ["-keyout", str(key), "-out", str(certificate)]
-    subprocess.run(command, check=True, capture_output=True, timeout=20)
-    return certificate, key
 
 
 @pytest_asyncio.fixture

@@ -7,16 +7,24 @@ widths, and reports accessibility violations.
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
+import hashlib
 import io
 import shutil
+import socket
+import ssl
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
 from playwright.async_api import async_playwright, expect
 
 from neuro.cli.main import main
+from neuro.units import Address
+from tests.nodes.node_process import DEADLINE_S
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -139,3 +147,22 @@ if __name__ == "__main__":
             1, asyncio.run(_take_screenshots(sys.argv[1], Path(sys.argv[2]), sys.argv[3:] or PAGES))
         )
     )
+
+
+# Over UDP the browser cannot detect that nothing listens on ::1.
+NEAR = "--host-resolver-rules=MAP localhost 127.0.0.1"
+
+
+def find_key_digest(edge: Address) -> str:
+    """Return the digest that makes the browser trust only the node's certificate."""
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with (
+        socket.create_connection(edge, DEADLINE_S) as plain,
+        context.wrap_socket(plain, server_hostname="localhost") as tls,
+    ):
+        certificate = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"")
+    key = certificate.public_key().public_bytes(
+        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+    )
+    return base64.b64encode(hashlib.sha256(key).digest()).decode()

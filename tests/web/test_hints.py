@@ -11,8 +11,7 @@ import pytest
 
 from tests.nodes.node_process import DEADLINE_S, request, served, wait_until
 from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
-from tests.web.browser import open_browser
-from tests.web.test_protocols import NEAR, find_key_digest
+from tests.web.browser import NEAR, find_key_digest, open_browser
 
 if TYPE_CHECKING:
     from pathlib import Path

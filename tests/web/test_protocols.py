@@ -5,23 +5,16 @@ The browser reports the protocol through `nextHopProtocol` (Resource Timing).
 
 from __future__ import annotations
 
-import base64
-import hashlib
-import socket
-import ssl
 from typing import TYPE_CHECKING
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import serialization
 
-from tests.nodes.node_process import DEADLINE_S, request, served
-from tests.web.browser import open_browser
+from tests.nodes.node_process import request, served
+from tests.web.browser import NEAR, find_key_digest, open_browser
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from neuro.units import Address
 
 pytestmark = pytest.mark.slow
 
@@ -31,8 +24,6 @@ PAGE = "<!doctype html><title>assets</title>" + "".join(
 )
 SPOKEN = """performance.getEntriesByType('resource')
     .filter(each => each.initiatorType === 'script').map(each => each.nextHopProtocol)"""
-# Over UDP the browser cannot detect that nothing listens on ::1.
-NEAR = "--host-resolver-rules=MAP localhost 127.0.0.1"
 # Scheme, browser flags and the expected protocol.
 WAYS = (
     ("http", (), "http/1.1"),
@@ -40,21 +31,6 @@ WAYS = (
     ("https", ("--disable-quic",), "h2"),
     ("https", ("--origin-to-force-quic-on=localhost:{port}",), "h3"),
 )
-
-
-def find_key_digest(edge: Address) -> str:
-    """Return the digest that makes the browser trust only the node's certificate."""
-    context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    with (
-        socket.create_connection(edge, DEADLINE_S) as plain,
-        context.wrap_socket(plain, server_hostname="localhost") as tls,
-    ):
-        certificate = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"")
-    key = certificate.public_key().public_bytes(
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
-    return base64.b64encode(hashlib.sha256(key).digest()).decode()
 
 
 @pytest.mark.needs("chromium")

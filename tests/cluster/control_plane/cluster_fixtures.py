@@ -15,6 +15,7 @@ from typing import Protocol
 
 import pytest
 
+from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
 from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.control_plane.raft_backend import RaftLog
@@ -29,8 +30,8 @@ from neuro.cluster.member.clock_tick_proposer import TickProposer
 from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
-from neuro.cluster.metadata.access_patterns import Patterns
-from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
+from neuro.cluster.metadata.access_patterns import AccessPattern, Patterns
+from neuro.cluster.metadata.control_plane_interfaces import Announcement, ControlPlane, hash_key
 from neuro.raft import Configuration
 from neuro.units import parse_address
 from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
@@ -241,3 +242,30 @@ async def running_cluster(
     await wait_for(lambda: all(len(plane.metadata.nodes()) == 3 for plane in made.planes.values()))
     yield made
     await made.close()
+
+
+KEY = hash_key(b"http://example.org/a")
+OTHER_KEY = hash_key(b"http://example.org/b")
+
+
+def holding(key: bytes = KEY, content: bytes = b"c" * 32, size: int = 1_000) -> Announcement:
+    return Announcement(key, content, size, 1_900_000_000)
+
+
+def purge_of(tag: bytes) -> Purge:
+    return Purge(0, 1_900_000_000, False, "test", (Selector(SelectorKind.TAG, tag),))
+
+
+def holders(group: PlaneCluster, node: int, key: bytes = KEY) -> tuple[int, ...]:
+    entry = group.planes[node].metadata.find(key)
+    return entry.nodes if entry is not None else ()
+
+
+async def wait_for_holders(group: PlaneCluster, nodes: tuple[int, ...], key: bytes = KEY) -> None:
+    await wait_for(lambda: all(holders(group, node, key) == nodes for node in group.planes))
+
+
+def session(number: int, *, url_bytes: int = 0) -> AccessPattern:
+    start = b"http://example.org/"
+    urls = (start + b"%d" % number + b"x" * url_bytes, start)
+    return AccessPattern(number.to_bytes(8, "big"), 1_900_000_000 + number, urls, (0, 7))

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.control_plane.raft_backend import RaftLog
 from neuro.cluster.control_plane.secret_store import ClusterSecrets
 from neuro.cluster.kv import Op as KeyOp
@@ -21,7 +20,6 @@ from neuro.cluster.metadata import Op, commands, limits, make_command
 from neuro.cluster.metadata.access_patterns import BATCH_BYTES_MAX, AccessPattern, Patterns
 from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.control_plane_interfaces import (
-    Announcement,
     PurgeRejected,
     PurgeUncertain,
     hash_key,
@@ -30,23 +28,24 @@ from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION, Sec
 from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.acme_client import ChallengeResponse
 from tests.cluster.control_plane import cluster_fixtures
-from tests.cluster.control_plane.cluster_fixtures import KINDS, PlaneCluster, running_cluster
+from tests.cluster.control_plane.cluster_fixtures import (
+    KEY,
+    KINDS,
+    OTHER_KEY,
+    PlaneCluster,
+    holders,
+    holding,
+    purge_of,
+    running_cluster,
+    session,
+    wait_for_holders,
+)
 from tests.cluster.member.in_memory_cluster import FAST
 from tests.cluster.member.memory_replica import MemoryCluster
-from tests.tls.test_secret_store import NoEngine
+from tests.nodes.https import NoEngine
 from tests.waiting import wait_for
 
-KEY = hash_key(b"http://example.org/a")
-OTHER_KEY = hash_key(b"http://example.org/b")
 LEASE_MS = 5_000
-
-
-def holding(key: bytes = KEY, content: bytes = b"c" * 32, size: int = 1_000) -> Announcement:
-    return Announcement(key, content, size, 1_900_000_000)
-
-
-def purge_of(tag: bytes) -> Purge:
-    return Purge(0, 1_900_000_000, False, "test", (Selector(SelectorKind.TAG, tag),))
 
 
 @pytest.fixture(params=KINDS)
@@ -62,15 +61,6 @@ async def brief_group(
     """A cluster with short leases, for tests that wait for expiry or a keepalive."""
     async with running_cluster(request.param, tmp_path, lease_ttl_ms=4_000) as made:
         yield made
-
-
-def holders(group: PlaneCluster, node: int, key: bytes = KEY) -> tuple[int, ...]:
-    entry = group.planes[node].metadata.find(key)
-    return entry.nodes if entry is not None else ()
-
-
-async def wait_for_holders(group: PlaneCluster, nodes: tuple[int, ...], key: bytes = KEY) -> None:
-    await wait_for(lambda: all(holders(group, node, key) == nodes for node in group.planes))
 
 
 @pytest.mark.slow
@@ -252,12 +242,6 @@ async def test_without_a_quorum_lookups_work_and_purges_fail(
 
 
 # -- Contract of `neuro.cluster.metadata.access_patterns.Patterns`.
-
-
-def session(number: int, *, url_bytes: int = 0) -> AccessPattern:
-    start = b"http://example.org/"
-    urls = (start + b"%d" % number + b"x" * url_bytes, start)
-    return AccessPattern(number.to_bytes(8, "big"), 1_900_000_000 + number, urls, (0, 7))
 
 
 def patterns_of(group: PlaneCluster, node: int) -> Patterns:

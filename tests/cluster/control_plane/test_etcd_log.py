@@ -22,10 +22,10 @@ from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
 from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, hash_key
 from neuro.units import parse_address
-from tests.cluster.control_plane.cluster_fixtures import EtcdCluster
-from tests.cluster.control_plane.test_control_plane import (
+from tests.cluster.control_plane.cluster_fixtures import (
     KEY,
     OTHER_KEY,
+    EtcdCluster,
     holding,
     purge_of,
     session,

@@ -14,8 +14,14 @@ from neuro.cluster.secrets import GENERATION_SECRET
 from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
 from neuro.config import load_config
 from neuro.errors import StartError
-from tests.cluster.join.test_join_attacks import Cluster, Host, group  # noqa: F401  (a fixture)
-from tests.cluster.join.test_revocation import is_admitted_as_peer, remove, running
+from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
+    Cluster,
+    Host,
+    group,
+    is_admitted_as_peer,
+    remove,
+    running,
+)
 from tests.config.flags import make_flags
 from tests.waiting import wait_for
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
-import ssl
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,7 +19,6 @@ from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT
 from neuro.cluster.join.managed_ca import CA_SECRET
 from neuro.cluster.pki import ca
-from neuro.cluster.pki.ca import make_server_context
 from neuro.cluster.pki.key_list import KeyList, ListedKey, hash_public_key, make_node_urn
 from neuro.cluster.pki.revocation_and_rotation import has_signed, read_certificate
 from neuro.cluster.protocol.errors import ClientError
@@ -30,35 +27,26 @@ from neuro.cluster.transport import Member, TransportProtocol, TransportSettings
 from neuro.cluster.transport.channel import TransportError
 from neuro.cluster.transport.frames import ChannelType
 from neuro.cluster.transport.outbound_handshake import OutboundHandshake
-from neuro.peers.connections import PeerRejected
-from neuro.peers.listener import identify_node
 from neuro.units import Address
 from tests.certificate_files import write
-from tests.cluster.join.test_join_attacks import Cluster, Host, group  # noqa: F401  (a fixture)
+from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
+    Cluster,
+    Host,
+    group,
+    is_admitted_as_peer,
+    remove,
+    running,
+)
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 # ruff: noqa: F811
 
 
-@contextlib.asynccontextmanager
-async def running(directory: Path, transport: str) -> AsyncIterator[Cluster]:
-    cluster = Cluster(directory, transport)
-    await cluster.start(cluster.first)
-    try:
-        yield cluster
-    finally:
-        await cluster.stop()
-
-
 def get_key_list(cluster: Cluster, node: int = 1) -> KeyList:
     tls = cluster.running[node].content_tls
     assert tls is not None
     return tls.trust.key_list or KeyList.start(cluster.authority[0])
-
-
-async def remove(cluster: Cluster, node: int, by: Host) -> None:
-    await by.call(by, "member_change", changes=[{"kind": "remove", "node": node}])
 
 
 async def wait_for_rotation(cluster: Cluster, count: int, *hosts: Host) -> None:
@@ -103,25 +91,6 @@ async def open_raft(cluster: Cluster, host: Host) -> OutboundHandshake | None:
     except (OSError, TransportError):
         return None
     return channel
-
-
-async def is_admitted_as_peer(cluster: Cluster, host: Host) -> bool:
-    """Whether node 1 accepts the host with the contexts and the check of its content port."""
-    tls = cluster.running[1].content_tls
-    assert tls is not None
-
-    def serve(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.closing(writer), contextlib.suppress(PeerRejected):
-            writer.write(b"%d" % identify_node(tls.trust, writer.transport))  # type: ignore[arg-type]
-
-    with contextlib.closing(
-        await asyncio.start_server(serve, "127.0.0.1", ssl=make_server_context(tls.files))
-    ) as port:
-        context = ca.make_client_context(host.files)
-        reader, writer = await asyncio.open_connection(*port.sockets[0].getsockname(), ssl=context)
-        with contextlib.closing(writer), contextlib.suppress(ssl.SSLError, ConnectionError):
-            return bool(await reader.read())
-    return False
 
 
 async def try_every_port(cluster: Cluster, host: Host) -> dict[str, bool]:

@@ -16,7 +16,7 @@ from neuro.cluster.kv import KvStateMachine, Op, make_payload, snapshot_codec
 from neuro.cluster.kv.ordered_keys import OrderedKeys
 from neuro.cluster.kv.revision_history import Change, Record
 from neuro.cluster.kv.state import State
-from tests.cluster.kv.test_machine_differential import COMMANDS, fill_in
+from tests.cluster.kv.command_strategies import COMMANDS, fill_in
 
 
 def list_rows(state: State) -> Iterator[list[Any]]:

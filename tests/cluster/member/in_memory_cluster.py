@@ -11,15 +11,17 @@ import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 
 from neuro.cluster.feature_versions import VERSION
-from neuro.cluster.log.filesystem_interface import Disk
+from neuro.cluster.kv import CommandResult, KvStateMachine
+from neuro.cluster.log.filesystem_interface import Disk, RealDisk
 from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotSource
-from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Term
+from neuro.raft import Configuration, LogIndex, Message, NodeId, Options, Role, Term
 from tests.steady_loop import LoopClock
 from tests.waiting import wait_for
 
@@ -274,3 +276,22 @@ class InMemoryCluster:
         machine = self.members[node].applier.machine
         assert isinstance(machine, ListMachine)
         return machine.items
+
+
+async def start_driver(directory: Path) -> tuple[Driver[CommandResult], KvStateMachine]:
+    machine = KvStateMachine()
+    initial_members = Configuration(voters=(1,), addresses=((1, "127.0.0.1:7001"),))
+    driver = await Driver.start(
+        RealDisk(directory),
+        BootstrapOptions("test", 1, initial_members, KvStateMachine().snapshot),
+        machine,
+        MemoryTransport(Network(), 1),
+        options=FAST,
+        settings=DriverSettings(space_reserve_bytes=0),
+        clock=LoopClock(),
+    )
+    async with asyncio.timeout(60):
+        while driver.status().role is not Role.LEADER:
+            await asyncio.sleep(0.01)
+    await driver.read_barrier()  # a new leader takes changes once an entry of its term is committed
+    return driver, machine

@@ -15,38 +15,15 @@ import pytest
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
 from neuro.cluster.kv import CommandResult, KvStateMachine, Op, make_payload
-from neuro.cluster.log.filesystem_interface import RealDisk
-from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.clock_tick_proposer import TickProposer
-from neuro.cluster.member.raft_driver import Driver
-from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.protocol.errors import KeyNotFound
 from neuro.cluster.replica_interfaces import Replica
-from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, Role
-from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
+from neuro.raft import Change, ChangeKind, InvalidTransfer, Role
+from tests.cluster.member.in_memory_cluster import start_driver
 from tests.cluster.member.memory_replica import MemoryCluster
 from tests.steady_loop import LoopClock
 
 Pair = tuple[Replica[CommandResult], KvStateMachine]
-
-
-async def start_driver(directory: Path) -> tuple[Driver[CommandResult], KvStateMachine]:
-    machine = KvStateMachine()
-    initial_members = Configuration(voters=(1,), addresses=((1, "127.0.0.1:7001"),))
-    driver = await Driver.start(
-        RealDisk(directory),
-        BootstrapOptions("test", 1, initial_members, KvStateMachine().snapshot),
-        machine,
-        MemoryTransport(Network(), 1),
-        options=FAST,
-        settings=DriverSettings(space_reserve_bytes=0),
-        clock=LoopClock(),
-    )
-    async with asyncio.timeout(60):
-        while driver.status().role is not Role.LEADER:
-            await asyncio.sleep(0.01)
-    await driver.read_barrier()  # a new leader takes changes once an entry of its term is committed
-    return driver, machine
 
 
 @pytest.fixture(params=["memory", "driver"])

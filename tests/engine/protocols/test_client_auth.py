@@ -18,7 +18,7 @@ from tests.certificate_files import Issued, issue, write
 from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
-from tests.engine.protocols.test_tls import SecureClient
+from tests.engine.protocols.tls_client import SecureClient
 
 OWN = make_certificate(HOST)
 ROOT = issue("Clients", is_authority=True)

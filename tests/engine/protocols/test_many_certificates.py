@@ -14,7 +14,7 @@ from neuro.errors import InvalidArgument
 from neuro.tls.pem import make_server_certificate
 from tests.certificate_files import Issued, Key, issue
 from tests.engine.engine_driver import EngineDriver
-from tests.engine.protocols.test_tls import SecureClient
+from tests.engine.protocols.tls_client import SecureClient
 
 ROOT = issue("root", is_authority=True)
 RSA_KEY = rsa.generate_private_key(65_537, 2_048)

@@ -18,40 +18,12 @@ from neuro._core.engine import ClosedEvent
 from neuro.errors import InvalidArgument
 from tests.certificate_files import issue
 from tests.certificates import Certificate, make_certificate
-from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
+from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver, trust
+from tests.engine.protocols.tls_client import OWN, SecureClient
 from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, run_proxy
-from tests.engine.test_limits import trust
 
 LARGE = os.urandom(3 << 20)
-OWN = make_certificate(HOST, f"*.{HOST}")
 OTHER = make_certificate("other.test")
-
-
-class SecureClient(Client):
-    """The raw test client, wrapped in TLS."""
-
-    def __init__(
-        self,
-        port: int,
-        certificate: Certificate = OWN,
-        *,
-        name: str = HOST,
-        alpn: tuple[str, ...] = ("http/1.1",),
-        version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
-        session: ssl.SSLSession | None = None,
-        context: ssl.SSLContext | None = None,
-        first: bytes = b"",
-    ) -> None:
-        super().__init__(port)
-        self.send(first)
-        if context is None:
-            context = ssl.create_default_context(cadata=certificate.chain_pem.decode())
-            context.maximum_version = version
-            context.set_alpn_protocols(list(alpn))
-        self.context = context
-        self.socket: ssl.SSLSocket = context.wrap_socket(
-            self.socket, server_hostname=name, session=session, suppress_ragged_eofs=False
-        )
 
 
 @pytest.fixture

@@ -12,26 +12,12 @@ from hypothesis import strategies as st
 from neuro.prefetch.predictors import gpt_predictor
 from neuro.prefetch.predictors.gpt_predictor import ActiveModel, ModelPredictor
 from neuro.prefetch.predictors.model_card import (
-    CARD_NAME,
-    METADATA_FIELD,
     ModelCard,
     ModelInvalid,
     read_card,
-    write_card,
 )
 from neuro.prefetch.predictors.model_store import FILES_MAX, ModelStore
-from neuro.train.gpt.protobuf import Message
-
-
-def make_model(url: str) -> bytes:
-    """Return a model file with a model card and no graph."""
-    entry = Message()
-    entry.add_text(1, CARD_NAME)
-    entry.add_text(2, write_card(ModelCard((url,), 32, {})))
-    model = Message()
-    model.add_number(1, 9)
-    model.add_message(METADATA_FIELD, entry)
-    return bytes(model.data)
+from tests.nodes.models import make_model
 
 
 def test_a_model_is_put_in_use_and_old_files_go(tmp_path: Path) -> None:

@@ -15,10 +15,10 @@ from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, Client
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
-from tests.engine.test_pin_limit import NO_WINDOW, open_windows
+from tests.engine.stalled_streams import NO_WINDOW, open_windows
 from tests.nodes.edge import Edge, poll_until, run_edge
 from tests.nodes.scripted_origin import ScriptedOrigin
-from tests.proxy.slices.test_slices import MIB, SLICE, Video
+from tests.nodes.video import MIB, SLICE, Video
 
 CERTIFICATE = make_certificate(HOST)
 Finish = Callable[[], tuple[int, bytes]]

@@ -20,7 +20,7 @@ import pytest_asyncio
 
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.nodes.edge import CALM
-from tests.proxy.test_nginx import run_nginx, wait_for
+from tests.nodes.nginx import run_nginx, wait_for
 
 pytestmark = pytest.mark.needs("nginx")
 

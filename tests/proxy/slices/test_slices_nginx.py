@@ -15,8 +15,8 @@ import pytest_asyncio
 from neuro.server.reports.object_search import search_objects
 from neuro.storage import ObjectStore
 from tests.nodes.edge import poll_until
+from tests.nodes.nginx import Nginx, nginx, wait_for
 from tests.nodes.node_process import read_nginx_log
-from tests.proxy.test_nginx import Nginx, nginx, wait_for
 
 __all__ = ["nginx"]
 

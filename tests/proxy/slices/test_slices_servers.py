@@ -17,7 +17,7 @@ from neuro.config.sites.origins import BreakerConfig
 from neuro.engine.settings import OriginMember, OriginSettings, OriginsSettings
 from tests.nodes.edge import CALM
 from tests.nodes.scripted_origin import ScriptedOrigin
-from tests.proxy.slices.test_slices import MIB, SLICE, Video
+from tests.nodes.video import MIB, SLICE, Video
 
 WHOLE = (b"/clip",)
 BY_RANGE = (b"/clip", b"Range: bytes=0-")

@@ -1,0 +1,194 @@
+"""An in-process cluster that hosts can join and be removed from."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from neuro.cluster.client.client import Client
+from neuro.cluster.join.join_protocol import encode_request, send_request
+from neuro.cluster.join.join_token import JoinToken, derive_token_id, generate_secret
+from neuro.cluster.pki import ca
+from neuro.cluster.pki.ca import make_server_context
+from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
+from neuro.config import load_config
+from neuro.peers.connections import PeerRejected
+from neuro.peers.listener import identify_node
+from neuro.telemetry.schemas.kv_stats import Store
+from neuro.units import Address, parse_address
+from tests.certificate_files import write
+from tests.ports import reserve_ports
+from tests.waiting import wait_for
+
+
+class Host:
+    """A key and two ports; with a certificate, a member that can be started."""
+
+    def __init__(self, place: Path) -> None:
+        self.place, self.node, self.peers = place, 0, ""
+        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.files = ca.TlsFiles(place / "ca.pem", place / "node.pem", place / "node.key")
+        place.mkdir()
+        write(self.files.key, ca.encode_key(self.key)).chmod(0o600)
+        self.raft, self.join_address = (Address("127.0.0.1", port) for port in reserve_ports(2))
+
+    def make_join_request(self, token: JoinToken, **fields: Any) -> bytes:
+        said = {"op": "redeem", "raft": str(self.raft), "client": str(self.join_address), **fields}
+        return encode_request(said, self.key, token.secret)
+
+    async def redeem(self, token: JoinToken, **fields: Any) -> int:
+        response = await send_request(
+            token.endpoint, self.make_join_request(token, **fields), token.ca_hash
+        )
+        write(self.files.ca, response.ca_certificate.public_bytes(Encoding.PEM))
+        write(self.files.certificate, response.fields["certificate"].encode())
+        self.node = response.fields["node"]
+        self.peers = f"{self.node}={self.raft}/{self.join_address.port}"
+        return self.node
+
+    async def call(self, at: Host, op: str, **arguments: Any) -> dict[str, Any]:
+        """Call a KV operation using this host's certificate."""
+        tls = ca.make_client_context(self.files)
+        async with Client([at.join_address], tls=tls, timeout_ms=30_000) as client:
+            return await client.call(op, **arguments)
+
+    async def is_admitted(self, at: Host) -> bool:
+        reader, writer = await asyncio.open_connection(
+            *at.join_address, ssl=ca.make_client_context(self.files)
+        )
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            query = b'{"id": 1, "op": "status"}'
+            writer.write(len(query).to_bytes(4) + query)
+            return bool(await reader.read(1))
+        return False
+
+
+class Cluster:
+    """Members in this process, without an edge."""
+
+    def __init__(self, directory: Path, transport: str = "tcp") -> None:
+        self._directory = directory
+        self.transport = transport
+        self.cleanup = contextlib.AsyncExitStack()
+        self.machines: list[Host] = []
+        self.running: dict[int, RaftControlPlane] = {}
+        first = self.first = self.make_machine()
+        ca.init_ca(first.place)
+        self.authority = ca.read_ca(first.place)
+        signed = ca.sign_node(*self.authority, 1, first.key.public_key(), (), 90, None)
+        write(first.files.certificate, signed.public_bytes(Encoding.PEM))
+        first.node, first.peers = 1, f"1={first.raft}/{first.join_address.port}"
+
+    def make_machine(self) -> Host:
+        self.machines.append(Host(self._directory / str(len(self.machines) + 1)))
+        return self.machines[-1]
+
+    async def start(self, machine: Host, *switches: str) -> None:
+        files = machine.files
+        flags = {"--id": machine.node, "--data": machine.place, "--peers": machine.peers}
+        flags |= {
+            "cluster.tls_ca_file": files.ca,
+            "cluster.tls_certificate_file": files.certificate,
+            "cluster.tls_key_file": files.key,
+            "cluster.transport": self.transport,
+        }
+        flags |= dict.fromkeys(("cluster.managed_ca", *switches), "true")
+        flags["--join"] = "true" if machine.node > 1 else "false"
+        config = load_config({flag: str(text) for flag, text in flags.items()}, {}).config
+        self.running[machine.node] = member = RaftControlPlane(config)
+        await member.start()
+
+    async def stop(self) -> None:
+        await self.cleanup.aclose()
+        while self.running:
+            await self.running.popitem()[1].stop()
+
+    async def create_token(self, **wanted: int) -> JoinToken:
+        secret = generate_secret()
+        name = derive_token_id(secret)
+        made = await self.first.call(self.first, "join_token_create", token_id=name, **wanted)
+        join_address, authority = (
+            parse_address(made["endpoint"]),
+            bytes.fromhex(made["ca_hash"]),
+        )
+        return JoinToken(join_address, authority, secret, made["expires_at_s"])
+
+    async def grow(self, *, is_witness: bool = False) -> Host:
+        machine = self.make_machine()
+        await machine.redeem(await self.create_token(witness=is_witness))
+        await self.start(machine, *["cluster.witness"] * is_witness)
+        for node in self.running:
+            await self.wait_for_kind(node, machine.node, "witness" if is_witness else "voter")
+        await machine.call(self.first, "health")  # the change is committed
+        return machine
+
+    def describe(self, node: int = 1) -> Store:
+        status = self.running[node].status
+        assert status is not None
+        return status.describe()
+
+    async def wait_for_kind(self, at: int, node: int, kind: str | None) -> None:
+        await wait_for(
+            lambda: {m["node"]: m["kind"] for m in self.describe(at)["members"]}.get(node) == kind
+        )
+
+    def age(self, file: Path, *, begin: timedelta, end: timedelta) -> None:
+        """The same certificate with other dates, counted from now."""
+        old, now = read_certificate(file), datetime.now(UTC)
+        builder = x509.CertificateBuilder(
+            old.issuer, old.subject, old.public_key(), 7, now + begin, now + end, [*old.extensions]
+        )
+        write(file, builder.sign(self.authority[1], hashes.SHA256()).public_bytes(Encoding.PEM))
+
+
+@pytest.fixture
+async def group(tmp_path: Path) -> AsyncIterator[Cluster]:
+    group = Cluster(tmp_path)
+    await group.start(group.first)
+    yield group
+    await group.stop()
+
+
+@contextlib.asynccontextmanager
+async def running(directory: Path, transport: str) -> AsyncIterator[Cluster]:
+    cluster = Cluster(directory, transport)
+    await cluster.start(cluster.first)
+    try:
+        yield cluster
+    finally:
+        await cluster.stop()
+
+
+async def remove(cluster: Cluster, node: int, by: Host) -> None:
+    await by.call(by, "member_change", changes=[{"kind": "remove", "node": node}])
+
+
+async def is_admitted_as_peer(cluster: Cluster, host: Host) -> bool:
+    """Whether node 1 accepts the host with the contexts and the check of its content port."""
+    tls = cluster.running[1].content_tls
+    assert tls is not None
+
+    def serve(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(PeerRejected):
+            writer.write(b"%d" % identify_node(tls.trust, writer.transport))  # type: ignore[arg-type]
+
+    with contextlib.closing(
+        await asyncio.start_server(serve, "127.0.0.1", ssl=make_server_context(tls.files))
+    ) as port:
+        context = ca.make_client_context(host.files)
+        reader, writer = await asyncio.open_connection(*port.sockets[0].getsockname(), ssl=context)
+        with contextlib.closing(writer), contextlib.suppress(ssl.SSLError, ConnectionError):
+            return bool(await reader.read())
+    return False
