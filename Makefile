@@ -126,7 +126,7 @@ $(APPLICATIONS_STAMP): tests/applications/install.sh tests/applications/nextjs/p
 
 test-buckets: tools program $(BOTOCORE) ## test the single binary in front of Garage, MinIO and rclone; needs micromamba
 	@packaging/test_programs.sh buckets
-	@NEUROCACHE_REQUIRE_ALL=1 PYTHONPATH=$(BOTOCORE) $(PYTHON) -m pytest -n 0 tests/buckets/test_servers.py $(PYTEST_ARGS)
+	@NEUROCACHE_REQUIRE_ALL=1 PYTHONPATH=$(BOTOCORE) $(PYTHON) -m pytest -n 0 tests/applications/buckets/test_servers.py $(PYTEST_ARGS)
 
 $(BOTOCORE): | $(TOOLS_STAMP)
 	@$(PYTHON) -m pip install --quiet --target $@ $(subst -,==,$(@F))
@@ -134,7 +134,7 @@ $(BOTOCORE): | $(TOOLS_STAMP)
 test-kubernetes: ## install, scale and upgrade the Helm chart on a real one-node Kubernetes (15 minutes); needs root and micromamba
 	@NEUROCACHE_REQUIRE_ALL=1 packaging/test_programs.sh kubernetes
 	@$(MAKE) --no-print-directory image
-	@tests/kubernetes/with_cluster.sh $(PYTHON) -m pytest -n 0 -v -rP -o faulthandler_timeout=0 tests/kubernetes/test_cluster.py $(PYTEST_ARGS)
+	@tests/distribution/kubernetes/with_cluster.sh $(PYTHON) -m pytest -n 0 -v -rP -o faulthandler_timeout=0 tests/distribution/kubernetes/test_cluster.py $(PYTEST_ARGS)
 
 test-programs:
 	@packaging/test_programs.sh
@@ -185,7 +185,7 @@ bench: tools ## run the pytest-benchmark suites, or the benchmark NAME; NAME=lis
 	@bench/run.sh $(or $(NAME),micro)
 
 sim: tools ## simulate the KV store with injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
-	@$(PYTHON) -m tests.sim $(or $(SIM_ARGS),--count 200)
+	@$(PYTHON) -m tests.cluster.sim $(or $(SIM_ARGS),--count 200)
 
 soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
 	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)

@@ -2,7 +2,7 @@
 """Binding of the HTTP caching rules in zig/src/http/caching.
 
 It converts between Python values and `nc_value` arrays, and knows no rule.
-zig/src/engine/caching_abi.zig lists the rules, and `neuro.http` has typed wrappers for them.
+zig/src/engine/caching_abi.zig lists the rules, and `neuro.engine.http` has typed wrappers for them.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -35,7 +35,7 @@ cdef extern from "neurocache.h" nogil:
         double as_float
         const char *as_bytes
 
-from neuro.http.headers import Headers
+from neuro.engine.http.headers import Headers
 
 
 cdef enum:

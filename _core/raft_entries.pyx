@@ -15,7 +15,7 @@ from cpython.list cimport PyList_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
 
-from neuro.invariants import check
+from neuro.util.invariants import check
 from neuro.raft.types import Entry, EntryKind
 
 cdef extern from "Python.h":

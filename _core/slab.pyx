@@ -418,7 +418,7 @@ include "parts/site_rules.pxi"
 include "parts/slab_objects.pxi"
 include "parts/slab_eviction_policy.pxi"
 
-# -- Purges. neuro.cache.purge_rule defines and packs the rules.
+# -- Purges. neuro.engine.cache.purge_rule defines and packs the rules.
 
 cdef enum:
     PURGE_RULE_BYTES = 20  # sizeof(nc_purge_rule)

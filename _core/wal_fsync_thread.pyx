@@ -9,7 +9,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memset
 
-from neuro.invariants import check
+from neuro.util.invariants import check
 
 cdef extern from *:
     """

@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
-from neuro.storage.async_slab_io import is_resident
-from tests.disk import kernel, mixed_site
-from tests.disk.small_memory_slab import MEMORY_BYTES, noise, open_scarce, push_out
+from neuro.engine.storage.async_slab_io import is_resident
+from tests.engine.disk import kernel, mixed_site
+from tests.engine.disk.small_memory_slab import MEMORY_BYTES, noise, open_scarce, push_out
 from tests.engine.engine_driver import Client
-from tests.nodes.node_process import ServedNode, served
-from tests.nodes.recording_origin import RecordingOrigin, build_response
-from tests.slab.slab_driver import MIB, put
+from tests.engine.slab.slab_driver import MIB, put
 from tests.soak import cache, stampede
+from tests.support.node_process import ServedNode, served
+from tests.support.recording_origin import RecordingOrigin, build_response
 
 Measure = Callable[[Callable[[], object], Callable[[], int], float], None]
 

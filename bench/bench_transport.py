@@ -28,7 +28,7 @@ from neuro.cluster.transport.codec import decode_message, encode_message
 from neuro.cluster.transport.settings import TransportLimits
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
-from neuro.units import Address
+from neuro.util.units import Address
 from tests.cluster.transport.transport_contract import MemorySource, RecordingDriver
 
 ENTRY_BYTES = 256 + 8 + 16  # Value, key and command overhead.

@@ -23,7 +23,7 @@ from neuro.cluster.log.wal_format import Record, encode_records, frame_batch
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft import Configuration, Entry, EntryKind, HardState, Options, bootstrap_snapshot
-from tests.cluster.member.in_memory_cluster import InMemoryCluster, Member
+from tests.support.in_memory_cluster import InMemoryCluster, Member
 
 VALUE_BYTES = 256 + 8 + 16  # Value, key and command overhead.
 BASE = bootstrap_snapshot(Configuration(voters=(1,)))

@@ -32,8 +32,8 @@ from bench.hits.load import count_errors, count_nginx, fetch, run_wrk
 from bench.hits.run import TargetResult, choose_servers, print_progress
 from bench.hits.servers import CEILING, OURS, SERVERS, Nginx, Server
 from bench.results import PAGES
-from tests.disk.cgroup import cgroup_skip_reason, limit_memory
-from tests.disk.kernel import count_major_faults
+from tests.engine.disk.cgroup import cgroup_skip_reason, limit_memory
+from tests.engine.disk.kernel import count_major_faults
 
 MIB: Final = 1 << 20
 LARGE_BYTES, PICTURE_BYTES, SMALL_BYTES = MIB, 100 << 10, 1 << 10

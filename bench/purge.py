@@ -18,16 +18,16 @@ from pathlib import Path
 from typing import Final
 
 from bench.results import PAGES
-from neuro.cache.entry_meta import EntryMeta
-from neuro.cache.http_messages import TAGGED
-from neuro.cache.purge_rule import Selector, parse_selector
-from neuro.clock import SystemClock
+from neuro.engine.cache.entry_meta import EntryMeta
+from neuro.engine.cache.http_messages import TAGGED
+from neuro.engine.cache.purge_rule import Selector, parse_selector
 from neuro.engine.settings import EdgeSettings, ListenSettings, OriginSettings, SiteSettings
+from neuro.engine.storage import ObjectStore
 from neuro.native import TIME_NEVER, Slab
 from neuro.purge.log import LocalPurgeLog
 from neuro.server.edge_service import EdgeService
-from neuro.storage import ObjectStore
-from neuro.units import Address
+from neuro.util.clock import SystemClock
+from neuro.util.units import Address
 
 PAGE: Final = PAGES / "purge.md"
 HOSTS: Final = 10

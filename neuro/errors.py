@@ -1,7 +1,8 @@
 """The exception hierarchy for all expected failures.
 
 Each exception has a stable code and typed attributes. The code that catches it formats or logs it.
-Violated invariants are bugs, not expected failures; they are raised by `neuro.invariants.check`.
+Violated invariants are bugs, not expected failures; they are raised by
+`neuro.util.invariants.check`.
 
     NeuroCacheError                 code                    attributes
     ├── ConfigError                 config_invalid          faults

@@ -1,8 +1,8 @@
 """Collects trimmed copies of torch, onnxruntime and numpy for the full single binary.
 
 The packages come from the virtual environment, where packaging/train_packages.sh installs them.
-`neuro.ml_runtime_loader` makes them importable. They need a copy of the standard library, because
-the frozen program contains only the modules that it uses itself.
+`neuro.util.ml_runtime_loader` makes them importable. They need a copy of the standard library,
+because the frozen program contains only the modules that it uses itself.
 """
 
 from __future__ import annotations

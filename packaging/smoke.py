@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 import processes
 import site_files
-from tests.ports import reserve_ports
+from tests.support.ports import reserve_ports
 
 PATH = "/images/dawn-64k.png"
 

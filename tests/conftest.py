@@ -20,17 +20,23 @@ import pytest
 import uvloop
 from hypothesis import settings
 
-from neuro import config_paths
-from tests import seeds
-from tests.programs import find_program, is_extended
-from tests.steady_loop import SteadyLoop
+from neuro.util import config_paths
+from tests.support import seeds
+from tests.support.programs import find_program, is_extended
+from tests.support.steady_loop import SteadyLoop
 
 settings.load_profile("free" if seeds.IS_FREE else "repeating")
 # The threads of torch spin while they wait for each other, which is very slow on shared cores.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
-pytest_plugins = ("tests.nodes.edge", "tests.nodes.attack_target", "tests.nodes.child_processes")
-STARTS_PROCESSES = r"tests\.(nodes|soak)|import subprocess"
+pytest_plugins = (
+    "tests.support.edge",
+    "tests.support.attack_target",
+    "tests.support.child_processes",
+)
+STARTS_PROCESSES = (
+    r"tests\.(soak|support\.(node_process|cluster_processes|\w+_cluster))|import subprocess"
+)
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are applied if the file name contains them."""
 
@@ -127,7 +133,7 @@ def pytest_asyncio_loop_factories(
 def has_edge(item: pytest.Item) -> bool:
     """Whether an edge runs in the test's own process."""
     fixtures = getattr(item, "fixturenames", ())
-    is_imported = source_matches(item.path, r"tests\.nodes\.(edge|peer_cluster)")
+    is_imported = source_matches(item.path, r"tests\.support\.(edge|peer_cluster|scripted_origin)")
     return "edge" in fixtures or "start_edge" in fixtures or is_imported
 
 

@@ -68,8 +68,8 @@ cdef inline Kind classify_record(const nc_access *record, bint with_cookies) noe
 
 # -- Per-object request counts, computed from access records in C.
 #
-# The table has a fixed size, so hits cost Python nothing. neuro/prefetch reads an object's count
-# when the object is about to expire.
+# The table has a fixed size, so hits cost Python nothing. neuro/learning/prefetch reads an object's
+# count when the object is about to expire.
 
 cdef enum:
     COUNTER_SLOTS = 65536

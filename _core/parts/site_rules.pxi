@@ -1,4 +1,4 @@
-# Binding of one site's rules. neuro/rules/rule_table.py encodes the queries and reads the results.
+# Binding of one site's rules. neuro/sites/rule_table.py encodes the queries and reads the results.
 
 from libc.stdlib cimport free
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from bench.hits.servers import TrafficServer, Varnish
 from bench.misses.servers import write_certificate
-from tests.ports import reserve_port
+from tests.support.ports import reserve_port
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from bench.configs.columns import BROWSER_HEADERS
 from bench.configs.origin import STALE_AFTER_S
 from bench.configs.servers import Nginx, Node
-from neuro.cache.rendezvous_hash import rank_nodes
+from neuro.engine.cache.rendezvous_hash import rank_nodes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -16,8 +16,8 @@ from bench.configs.rows import CREDENTIALS, SIGNING_SECRET
 from bench.hits import servers
 from bench.hits.servers import MEMORY_BYTES, Server
 from bench.misses import servers as miss_servers
-from neuro.rules.signed_urls import sign
-from tests.ports import reserve_port
+from neuro.sites.signed_urls import sign
+from tests.support.ports import reserve_port
 
 if TYPE_CHECKING:
     from bench.configs.rows import Row

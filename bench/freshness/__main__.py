@@ -17,9 +17,9 @@ from bench.freshness import ablation, client_models, report, traces
 from bench.freshness.ablation import TTL_S
 from bench.freshness.scenario_sampler import KINDS, sample_scenario
 from bench.results import PAGES, save_results
-from neuro.train.confidence_interval import VALUES_MIN
-from neuro.train.policy.prediction_annotated_trace import annotate
-from neuro.train.policy.scenario_simulation import (
+from neuro.learning.train.confidence_interval import VALUES_MIN
+from neuro.learning.train.policy.prediction_annotated_trace import annotate
+from neuro.learning.train.policy.scenario_simulation import (
     OFF,
     WINDOW,
     Features,
@@ -29,7 +29,7 @@ from neuro.train.policy.scenario_simulation import (
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from neuro.train.policy.prediction_annotated_trace import Traffic
+    from neuro.learning.train.policy.prediction_annotated_trace import Traffic
 
 SEEDS: Final = 5
 COUNT: Final = 18

@@ -6,11 +6,11 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 from bench.freshness import eviction
-from neuro.learning.learner import Learner
-from neuro.stale.budget import PROJECTED_ONE_IN
-from neuro.stale.change_history import DURATION
-from neuro.train.confidence_interval import VALUES_MIN
-from neuro.train.policy.scenario_simulation import (
+from neuro.learning.ppo.learner import Learner
+from neuro.learning.stale.budget import PROJECTED_ONE_IN
+from neuro.learning.stale.change_history import DURATION
+from neuro.learning.train.confidence_interval import VALUES_MIN
+from neuro.learning.train.policy.scenario_simulation import (
     ALL,
     OFF,
     WINDOW,
@@ -22,8 +22,8 @@ from neuro.train.policy.scenario_simulation import (
 
 if TYPE_CHECKING:
     from bench.freshness.traces import Changed
-    from neuro.learning.learner import Mode
-    from neuro.train.policy.prediction_annotated_trace import Traffic
+    from neuro.learning.ppo.learner import Mode
+    from neuro.learning.train.policy.prediction_annotated_trace import Traffic
 
 TTL_S: Final = 300
 LONG_REQUESTS: Final = 50_000

@@ -23,8 +23,8 @@ from neuro.testbed.prefetch_replay_comparison import make_client_headers
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from neuro.learning.train.policy.prediction_annotated_trace import Access
     from neuro.testbed.cluster_state import NodeState
-    from neuro.train.policy.prediction_annotated_trace import Access
 
 SAMPLE = 200
 """Sample clients, enough to include every kind."""

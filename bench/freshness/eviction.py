@@ -12,14 +12,14 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Final, Literal
 
 from neuro import native
-from neuro.learning.learner import Learner
-from neuro.stale.budget import PROJECTED_ONE_IN, StalenessBudget, StalenessState
-from neuro.stale.change_history import DURATION, PAGE
-from neuro.stale.retention import EVICT, Fetched, RetentionPolicy
+from neuro.learning.ppo.learner import Learner
+from neuro.learning.stale.budget import PROJECTED_ONE_IN, StalenessBudget, StalenessState
+from neuro.learning.stale.change_history import DURATION, PAGE
+from neuro.learning.stale.retention import EVICT, Fetched, RetentionPolicy
 
 if TYPE_CHECKING:
-    from neuro.stale.change_history import CachedCopy
-    from neuro.train.policy.scenario_simulation import Scenario
+    from neuro.learning.stale.change_history import CachedCopy
+    from neuro.learning.train.policy.scenario_simulation import Scenario
 
 Way = Literal["baseline", "always", "learned", "auto"]
 """A mode of the learner, or `always`, which retains every object without learning."""

@@ -22,10 +22,10 @@ from random import Random
 from typing import Final
 
 from bench.freshness.scenario_sampler import sample_times
-from neuro.http.dates import format_date
-from tests.nodes.edge import Client, Reply
-from tests.nodes.node_process import ServedNode, served
-from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
+from neuro.engine.http.dates import format_date
+from tests.support.edge import Client, Reply
+from tests.support.node_process import ServedNode, served
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 HOUR_S: Final = 3_600
 LIFETIME_S: Final = 300

@@ -26,22 +26,22 @@ from urllib.parse import quote
 
 from bench.freshness import ablation, traces
 from bench.freshness.ablation import TTL_S
-from neuro.http.dates import format_date
-from neuro.learning.agent import FILE_NAME, decode_weights
-from neuro.learning.learner import Learner
-from neuro.stale.budget import PROJECTED_ONE_IN
-from neuro.stale.change_history import DURATION, PAGE
-from neuro.train.policy.prediction_annotated_trace import annotate
-from neuro.train.policy.scenario_simulation import NO_PREFETCH
-from tests.nodes.edge import Client
-from tests.nodes.node_process import ServedNode, served
-from tests.nodes.program import SOURCES
-from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
+from neuro.engine.http.dates import format_date
+from neuro.learning.ppo.agent import FILE_NAME, decode_weights
+from neuro.learning.ppo.learner import Learner
+from neuro.learning.stale.budget import PROJECTED_ONE_IN
+from neuro.learning.stale.change_history import DURATION, PAGE
+from neuro.learning.train.policy.prediction_annotated_trace import annotate
+from neuro.learning.train.policy.scenario_simulation import NO_PREFETCH
+from tests.support.edge import Client
+from tests.support.node_process import ServedNode, served
+from tests.support.program import SOURCES
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.train.policy.scenario_simulation import Scenario
+    from neuro.learning.train.policy.scenario_simulation import Scenario
 
 ACTIVE_S_MAX: Final = 600
 DIFFERENCE_MAX: Final = 3.0

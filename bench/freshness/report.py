@@ -6,7 +6,7 @@ from operator import sub
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final
 
-from neuro.train.confidence_interval import find_bounds
+from neuro.learning.train.confidence_interval import find_bounds
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator

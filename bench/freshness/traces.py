@@ -16,9 +16,9 @@ from random import Random
 
 from bench.freshness.scenario_sampler import sample_times
 from bench.prediction import traces
-from neuro.train.policy.change_inference import infer_changes
-from neuro.train.policy.prediction_annotated_trace import Access
-from neuro.train.policy.scenario_simulation import WINDOW
+from neuro.learning.train.policy.change_inference import infer_changes
+from neuro.learning.train.policy.prediction_annotated_trace import Access
+from neuro.learning.train.policy.scenario_simulation import WINDOW
 
 COUNTS = {
     "nasa": 10_000,

@@ -21,8 +21,8 @@ from typing import Final
 
 from bench.hits.measure import cpu_time_us, warm
 from bench.hits.servers import HERE, ROOT, SEARCH_PATH, NeuroCache, Nginx, Origin, Server
-from tests.certificates import make_certificate
-from tests.ports import reserve_port
+from tests.support.certificates import make_certificate
+from tests.support.ports import reserve_port
 
 SIZES: Final = (1024, 65536)
 REQUESTS: Final = {1024: 10_000, 65536: 2_000}

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench.compiler import find_c_compiler
-from tests.ports import reserve_port
+from tests.support.ports import reserve_port
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 from bench.kv_store.measure import KEY_COUNT, Run, compile_load, measure
 from bench.kv_store.stores import STORES, NeuroCache, Store
 from bench.results import PAGES, RESULTS_DIRECTORY, load_results, save_results
-from tests.nodes.program import SOURCES
+from tests.support.program import SOURCES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -24,9 +24,9 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.protocol.errors import ClientError
 from neuro.framing import FrameEncoder
-from tests.nodes.failure_report import describe_cluster
-from tests.nodes.program import SOURCES
-from tests.ports import reserve_ports
+from tests.support.failure_report import describe_cluster
+from tests.support.ports import reserve_ports
+from tests.support.program import SOURCES
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = (1, 2, 3)

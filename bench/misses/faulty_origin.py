@@ -17,7 +17,7 @@ from collections import Counter
 from email.utils import formatdate
 from typing import Final, NamedTuple, Self
 
-from tests.soak.cache_origin import chunked
+from tests.support.faulty_origin import chunked
 
 PACKET_BYTES: Final = 8_000
 """Small enough to fit into one loopback packet together with the headers and a forged response."""

@@ -22,7 +22,7 @@ from bench.hits.load import fetch
 from bench.hits.servers import START_TIMEOUT_S, Origin
 from bench.misses import miss_types
 from bench.misses.servers import BODY_BYTES, NeuroCache, Node, start
-from neuro.fd_limits import ORIGIN_DIVISOR
+from neuro.util.fd_limits import ORIGIN_DIVISOR
 
 if TYPE_CHECKING:
     import argparse

@@ -16,8 +16,8 @@ from typing import Final
 from bench.hits import servers
 from bench.hits.load import read_text
 from bench.hits.servers import MEMORY_BYTES, Server
-from tests.certificates import make_certificate
-from tests.ports import reserve_port
+from tests.support.certificates import make_certificate
+from tests.support.ports import reserve_port
 
 BODY_BYTES: Final = 1_024
 POST_BYTES: Final = 100

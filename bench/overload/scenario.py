@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from tests.nodes.node_process import ServedNode
+from tests.support.node_process import ServedNode
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine

@@ -14,18 +14,24 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.freshness import traces
 from bench.results import PAGES
-from neuro.learning.learner import Learner
-from neuro.prefetch.predictors.prefetch_policy import PREFETCH
-from neuro.train.confidence_interval import find_bounds
-from neuro.train.policy.prediction_annotated_trace import annotate
-from neuro.train.policy.scenario_simulation import OFF, WINDOW, Conditions, Scenario, Simulation
+from neuro.learning.ppo.learner import Learner
+from neuro.learning.prefetch.predictors.prefetch_policy import PREFETCH
+from neuro.learning.train.confidence_interval import find_bounds
+from neuro.learning.train.policy.prediction_annotated_trace import annotate
+from neuro.learning.train.policy.scenario_simulation import (
+    OFF,
+    WINDOW,
+    Conditions,
+    Scenario,
+    Simulation,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from neuro.learning.learner import Mode
-    from neuro.train.policy.prediction_annotated_trace import Access
-    from neuro.train.policy.scenario_simulation import Window
+    from neuro.learning.ppo.learner import Mode
+    from neuro.learning.train.policy.prediction_annotated_trace import Access
+    from neuro.learning.train.policy.scenario_simulation import Window
 
 LOGS: Final = (*traces.SITES, "cran", "youtube", "worldcup98", "bms")
 LIFETIME_S: Final = 300

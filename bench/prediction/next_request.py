@@ -15,7 +15,7 @@ from time import process_time
 from typing import Any, Final
 
 from bench.prediction.traces import Trace
-from neuro.prefetch.predictors.online_predictor import Predictor
+from neuro.learning.prefetch.predictors.online_predictor import Predictor
 
 TEST_FROM = 0.7
 METRICS: Final = ("top1", "top5", "top10", "mrr")

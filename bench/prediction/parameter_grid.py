@@ -14,7 +14,7 @@ from typing import Any
 from bench.prediction.next_request import TEST_FROM, client_hash
 from bench.prediction.simulated_cache import Candidate, Cell, Counters, Method
 from bench.prediction.traces import Trace
-from neuro.prefetch.predictors.online_predictor import CLIENTS_MIN, Predictor
+from neuro.learning.prefetch.predictors.online_predictor import CLIENTS_MIN, Predictor
 
 LIFETIMES_S = (300, 3_600)
 SHARES = (0.01, 0.1)

@@ -21,13 +21,17 @@ from heapq import heappop, heappush
 from typing import NamedTuple
 
 from neuro._core.slab import Simulator
-from neuro.prefetch.predictors.prefetch_budget import Budgets, PrefetchBudget, PrefetchRecord
-from neuro.prefetch.predictors.refresh_ahead import REQUESTS_MIN, RefreshTable, cell_of
+from neuro.learning.prefetch.predictors.prefetch_budget import (
+    Budgets,
+    PrefetchBudget,
+    PrefetchRecord,
+)
+from neuro.learning.prefetch.predictors.refresh_ahead import REQUESTS_MIN, RefreshTable, cell_of
 
 ARRIVES_AFTER_S = 1
 REFRESH_LEAD_S = 7
 """A node's average lead time for TTLs of minutes or more; see
-neuro.prefetch.predictors.refresh_ahead.
+neuro.learning.prefetch.predictors.refresh_ahead.
 """
 WITHOUT_LIMIT = 1e9
 """Placeholder for the budget that this comparison does not limit."""

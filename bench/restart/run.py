@@ -31,7 +31,7 @@ from bench.restart.oracle import (
     wait_until_attached,
 )
 from neuro.native import Slab
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 SHARED_MEMORY = Path("/dev/shm")
 SPEED, KILLS = "Recovery time", "`kill -9` under load"

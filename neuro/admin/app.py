@@ -29,7 +29,7 @@ from neuro.admin.openapi import make_document
 from neuro.admin.routing import Access, Json, Router
 from neuro.admin.session_store import SessionStore
 from neuro.admin.static_files import make_static_routes
-from neuro.http.hostname_classification import is_allowed_host
+from neuro.engine.http.hostname_classification import is_allowed_host
 from neuro.server.reports.node_status import describe_live
 
 _CONTENT_SECURITY_POLICY = (

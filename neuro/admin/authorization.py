@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING
 
 from starlette.responses import JSONResponse, Response
 
-from neuro.http.hostname_classification import is_direct
-from neuro.units import Address
+from neuro.engine.http.hostname_classification import is_direct
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from starlette.requests import Request
 
     from neuro.admin.session_store import Session
-    from neuro.http.bearer_auth import Tokens
+    from neuro.engine.http.bearer_auth import Tokens
 
 ACTION_HEADER = "x-neurocache-action"
 """CSRF protection header. It forces a CORS preflight on cross-origin requests, which is denied."""

@@ -5,13 +5,13 @@ from typing import Annotated
 from pydantic import Field, Strict
 
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
-from neuro.explain.reason_codes import REASONS
-from neuro.proxy.explain_query_parser import (
+from neuro.explain.query_parser import (
     HEADERS_MAX,
     ExplainInvalid,
     ExplainQuery,
     parse_explain_query,
 )
+from neuro.explain.reason_codes import REASONS
 from neuro.telemetry.schemas.explain import ExplainResponse, Reasons
 
 router = Router(ExplainInvalid.code)

@@ -9,8 +9,8 @@ from pydantic import Field
 
 from neuro.admin.routing import Access, ApiError, Json, RawBody, RequestModel, Router, Services
 from neuro.errors import NeuroCacheError
-from neuro.prefetch.model_sync import ModelSync
-from neuro.prefetch.predictors.model_card import MODEL_BYTES_MAX, ModelInvalid
+from neuro.learning.prefetch.model_sync import ModelSync
+from neuro.learning.prefetch.predictors.model_card import MODEL_BYTES_MAX, ModelInvalid
 from neuro.server.reports.services import NodeServices
 from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel, ModelList, ShownModel
 

@@ -8,7 +8,7 @@ from pydantic import Field
 
 from neuro.admin.explain_routes import ExplainRequest
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router, Services
-from neuro.proxy.explain_query_parser import ExplainInvalid
+from neuro.explain.query_parser import ExplainInvalid
 from neuro.telemetry.schemas.prediction import Forgotten, Patterns, Prediction, Successors
 
 PATTERNS_DEFAULT: Final = 20

@@ -5,8 +5,8 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from neuro.admin.routing import Access, Actor, ApiError, Json, RequestModel, Router, Services
-from neuro.cache.purge_rule import SELECTORS_MAX, PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
+from neuro.engine.cache.purge_rule import SELECTORS_MAX, PurgeInvalid
 from neuro.purge.request_parser import BODY_BYTES_MAX, parse_selectors
 from neuro.telemetry.schemas.cache import PurgeReport
 

@@ -18,11 +18,11 @@ import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from neuro.admin.app import SecurityMiddleware, make_app
-from neuro.fd_limits import cap_connections
-from neuro.http.bearer_auth import Tokens
-from neuro.listener import bind_listener
-from neuro.local_node_discovery import discovery_address
-from neuro.units import Address
+from neuro.engine.http.bearer_auth import Tokens
+from neuro.util.fd_limits import cap_connections
+from neuro.util.listener import bind_listener
+from neuro.util.local_node_discovery import discovery_address
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Generator
@@ -186,7 +186,7 @@ class AdminServer:
 
     async def _start_discovery(self, listener: socket.socket, tokens: Tokens) -> None:
         """Publish the path of the token file to `ctl` on this host; see
-        `neuro.local_node_discovery`.
+        `neuro.util.local_node_discovery`.
         """
         path = os.fsencode(tokens.own_file)
 

@@ -19,7 +19,7 @@ from neuro.admin.authorization import (
 from neuro.admin.routing import Access, ApiError, Json, RequestModel, Router
 from neuro.admin.session_store import CODE_TTL_S, SESSION_TTL_S
 from neuro.telemetry.schemas.sessions import Code, Opened, Session
-from neuro.units import Address
+from neuro.util.units import Address
 
 BODY_BYTES_MAX: Final = 1_024
 _HINT: Final = (

@@ -16,9 +16,9 @@ from neuro.admin.routing import (
     Router,
     Services,
 )
-from neuro.learning.agent import FILE_BYTES_MAX, WeightsInvalid
+from neuro.learning.ppo.agent import FILE_BYTES_MAX, WeightsInvalid
+from neuro.learning.tuning.core.knobs import KnobInvalid
 from neuro.telemetry.schemas.tuning import Policy
-from neuro.tuning.core.knobs import KnobInvalid
 
 router = Router(KnobInvalid.code)
 

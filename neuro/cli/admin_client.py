@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from neuro.cli.admin_token_lookup import read_own_token, read_token
 from neuro.errors import AdminError, AdminRejected, AdminTimeout, AdminUnreachable
-from neuro.units import Address, format_duration_ms
+from neuro.util.units import Address, format_duration_ms
 
 if TYPE_CHECKING:
     import http.client

@@ -6,10 +6,10 @@ import os
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import AdminRejected
-from neuro.local_node_discovery import find_local_node
+from neuro.util.local_node_discovery import find_local_node
 
 if TYPE_CHECKING:
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 TOKEN_BYTES_MAX: Final = 4_096
 

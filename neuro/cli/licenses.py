@@ -6,7 +6,7 @@ from typing import Final
 
 from neuro.cli import exit_codes
 from neuro.cli.typer_extensions import App, fail
-from neuro.ml_runtime_loader import find_ml_directory
+from neuro.util.ml_runtime_loader import find_ml_directory
 
 FILE_NAME: Final = "THIRD_PARTY_NOTICES.txt"
 

@@ -64,7 +64,7 @@ class _RootGroup(Group):
             "ctl": "ctl.subcommand_table",
             "config": "local.config",
             "doctor": "local.doctor",
-            "info": "local.paths_and_addresses",
+            "info": "local.info",
             "test": "test.subcommand_table",
         },
         "About": {"licenses": "licenses"},
@@ -134,7 +134,8 @@ def run_train_job(
 
     `ctl` starts its training processes this way.
     """
-    module = importlib.import_module(f"neuro.train.{job}.job")  # May load PyTorch.
+    package = {"gpt": "neuro.learning.gpt", "policy": "neuro.learning.train.policy"}[job]
+    module = importlib.import_module(f"{package}.job")  # May load PyTorch.
     raise typer.Exit(int(module.main(args or [])))
 
 

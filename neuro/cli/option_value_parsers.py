@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from neuro.errors import UnitError
-from neuro.units import Address, complete_address, format_duration_ms, parse_duration_ms
+from neuro.util.units import Address, complete_address, format_duration_ms, parse_duration_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 
 def parser_for(parse: Callable[[str], Any], name: str = "text") -> Callable[[Any], Any]:
-    """Adapt a parser of `neuro.units`. Help shows `name` as the type of an argument."""
+    """Adapt a parser of `neuro.util.units`. Help shows `name` as the type of an argument."""
 
     def convert(value: Any) -> Any:
         try:

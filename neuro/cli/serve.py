@@ -22,9 +22,9 @@ from neuro.cli import exit_codes
 from neuro.cli.error_output import escaping_output, print_detail, print_error
 from neuro.cli.typer_extensions import App, Command, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.flags_and_env_vars import SET_FLAG, SITE_FLAG, render_sites
 from neuro.config.load import EffectiveValue, find_key_error
 from neuro.config.option_declaration import COMMON
+from neuro.config.overrides import SET_FLAG, SITE_FLAG, render_sites
 from neuro.config.value_types import BOOLEAN, ORIGIN_URL
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
 

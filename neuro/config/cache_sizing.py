@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from neuro.units import format_size_bytes, format_size_rounded
+from neuro.util.units import format_size_bytes, format_size_rounded
 
 _MIB: Final = 1 << 20
 

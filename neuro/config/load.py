@@ -17,13 +17,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from neuro.config.flags_and_env_vars import (
+from neuro.config.key_lines import find_key_lines, find_nearest_line
+from neuro.config.overrides import (
     KNOWN_VARIABLES,
     SITE_FLAG,
     render_sites,
     resolve_arguments,
 )
-from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.revision import SharedText, is_shared, load_saved_revision, read_text
 from neuro.config.rule_sources import RuleLocator, SitesText
 from neuro.config.schema import OPTIONS, SECTIONS, Config
@@ -37,8 +37,8 @@ from neuro.config.sites.site_loader import (
     read_sites,
 )
 from neuro.config.validation import find_conflicts
-from neuro.config_paths import CONFIG_VARIABLE, default_files
 from neuro.errors import ConfigError, UnitError
+from neuro.util.config_paths import CONFIG_VARIABLE, default_files
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

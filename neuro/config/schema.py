@@ -38,7 +38,7 @@ from neuro.config.value_types import (
     SIZE,
     choice,
 )
-from neuro.units import Address
+from neuro.util.units import Address
 
 _MIB = 1 << 20
 _GIB = 1 << 30

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.config.option_declaration import Values
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 _MS_PER_S = 1_000
 _EXTRA_BINDS_MAX = 8  # Mirrors `count_max` in zig/src/engine/listeners.zig.

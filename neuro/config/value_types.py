@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlsplit
 
-from neuro import units
 from neuro.errors import UnitError
+from neuro.util import units
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final, cast
 
 from neuro.dns.peer_probes import WILDCARD_ADDRESSES
 from neuro.dns.zone.responder import RateLimiter, get_network_prefix
-from neuro.fd_limits import cap_connections
-from neuro.listener import Listener, bind_listener
+from neuro.util.fd_limits import cap_connections
+from neuro.util.listener import Listener, bind_listener
 
 if TYPE_CHECKING:
     from neuro.dns.zone.responder import Responder
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 ITERATION_BUDGET_BYTES: Final = 2_048
 """Query bytes handled per event loop iteration, about 1 ms of work. Applies to each UDP socket, and

@@ -11,7 +11,7 @@ import contextlib
 import socket
 from typing import TYPE_CHECKING, Final
 
-from neuro.units import Address
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

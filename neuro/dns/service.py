@@ -31,8 +31,8 @@ from neuro.dns.zone.geo_routing import GeoIpDatabase, GeoRouter
 from neuro.dns.zone.node_health import LIVE, Host, Report
 from neuro.dns.zone.responder import Responder, Zone
 from neuro.errors import NeuroCacheError
-from neuro.listener import describe_bind_error
-from neuro.tasks import keep_running
+from neuro.util.listener import describe_bind_error
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.config.sections.dns import ZoneConfig
     from neuro.telemetry.schemas.status import Dns, ZoneNode
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 POLL_INTERVAL_S: Final = 0.25
 PUBLISH_TIMEOUT_S: Final = 25.0

@@ -1,4 +1,6 @@
-"""Bridge between the native edge engine (Zig) and the Python event loop.
+"""Python bindings of the engine. Requests are served by the Zig code in zig/src, not here.
 
-It has the engine's settings, the encoding of its messages, its queries and its access records.
+`settings` configures the engine. `event_dispatcher` reads its events, and passes on its `queries`
+and the requests for the node's own endpoints, each as a `client_exchange`. `storage` wraps the
+slab, `cache` the cache keys and stored responses, and `http` the HTTP parsers and caching rules.
 """

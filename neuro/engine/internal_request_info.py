@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.key import url_of
+from neuro.engine.cache.key import url_of
 
 if TYPE_CHECKING:
     from neuro.native import RequestEvent
@@ -34,7 +34,7 @@ class RequestInfo:
     is_relayed: bool = False
     minor_version: int = 1
     decision: object = field(default=None, compare=False, repr=False)
-    """Kept for `neuro.rules.site_rules.SiteRules.decide`."""
+    """Kept for `neuro.sites.site_rules.SiteRules.decide`."""
 
 
 def make_anonymous_request(key: bytes) -> RequestInfo:

@@ -24,10 +24,10 @@ from neuro.config.sites.origins import (
 )
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import Network
-from neuro.http.bearer_auth import Tokens
-from neuro.http.hostname_classification import has_public_name, host_of, is_numeric
-from neuro.invariants import check
-from neuro.units import Address
+from neuro.engine.http.bearer_auth import Tokens
+from neuro.engine.http.hostname_classification import has_public_name, host_of, is_numeric
+from neuro.util.invariants import check
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -176,7 +176,7 @@ class OriginsSettings:
 class SiteSettings:
     """Effective settings of one site, after inheriting from the node's sections.
 
-    `neuro.rules.cache_rules_hash` hashes several attributes by name if they differ from their
+    `neuro.sites.cache_rules_hash` hashes several attributes by name if they differ from their
     defaults here. The hash is stored with cached objects, so those names and defaults must not
     change.
     """
@@ -185,7 +185,7 @@ class SiteSettings:
     routes: tuple[OriginsSettings, ...] = ()  # The origins of each rule in `rules.route`.
     hosts: tuple[str, ...] = ()
     rules: SiteConfig | None = None  # None applies only RFC 9111. Its hosts replace `hosts`.
-    profile: str = "strict"  # Or "permissive"; see neuro.rules.site_policy_builder.
+    profile: str = "strict"  # Or "permissive"; see neuro.sites.site_policy_builder.
     default_ttl_s: int = 0  # See docs/development/decisions/0011.
     negative_ttl_s: int = 0
     heuristic_percent: int = 10  # Of the time since `Last-Modified`; 0 disables the heuristic.
@@ -193,7 +193,7 @@ class SiteSettings:
     adaptive_ttl: bool = False  # Derive the heuristic TTL from the request rate.
     outdated_one_in: int = 0  # Default staleness budget, as 1 in N responses; 0 disables it.
     stale_when_disconnected_s: int = 86_400
-    checks_content_type: bool = False  # See neuro.http.caching.cache_deception.
+    checks_content_type: bool = False  # See neuro.engine.http.caching.cache_deception.
     object_bytes_max: int = 100 * MIB  # Larger responses are not stored as one object.
     slice_bytes: int = 0  # Slice size for large responses and range requests; 0 disables slicing.
     ignore_request_cache_control: bool = True  # Clients cannot force origin requests.

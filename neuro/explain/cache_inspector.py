@@ -6,18 +6,18 @@ from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.cache import EntryMalformed, StoredResponse, variant_key
-from neuro.cache.key import KEY_BYTES_MAX
 from neuro.engine.abi_constants import Control
+from neuro.engine.cache import EntryMalformed, StoredResponse, variant_key
+from neuro.engine.cache.key import KEY_BYTES_MAX
+from neuro.engine.http.caching.vary import best_language, is_language_match
 from neuro.errors import InvalidHeaderError
-from neuro.http.caching.vary import best_language, is_language_match
 from neuro.native import call_caching_rule, slice_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from neuro.cache import CacheRequest
-    from neuro.cache.reply import Reply
+    from neuro.engine.cache import CacheRequest
+    from neuro.engine.cache.reply import Reply
     from neuro.native import Engine, Slab
 
 LANGUAGE_VARIANTS_MAX: Final = 32

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.outcome import WORDS, Outcome
+from neuro.engine.cache.outcome import WORDS, Outcome
 from neuro.explain.reason_codes import REASONS
 
 if TYPE_CHECKING:

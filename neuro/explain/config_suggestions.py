@@ -9,12 +9,12 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.http.caching.cache_control import RULE_FIELD, response_directives
+from neuro.engine.http.caching.cache_control import RULE_FIELD, response_directives
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.cache.http_messages import StoredResponse
+    from neuro.engine.cache.http_messages import StoredResponse
 
 _NO_LIFETIME: Final = ("no-explicit-freshness", "no-freshness-no-validator")
 _USUAL_STATUS: Final = 200

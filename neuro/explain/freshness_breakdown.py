@@ -1,8 +1,9 @@
 """Step-by-step breakdown of a cached response's age and TTL, for display.
 
-The totals are computed by `neuro.http.caching.freshness` and `neuro.cache.http_messages`. This
-module only reconstructs their terms, and a test checks that the terms add up. The Age header is not
-stored, so its value is derived when it affected the result.
+The totals are computed by `neuro.engine.http.caching.freshness` and
+`neuro.engine.cache.http_messages`. This module only reconstructs their terms, and a test checks
+that the terms add up. The Age header is not stored, so its value is derived when it affected the
+result.
 
 Source: RFC 9111 sections 4.2, 4.2.1 and 4.2.3; RFC 5861.
 """
@@ -11,12 +12,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.http.caching.cache_control import RULE_FIELD
-from neuro.http.caching.freshness import BY_REQUESTS, single_date_s
+from neuro.engine.http.caching.cache_control import RULE_FIELD
+from neuro.engine.http.caching.freshness import BY_REQUESTS, single_date_s
 
 if TYPE_CHECKING:
-    from neuro.cache.http_messages import StoredResponse
-    from neuro.cache.site_cache_settings import SharedCachePolicy
+    from neuro.engine.cache.http_messages import StoredResponse
+    from neuro.engine.cache.site_cache_settings import SharedCachePolicy
 
 _APPARENT: Final = "max(0, response_time - date)"
 _CLOCK_SKEW: Final = "ignored as clock skew: the origin's clock is this far behind this node's"

@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING, cast
 
 from neuro.config.rule_sources import RuleLocator
 from neuro.config.sites.conditions import ALL_PATHS
+from neuro.engine.http.caching.cache_control import RULE_FIELD
 from neuro.engine.internal_request_info import make_anonymous_request
-from neuro.http.caching.cache_control import RULE_FIELD
 from neuro.images.image_queries import RESULT_HEADER, parse_variant
-from neuro.rules.compiler import Row
-from neuro.rules.condition_encoding import PathMode
-from neuro.rules.rule_table import ConditionList
+from neuro.sites.compiler import Row
+from neuro.sites.condition_encoding import PathMode
+from neuro.sites.rule_table import ConditionList
 
 if TYPE_CHECKING:
-    from neuro.cache import CacheRequest, StoredResponse
     from neuro.config.sites.schema import SiteConfig
+    from neuro.engine.cache import CacheRequest, StoredResponse
     from neuro.engine.internal_request_info import RequestInfo
-    from neuro.rules.rule_table import Decision, SyntheticResponse
+    from neuro.sites.rule_table import Decision, SyntheticResponse
     from neuro.telemetry.schemas.explain import ExplainedRule, RulePosition
 
 

@@ -1,8 +1,8 @@
 """Dry run of a request: the cache state of a URL and how the node would serve it now.
 
-The decision comes from the engine's own functions (`neuro.cache.request_plan`). `reason_codes` has
-the rule texts and `freshness_breakdown` the age calculation. A dry run fetches nothing and does not
-count against any limit.
+The decision comes from the engine's own functions (`neuro.engine.cache.request_plan`).
+`reason_codes` has the rule texts and `freshness_breakdown` the age calculation. A dry run fetches
+nothing and does not count against any limit.
 """
 
 from __future__ import annotations
@@ -11,11 +11,20 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache import CacheRequest
-from neuro.cache.http_messages import AUTHORIZED_OK, SOFT_PURGED
-from neuro.cache.key import OBJECT_PREFIX, SITE_PREFIXES, has_implicit_vary, object_key, url_of
-from neuro.cache.reply import build_reply
-from neuro.cache.request_plan import Action, Plan, list_validators, plan_request
+from neuro.engine.cache import CacheRequest
+from neuro.engine.cache.http_messages import AUTHORIZED_OK, SOFT_PURGED
+from neuro.engine.cache.key import (
+    OBJECT_PREFIX,
+    SITE_PREFIXES,
+    has_implicit_vary,
+    object_key,
+    url_of,
+)
+from neuro.engine.cache.reply import build_reply
+from neuro.engine.cache.request_plan import Action, Plan, list_validators, plan_request
+from neuro.engine.http.caching.vary import selecting_values
+from neuro.engine.http.headers import Headers
+from neuro.engine.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.cache_inspector import SLICES_MAX
 from neuro.explain.config_suggestions import (
@@ -25,30 +34,26 @@ from neuro.explain.config_suggestions import (
 )
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.matched_rules import add_locations, describe_image_rule, describe_rules
+from neuro.explain.query_parser import ExplainQuery
 from neuro.explain.reason_codes import get_rule
-from neuro.http.caching.vary import selecting_values
-from neuro.http.headers import Headers
-from neuro.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.native import call_caching_rule, remove_dot_segments
-from neuro.proxy.explain_query_parser import ExplainQuery
-from neuro.rules.compiler import Tag
+from neuro.sites.compiler import Tag
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.cache import StoredResponse
-    from neuro.clock import Clock
     from neuro.config import LoadedConfig
     from neuro.config.sites.bucket import BucketConfig
+    from neuro.engine.cache import StoredResponse
     from neuro.engine.cache_locks import CacheLocks
     from neuro.explain.cache_inspector import CacheInspector, LookupResult
     from neuro.overload.admission_registry import AdmissionRegistry
-    from neuro.proxy.cache_decision_log import Decision, DecisionLog
-    from neuro.proxy.site import Site
-    from neuro.proxy.site_table import SiteTable
     from neuro.purge.history import PurgeHistory
-    from neuro.rules.rule_table import Decision as RuleDecision
+    from neuro.sites.cache_decision_log import Decision, DecisionLog
+    from neuro.sites.rule_table import Decision as RuleDecision
+    from neuro.sites.site import Site
+    from neuro.sites.site_table import SiteTable
     from neuro.telemetry.schemas.explain import (
         Advice,
         CacheEvent,
@@ -61,6 +66,7 @@ if TYPE_CHECKING:
         StoredVariant,
     )
     from neuro.telemetry.schemas.explain import Decision as DecisionDocument
+    from neuro.util.clock import Clock
 
 
 _STORABILITY_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "FROM-PEER")

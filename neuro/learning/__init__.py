@@ -1,9 +1,9 @@
-"""The PPO agent, which learns a node's per-object decisions from their outcomes.
+"""Prediction and learning: what a node prefetches, retains and serves stale.
 
-Each decision has two actions, to act or not, and is a one-step episode. Its outcome reveals the
-reward of both actions, so the agent never explores on clients. `learner` learns one decision and
-compares itself with that decision's baseline policy. `agent` holds a node's learners and saves
-them. The packages that make the decisions supply the features and the outcomes.
+`gpt` has the GPT-2 model that predicts the next request, with its training loop and ONNX export.
+`ppo` has the agent that learns per-object decisions online, and its reference in torch. `prefetch`
+runs the predictors and fetches their candidates, `stale` enforces the staleness budget, and
+`tuning` adjusts both at run time. `train` simulates a cache for offline training and evaluation.
 
-`neuro.train.ppo_reference` states the algorithm in torch.
+A node never imports torch. Only `gpt` and `ppo.reference` do, in separate processes.
 """

@@ -1,7 +1,7 @@
 """Admission control for one origin: concurrency slots, queue timeouts and counters.
 
 The limit comes from `concurrency_limit` and the order from `priority`. The queue is the one used
-for origin connections (`neuro.upstream.fair_queue`).
+for origin connections (`neuro.origins.fair_queue`).
 
 A slot is held only until the response headers arrive, so slow readers cannot occupy it. Under
 normal load, requests are only counted and timed.
@@ -20,19 +20,19 @@ import logging
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Protocol
 
+from neuro.engine.http.headers import Headers
 from neuro.errors import RequestShed
-from neuro.http.headers import Headers
+from neuro.origins.client_networks import ClientCounts, networks_of
 from neuro.overload.client_history import ExpiringMap
 from neuro.overload.concurrency_limit import ConcurrencyLimiter
-from neuro.upstream.client_networks import ClientCounts, networks_of
 
 if TYPE_CHECKING:
-    from neuro.clock import Clock
     from neuro.engine.internal_request_info import AnyRequest
+    from neuro.origins.client_networks import Networks
+    from neuro.origins.fair_queue import FairQueue
     from neuro.overload.client_history import ClientHistory
     from neuro.overload.priority_class import Priority
-    from neuro.upstream.client_networks import Networks
-    from neuro.upstream.fair_queue import FairQueue
+    from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")
 

@@ -19,18 +19,18 @@ from neuro.overload.admission import AdmissionController
 from neuro.overload.client_history import ClientHistory
 from neuro.overload.priority_classifier import PriorityClassifier
 from neuro.overload.verified_bots import BotVerifier
-from neuro.tasks import keep_running
 from neuro.telemetry.schemas.overload import OverloadCounts
 from neuro.telemetry.stat_declarations import copy_stats
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
-    from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessFeed
-    from neuro.rules.site_rules import SiteRules
+    from neuro.sites.site_rules import SiteRules
     from neuro.telemetry.schemas.overload import OriginOverload, Overload, OverloadMode
+    from neuro.util.clock import Clock
 
 FILE_NAME: Final = "baseline-latency"
 SAVE_INTERVAL_S: Final = 60.0

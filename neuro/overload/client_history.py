@@ -17,13 +17,13 @@ import struct
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from neuro.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
-from neuro.upstream.client_networks import networks_of
+from neuro.engine.http.proxying.ignored_cookies import OWN_COOKIE_PREFIX
+from neuro.origins.client_networks import networks_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.clock import Clock
+    from neuro.util.clock import Clock
 
 T = TypeVar("T")
 

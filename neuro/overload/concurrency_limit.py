@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.clock import Clock
+    from neuro.util.clock import Clock
 
 SLOW_FACTOR: Final = 2.0
 """Multiple of the baseline latency that counts as slow. Pages normally differ by this much."""

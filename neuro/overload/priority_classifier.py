@@ -13,10 +13,10 @@ import re
 from typing import TYPE_CHECKING, Final, cast
 
 from neuro.config.sites.conditions import Conditions
+from neuro.engine.http.headers import Headers
+from neuro.engine.http.proxying.ignored_cookies import parse_cookies
+from neuro.engine.http.proxying.implicit_vary import GROUPS
 from neuro.engine.internal_request_info import is_background_request
-from neuro.http.headers import Headers
-from neuro.http.proxying.ignored_cookies import parse_cookies
-from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.overload.admission import Admission
 from neuro.overload.client_history import (
     EARLIEST_RETRY_S,
@@ -27,8 +27,8 @@ from neuro.overload.client_history import (
 )
 from neuro.overload.priority_class import Priority, PriorityClass
 from neuro.overload.verified_bots import find_domains
-from neuro.rules.condition_encoding import PathMode
-from neuro.rules.rule_table import ConditionList
+from neuro.sites.condition_encoding import PathMode
+from neuro.sites.rule_table import ConditionList
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from neuro.overload.admission import AdmissionController
     from neuro.overload.client_history import ClientHistory
     from neuro.overload.verified_bots import BotVerifier
-    from neuro.rules.site_rules import SiteRules
+    from neuro.sites.site_rules import SiteRules
 
 NEW_PAGE_S: Final = 1.0
 PAGE_S: Final = 5.0

@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, NamedTuple
 from neuro.engine.abi_constants import PackedReader, encode
 from neuro.engine.internal_request_info import ANONYMOUS_ADDRESS, RequestInfo
 from neuro.errors import RequestShed, UpstreamBusy
+from neuro.origins.fair_queue import SlotHolder
 from neuro.overload.admission import Admission
 from neuro.overload.waiting_page import make_shed_response, record_shed
-from neuro.upstream.fair_queue import SlotHolder
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.engine.internal_request_info import AnyRequest
     from neuro.engine.queries import Queries, Query
+    from neuro.origins.connection_slots import ConnectionSlots
     from neuro.overload.priority_classifier import PriorityClassifier
-    from neuro.upstream.connection_slots import ConnectionSlots
 
 
 class _SlotRequest(NamedTuple):

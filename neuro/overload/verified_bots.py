@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.overload.client_history import DAY_S, ExpiringMap
 
 if TYPE_CHECKING:
-    from neuro.clock import Clock
+    from neuro.util.clock import Clock
 
 DOMAINS: Final = {
     # googleusercontent.com is excluded, because any cloud customer gets a name there.

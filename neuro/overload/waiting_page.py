@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.overload.client_history import DAY_S, JS_CHECK_COOKIE, QUEUE_COOKIE, RETRY_AFTER_S
 
 if TYPE_CHECKING:
-    from neuro.http.headers import Header
+    from neuro.engine.http.headers import Header
     from neuro.overload.admission import Admission
 
 REASON_WAITING_PAGE: Final = "overload-waiting-page"

@@ -16,7 +16,7 @@ from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
 from neuro.peers.node_requests import ACCESS_LOG_PATH, PEER_HEADER, format_peer_header
 from neuro.telemetry.access_log_tail import HEARTBEAT_INTERVAL_S, TapInvalid
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping

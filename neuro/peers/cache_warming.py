@@ -14,11 +14,11 @@ import struct
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cache import Outcome
-from neuro.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.access_log_feed import RECORD_BYTES
 from neuro.engine.background_fetches import FetchOutcome
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.key import SITE_PREFIXES, has_implicit_vary, primary_of
 from neuro.errors import UpstreamError
 from neuro.peers.node_requests import POPULAR_KEYS_PATH
 

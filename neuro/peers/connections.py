@@ -16,15 +16,15 @@ from typing import TYPE_CHECKING, Final
 from neuro import native
 from neuro.engine.abi_constants import FetchCommand
 from neuro.engine.settings import OriginMember, OriginSettings, UpstreamTimeouts
-from neuro.fd_limits import cap_connections
-from neuro.upstream.clock_skew import ClockSkewMonitor
-from neuro.upstream.pool import OriginPool
+from neuro.origins.clock_skew import ClockSkewMonitor
+from neuro.origins.pool import OriginPool
+from neuro.util.fd_limits import cap_connections
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from neuro.upstream.pool import Upstreams
+    from neuro.origins.pool import Upstreams
 
 _log = logging.getLogger("neuro.edge")
 

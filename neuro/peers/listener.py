@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 
 from neuro.cluster.pki.ca import CertificateError, is_witness, read_identity
 from neuro.errors import StartError
-from neuro.listener import bind_listener, describe_bind_error
 from neuro.peers.connections import PeerRejected
 from neuro.peers.service import PeerServiceParts
-from neuro.units import format_address
+from neuro.util.listener import bind_listener, describe_bind_error
+from neuro.util.units import format_address
 
 if TYPE_CHECKING:
     import asyncio
 
     from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
 

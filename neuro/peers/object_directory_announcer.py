@@ -20,22 +20,22 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from neuro import native
-from neuro.cache.key import OBJECT_PREFIX
 from neuro.cluster.metadata.control_plane_interfaces import Announcement, hash_key
+from neuro.engine.cache.key import OBJECT_PREFIX
 from neuro.errors import NativeError, SlabError
 from neuro.peers.object_announcement_policy import (
     LARGE_BYTES,
     PopularKeys,
     compute_batch_interval_s,
 )
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from neuro.cluster.metadata.control_plane_interfaces import Membership, Metadata
+    from neuro.engine.storage import ObjectStore
     from neuro.native import Object
-    from neuro.storage import ObjectStore
 
 _log = logging.getLogger("neuro.edge")
 

@@ -11,7 +11,7 @@ import socket
 import struct
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

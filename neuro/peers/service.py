@@ -14,12 +14,12 @@ from dataclasses import astuple, dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
-from neuro.cache import Outcome
-from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.abi_constants import Control, PackedReader, encode
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.rendezvous_hash import rank_nodes
+from neuro.engine.http.headers import Headers
 from neuro.errors import UpstreamError
-from neuro.http.headers import Headers
 from neuro.peers.connections import PeerCertificates, PeerPool, read_file_stamps
 from neuro.peers.node_requests import (
     ACCESS_LOG_PATH,
@@ -28,25 +28,25 @@ from neuro.peers.node_requests import (
     format_peer_header,
 )
 from neuro.peers.settings import SharingRules
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
     from pathlib import Path
 
-    from neuro.clock import Clock
     from neuro.cluster.metadata.control_plane_interfaces import ControlPlane
+    from neuro.engine.client_exchange import ClientExchange
+    from neuro.engine.http.headers import Header
     from neuro.engine.queries import Queries, Query
     from neuro.engine.settings import OriginsSettings
-    from neuro.http.headers import Header
+    from neuro.origins.client import UpstreamResponse
+    from neuro.origins.origin_set import OriginSet
+    from neuro.origins.pool import Upstreams
     from neuro.peers.node_requests import Operation
     from neuro.peers.topology import Topology
-    from neuro.proxy.cache_decision_log import DecisionLog
-    from neuro.proxy.client_exchange import ClientExchange
-    from neuro.upstream.client import UpstreamResponse
-    from neuro.upstream.origin_set import OriginSet
-    from neuro.upstream.pool import Upstreams
+    from neuro.sites.cache_decision_log import DecisionLog
+    from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")
 

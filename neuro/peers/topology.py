@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro.peers.round_trips import measure_round_trips
-from neuro.units import format_address
+from neuro.util.units import format_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from neuro.cluster.metadata.control_plane_interfaces import Metadata
     from neuro.config import Config
     from neuro.engine.access_log_feed import AccessFeed
+    from neuro.engine.storage import ObjectStore
     from neuro.peers.cache_warming import PeerCopier
     from neuro.peers.service import PeerService
-    from neuro.storage import ObjectStore
 
 POLL_S: Final = 0.05
 

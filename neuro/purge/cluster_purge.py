@@ -18,8 +18,8 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
-from neuro.cache.purge_rule import Purge, Selector, SelectorKind
-from neuro.tasks import keep_running
+from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.purge_rule import SelectorKind
 from neuro.engine.abi_constants import Control, encode
+from neuro.engine.cache.purge_rule import SelectorKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cache.purge_rule import Purge
+    from neuro.engine.cache.purge_rule import Purge
     from neuro.native import Engine
 
 RECENT_MAX: Final = 32

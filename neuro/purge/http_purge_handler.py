@@ -8,26 +8,26 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from neuro.cache import Outcome
-from neuro.cache.purge_rule import PurgeInvalid
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, PurgeUncertain
 from neuro.config.sites.conditions import Conditions
-from neuro.http.caching.cache_status import CacheStatus
-from neuro.http.proxying.request_header_classification import is_proxy_header
-from neuro.proxy.synthetic_responses import send_text, text_headers
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.purge_rule import PurgeInvalid
+from neuro.engine.http.caching.cache_status import CacheStatus
+from neuro.engine.http.proxying.request_header_classification import is_proxy_header
+from neuro.engine.synthetic_responses import send_text, text_headers
 from neuro.purge.purger import PurgeBusy
 from neuro.purge.request_parser import parse_method
-from neuro.rules.condition_encoding import PathMode
-from neuro.rules.rule_table import ConditionList
+from neuro.sites.condition_encoding import PathMode
+from neuro.sites.rule_table import ConditionList
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from neuro.clock import Clock
     from neuro.config.sites.site_value_types import Network
-    from neuro.http.bearer_auth import Tokens
-    from neuro.proxy.client_exchange import ClientExchange
+    from neuro.engine.client_exchange import ClientExchange
+    from neuro.engine.http.bearer_auth import Tokens
     from neuro.purge.purger import Purger
+    from neuro.util.clock import Clock
 
 
 def _match_networks(networks: Iterable[Network]) -> ConditionList:

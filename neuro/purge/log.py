@@ -13,9 +13,9 @@ import struct
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.purge_rule import Purge, PurgeInvalid, Selector, SelectorKind
+from neuro.engine.cache.purge_rule import Purge, PurgeInvalid, Selector, SelectorKind
+from neuro.engine.storage import PurgeJournal, PurgeRecord
 from neuro.errors import SlabFull
-from neuro.storage import PurgeJournal, PurgeRecord
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

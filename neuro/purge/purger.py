@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.purge_rule import (
+from neuro.engine.cache.purge_rule import (
     SELECTORS_MAX,
     PackedRules,
     Purge,
@@ -33,17 +33,17 @@ from neuro.cache.purge_rule import (
 )
 from neuro.purge.cluster_purge import ClusterPurges
 from neuro.purge.log import GENERATION_ANY, LoggedPurge, PurgeJob
-from neuro.tasks import finish_in_thread, keep_running
+from neuro.util.tasks import finish_in_thread, keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from neuro.clock import Clock
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
+    from neuro.engine.storage import ObjectStore
     from neuro.purge.history import PurgeHistory
     from neuro.purge.log import LocalPurgeLog
-    from neuro.storage import ObjectStore
     from neuro.telemetry.schemas.cache import PurgeReport as PurgeReportDocument
+    from neuro.util.clock import Clock
 
 _log = logging.getLogger("neuro.edge")
 _audit = logging.getLogger("neuro.audit")
@@ -263,7 +263,7 @@ class Purger:
     def block_rules(self, digest: bytes) -> None:
         """Prevent requests that still run under a rolled-back configuration from storing responses.
 
-        `digest` is the hash of that configuration's rules (`neuro.rules.cache_rules_hash`).
+        `digest` is the hash of that configuration's rules (`neuro.sites.cache_rules_hash`).
         """
         self._history.block_rules(digest)
 

@@ -6,20 +6,20 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.purge_rule import (
+from neuro.engine.cache.purge_rule import (
     SELECTORS_MAX,
     PurgeInvalid,
     Selector,
     SelectorKind,
     parse_selector,
 )
-from neuro.http.caching.surrogate_headers import parse_tags
-from neuro.rules.application_tags import make_all_tag, make_overflow_tag
+from neuro.engine.http.caching.surrogate_headers import parse_tags
+from neuro.sites.application_tags import make_all_tag, make_overflow_tag
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.http.headers import Headers
+    from neuro.engine.http.headers import Headers
 
 BODY_BYTES_MAX: Final = 4 << 20
 SOFT: Final = b"neurocache-purge-soft"

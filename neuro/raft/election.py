@@ -10,13 +10,13 @@ Source: dissertation sections 3.4, 3.6.1, 4.2.3, 6.2, 9.6.
 
 from __future__ import annotations
 
-from neuro.invariants import check
 from neuro.raft import leader_actions, quorum, read_index
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import PreVote, PreVoteReply, RequestVote, VoteReply
 from neuro.raft.progress import Inflight, Progress
 from neuro.raft.quorum import VoteResult
 from neuro.raft.types import NO_NODE, EntryKind, NodeId, Term
+from neuro.util.invariants import check
 
 
 def become_follower(core: Core, term: Term, leader: NodeId) -> None:

@@ -1,6 +1,7 @@
 """Errors that callers of the Raft core must handle, and their codes on the wire.
 
-Broken invariants do not use these classes: they stop the process through `neuro.invariants.check`.
+Broken invariants do not use these classes: they stop the process through
+`neuro.util.invariants.check`.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from __future__ import annotations
 import dataclasses
 from typing import TYPE_CHECKING, TypeVar
 
-from neuro.invariants import check
+from neuro.util.invariants import check
 
 if TYPE_CHECKING:
     from collections.abc import Callable

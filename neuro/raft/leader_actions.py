@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from neuro.invariants import check
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import Heartbeat
 from neuro.raft.types import Entry, EntryKind, LogIndex
+from neuro.util.invariants import check
 
 
 def append_as_leader(core: Core, kind: EntryKind, payloads: Sequence[bytes]) -> LogIndex:

@@ -10,8 +10,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 
-from neuro.invariants import check
 from neuro.raft.types import ENTRY_OVERHEAD_BYTES, Entry, LogIndex, Term
+from neuro.util.invariants import check
 
 
 class LogStore:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeVar
 
-from neuro.invariants import check
 from neuro.raft import (
     dispatch,
     election,
@@ -30,6 +29,7 @@ from neuro.raft.options import Options
 from neuro.raft.progress import PeerStatus, ProgressState
 from neuro.raft.ready import Leadership, Ready
 from neuro.raft.types import NO_NODE, HardState, LogIndex, NodeId, RequestId, SnapshotMeta, Term
+from neuro.util.invariants import check
 
 ItemT = TypeVar("ItemT")
 _LEADER_TICK_STEPS: Final = (

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from neuro.invariants import check
+from neuro.util.invariants import check
 
 
 @dataclass(frozen=True, slots=True)

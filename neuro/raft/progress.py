@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from neuro.invariants import check
 from neuro.raft.types import LogIndex, NodeId
+from neuro.util.invariants import check
 
 
 class ProgressState(IntEnum):

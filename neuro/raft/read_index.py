@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from neuro.invariants import check
 from neuro.raft import leader_actions, quorum
 from neuro.raft.errors import Busy, Code, NotLeader
 from neuro.raft.member_state import Core, PendingRead, Role
 from neuro.raft.messages import ReadReply, ReadRequest
 from neuro.raft.ready import ReadState
 from neuro.raft.types import NO_NODE, NodeId, RequestId
+from neuro.util.invariants import check
 
 _ROUND_COUNT_KEPT: Final = 16
 """Number of stored round start times at which they are pruned even without a pending read."""

@@ -8,7 +8,6 @@ Source: dissertation sections 3.5, 3.6.2, 5.3, 10.2.
 
 from __future__ import annotations
 
-from neuro.invariants import check
 from neuro.raft import election, leader_actions, leadership_transfer, membership, quorum, read_index
 from neuro.raft.member_state import Core, Role
 from neuro.raft.messages import (
@@ -20,6 +19,7 @@ from neuro.raft.messages import (
 )
 from neuro.raft.progress import Progress, ProgressState
 from neuro.raft.types import NO_NODE, Entry, EntryKind, LogIndex, NodeId
+from neuro.util.invariants import check
 
 
 def flush(core: Core) -> None:

@@ -12,9 +12,9 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
-from neuro.rules.cache_rules_hash import digest_rules
-from neuro.storage.atomic_files import replace_file
+from neuro.engine.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
+from neuro.engine.storage.atomic_files import replace_file
+from neuro.sites.cache_rules_hash import digest_rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

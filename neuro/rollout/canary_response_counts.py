@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from neuro.rollout.canary_cache_isolation import diff_sites_by_host
 from neuro.rollout.state_machine import ALL_CHANGED, SiteCanaryCounts, SiteResponseCounts
-from neuro.rules.host_routing import ENGINE_ROWS_MAX
+from neuro.sites.host_routing import ENGINE_ROWS_MAX
 from neuro.telemetry.site_rollups import STATUS_2XX
 
 if TYPE_CHECKING:

@@ -16,15 +16,15 @@ from collections import Counter, deque
 from itertools import compress, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.cache import Outcome
-from neuro.cache.key import SITE_PREFIXES, primary_of, url_of
 from neuro.config.rule_sources import RuleLocator
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.key import SITE_PREFIXES, primary_of, url_of
+from neuro.engine.http.headers import Headers
+from neuro.engine.http.proxying.ignored_cookies import parse_cookies
+from neuro.engine.http.semantics import CACHEABLE_METHODS
 from neuro.engine.internal_request_info import RequestInfo
-from neuro.http.headers import Headers
-from neuro.http.methods_and_statuses import CACHEABLE_METHODS
-from neuro.http.proxying.ignored_cookies import parse_cookies
-from neuro.rules.host_routing import HostTable
-from neuro.rules.site_policy_builder import make_rules
+from neuro.sites.host_routing import HostTable
+from neuro.sites.site_policy_builder import make_rules
 from neuro.telemetry.access_log_format import ABORTED_FLAG, SYNTHETIC_FLAG
 
 if TYPE_CHECKING:
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.settings import EdgeSettings, SiteSettings
     from neuro.native import RequestEvent
-    from neuro.rules.compiler import Row
-    from neuro.rules.site_rules import SiteRules
+    from neuro.sites.compiler import Row
+    from neuro.sites.site_rules import SiteRules
 
 REQUESTS_MAX: Final = 1_000
 CHANGES_MAX: Final = 12

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.config import revision as revisions
 from neuro.config.revision import Revision
+from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import ConfigError, NeuroCacheError
 from neuro.rollout import canary_cache_isolation, state_machine
 from neuro.rollout.canary_response_counts import SiteSampler, find_changed_site_names
@@ -24,17 +25,16 @@ from neuro.rollout.dry_run import RecentRequests, replay
 from neuro.rollout.origin_connectivity_check import check_new_origins
 from neuro.rollout.revision_store import RevisionStore, write_files
 from neuro.rollout.state_machine import Counts, Report
-from neuro.storage.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.config.revision import SharedText
     from neuro.engine.settings import EdgeSettings
+    from neuro.engine.storage import ObjectStore
     from neuro.purge.purger import Purger
     from neuro.rollout.dry_run import HandlingChange
     from neuro.rollout.node_interfaces import ConfigReloader, EdgeSettingsFactory, RolloutEdge
     from neuro.rollout.state_machine import Entry, State
-    from neuro.storage import ObjectStore
     from neuro.telemetry.schemas.status import RevisionStatus
     from neuro.tls.service import HttpsService
 

@@ -29,8 +29,8 @@ from neuro.errors import ConfigError, NeuroCacheError, RevisionRejected
 from neuro.rollout import state_machine
 from neuro.rollout.reconciler import Reconciler, ReconcilerDependencies
 from neuro.rollout.state_machine import Entry, State
-from neuro.tasks import keep_running
 from neuro.tls.service import is_cluster_traffic_private
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping

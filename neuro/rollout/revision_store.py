@@ -16,6 +16,7 @@ import msgpack
 
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.config.revision import Revision, hash_bytes
+from neuro.engine.storage.atomic_files import replace_file
 from neuro.rollout.state_machine import (
     Counts,
     Entry,
@@ -24,7 +25,6 @@ from neuro.rollout.state_machine import (
     SiteResponseCounts,
     State,
 )
-from neuro.storage.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

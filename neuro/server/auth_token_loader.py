@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.secret import read_secret
+from neuro.engine.http.bearer_auth import Tokens
 from neuro.errors import StartError
-from neuro.http.bearer_auth import Tokens
 
 if TYPE_CHECKING:
     from pathlib import Path

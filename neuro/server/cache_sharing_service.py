@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.metadata.access_patterns import TICKS_PER_S
 from neuro.peers.object_directory_announcer import Announcer
 from neuro.purge.lag_monitor import PurgeLagMonitor
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.cluster.metadata.access_patterns import AccessPattern
     from neuro.cluster.service.membership_admin import Control
+    from neuro.engine.storage import ObjectStore
+    from neuro.learning.prefetch.access_pattern_collector import PatternCollector
     from neuro.peers.warmup_scheduler import WarmupGate
-    from neuro.prefetch.access_pattern_collector import PatternCollector
     from neuro.purge.cluster_purge import ClusterPurges
-    from neuro.storage import ObjectStore
     from neuro.telemetry.schemas.prediction import Pattern, Patterns, PatternStats
     from neuro.telemetry.schemas.status import Shared
 

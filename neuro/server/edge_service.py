@@ -13,52 +13,51 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro import native
+from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
+from neuro.endpoints.cluster_read_write import ObjectCluster
+from neuro.endpoints.object_api import ObjectApi
+from neuro.endpoints.router import Router
 from neuro.engine.access_log_feed import AccessFeed
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.buffer_memory_monitor import BufferMonitor
 from neuro.engine.cache_locks import CacheLocks
+from neuro.engine.event_dispatcher import POLL_COUNT_MAX, Dispatcher
+from neuro.engine.http.caching.cache_status import CacheStatus
 from neuro.engine.learned_values import LearnedValues
+from neuro.engine.synthetic_responses import text_headers
 from neuro.explain.cache_inspector import CacheInspector
 from neuro.explain.request_dry_run import Explainer
-from neuro.http.caching.cache_status import CacheStatus
 from neuro.images.image_queries import ImageQueries
-from neuro.learning.agent import Agent
-from neuro.objects.api import ObjectApi
-from neuro.objects.cluster_blob_transfer import ClusterBlobs
-from neuro.objects.cluster_read_write import ObjectCluster
+from neuro.learning.ppo.agent import Agent
+from neuro.learning.prefetch.early_hints import SpeculationRules
+from neuro.learning.prefetch.fetcher import PrefetchFetcher
+from neuro.learning.prefetch.scheduler import PrefetchScheduler
+from neuro.learning.stale.serve_stale import SiteStaleness, StaleRegistry
+from neuro.origins.origin_set import OriginSet
+from neuro.origins.pool import OriginPool, Upstreams
+from neuro.origins.stats_summary import collect_origin_stats
+from neuro.origins.url_origin_stats import OriginCosts
 from neuro.overload.admission_registry import AdmissionRegistry
 from neuro.overload.slot_queries import SlotQueries
 from neuro.peers.service import PeerService
 from neuro.peers.topology import Topology
-from neuro.prefetch.early_hints import SpeculationRules
-from neuro.prefetch.fetcher import PrefetchFetcher
-from neuro.prefetch.scheduler import PrefetchScheduler
-from neuro.proxy.cache_decision_log import DecisionLog
-from neuro.proxy.engine_event_dispatcher import POLL_COUNT_MAX, Dispatcher
-from neuro.proxy.engine_fetches import EngineFetches
-from neuro.proxy.router import Router
-from neuro.proxy.site import Site
-from neuro.proxy.site_origins import SiteOrigins
-from neuro.proxy.site_table import SiteTable
-from neuro.proxy.synthetic_responses import text_headers
-from neuro.proxy.url_origin_stats import OriginCosts
 from neuro.purge.history import PurgeHistory
 from neuro.purge.http_purge_handler import PurgeMethod
 from neuro.purge.purger import Purger
-from neuro.rules.site_policy_builder import make_policy
-from neuro.stale.serve_stale import SiteStaleness, StaleRegistry
+from neuro.server.engine_fetches import EngineFetches
+from neuro.sites.cache_decision_log import DecisionLog
+from neuro.sites.site import Site
+from neuro.sites.site_origins import SiteOrigins
+from neuro.sites.site_policy_builder import make_policy
+from neuro.sites.site_table import SiteTable
 from neuro.telemetry.site_rollups import SiteCounts
-from neuro.upstream.origin_set import OriginSet
-from neuro.upstream.pool import OriginPool, Upstreams
-from neuro.upstream.stats_summary import collect_origin_stats
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from neuro.cache.purge_rule import Selector
-    from neuro.clock import Clock
     from neuro.engine.access_log_feed import AccessSubscription
+    from neuro.engine.cache.purge_rule import Selector
     from neuro.engine.settings import (
         EdgeSettings,
         ListenSettings,
@@ -67,13 +66,14 @@ if TYPE_CHECKING:
         SiteSettings,
         TlsEngine,
     )
+    from neuro.engine.storage import ObjectStore
     from neuro.native import RequestEvent
     from neuro.peers.service import PeerServiceParts
     from neuro.purge.log import LocalPurgeLog
-    from neuro.rules.site_rules import SiteRules
-    from neuro.storage import ObjectStore
+    from neuro.sites.site_rules import SiteRules
     from neuro.telemetry.schemas.prediction import Prediction
-    from neuro.units import Address
+    from neuro.util.clock import Clock
+    from neuro.util.units import Address
 
 _SETTLE_POLL_S: Final = 0.001
 _DRAIN_POLL_S: Final = 0.02
@@ -237,7 +237,9 @@ class EdgeService:
         self._bridge = Dispatcher(
             self._engine,
             self._handler,
-            self._engine_fetches,
+            self._engine_fetches.queries,
+            on_fetch_event=self._engine_fetches.handle_event,
+            on_report=self._engine_fetches.record,
             error_headers=error_headers.without(b"date"),
             log_reasons=self._notes if self._text_every else None,
         )

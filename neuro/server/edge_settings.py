@@ -28,11 +28,17 @@ from neuro.engine.settings import (
     SiteSettings,
     UpstreamTimeouts,
 )
-from neuro.fd_limits import ORIGIN_DIVISOR, SPILL_DIVISOR, cap_clients, cap_connections, cap_tunnels
-from neuro.prefetch.predictors.model_store import DIRECTORY_NAME
-from neuro.rules.site_policy_builder import PERMISSIVE
+from neuro.learning.prefetch.predictors.model_store import DIRECTORY_NAME
 from neuro.server.auth_token_loader import NodeTokens
 from neuro.server.config_file_digests import CaDigests, digest_origin_cas
+from neuro.sites.site_policy_builder import PERMISSIVE
+from neuro.util.fd_limits import (
+    ORIGIN_DIVISOR,
+    SPILL_DIVISOR,
+    cap_clients,
+    cap_connections,
+    cap_tunnels,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

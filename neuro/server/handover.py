@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.errors import RestartFailed, StartError
-from neuro.units import Address
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, MutableMapping, Sequence

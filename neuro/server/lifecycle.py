@@ -29,7 +29,7 @@ from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
 from neuro.tls.internal_ca import get_local_ca_path
-from neuro.units import format_duration_ms
+from neuro.util.units import format_duration_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, MutableMapping

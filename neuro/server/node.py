@@ -13,16 +13,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import neuro
-from neuro.clock import SystemClock
 from neuro.cluster.service.membership_admin import MembershipAdmin
 from neuro.dns.service import DnsService
+from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, RestartFailed, StartError
-from neuro.listener import describe_bind_error
+from neuro.learning.prefetch.access_pattern_collector import PatternCollector, PatternSettings
+from neuro.learning.prefetch.metrics import PolicyCollector, PrefetchCollector
+from neuro.learning.prefetch.model_sync import run_model_sync
+from neuro.learning.prefetch.sessionizer import GAP_MS, SessionLimits
+from neuro.learning.tuning.service import TuningService
 from neuro.overload.metrics import OverloadCollector
-from neuro.prefetch.access_pattern_collector import PatternCollector, PatternSettings
-from neuro.prefetch.metrics import PolicyCollector, PrefetchCollector
-from neuro.prefetch.model_sync import run_model_sync
-from neuro.prefetch.sessionizer import GAP_MS, SessionLimits
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
@@ -47,8 +47,6 @@ from neuro.server.startup_resources import (
     probe_addresses,
     warn_about_limits,
 )
-from neuro.storage.data_format import check_data_format
-from neuro.tasks import keep_running
 from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
@@ -57,17 +55,19 @@ from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
 from neuro.tls.certificate_store import create_ca_early
 from neuro.tls.metrics import CertificateCollector
 from neuro.tls.service import HttpsService
-from neuro.tuning.service import TuningService
-from neuro.units import Address
+from neuro.util.clock import SystemClock
+from neuro.util.listener import describe_bind_error
+from neuro.util.tasks import keep_running
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Container
 
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
-    from neuro.http.bearer_auth import Tokens
+    from neuro.engine.http.bearer_auth import Tokens
+    from neuro.engine.storage import ObjectStore
     from neuro.purge.log import LocalPurgeLog
-    from neuro.storage import ObjectStore
     from neuro.telemetry.schemas.kv_stats import StoreStats
     from neuro.telemetry.schemas.status import ControlPlane
 

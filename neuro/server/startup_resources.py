@@ -19,16 +19,16 @@ from typing import TYPE_CHECKING
 
 from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read_memory_limit_bytes
 from neuro.config.sections.https import AUTO, OFF, certificate_names
+from neuro.engine.storage import ObjectStore
+from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.errors import SlabError, StartError
-from neuro.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
-from neuro.listener import bind_listener, describe_bind_error
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder
-from neuro.storage import ObjectStore
-from neuro.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.tls.certificate_store import check_certificate_files
-from neuro.units import Address, format_size_bytes
+from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
+from neuro.util.listener import bind_listener, describe_bind_error
+from neuro.util.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
     from neuro.config import Config

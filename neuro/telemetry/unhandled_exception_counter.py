@@ -10,8 +10,8 @@ import logging
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from neuro.clock import Clock
     from neuro.telemetry.schemas.status import Failures
+    from neuro.util.clock import Clock
 
 
 class UnhandledErrorCounter(logging.Handler):

@@ -6,10 +6,10 @@ import socket
 from typing import Final
 
 from neuro.config.sections.cluster import CONTENT_PORT_OFFSET
-from neuro.port_owner import find_port_owner
 from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.errors import PortsTaken
 from neuro.testbed.port_reservation import reserve_ports
+from neuro.util.port_owner import find_port_owner
 
 EDGE_BASE: Final = 8079
 CLIENT_BASE: Final = 3000

@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
-from neuro.prefetch.predictors.access_log_parser import AccessLogReader
+from neuro.learning.prefetch.predictors.access_log_parser import AccessLogReader
 from neuro.testbed.cluster import running_cluster
 from neuro.testbed.demo_origin import STATS_PATH
 from neuro.testbed.errors import LocalClusterError

@@ -27,9 +27,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import NeuroCacheError
-from neuro.tasks import keep_running
 from neuro.tls.acme_client import DNS_01, METHODS, AcmeClient, AcmeFailed
 from neuro.tls.pem import make_server_certificate
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

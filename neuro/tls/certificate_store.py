@@ -23,9 +23,9 @@ from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
 from neuro.config.sections.https import ACME, OFF, REQUIRED, certificate_names
 from neuro.engine.settings import ClientVerification
 from neuro.errors import ConfigError
-from neuro.tasks import keep_running
 from neuro.tls import internal_ca
 from neuro.tls.pem import FILE_BYTES_MAX, list_files, read_certificates
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

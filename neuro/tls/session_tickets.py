@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.secrets import GENERATION_SECRET
 from neuro.errors import NeuroCacheError
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -20,8 +20,7 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 
-from tests.lint.repository import ROOT
-from tests.nodes.node_process import (
+from tests.support.node_process import (
     DEADLINE_S,
     ServedNode,
     clean_environment,
@@ -29,9 +28,10 @@ from tests.nodes.node_process import (
     served,
     wait_until,
 )
-from tests.nodes.program import SOURCES
-from tests.ports import reserve_ports
-from tests.programs import SEARCH_PATH
+from tests.support.ports import reserve_ports
+from tests.support.program import SOURCES
+from tests.support.programs import SEARCH_PATH
+from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

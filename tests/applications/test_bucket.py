@@ -1,11 +1,11 @@
-"""The bucket recipe in front of a stand-in S3 server. tests/buckets has the real servers."""
+"""The bucket recipe in front of a stand-in S3 server. tests/applications/buckets has the real servers."""
 
 from __future__ import annotations
 
 import pytest
 
+from tests.applications.buckets.stand_in import run_stand_in
 from tests.applications.harness import Site
-from tests.buckets.stand_in import run_stand_in
 
 pytestmark = pytest.mark.slow
 

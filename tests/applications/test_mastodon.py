@@ -13,9 +13,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.lint.repository import ROOT
-from tests.nodes.node_process import DEADLINE_S, ServedNode, request, served
-from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.support.node_process import DEADLINE_S, ServedNode, request, served
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

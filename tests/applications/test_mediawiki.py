@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.applications.harness import DEBIAN, PASSWORD, Site, is_hit, read
-from tests.nodes.node_process import wait_until
+from tests.support.node_process import wait_until
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page

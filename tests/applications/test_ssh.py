@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.applications.harness import DEBIAN, Site, stop
-from tests.nodes.node_process import running_origin, wait_until
-from tests.ports import reserve_ports
+from tests.support.node_process import running_origin, wait_until
+from tests.support.ports import reserve_ports
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from tests.applications.harness import DEBIAN, Site
-from tests.nodes.node_process import wait_until
+from tests.support.node_process import wait_until
 
 pytestmark = pytest.mark.slow
 

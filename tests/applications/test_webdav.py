@@ -10,7 +10,7 @@ import subprocess
 import pytest
 
 from tests.applications.harness import DEBIAN, PASSWORD, Site, is_revalidated, stop
-from tests.nodes.node_process import wait_until
+from tests.support.node_process import wait_until
 
 pytestmark = pytest.mark.slow
 

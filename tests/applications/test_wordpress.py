@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from tests.applications.harness import DEBIAN, LONG_S, PASSWORD, Site, is_hit, read, stop
-from tests.ports import reserve_port
+from tests.support.ports import reserve_port
 
 if TYPE_CHECKING:
     import subprocess

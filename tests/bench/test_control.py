@@ -15,7 +15,7 @@ from bench.kv_store.measure import KEY_COUNT, Run
 from bench.kv_store.run import check_targets, count_quiet, keep_quiet, summarize, to_markdown, write
 from bench.kv_store.stores import VALUE, Etcd, make_call, make_frame
 from neuro.framing import FrameDecoder
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

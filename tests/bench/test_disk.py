@@ -10,8 +10,8 @@ import pytest
 
 from bench import disk
 from bench.hits.servers import Nginx
-from tests.disk.cgroup import cgroup_skip_reason
-from tests.lint.repository import ROOT
+from tests.engine.disk.cgroup import cgroup_skip_reason
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

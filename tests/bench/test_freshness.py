@@ -9,8 +9,8 @@ import pytest
 
 from bench.freshness import __main__ as freshness
 from bench.freshness import client_models, live, replay, traces
-from neuro.train.policy.prediction_annotated_trace import annotate
-from tests.train.sample_log import write_log
+from neuro.learning.train.policy.prediction_annotated_trace import annotate
+from tests.learning.train.sample_log import write_log
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,7 +12,7 @@ import pytest
 from bench.hits.load import HEAD_BYTES_MAX, Load, count_errors
 from bench.hits.measure import Disturbance, Run, cpu_time_us
 from bench.hits.run import check_disturbance, check_targets, summarize, to_markdown
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from bench.hits.load import Load
 from bench.misses import miss_types
 from bench.misses.faulty_origin import Label
 from bench.misses.soak import SentRequest, WrongResponseError
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

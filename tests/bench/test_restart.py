@@ -21,7 +21,7 @@ from bench.restart.run import (
     to_page,
 )
 from neuro.native import Slab
-from tests.seeds import choose_seed
+from tests.support.seeds import choose_seed
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from bench.policy import traces
 from bench.slab import hits
 from bench.slab.run import check_targets, metadata_bytes, summarize
 from bench.slab.sizes import bucket_of, load_mix
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

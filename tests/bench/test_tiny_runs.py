@@ -11,9 +11,9 @@ import pytest
 
 from bench.hits import protocols
 from bench.prediction import learned_policy, report, run
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
-from tests.lint.repository import ROOT
+from tests.support.certificates import make_certificate
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

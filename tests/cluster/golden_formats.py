@@ -18,7 +18,6 @@ from typing import Any, Final
 
 import msgpack
 
-from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.feature_versions import FIRST_VERSION
 from neuro.cluster.kv import commands as keys
 from neuro.cluster.log import snapshot_format, wal_format
@@ -26,6 +25,7 @@ from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata
 from neuro.cluster.transport import codec, frames
 from neuro.cluster.transport_interfaces import SnapshotOffer
+from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.purge.log import LocalPurgeLog, LoggedPurge
 from neuro.raft import Code, Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from neuro.raft import messages as kinds

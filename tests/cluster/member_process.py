@@ -15,7 +15,7 @@ from neuro.cluster.log.storage import BootstrapOptions
 from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.raft import Configuration
-from tests.cluster.member.in_memory_cluster import FAST, ListMachine, MemoryTransport, Network
+from tests.support.in_memory_cluster import FAST, ListMachine, MemoryTransport, Network
 
 
 async def main(directory: Path, client_count: int) -> None:

@@ -11,11 +11,11 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.cluster.pki import ca
-from tests.nodes.etcd_server import EtcdServer
-from tests.nodes.node_process import request, wait_until
-from tests.nodes.purge_client import purge
-from tests.nodes.recording_origin import RecordingOrigin, start_tagging_origin
-from tests.nodes.sharing_cluster import SharingCluster, purge_everywhere
+from tests.support.etcd_server import EtcdServer
+from tests.support.node_process import request, wait_until
+from tests.support.purge_client import purge
+from tests.support.recording_origin import RecordingOrigin, start_tagging_origin
+from tests.support.sharing_cluster import SharingCluster, purge_everywhere
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

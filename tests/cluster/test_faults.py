@@ -20,11 +20,11 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.protocol.errors import ClientError
 from neuro.testbed.checks.faults import History
 from neuro.testbed.linearizability import UNKNOWN_END
-from tests.nodes.node_process import clean_environment
 from tests.soak import rounds
 from tests.soak.cluster import Cluster, can_mount
 from tests.soak.faults import FAULTS, Fault
 from tests.soak.networks import create_network
+from tests.support.node_process import clean_environment
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,6 @@ from typing import Any
 import msgpack
 import pytest
 
-from neuro.cache.purge_rule import Purge
 from neuro.cluster.feature_versions import FIRST_VERSION
 from neuro.cluster.kv import commands as key_commands
 from neuro.cluster.kv import snapshot_codec
@@ -24,6 +23,7 @@ from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands as metadata_commands
 from neuro.cluster.transport import frames
 from neuro.cluster.transport.channel import MessageMalformed
+from neuro.engine.cache.purge_rule import Purge
 from neuro.framing import FrameDecoder
 from neuro.purge.log import LocalPurgeLog
 from neuro.raft import Configuration, HardState
@@ -89,7 +89,7 @@ def test_a_member_and_an_object_of_the_last_release_are_understood() -> None:
 
 
 # -- Whatever is written or sent says of which version it is, and another version is refused by
-# name. The slab's own versions: tests/slab/test_restart.py.
+# name. The slab's own versions: tests/engine/slab/test_restart.py.
 
 
 def test_a_log_of_another_format_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:

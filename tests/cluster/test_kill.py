@@ -10,8 +10,8 @@ from random import Random
 
 from neuro.cluster.log import offline_recovery
 from neuro.cluster.log.filesystem_interface import RealDisk
+from tests.support.repository import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 LIVES = 6
 ACKNOWLEDGED_MAX = 400
 

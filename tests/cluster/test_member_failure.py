@@ -11,14 +11,14 @@ import pytest
 
 from neuro.cli import exit_codes
 from neuro.cli.main import main
-from neuro.cluster.alarm_version_hash_state import encode_version
+from neuro.cluster.driver_state import encode_version
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import FrameWriter, Member
 from neuro.raft import messages as m
-from tests.nodes.node_process import DEADLINE_S, ServedNode, wait_until
-from tests.nodes.recording_origin import RecordingOrigin
-from tests.ports import reserve_ports
-from tests.rollout.cluster_fixture import running_origin
+from tests.support.node_process import DEADLINE_S, ServedNode, wait_until
+from tests.support.ports import reserve_ports
+from tests.support.recording_origin import RecordingOrigin
+from tests.support.revision_cluster import running_origin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

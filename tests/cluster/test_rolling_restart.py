@@ -17,9 +17,9 @@ import pytest
 
 from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.http_client import fetch
-from tests.nodes.balancer import Balancer, LoadResults, Page, is_hit
-from tests.nodes.cluster_processes import purge
-from tests.nodes.node_process import wait_until
+from tests.support.balancer import Balancer, LoadResults, Page, is_hit
+from tests.support.cluster_processes import purge
+from tests.support.node_process import wait_until
 
 HOT = [Page(f"/hot/{number}", 2_000 + number) for number in range(20)]
 CLIENT_COUNT = 4

@@ -12,8 +12,8 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import ChannelType, FrameWriter, Hello, Member, encode_hello
 from neuro.raft.messages import Heartbeat
-from tests.nodes.node_process import DEADLINE_S, served
-from tests.ports import reserve_ports
+from tests.support.node_process import DEADLINE_S, served
+from tests.support.ports import reserve_ports
 
 pytestmark = pytest.mark.slow
 

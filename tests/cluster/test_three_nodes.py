@@ -14,7 +14,7 @@ from neuro.cluster.pki.cert_renewal import renew
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.replica_interfaces import format_member_address
 from neuro.testbed.checks.faults import History
-from tests.nodes.cluster_processes import DEADLINE_S, NODES, ProcessCluster, running_cluster
+from tests.support.cluster_processes import DEADLINE_S, NODES, ProcessCluster, running_cluster
 
 
 @pytest.fixture(params=[pytest.param("tcp", marks=pytest.mark.slow), "quic"])

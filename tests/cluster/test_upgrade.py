@@ -18,16 +18,16 @@ from pathlib import Path
 
 import pytest
 
-from neuro.cache.rendezvous_hash import rank_nodes
 from neuro.cluster.feature_versions import FIRST_VERSION, VARIABLE, VERSION
+from neuro.engine.cache.rendezvous_hash import rank_nodes
 from neuro.peers.settings import SharingRules
 from neuro.testbed.cluster import LocalCluster, running_cluster
 from neuro.testbed.cluster_state import NodeState
 from neuro.testbed.detached_processes import program_command
 from neuro.testbed.http_client import fetch
-from tests.nodes.balancer import HOST, Balancer, Page, is_hit
-from tests.nodes.cluster_processes import purge
-from tests.nodes.node_process import wait_until
+from tests.support.balancer import HOST, Balancer, Page, is_hit
+from tests.support.cluster_processes import purge
+from tests.support.node_process import wait_until
 
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
 OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *program_command()]

@@ -6,7 +6,7 @@ import importlib.util
 from pathlib import Path
 from types import ModuleType
 
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 
 def load(path: str) -> ModuleType:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import protocol_libraries
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from neuro.cli import exit_codes
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -12,10 +12,10 @@ import smoke
 
 import processes
 from neuro.cli.local.site_config_templates import RECIPES
-from tests.lint.repository import ROOT
-from tests.nodes.program import find_single_binary
-from tests.ports import reserve_ports
-from tests.programs import environment_program
+from tests.support.ports import reserve_ports
+from tests.support.program import find_single_binary
+from tests.support.programs import environment_program
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

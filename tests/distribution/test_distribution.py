@@ -17,7 +17,7 @@ import pytest
 
 import protocol_libraries
 import zig_archive
-from tests.lint.repository import ROOT, name_of, tracked_files
+from tests.support.repository import ROOT, name_of, tracked_files
 
 pytestmark = pytest.mark.slow
 

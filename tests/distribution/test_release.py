@@ -18,7 +18,7 @@ import pytest
 import neuro
 import protocol_libraries
 from tests.distribution.scripts import load
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
 

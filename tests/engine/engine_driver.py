@@ -24,9 +24,9 @@ from neuro._core.engine import (
 from neuro._core.slab import Slab
 from neuro.engine.abi_constants import Control
 from neuro.engine.settings import ListenSettings
-from neuro.rules.host_routing import encode_sites
-from neuro.units import Address
-from tests.waiting import DEADLINE_S
+from neuro.sites.host_routing import encode_sites
+from neuro.util.units import Address
+from tests.support.waiting import DEADLINE_S
 
 WAIT_S = 30.0
 """Timeout for any single step, generous enough for a busy host."""

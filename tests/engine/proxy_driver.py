@@ -13,7 +13,7 @@ from typing import Any, cast
 from neuro._core.engine import Engine
 from neuro.engine.settings import OriginSettings
 from tests.engine.engine_driver import WAIT_S, EngineDriver, listen_settings
-from tests.nodes.edge import CALM, Edge, run_edge
+from tests.support.edge import CALM, Edge, run_edge
 
 UPGRADE_HEADERS = ("Connection: keep-alive, Upgrade", "Upgrade: WebSocket")
 SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import h11
 
-from tests.nodes.recording_origin import RecordedRequest, RecordingOrigin, build_response
-from tests.ports import reserve_port
-from tests.programs import find_program
+from tests.support.ports import reserve_port
+from tests.support.programs import find_program
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
 
 QUIET_S = 0.4
 """A server that is silent for this long is waiting for input, even on a busy host."""

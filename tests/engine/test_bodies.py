@@ -9,7 +9,7 @@ import pytest
 
 from neuro._core.engine import OUTCOME_MISS, BodyEvent, ClosedEvent
 from tests.engine.engine_driver import Client, EngineDriver
-from tests.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S
 
 
 @pytest.mark.parametrize("size", [1, 65536, 65537, 3_000_000])

@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.engine.engine_driver import Client
-from tests.nodes.attack_target import FRESH, HOST, Target, is_hit
-from tests.nodes.node_process import DEADLINE_S, wait_until
-from tests.nodes.recording_origin import RecordedRequest, build_response
-from tests.ranges import Span, parse_range
+from tests.support.attack_target import FRESH, HOST, Target, is_hit
+from tests.support.node_process import DEADLINE_S, wait_until
+from tests.support.ranges import Span, parse_range
+from tests.support.recording_origin import RecordedRequest, build_response
 
 Start = Callable[..., contextlib.AbstractContextManager[Target]]
 MIB = 1 << 20

@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
-from tests.nodes.attack_target import FRESH, HOST, LOCAL, Target, is_hit
-from tests.nodes.recording_origin import build_response
+from tests.support.attack_target import FRESH, HOST, LOCAL, Target, is_hit
+from tests.support.recording_origin import build_response
 
 POST = b"POST /up HTTP/1.1\r\n" + HOST
 CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -15,8 +15,8 @@ from neuro._core.engine import OUTCOME_MISS, ClosedEvent, Engine, RequestEvent
 from neuro._core.slab import Slab
 from neuro.errors import InvalidArgument, SlabBusy
 from tests.engine.engine_driver import HOST, EngineDriver, listen_settings, trust
-from tests.ports import needs_ipv6
-from tests.waiting import DEADLINE_S
+from tests.support.ports import needs_ipv6
+from tests.support.waiting import DEADLINE_S
 
 TEXT = b"PROXY TCP4 192.0.2.7 127.0.0.1 4660 80\r\n"
 ADDRESSES = (

@@ -9,7 +9,7 @@ import pytest
 
 from neuro._core.slab import NO_DIRECT_HIT, Fill
 from tests.engine.engine_driver import FIELDS, HOST, Client, EngineDriver
-from tests.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S
 
 
 def begin(

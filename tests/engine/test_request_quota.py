@@ -12,8 +12,8 @@ import pytest
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
-from neuro.rules.host_routing import encode_sites
-from neuro.rules.site_rules import SiteRules
+from neuro.sites.host_routing import encode_sites
+from neuro.sites.site_rules import SiteRules
 from tests.engine.engine_driver import HOST, WAIT_S, Client, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
 

@@ -28,8 +28,8 @@ from tests.engine.reference_parsers import (
     without_port,
 )
 from tests.engine.request_grammar import Grammar
-from tests.nodes.node_process import served
-from tests.nodes.recording_origin import RecordingOrigin
+from tests.support.node_process import served
+from tests.support.recording_origin import RecordingOrigin
 
 CASE_COUNT = 1000
 

@@ -9,8 +9,8 @@ import socket
 from pathlib import Path
 
 from tests.engine.engine_driver import listen_settings
-from tests.nodes.edge import Client, poll_until, run_edge
-from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.edge import Client, poll_until, run_edge
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 
 def duplicate_server_socket(client: Client) -> socket.socket:

@@ -13,21 +13,21 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from neuro.cache.key import site_key, target_of_key
 from neuro.config.sites.rules import BypassRule, CorsConfig, RewriteRule
 from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.cache.key import site_key, target_of_key
+from neuro.engine.http.headers import Headers
+from neuro.engine.http.proxying.implicit_vary import GROUPS
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.errors import InvalidArgument
-from neuro.http.headers import Headers
-from neuro.http.proxying.implicit_vary import GROUPS
 from neuro.native import ANY_COOKIE
-from neuro.rules.host_routing import HostTable, encode_sites
-from neuro.rules.site_rules import SiteRules
+from neuro.sites.host_routing import HostTable, encode_sites
+from neuro.sites.site_rules import SiteRules
 from neuro.telemetry.access_log_format import AccessJoiner
 from tests.engine.engine_driver import HOST, Client, EngineDriver, install
-from tests.http.caching_rules import needs_implicit_vary
-from tests.waiting import DEADLINE_S
+from tests.engine.http.caching_rules import needs_implicit_vary
+from tests.support.waiting import DEADLINE_S
 
 LABEL = st.sampled_from(["a", "b", "c", "example", "org"])
 NAMES = st.lists(LABEL, min_size=1, max_size=4).map(".".join)

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from neuro._core.slab import NO_DIRECT_HIT, slice_key
-from neuro.cache.entry_meta import EntryMeta
-from tests.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
+from neuro.engine.cache.entry_meta import EntryMeta
+from tests.engine.disk.small_memory_slab import count, forget, noise, open_scarce, push_out
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import Http2Client
+from tests.engine.slab.arena_file import change_in_memory
 from tests.engine.stalled_streams import NO_WINDOW, connect, open_windows, replace_all
-from tests.slab.arena_file import change_in_memory
 
 MIB = 1 << 20
 SLICE = 65_536

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from neuro._core.engine import ClosedEvent
-from tests.certificate_files import certificate
 from tests.engine.engine_driver import WAIT_S, Client, EngineDriver
 from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, read_exactly, run_proxy
+from tests.support.certificate_files import certificate
 
 __all__ = ["certificate"]  # A fixture.
 

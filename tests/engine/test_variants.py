@@ -13,27 +13,27 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from neuro._core.slab import NO_DIRECT_HIT, VARIANTS
-from neuro.cache import (
+from neuro.config.sites.rules import CompressionConfig
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.cache import (
     CacheRequest,
     EntryMeta,
     StoredResponse,
     variant_key,
 )
-from neuro.cache.reply import build_reply
-from neuro.config.sites.rules import CompressionConfig
-from neuro.config.sites.schema import SiteConfig
-from neuro.config.sites.site_value_types import OriginEntry
-from neuro.http.caching.vary import selecting_values
-from neuro.http.dates import format_date
-from neuro.http.headers import Headers
+from neuro.engine.cache.reply import build_reply
+from neuro.engine.http.caching.vary import selecting_values
+from neuro.engine.http.dates import format_date
+from neuro.engine.http.headers import Headers
+from neuro.engine.storage import ObjectHead
 from neuro.native import call_caching_rule
-from neuro.rules.host_routing import encode_sites
-from neuro.rules.site_rules import SiteRules
-from neuro.storage import ObjectHead
-from tests.cache.decisions import variant_suffix
+from neuro.sites.host_routing import encode_sites
+from neuro.sites.site_rules import SiteRules
+from tests.engine.cache.decisions import variant_suffix
 from tests.engine.engine_driver import HOST, Client, EngineDriver, Response, install
-from tests.http.caching_rules import select_headers
-from tests.waiting import DEADLINE_S
+from tests.engine.http.caching_rules import select_headers
+from tests.support.waiting import DEADLINE_S
 
 CODINGS = st.lists(st.sampled_from(["gzip", "br", "zstd"]), max_size=3, unique=True)
 ITEM = st.sampled_from(

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from neuro.learning.agent import FILE_NAME, Agent, WeightsInvalid, encode_weights
-from neuro.learning.learner import CURVE_POINTS_MAX, Decision, Learner
+from neuro.learning.ppo.agent import FILE_NAME, Agent, WeightsInvalid, encode_weights
+from neuro.learning.ppo.learner import CURVE_POINTS_MAX, Decision, Learner
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 DOCUMENTS = [
     ROOT / "README.md",

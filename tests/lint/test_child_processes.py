@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 SAMPLE_TESTS = """\
 import os, resource, subprocess, sys
@@ -46,7 +46,7 @@ def test_crashes_and_undeclared_programs_fail_with_their_evidence(tmp_path: Path
     done = subprocess.run(
         [
             *(sys.executable, "-m", "pytest", "-c", ROOT / "pyproject.toml", "--rootdir", tmp_path),
-            *("-p", "tests.nodes.child_processes", "-n", "1", "--basetemp", "tmp", "."),
+            *("-p", "tests.support.child_processes", "-n", "1", "--basetemp", "tmp", "."),
         ],
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": str(ROOT)},

@@ -17,7 +17,7 @@ import pytest
 
 from neuro.cli.main import main
 from tests.lint.document_commands import DOCUMENTS, find_commands
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,10 +26,10 @@ LEFT_OUT = {
     "ctl log": "follows until it is ended",
     "ctl top": "follows, or looks for ten seconds",
     "ctl members": "needs other machines",
-    "ctl join-token": "needs a cluster with a managed CA; tests/cli/test_join.py runs it",
-    "ctl ca issue --client": "needs a cluster with a managed CA; tests/cli/test_backup.py runs it",
+    "ctl join-token": "needs a cluster with a managed CA; tests/operations/cli/test_join.py runs it",
+    "ctl ca issue --client": "needs a cluster with a managed CA; tests/operations/cli/test_backup.py runs it",
     **{
-        f"ctl config {verb}": "needs a cluster configuration; covered in tests/rollout"
+        f"ctl config {verb}": "needs a cluster configuration; covered in tests/cluster/rollout"
         for verb in ("get", "push", "history", "diff", "rollback")
     },
     "ctl predict model train": "needs old logs",

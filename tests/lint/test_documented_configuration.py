@@ -9,7 +9,7 @@ import pytest
 
 from neuro.config import load_config
 from neuro.errors import ConfigError
-from tests.lint.repository import ROOT, name_of
+from tests.support.repository import ROOT, name_of
 
 if TYPE_CHECKING:
     from pathlib import Path

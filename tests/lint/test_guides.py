@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 PAGE = ROOT / "docs" / "getting-started" / "quickstart.md"
 SITE = """

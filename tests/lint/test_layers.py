@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.lint.repository import ROOT, name_of, sources
-from tests.programs import environment_program
+from tests.support.programs import environment_program
+from tests.support.repository import ROOT, name_of, sources
 
 NEURO = ROOT / "neuro"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -25,11 +25,11 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 ALLOWED_IMPORTERS = {
     "neuro._core": {"native.py", "framing.py"},
     "fastapi": {"admin"},
-    "onnxruntime": {"prefetch/predictors/onnx_inference.py"},
+    "onnxruntime": {"learning/prefetch/predictors/onnx_inference.py"},
     "prometheus_client": {
         "admin",
         "overload/metrics.py",
-        "prefetch/metrics.py",
+        "learning/prefetch/metrics.py",
         "telemetry",
         "tls/metrics.py",
     },
@@ -38,7 +38,7 @@ ALLOWED_IMPORTERS = {
     "pyvips": {"images/worker.py"},
     "rich": {"cli"},
     "starlette": {"admin"},
-    "torch": {"train"},
+    "torch": {"learning/gpt", "learning/ppo/reference.py"},
     "uvicorn": {"admin", "server"},
     "uvloop": {"server", "cli", "testbed"},
 }
@@ -120,7 +120,7 @@ def test_packages_are_imported_only_where_allowed() -> None:
     for file, names in find_product_imports().items():
         place = str(file.relative_to(NEURO))
         for package, slots in ALLOWED_IMPORTERS.items():
-            allowed = place in slots or place.split("/", maxsplit=1)[0] in slots
+            allowed = any(Path(place).is_relative_to(slot) for slot in slots)
             if not allowed and any(is_within(name, package) for name in names):
                 strays.append(f"{name_of(file)} imports {package}")
     assert not strays

@@ -29,14 +29,14 @@ HEAVY = [
     "neuro.server",
     "neuro.admin",
     "neuro.engine",
-    "neuro.proxy",
+    "neuro.sites",
     "neuro.config",
     "neuro.raft",
     "cryptography",
     "msgpack",
 ]
 HTTP_CLIENT = {"http.client", "email", "ssl"}
-KV_CLIENT = {"asyncio", "ssl", "neuro.native", "neuro._core"}
+KV_CLIENT = {"asyncio", "ssl", "msgpack", "neuro.native", "neuro._core"}
 
 PROGRAM = """
 import sys

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lint.repository import ROOT, functions, name_of, sources
+from tests.support.repository import ROOT, functions, name_of, sources
 
 FILE_LINES_MAX = 1000
 """Generous, because splitting a cohesive file only for length makes it harder to read."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 CORE = ROOT / "_core"
 MODULES = sorted(file.stem for file in CORE.glob("*.pyx"))

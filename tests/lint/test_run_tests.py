@@ -11,7 +11,7 @@ import pytest
 
 import run_tests
 from run_tests import Step
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 MAKEFILE = f"""\
 broken:

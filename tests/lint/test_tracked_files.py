@@ -11,7 +11,7 @@ from pathlib import Path
 
 from neuro.testbed import port_reservation as ports
 from neuro.testbed.port_reservation import PORT_MIN, choose_port_range, reserve_port, reserve_ports
-from tests.lint.repository import ROOT, name_of, tracked_files
+from tests.support.repository import ROOT, name_of, tracked_files
 
 MACHINE = re.compile(
     rb"(?<![\w.])/(?:work|root|home/\w+)/|/opt/pypi|\.pyenv/|pypi\.org/simple"

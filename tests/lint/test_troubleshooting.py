@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.lint.repository import ROOT
+from tests.support.repository import ROOT
 
 GUIDE = ROOT / "docs/guides/operations/troubleshooting.md"
 TABLE = re.compile(r"^\| (?:Message|Code) \|.*\n\|[-|]+\n((?:\|.*\n)+)", re.MULTILINE)

@@ -11,7 +11,7 @@ from collections import Counter
 
 import pytest
 
-from tests.lint.repository import ROOT, sources
+from tests.support.repository import ROOT, sources
 
 SOURCE = ROOT / "zig" / "src"
 ENTRY = "root.zig"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lint.repository import ROOT, name_of, sources
+from tests.support.repository import ROOT, name_of, sources
 
 COLUMNS_MAX = 100
 FILES = {file: file.read_text() for file in sources(".zig")}

@@ -13,10 +13,10 @@ from collections import Counter
 from pathlib import Path
 
 from neuro.testbed.checks.faults import HistoryImpossible
-from tests.nodes.program import SOURCES
 from tests.soak.cluster import Cluster, can_mount
 from tests.soak.networks import create_network
 from tests.soak.rounds import Report, read_all, run_round
+from tests.support.program import SOURCES
 
 ROUND_S = 20.0
 

@@ -22,8 +22,8 @@ from typing import Final
 from neuro.testbed.load.workload import read_trace
 from tests.soak.cache_client import CheckingClient
 from tests.soak.cache_node import CacheNode
-from tests.soak.cache_origin import FaultyOrigin
 from tests.soak.cache_record import PAGE, Record, Sample, add_up, render, tell
+from tests.support.faulty_origin import FaultyOrigin
 
 _TICK_S: Final = 0.2
 

@@ -14,7 +14,7 @@ from collections import Counter
 from typing import Final
 
 from tests.soak.cache_node import PURGE_TOKEN, CacheNode
-from tests.soak.cache_origin import (
+from tests.support.faulty_origin import (
     FaultyOrigin,
     content,
     etag_of,

@@ -10,8 +10,8 @@ import time
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from tests.ports import reserve_port
-from tests.soak.cache_origin import hang_up
+from tests.support.faulty_origin import hang_up
+from tests.support.ports import reserve_port
 
 _CONFIG: Final = """
 [[site]]

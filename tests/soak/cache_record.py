@@ -7,12 +7,12 @@ import platform
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final
 
 from tests.soak.cache_client import CheckingClient
+from tests.support.repository import ROOT
 
-PAGE: Final = Path(__file__).parents[2] / "docs" / "benchmarks" / "soak.md"
+PAGE: Final = ROOT / "docs" / "benchmarks" / "soak.md"
 _GROWTH_BYTES_MAX: Final = 24 << 20
 """Allowed memory growth in the second half of the run, for the C library's pools."""
 _ROWS_MAX: Final = 13

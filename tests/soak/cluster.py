@@ -21,10 +21,10 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.protocol.errors import ClientError
-from tests.nodes.failure_report import describe_cluster, find_ended
-from tests.nodes.node_process import clean_environment
-from tests.nodes.program import SOURCES
 from tests.soak.networks import Network
+from tests.support.failure_report import describe_cluster, find_ended
+from tests.support.node_process import clean_environment
+from tests.support.program import SOURCES
 
 SMALL_DISK_BYTES = 192 << 20
 """Enough for the log segments, a snapshot and the reserve, but quick to fill."""

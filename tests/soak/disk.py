@@ -22,15 +22,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from neuro.units import Address
-from tests.disk import kernel
-from tests.disk.cgroup import MemoryCgroup, cgroup_skip_reason, limit_memory
-from tests.nodes.node_process import ServedNode, wait_until
-from tests.nodes.recording_origin import RecordingOrigin
-from tests.ports import reserve_port
+from neuro.util.units import Address
+from tests.engine.disk import kernel
+from tests.engine.disk.cgroup import MemoryCgroup, cgroup_skip_reason, limit_memory
 from tests.soak.cache_node import PURGE_TOKEN, is_fault
 from tests.soak.disk_client import BROKEN, CheckingClient, WrongResponse
 from tests.soak.disk_site import MIB, PICTURE, File, Site
+from tests.support.node_process import ServedNode, wait_until
+from tests.support.ports import reserve_port
+from tests.support.recording_origin import RecordingOrigin
 
 FIRST_HIT_S_MAX: Final = 5.0
 CLIENTS: Final = 16

@@ -14,12 +14,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from neuro.units import Address
+from neuro.util.units import Address
 from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
-from tests.nodes.node_process import DEADLINE_S, request
 from tests.soak.cache_node import PURGE_TOKEN
 from tests.soak.disk_site import KIB, KINDS, MIB, VIDEO, File, Site
+from tests.support.node_process import DEADLINE_S, request
 
 BROKEN: Final = (OSError, http.client.HTTPException, AssertionError)
 """How a connection ends before its time; the client of HTTP/2 asserts."""

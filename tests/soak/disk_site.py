@@ -12,9 +12,9 @@ import threading
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.nodes.recording_origin import RecordedRequest
-from tests.ranges import Span
 from tests.soak.range_files import find_span
+from tests.support.ranges import Span
+from tests.support.recording_origin import RecordedRequest
 
 KIB, MIB = 1 << 10, 1 << 20
 _OFFSETS: Final = 1 << 24

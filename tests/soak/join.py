@@ -25,10 +25,10 @@ from threading import Thread
 from typing import Any
 
 from neuro.testbed.detached_processes import find_orphans
-from tests.lint.repository import ROOT
-from tests.nodes.node_process import clean_environment, wait_until
-from tests.nodes.pebble import running_pebble
 from tests.soak.networks import NamespaceNetwork
+from tests.support.node_process import clean_environment, wait_until
+from tests.support.pebble import running_pebble
+from tests.support.repository import ROOT
 
 GUIDE = ROOT / "docs/getting-started/deploy-a-cluster.md"
 NAME = "www.example.org"

@@ -12,7 +12,7 @@ import subprocess
 from typing import Protocol
 
 from neuro.testbed.network_partition_proxy import Relay
-from tests.ports import reserve_port
+from tests.support.ports import reserve_port
 
 RAFT_PORT = 7000
 CLIENT_PORT = 3000

@@ -12,8 +12,8 @@ import random
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from neuro.http.dates import format_date
-from tests.ranges import Span, Unsatisfiable, parse_range
+from neuro.engine.http.dates import format_date
+from tests.support.ranges import Span, Unsatisfiable, parse_range
 
 SLICE_BYTES: Final = 4_096
 OBJECT_BYTES_MAX: Final = 10 * SLICE_BYTES

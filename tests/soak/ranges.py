@@ -27,13 +27,13 @@ from neuro.config.sites.rules import CompressionConfig
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import EdgeLimits, OriginMember, OriginSettings, OriginsSettings
-from tests.nodes.edge import CALM, Edge, run_edge
-from tests.nodes.scripted_origin import ScriptedOrigin
-from tests.ranges import Unsatisfiable, parse_ranges
 from tests.soak.range_files import OBJECT_BYTES_MAX, SLICE_BYTES, Copy, File, pack
+from tests.support.edge import CALM, Edge, run_edge
+from tests.support.ranges import Unsatisfiable, parse_ranges
+from tests.support.scripted_origin import ScriptedOrigin
 
 if TYPE_CHECKING:
-    from tests.nodes.edge import Reply
+    from tests.support.edge import Reply
 
 VISIT_S_MAX: Final = 60.0
 TOLD_MAX: Final = 20

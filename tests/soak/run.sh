@@ -6,7 +6,7 @@ pytest() { $python -m pytest -q -o faulthandler_timeout=0 "$@"; }
 
 case $1 in
 sim) # run the simulation with thousands of seeds
-    $python -m tests.sim ${SIM_ARGS:---count 5000}
+    $python -m tests.cluster.sim ${SIM_ARGS:---count 5000}
     ;;
 seeds) # run every randomized test with new seeds; the test suite uses fixed seeds
     NEUROCACHE_NEW_SEEDS=1 pytest -n 2 -m hypothesis tests
@@ -25,10 +25,10 @@ disk) # run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for S
     $python -m tests.soak.disk --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;
 frozen-disk) # serve hits and misses while the file system is frozen for FREEZE_S (60) seconds; needs root
-    FREEZE_S=${FREEZE_S:-60} pytest -k while_the_disk_is_frozen tests/disk/test_faults.py
+    FREEZE_S=${FREEZE_S:-60} pytest -k while_the_disk_is_frozen tests/engine/disk/test_faults.py
     ;;
 purge-lag) # check that a node without a quorum, or with a frozen disk, revalidates and serves hits for FAULT_S (60) seconds; needs root
-    FAULT_S=${FAULT_S:-60} pytest -m slow tests/purge/test_forced_revalidation.py
+    FAULT_S=${FAULT_S:-60} pytest -m slow tests/engine/purge/test_forced_revalidation.py
     ;;
 ranges) # send range requests in random order against origins with inconsistent content for SOAK_MINUTES (10)
     $python -m tests.soak.ranges --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}
@@ -41,7 +41,7 @@ clients) # fuzz HTTP/2 and HTTP/3 with random frames, streams and TLS messages, 
     ;;
 rules) # fuzz the site rules and origin responses with coverage feedback, FUZZ_RUNS (5000000) inputs for each target
     NEUROCACHE_NEW_SEEDS=1 NEUROCACHE_FUZZ_RUNS=${FUZZ_RUNS:-5000000} pytest -s -m slow \
-        tests/rules/test_engine_fuzz.py
+        tests/engine/rules/test_engine_fuzz.py
     ;;
 sharing) # test cache sharing among 5 failing nodes in network namespaces for SOAK_MINUTES (10); needs root
     $python -m tests.soak.sharing --minutes ${SOAK_MINUTES:-10} ${SOAK_ARGS:-}

@@ -24,9 +24,9 @@ from pathlib import Path
 from typing import Any
 
 from neuro.cluster.pki import ca
-from tests.nodes.node_process import clean_environment
 from tests.soak.networks import NamespaceNetwork
 from tests.soak.sharing_workload import CLIENT_COUNT, HOST, PAGE_COUNT, Reply, World, fetch
+from tests.support.node_process import clean_environment
 
 NODES = (1, 2, 3, 4, 5)
 CALM_S = 0.5

@@ -23,9 +23,9 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from tests.nodes.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.soak.cache_node import CacheNode
-from tests.soak.cache_origin import hang_up
+from tests.support.faulty_origin import hang_up
+from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 _HOT_COUNT: Final = 32
 _DESCRIPTORS_KEPT: Final = 200

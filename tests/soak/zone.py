@@ -31,13 +31,13 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from neuro.dns.zone import messages
 from neuro.testbed.detached_processes import find_orphans
-from tests.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
-from tests.dns.sample_zone import break_queries
-from tests.nodes.node_process import wait_until
-from tests.nodes.pebble import running_pebble
+from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
+from tests.cluster.dns.sample_zone import break_queries
 from tests.soak.join import Machines, Site, find_lines
 from tests.soak.networks import NamespaceNetwork
 from tests.soak.zone_servers import BIND, PACKAGES, PEERS, UNBOUND, World
+from tests.support.node_process import wait_until
+from tests.support.pebble import running_pebble
 
 NAMED_S_MAX = 10.0
 SUCCESS_MIN = 0.99

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from neuro.dns.zone import messages
-from tests.dns.dns_client import WWW, ZONE, send_query
-from tests.nodes.node_process import wait_until
+from tests.cluster.dns.dns_client import WWW, ZONE, send_query
+from tests.support.node_process import wait_until
 
 if TYPE_CHECKING:
     from contextlib import ExitStack

@@ -195,7 +195,7 @@ def revoke(
     This adds them to the revocation list in DIRECTORY. It takes effect on the nodes that you copy
     the list to. Without DIRECTORY, the cluster revokes a client of its managed CA immediately.
     """
-    from neuro.cluster.pki import revocation_and_rotation
+    from neuro.cluster.pki import trust_store
     from neuro.cluster.pki.ca import Identity, IdentityKind
 
     require_one_of({"--node": node, "--client": client, "--certificate": certificate})
@@ -207,11 +207,11 @@ def revoke(
         print_one(output, ("client",), cluster.connect().call("client_revoke", name=client))
         return
     if certificate is not None:
-        serials = revocation_and_rotation.revoke_file(directory, certificate)
+        serials = trust_store.revoke_file(directory, certificate)
     elif client is not None:
-        serials = revocation_and_rotation.revoke(directory, Identity(IdentityKind.CLIENT, client))
+        serials = trust_store.revoke(directory, Identity(IdentityKind.CLIENT, client))
     else:
-        serials = revocation_and_rotation.revoke(directory, Identity(IdentityKind.NODE, str(node)))
-    file = directory / revocation_and_rotation.REVOKED_NAME
+        serials = trust_store.revoke(directory, Identity(IdentityKind.NODE, str(node)))
+    file = directory / trust_store.REVOKED_NAME
     rows = [{"serial": f"{serial:x}", "file": str(file)} for serial in serials]
     print_rows(output, ("serial", "file"), rows)

@@ -14,7 +14,7 @@ from neuro.cli.ctl.target_node import (
 )
 from neuro.cli.option_value_parsers import parse_destination, parser_for
 from neuro.cli.typer_extensions import Shared
-from neuro.units import Address
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient

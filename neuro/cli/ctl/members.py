@@ -18,7 +18,7 @@ from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.protocol.errors import ClientError
 from neuro.errors import AdminError
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient

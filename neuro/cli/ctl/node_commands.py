@@ -15,7 +15,7 @@ from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import escape, print_json, print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
-from neuro.units import format_size_rounded
+from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.status import Status

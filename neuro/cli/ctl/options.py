@@ -13,7 +13,7 @@ from neuro.cli.admin_client import AdminClient
 from neuro.cli.ctl.target_node import DEFAULT_ADMIN, find_admin_address
 from neuro.cli.option_value_parsers import duration, duration_ms
 from neuro.cli.typer_extensions import Shared
-from neuro.units import Address
+from neuro.util.units import Address
 
 ADMIN_PORT_BASE: Final = 9_000
 NODE_ID_MAX: Final = 999

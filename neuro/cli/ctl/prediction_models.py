@@ -1,6 +1,6 @@
 """`neurocache ctl predict model`: train GPT-2 prediction models and manage those of a cluster.
 
-Training runs locally, in a child process (neuro.train.gpt.job). The other subcommands call the
+Training runs locally, in a child process (neuro.learning.gpt.job). The other subcommands call the
 admin API of one node, and apply to its whole cluster.
 """
 
@@ -27,7 +27,7 @@ from neuro.cli.error_output import print_detail
 from neuro.cli.output_formats import print_one, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.errors import AdminError
-from neuro.units import format_size_rounded
+from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.prediction import ActiveModel, KnownModel

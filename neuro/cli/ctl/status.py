@@ -11,7 +11,7 @@ from neuro.cli.ctl.options import AdminOption, NodeIdOption, Output, TokenFileOp
 from neuro.cli.output_formats import print_json, print_rows
 from neuro.cli.typer_extensions import App
 from neuro.cluster.protocol.errors import ClientError
-from neuro.units import Address, format_age, format_size_rounded, parse_address
+from neuro.util.units import Address, format_age, format_size_rounded, parse_address
 
 if TYPE_CHECKING:
     from neuro.cli.admin_client import AdminClient

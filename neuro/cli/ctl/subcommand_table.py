@@ -141,7 +141,7 @@ class _SiteGroup(Group):
 class _PredictGroup(Group):
     lazy = {
         "Commands": {
-            **dict.fromkeys(("status", "next"), "ctl.prefetch_stats_and_predictions"),
+            **dict.fromkeys(("status", "next"), "ctl.prediction"),
             "patterns": "ctl.node_commands",
             "model": "ctl.prediction_models",
             "policy": "ctl.tuning_policy",
@@ -151,10 +151,8 @@ class _PredictGroup(Group):
 
 class _ClusterGroup(Group):
     lazy = {
-        "Status": {"status": "ctl.backup_and_recovery", "alarm": "ctl.members"},
-        "Recovery": dict.fromkeys(
-            ("backup", "snapshot", "wal", "force-new"), "ctl.backup_and_recovery"
-        ),
+        "Status": {"status": "ctl.recovery", "alarm": "ctl.members"},
+        "Recovery": dict.fromkeys(("backup", "snapshot", "wal", "force-new"), "ctl.recovery"),
     }
 
 

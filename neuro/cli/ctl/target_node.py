@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cli.error_output import print_warnings
 from neuro.cli.typer_extensions import fail
-from neuro.config_paths import CONFIG_VARIABLE, default_files
 from neuro.errors import ConfigError
-from neuro.units import Address
+from neuro.util.config_paths import CONFIG_VARIABLE, default_files
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

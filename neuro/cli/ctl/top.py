@@ -24,7 +24,7 @@ from neuro.cli.option_value_parsers import duration, duration_ms, whole_number
 from neuro.cli.output_formats import escape, print_json, print_rows
 from neuro.cli.typer_extensions import App, fail
 from neuro.telemetry.top_k import HeavyHitters
-from neuro.units import format_size_rounded
+from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.stats import LogLine

@@ -1,6 +1,6 @@
 """Running the training jobs of `ctl predict model train` and `ctl predict policy train`.
 
-Training needs PyTorch and takes minutes, so it runs in a child process (see neuro.train) that
+Training needs PyTorch and takes minutes, so it runs in a child process (see neuro.learning) that
 reports its progress as JSON lines.
 """
 
@@ -73,7 +73,7 @@ def run_training(
     """Run a training job on access logs, or on the node's sessions if there are no logs.
 
     Args:
-        job: `gpt` or `policy`, a package of neuro.train.
+        job: `gpt` or `policy`.
         args: Command line options of the job.
         steps: The label to display for each step that the job reports.
 

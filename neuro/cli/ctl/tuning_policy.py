@@ -22,7 +22,7 @@ from neuro.cli.option_value_parsers import duration, duration_ms, parser_for
 from neuro.cli.output_formats import print_json
 from neuro.cli.typer_extensions import App
 from neuro.errors import UnitError
-from neuro.units import format_size_rounded, parse_size_bytes
+from neuro.util.units import format_size_rounded, parse_size_bytes
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.tuning import (

@@ -1,3 +1,3 @@
-"""Commands that inspect the local host and its configuration: `doctor`, `paths_and_addresses` and
+"""Commands that inspect the local host and its configuration: `doctor`, `info` and
 `config`.
 """

@@ -22,8 +22,8 @@ from neuro.cli.serve import read_flags, render_effective
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
 from neuro.config.cache_sizing import choose_memory_bytes, read_memory_limit_bytes
-from neuro.config.flags_and_env_vars import render_sites
 from neuro.config.option_declaration import COMMON_PATHS
+from neuro.config.overrides import render_sites
 from neuro.config.value_types import BOOLEAN, INTEGER
 from neuro.errors import ConfigError
 

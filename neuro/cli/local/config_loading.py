@@ -17,7 +17,7 @@ from neuro.cli.admin_client import fetch
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
 from neuro.errors import AdminError, ConfigError
-from neuro.local_node_discovery import find_local_node
+from neuro.util.local_node_discovery import find_local_node
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cli.local.config_loading import TIMEOUT_MS
 from neuro.native import call_caching_rule
-from neuro.upstream.bucket import encode_bucket
+from neuro.origins.bucket import encode_bucket
 
 if TYPE_CHECKING:
     from neuro.config.sites.bucket import Credentials

@@ -25,9 +25,9 @@ from neuro.config import cache_sizing
 from neuro.config.sites.bucket import read_credentials
 from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, ConfigError, StartError
-from neuro.fd_limits import RESERVED_FDS
 from neuro.server.reports.alerts import describe_member
-from neuro.units import format_size_rounded
+from neuro.util.fd_limits import RESERVED_FDS
+from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

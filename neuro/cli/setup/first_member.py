@@ -27,7 +27,7 @@ from neuro.cluster.log.filesystem_interface import RealDisk
 from neuro.cluster.log.membership_record import MembershipRecord
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import KeyList, describe_certificate, get_key_list_path
-from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.pki.trust_store import read_certificate
 from neuro.cluster.replica_interfaces import format_member_address
 from neuro.cluster.service.backup import BackupUnusable, read_backup
 from neuro.cluster.service.raft_member_lifecycle import DIRECTORY_NAME as RAFT_DIRECTORY_NAME
@@ -35,7 +35,7 @@ from neuro.config.revision import Revision, SharedText, hash_bytes, is_shared, r
 from neuro.errors import StartError
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.rollout.revision_store import read_stable_revision, write_files
-from neuro.units import format_address
+from neuro.util.units import format_address
 
 if TYPE_CHECKING:
     from neuro.config import Config

@@ -22,15 +22,15 @@ from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.config import OPTIONS, Config, load_config
-from neuro.config.flags_and_env_vars import SITE_FLAG, resolve_arguments
 from neuro.config.load import load_values
+from neuro.config.overrides import SITE_FLAG, resolve_arguments
 from neuro.config.sections.node import default_data_home
 from neuro.config.value_types import BOOLEAN, INTEGER
-from neuro.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
+from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, NeuroCacheError, StartError, UnitError
 from neuro.server.startup_resources import probe_address
-from neuro.storage.data_format import check_data_format
-from neuro.units import Address, format_address, parse_address
+from neuro.util.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
+from neuro.util.units import Address, format_address, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -37,7 +37,7 @@ from neuro.config.revision import is_shared
 from neuro.engine.settings import OriginSettings
 from neuro.peers.round_trips import measure_round_trips
 from neuro.raft import Options
-from neuro.units import format_address, parse_address
+from neuro.util.units import format_address, parse_address
 
 if TYPE_CHECKING:
     from neuro.telemetry.schemas.status import Status

@@ -22,9 +22,9 @@ from neuro.cli.local.dns_delegation import list_records
 from neuro.cli.setup.install_layout import write_file
 from neuro.config.load import load_values
 from neuro.config.sections.dns import is_in_zone
-from neuro.config_paths import SYSTEM_FILE
 from neuro.errors import AdminError, StartError
 from neuro.testbed.detached_processes import ProcessId, program_command, program_environment, spawn
+from neuro.util.config_paths import SYSTEM_FILE
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -27,11 +27,11 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.cluster.client.blocking import BlockingClient
 from neuro.cluster.pki import ca
 from neuro.config import load_config
-from neuro.config.flags_and_env_vars import SITE_FLAG, render_sites
 from neuro.config.load import load_values
-from neuro.config_paths import CONFIG_VARIABLE, default_files
+from neuro.config.overrides import SITE_FLAG, render_sites
+from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import StartError
-from neuro.storage.data_format import check_data_format
+from neuro.util.config_paths import CONFIG_VARIABLE, default_files
 
 _EXAMPLES: Final = (
     "up --region eu --site www.example.org=https://origin.example.org",

@@ -18,7 +18,7 @@ from neuro.cli.typer_extensions import App, fail
 from neuro.testbed.bench import Bench, TargetResult, parse_target
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster
-from neuro.units import format_size_rounded
+from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -20,7 +20,7 @@ from neuro.testbed.cluster import LocalCluster, format_command
 from neuro.testbed.cluster_state import DEFAULT_NAME, ClusterLocation, list_clusters, select_cluster
 from neuro.testbed.errors import LocalClusterError
 from neuro.testbed.monitoring.monitor import COLUMNS, describe_nodes
-from neuro.units import format_size_rounded
+from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from pathlib import Path

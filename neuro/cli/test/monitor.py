@@ -14,7 +14,7 @@ from neuro.cli.typer_extensions import App
 from neuro.testbed.cluster import LocalCluster
 from neuro.testbed.cluster_state import select_cluster
 from neuro.testbed.monitoring.monitor import samples_path, start_monitor, stop_monitor
-from neuro.units import format_size_rounded
+from neuro.util.units import format_size_rounded
 
 _COLUMNS: Final = (
     "id",

@@ -6,7 +6,7 @@ import typer
 
 from neuro.cli.option_value_parsers import parser_for
 from neuro.cli.typer_extensions import Shared
-from neuro.units import format_size_bytes, parse_size_bytes
+from neuro.util.units import format_size_bytes, parse_size_bytes
 
 
 def _normalize_memory(text: str) -> str:

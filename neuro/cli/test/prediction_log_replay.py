@@ -26,7 +26,7 @@ from neuro.testbed.prefetch_replay_comparison import (
     replay,
     to_document,
 )
-from neuro.units import format_duration_ms, format_size_rounded
+from neuro.util.units import format_duration_ms, format_size_rounded
 
 _COLUMNS: Final = (
     "prediction", "hit ratio", "byte hit ratio", "origin requests", "origin bytes", "p50 ms",

@@ -18,7 +18,7 @@ from neuro.cluster.replica_interfaces import Replica, ReplicaStatus, split_membe
 from neuro.config.sections.node import NODE_ID_MAX
 from neuro.errors import UnitError
 from neuro.raft import Change, ChangeKind, Configuration
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

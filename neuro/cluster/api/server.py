@@ -24,18 +24,18 @@ from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.protocol.request_limits import REQUEST_BYTES_MAX
 from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError, split_member_address
 from neuro.errors import FrameError, NeuroCacheError
-from neuro.fd_limits import cap_connections
 from neuro.framing import FrameDecoder, FrameEncoder
-from neuro.listener import Listener, bind_listener
 from neuro.raft import NotLeader
+from neuro.util.fd_limits import cap_connections
+from neuro.util.listener import Listener, bind_listener
 
 if TYPE_CHECKING:
     import ssl
 
     from neuro.cluster.kv import CommandResult, KvStateMachine
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.cluster.replica_interfaces import Replica
-    from neuro.listener import PlaintextHandler
+    from neuro.util.listener import PlaintextHandler
 
 CONNECTION_COUNT_MAX: Final = 4_096
 LISTEN_BACKLOG: Final = 1_024

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.client.connection import Message
     from neuro.cluster.protocol.errors import ClientError
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 _CLOSE_TIMEOUT_S: Final = 1.0
 """A hung member never completes the TLS shutdown."""

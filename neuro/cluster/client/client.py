@@ -34,7 +34,7 @@ from neuro.cluster.protocol.errors import (
     SessionExpired,
 )
 from neuro.cluster.protocol.request_limits import check_value
-from neuro.units import Address, parse_address
+from neuro.util.units import Address, parse_address
 
 if TYPE_CHECKING:
     import ssl

@@ -18,7 +18,7 @@ from neuro.framing import HEADER_BYTES, MSGPACK, FrameDecoder, FrameEncoder
 if TYPE_CHECKING:
     import ssl
 
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 Message = dict[str, Any]
 _READ_BYTES: Final = 256 << 10

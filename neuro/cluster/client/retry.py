@@ -19,7 +19,7 @@ from neuro.cluster.protocol.errors import (
     RequestTimeout,
 )
 from neuro.errors import UnitError
-from neuro.units import Address, parse_address
+from neuro.util.units import Address, parse_address
 
 TIMEOUT_MS: Final = 5_000
 """Default time limit for a request, including its retries."""

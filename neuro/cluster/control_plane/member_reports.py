@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from neuro.cluster.metadata import MetadataStateMachine
-    from neuro.cluster.metadata.purges_patterns_and_secrets import SecretTable
+    from neuro.cluster.metadata.tables import SecretTable
 
 PREFIX: Final = "member/"
 

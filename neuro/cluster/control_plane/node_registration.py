@@ -18,7 +18,7 @@ from neuro.cluster.control_plane.replicated_log import LeaseLost
 from neuro.cluster.metadata.commands import COUNTED, DIRECTORY_ENTRY
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX
 from neuro.errors import NeuroCacheError
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable

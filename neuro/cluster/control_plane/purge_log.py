@@ -13,7 +13,6 @@ from dataclasses import replace
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from neuro.cache.purge_rule import Purge, PurgeInvalid
 from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRejected, LogUnavailable
 from neuro.cluster.metadata import Op, commands
@@ -24,8 +23,9 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     Replay,
 )
 from neuro.cluster.replica_interfaces import OutcomeUnknown
+from neuro.engine.cache.purge_rule import Purge, PurgeInvalid
 from neuro.errors import NeuroCacheError
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable

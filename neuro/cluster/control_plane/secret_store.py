@@ -13,7 +13,7 @@ from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.cluster.kv.command_result import COMPARE_FAILED
 from neuro.cluster.metadata import Op, commands
-from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION
+from neuro.cluster.metadata.tables import ANY_REVISION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 
     from neuro.config.secret import Secret
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 CONNECT_S: Final = 2.0
 VERSION_MIN: Final = (3, 4)

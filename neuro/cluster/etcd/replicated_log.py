@@ -31,7 +31,7 @@ from neuro.cluster.feature_versions import FIRST_VERSION, MembersTooOld, get_req
 from neuro.cluster.metadata import MetadataStateMachine, Op, commands, make_command
 from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.errors import NeuroCacheError
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence

@@ -21,9 +21,9 @@ from neuro.cluster.etcd.key_layout import EtcdStateWrong, end_of
 from neuro.cluster.metadata import MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
-from neuro.cluster.metadata.purges_patterns_and_secrets import PatternTable, SecretTable
+from neuro.cluster.metadata.tables import PatternTable, SecretTable
 from neuro.errors import NeuroCacheError
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -20,9 +20,9 @@ from neuro.cluster.join.join_protocol import NoResponse, encode_request, send_re
 from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.pki.ca import CertificateError, read_key
 from neuro.cluster.pki.cert_renewal import replace_certificates
-from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.pki.trust_store import read_certificate
 from neuro.cluster.replica_interfaces import split_member_address
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -38,12 +38,12 @@ from neuro.cluster.join.join_token import (
     hash_ca,
 )
 from neuro.cluster.pki.key_list import CaLink, descends_from
-from neuro.units import format_duration_ms
+from neuro.util.units import format_duration_ms
 
 if TYPE_CHECKING:
     import socket
 
-    from neuro.units import Address
+    from neuro.util.units import Address
 
 MARK: Final = b"K"
 """First byte of a join request. It differs from TLS and frames, so the KV port can be shared."""

@@ -33,12 +33,12 @@ from neuro.cluster.join.token_registry import (
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.cert_renewal import reissue
 from neuro.cluster.pki.key_list import describe_certificate
-from neuro.cluster.pki.revocation_and_rotation import has_signed
+from neuro.cluster.pki.trust_store import has_signed
 from neuro.cluster.protocol.errors import InvalidRequest
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.replica_interfaces import format_member_address, split_member_address
 from neuro.errors import NeuroCacheError, UnitError
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from neuro.cluster.join.join_protocol import JoinRequest
     from neuro.cluster.join.managed_ca import CaState, ManagedCa
     from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.raft import Configuration
 
 TOKENS_SECRET: Final = "join/tokens"  # noqa: S105 (a key name)

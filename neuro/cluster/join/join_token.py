@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from neuro.cluster.pki.key_list import CA_HASH_BYTES, encode_public_key
 from neuro.errors import NeuroCacheError
-from neuro.units import Address, parse_address
+from neuro.util.units import Address, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

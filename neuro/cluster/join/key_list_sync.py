@@ -22,20 +22,20 @@ from neuro.cluster.join.join_protocol import encode_request, exchange_line
 from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.pki.ca import CertificateError, read_key
 from neuro.cluster.pki.key_list import KeyList, ListedKey, get_key_list_path, hash_public_key
-from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.pki.trust_store import read_certificate
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.replica_interfaces import split_member_address
 from neuro.cluster.transport import DialState
+from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import UnitError
-from neuro.storage.atomic_files import replace_file
-from neuro.tasks import finish_in_thread
-from neuro.units import parse_address
+from neuro.util.tasks import finish_in_thread
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.join.join_protocol import JoinRequest
     from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.cluster.transport import MemberTransport
 
 PUSH_OP: Final = "keys"

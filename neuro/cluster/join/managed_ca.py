@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
     from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
 
 CA_SECRET: Final = "join/ca"  # noqa: S105 (a key name)
 CLIENT_COUNT_MAX: Final = 64

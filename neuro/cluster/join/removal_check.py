@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Any, Final
 from neuro.cluster.join.join_protocol import ForeignCluster, encode_request, send_request
 from neuro.cluster.join.join_token import JoinError, hash_ca
 from neuro.cluster.pki.ca import CertificateError, read_key
-from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.pki.trust_store import read_certificate
 from neuro.cluster.replica_interfaces import split_member_address
 from neuro.errors import UnitError
 from neuro.raft.messages import PreVoteReply
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
 
 POLL_S: Final = 0.5
 TIMEOUT_S: Final = 3.0

@@ -10,7 +10,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from neuro.invariants import check
+from neuro.util.invariants import check
 
 RUN_LENGTH_MAX: Final = 1_024
 

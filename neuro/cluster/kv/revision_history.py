@@ -15,7 +15,7 @@ from neuro.cluster.kv.limits import (
     HISTORY_CHANGE_COUNT_MAX,
     RECORD_OVERHEAD_BYTES,
 )
-from neuro.invariants import check
+from neuro.util.invariants import check
 
 
 class Record(NamedTuple):

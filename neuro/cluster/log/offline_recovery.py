@@ -12,7 +12,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from neuro.cluster.alarm_version_hash_state import WITHHELD
+from neuro.cluster.driver_state import WITHHELD
 from neuro.cluster.log.filesystem_interface import Disk
 from neuro.cluster.log.member_identity_file import (
     IdentityError,

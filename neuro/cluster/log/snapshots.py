@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from neuro.cluster.alarm_version_hash_state import WITHHELD, verify_snapshot_fields
+from neuro.cluster.driver_state import WITHHELD, verify_snapshot_fields
 from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, Disk, DiskFile, DiskFull
 from neuro.cluster.log.snapshot_format import (
     CHUNK_BYTES_MAX,

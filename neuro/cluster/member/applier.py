@@ -10,11 +10,11 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Generic, TypeVar
 
-from neuro.cluster.alarm_version_hash_state import HASH_INTERVAL, WITHHELD, HashCheck, SystemState
+from neuro.cluster.driver_state import HASH_INTERVAL, WITHHELD, HashCheck, SystemState
 from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.replica_interfaces import CONTROL_MARK, StateMachine
-from neuro.invariants import check
 from neuro.raft import Configuration, Entry, EntryKind, LogIndex, Term
+from neuro.util.invariants import check
 
 ResultT = TypeVar("ResultT")
 

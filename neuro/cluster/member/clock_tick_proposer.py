@@ -15,9 +15,9 @@ from neuro.cluster.kv import Ticker
 from neuro.errors import NeuroCacheError
 
 if TYPE_CHECKING:
-    from neuro.clock import Clock
     from neuro.cluster.kv import CommandResult
     from neuro.cluster.replica_interfaces import Replica
+    from neuro.util.clock import Clock
 
 POLL_S: Final = 0.1
 """Polling interval in seconds, which is the precision of the ticks."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from neuro.cluster.alarm_version_hash_state import SystemState, encode_version, encode_versions
+from neuro.cluster.driver_state import SystemState, encode_version, encode_versions
 from neuro.cluster.feature_versions import (
     FIRST_VERSION,
     BuildTooOld,

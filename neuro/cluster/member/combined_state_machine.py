@@ -19,7 +19,7 @@ from neuro.cluster.kv import CommandResult, KvStateMachine
 from neuro.cluster.metadata import COMMAND_MARK, MetadataStateMachine
 from neuro.cluster.metadata.node_registry import SHARD_COUNT
 from neuro.cluster.metadata.object_directory_snapshot import gather_shards, load_chunk
-from neuro.cluster.metadata.purges_patterns_and_secrets import PatternTable, SecretTable
+from neuro.cluster.metadata.tables import PatternTable, SecretTable
 
 MAGIC: Final = b"NCS1"
 HEAD_VERSION: Final = 1

@@ -11,7 +11,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from neuro.cluster.alarm_version_hash_state import (
+from neuro.cluster.driver_state import (
     encode_alarm,
     encode_client_address,
     encode_hash,
@@ -29,12 +29,12 @@ from neuro.cluster.replica_interfaces import (
 from neuro.config.value_types import CLIENT_PORT_BASE
 from neuro.errors import UnitError
 from neuro.raft import InvalidTransfer, RaftError, Role
-from neuro.units import format_address, parse_address
+from neuro.util.units import format_address, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cluster.alarm_version_hash_state import HashCheck
+    from neuro.cluster.driver_state import HashCheck
     from neuro.cluster.member.driver_callbacks import MemberHost
     from neuro.raft import NodeId
 

@@ -16,8 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Generic, TypeVar
 
-from neuro.clock import Clock, SystemClock
-from neuro.cluster.alarm_version_hash_state import must_reject_writes
+from neuro.cluster.driver_state import must_reject_writes
 from neuro.cluster.log.filesystem_interface import Disk
 from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.log.storage import BootstrapOptions, InitialState, Storage
@@ -70,6 +69,7 @@ from neuro.raft import (
     Ready,
     SnapshotMeta,
 )
+from neuro.util.clock import Clock, SystemClock
 
 ResultT = TypeVar("ResultT")
 COMMIT_DELAY_MS = 10

@@ -18,7 +18,7 @@ from neuro.cluster.log.snapshots import StoredSnapshot
 from neuro.cluster.member.periodic_health_checks import RECLAIM_PAUSE_MS
 from neuro.cluster.replica_interfaces import NoSpace, ReplicaError, ReplicaStopped, StateCorrupt
 from neuro.cluster.transport_interfaces import SnapshotOffer
-from neuro.invariants import check
+from neuro.util.invariants import check
 
 if TYPE_CHECKING:
     from neuro.cluster.member.driver_callbacks import MemberHost

@@ -1,7 +1,7 @@
 """Replicated cache metadata: the object directory, node registry, purges and secrets.
 
 `control_plane_interfaces` defines the interfaces that the cache uses. `state_machine` applies the
-`commands` to `node_registry`, `purges_patterns_and_secrets` and the native directory. It is
+`commands` to `node_registry`, `tables` and the native directory. It is
 deterministic: it uses no clock, I/O or randomness, so equal logs give byte-identical state on every
 member.
 """

@@ -9,7 +9,7 @@ Sizes are in bytes and integers are little-endian:
     LEAVE     no body
     CHANGES   count of announced 4, announced (60 each), withdrawn (16 each)
     COUNTS    key and count (20 each)
-    PURGE     a purge message, see neuro.cache.purge_rule
+    PURGE     a purge message, see neuro.engine.cache.purge_rule
     APPLIED   purge position 8
     PATTERNS  Unix start time of the newest pattern 8, patterns, see access_patterns
     SECRET    expected revision 8, name length 1, name, value; see SecretTable

@@ -19,7 +19,7 @@ from neuro.errors import NeuroCacheError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.cache.purge_rule import Purge
+    from neuro.engine.cache.purge_rule import Purge
 
 KEY_HASH_BYTES: Final = 16
 _HASH_CONTEXT: Final = b"nc-cache-key"

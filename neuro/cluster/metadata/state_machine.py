@@ -12,14 +12,14 @@ from typing import Any, Final
 import msgpack
 
 from neuro import native
-from neuro.cache.purge_rule import MESSAGE_BYTES_MAX
 from neuro.cluster.kv import command_result as codes
 from neuro.cluster.kv.command_result import CommandRejected, CommandResult
 from neuro.cluster.metadata import commands, limits
 from neuro.cluster.metadata.commands import Command, Op
 from neuro.cluster.metadata.control_plane_interfaces import LOAD_MAX, CacheEntry
 from neuro.cluster.metadata.node_registry import SHARD_COUNT, NodeRecord, NodeRegistry
-from neuro.cluster.metadata.purges_patterns_and_secrets import PatternTable, PurgeTable, SecretTable
+from neuro.cluster.metadata.tables import PatternTable, PurgeTable, SecretTable
+from neuro.engine.cache.purge_rule import MESSAGE_BYTES_MAX
 
 CHAIN_START: Final = bytes(16)
 _NOTHING: Final[dict[str, Any]] = {}

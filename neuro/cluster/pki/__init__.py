@@ -1,6 +1,6 @@
 """Public key infrastructure for mutual TLS within a cluster.
 
 `ca` creates the certificate authority (CA) and issues certificates, `cert_renewal` extends them,
-and `revocation_and_rotation` handles revocation and CA rotation. `key_list` names the keys that a
+and `trust_store` handles revocation and CA rotation. `key_list` names the keys that a
 cluster with a managed CA accepts.
 """

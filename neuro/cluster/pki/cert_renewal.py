@@ -28,7 +28,7 @@ from neuro.cluster.pki.ca import (
     read_identity,
     start_certificate,
 )
-from neuro.cluster.pki.revocation_and_rotation import (
+from neuro.cluster.pki.trust_store import (
     REVOKED_NAME,
     has_signed,
     read_certificate,

@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.cluster.control_plane.callback_list import Signal
-from neuro.invariants import check
+from neuro.util.invariants import check
 
 if TYPE_CHECKING:
     from collections.abc import Callable

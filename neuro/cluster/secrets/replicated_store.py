@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.cluster.control_plane.callback_list import Signal
 from neuro.cluster.control_plane.replicated_log import CommandRejected
 from neuro.errors import NeuroCacheError
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping

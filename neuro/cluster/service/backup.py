@@ -15,7 +15,7 @@ from neuro.cluster.api.watch_snapshot_streams import stream_chunks
 from neuro.cluster.log.snapshot_format import SnapshotReader, encode_snapshot
 from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION
+from neuro.cluster.metadata.tables import ANY_REVISION
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError

@@ -27,8 +27,8 @@ from neuro.cluster.service.peer_tls_contexts import (
 )
 from neuro.config.secret import read_secret
 from neuro.errors import StartError
-from neuro.listener import describe_bind_error
-from neuro.units import format_address
+from neuro.util.listener import describe_bind_error
+from neuro.util.units import format_address
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -20,8 +20,8 @@ from neuro.cluster.join.removal_check import RemovalCheck
 from neuro.cluster.pki.ca import CertificateError
 from neuro.cluster.replica_interfaces import ReplicaError
 from neuro.raft import RaftError
-from neuro.tasks import keep_running
-from neuro.units import unmap_ipv4
+from neuro.util.tasks import keep_running
+from neuro.util.units import unmap_ipv4
 
 if TYPE_CHECKING:
     import socket
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.member.raft_driver import Driver
     from neuro.cluster.pki.ca import TlsFiles
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.cluster.transport import MemberTransport
     from neuro.config.sections.cluster import ClusterConfig
 

@@ -19,9 +19,9 @@ from neuro.cluster.pki.ca import (
     reload,
 )
 from neuro.cluster.pki.cert_renewal import read_validity_periods
-from neuro.cluster.pki.revocation_and_rotation import TrustStore, get_revocation_path
+from neuro.cluster.pki.trust_store import TrustStore, get_revocation_path
 from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     import ssl

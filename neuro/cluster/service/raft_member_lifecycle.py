@@ -13,7 +13,6 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from neuro.clock import BootClock, SystemClock
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
@@ -50,9 +49,10 @@ from neuro.cluster.service.split_brain_guard import (
 from neuro.cluster.service.status import StoreStatus
 from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.errors import NeuroCacheError, StartError
-from neuro.listener import describe_bind_error
 from neuro.raft import NO_NODE, Configuration, Options
-from neuro.tasks import keep_running
+from neuro.util.clock import BootClock, SystemClock
+from neuro.util.listener import describe_bind_error
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     import ssl

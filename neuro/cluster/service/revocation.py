@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from neuro.cluster.api.handlers import Message
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.member.raft_driver import Driver
-    from neuro.cluster.pki.revocation_and_rotation import TrustStore
+    from neuro.cluster.pki.trust_store import TrustStore
     from neuro.cluster.service.join_service import Issuer
 
 POLL_S: Final = 0.5

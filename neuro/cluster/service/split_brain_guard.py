@@ -20,7 +20,7 @@ from neuro.cluster.pki.key_list import get_key_list_path
 from neuro.cluster.replica_interfaces import split_member_address
 from neuro.cluster.service.peer_tls_contexts import find_tls_files
 from neuro.errors import StartError
-from neuro.tasks import finish_in_thread
+from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,7 +11,6 @@ from neuro.raft import Role
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from neuro.clock import Clock
     from neuro.cluster.api.server import ClientApi
     from neuro.cluster.kv import CommandResult, KvStateMachine
     from neuro.cluster.member.raft_driver import Driver
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
     from neuro.raft import LogIndex, NodeId, Term
     from neuro.telemetry.schemas.kv_stats import Member, Store, StoreStats, TermChange
     from neuro.telemetry.schemas.member_health import MemberRole
+    from neuro.util.clock import Clock
 
 CHANGES_MAX: Final = 100
 _MS_PER_S: Final = 1_000

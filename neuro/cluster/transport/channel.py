@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from neuro.cluster.pki.key_list import KeyList
 from neuro.errors import NeuroCacheError, StartError
 from neuro.raft import NodeId
-from neuro.units import Address
+from neuro.util.units import Address
 
 UNSENT_BYTES_MAX: Final = 1 << 20
 """Unsent bytes above which a channel is full. Further data waits in the message queue."""

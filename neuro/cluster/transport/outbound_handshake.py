@@ -34,7 +34,7 @@ from neuro.cluster.transport.frames import (
 from neuro.cluster.transport.settings import TransportLimits
 from neuro.errors import FrameError
 from neuro.raft import NodeId
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 
 
 class Hub(Protocol):

@@ -34,12 +34,12 @@ from neuro.cluster.pki.ca import (
     read_identity,
 )
 from neuro.cluster.pki.key_list import KeyList
-from neuro.cluster.pki.revocation_and_rotation import TrustStore
+from neuro.cluster.pki.trust_store import TrustStore
 from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.cluster.transport.settings import TransportSettings
-from neuro.invariants import check
 from neuro.raft import NodeId
-from neuro.units import Address
+from neuro.util.invariants import check
+from neuro.util.units import Address
 
 ALPN: Final = "neurocache-raft/1"
 WINDOW_BYTES: Final = 4 << 20

@@ -9,7 +9,7 @@ from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.transport.channel import InsecureTransport
 from neuro.cluster.transport.frames import Member
-from neuro.units import Address
+from neuro.util.units import Address
 
 
 class TransportProtocol(StrEnum):

@@ -24,12 +24,12 @@ from neuro.cluster.pki.ca import (
     reload,
 )
 from neuro.cluster.pki.key_list import KeyList
-from neuro.cluster.pki.revocation_and_rotation import TrustStore
+from neuro.cluster.pki.trust_store import TrustStore
 from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOwner, PeerRejected
 from neuro.cluster.transport.settings import TransportSettings
-from neuro.listener import Listener, bind_listener
 from neuro.raft import NodeId
-from neuro.units import Address
+from neuro.util.listener import Listener, bind_listener
+from neuro.util.units import Address
 
 LISTEN_BACKLOG = 128
 _UNKNOWN_ISSUER_CODES = (7, 19, 20)

@@ -36,8 +36,8 @@ from neuro.cluster.transport.outbound_handshake import Hub, OutboundHandshake
 from neuro.cluster.transport.settings import TransportSettings
 from neuro.cluster.transport_interfaces import MemberReceiver, SnapshotOffer, SnapshotSource
 from neuro.errors import FrameError, UnitError
-from neuro.invariants import check
 from neuro.raft import Message, NodeId
+from neuro.util.invariants import check
 
 LISTEN_RETRY_S: Final = 1.0
 PROBE_TIMEOUT_S: Final = 1.0

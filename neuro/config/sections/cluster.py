@@ -20,7 +20,7 @@ from neuro.config.value_types import (
     Peer,
     choice,
 )
-from neuro.units import Address
+from neuro.util.units import Address
 
 _RAFT_PORT_BASE = 7000
 _MIB = 1 << 20

@@ -13,7 +13,7 @@ from neuro.config.option_declaration import option
 from neuro.config.sites.site_value_types import NETWORK, Network
 from neuro.config.value_types import ADDRESSES, DURATION, INTEGER, NAME, PATH, ValueType
 from neuro.errors import UnitError
-from neuro.units import Address
+from neuro.util.units import Address
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -1,6 +1,6 @@
 """Schema of the `[policy]` section: goals and budgets for automatic cache tuning.
 
-`neuro.tuning.core.goal_and_cost_presets` translates the presets to numbers.
+`neuro.learning.tuning.core.presets` translates the presets to numbers.
 """
 
 from __future__ import annotations

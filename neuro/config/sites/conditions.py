@@ -1,6 +1,6 @@
 """Conditions that select the requests and responses to which a site rule applies.
 
-Every kind of rule takes the same conditions. `neuro.rules.compiler` encodes them for the engine,
+Every kind of rule takes the same conditions. `neuro.sites.compiler` encodes them for the engine,
 which evaluates them in zig/src/rules/condition.zig.
 """
 

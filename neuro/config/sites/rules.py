@@ -1,6 +1,6 @@
 """Schemas of a site's rule tables, such as `[[site.ttl]]` and `[[site.bypass]]`.
 
-`neuro.rules` compiles them and matches requests. Files that a rule references are read once during
+`neuro.sites` compiles them and matches requests. Files that a rule references are read once during
 validation, so that a missing file is a configuration error instead of a failed request.
 """
 

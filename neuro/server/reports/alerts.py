@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal
 
-from neuro.units import format_age
+from neuro.util.units import format_age
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

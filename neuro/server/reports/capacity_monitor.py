@@ -20,14 +20,14 @@ from neuro.config.cache_sizing import (
     check_memory_size,
     describe_sizes,
 )
-from neuro.tasks import keep_running
-from neuro.units import format_size_rounded
+from neuro.util.tasks import keep_running
+from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from neuro.config.sections.node import NodeConfig
-    from neuro.storage import ObjectStore
+    from neuro.engine.storage import ObjectStore
     from neuro.telemetry.schemas.node_stats import Capacity, Restoring
 
     Samples = Sequence[Mapping[str, Any]]

@@ -18,12 +18,11 @@ import neuro
 from neuro.cluster.control_plane.member_reports import MemberReport
 from neuro.errors import NeuroCacheError
 from neuro.server.reports.member_health import ClusterView, evaluate_members, is_cut_off
-from neuro.tasks import keep_running
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from neuro.clock import Clock
     from neuro.cluster.control_plane.control_plane import ClusterControlPlane
     from neuro.cluster.metadata import NodeRecord
     from neuro.cluster.service.membership_admin import Control
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole
+    from neuro.util.clock import Clock
 
 POLL_S: Final = 0.5
 LEADER_POLL_MS: Final = 2_000

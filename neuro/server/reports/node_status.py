@@ -15,9 +15,9 @@ from neuro.telemetry.stat_declarations import copy_stats
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from neuro.engine.storage import ObjectStore
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.server.reports.services import NodeServices
-    from neuro.storage import ObjectStore
     from neuro.telemetry.schemas.cache import SlabPages
     from neuro.telemetry.schemas.node_stats import Cache, Origin
     from neuro.telemetry.schemas.stats import LiveEvent

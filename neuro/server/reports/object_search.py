@@ -12,16 +12,16 @@ from bisect import bisect
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from neuro.cache.entry_meta import EntryMalformed, EntryMeta
-from neuro.cache.http_messages import TIME_MAX_S
-from neuro.cache.key import primary_of, url_of
+from neuro.engine.cache.entry_meta import EntryMalformed, EntryMeta
+from neuro.engine.cache.http_messages import TIME_MAX_S
+from neuro.engine.cache.key import primary_of, url_of
 from neuro.native import VARIANTS, slice_nonce
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from neuro.storage import ObjectStore
+    from neuro.engine.storage import ObjectStore
     from neuro.telemetry.schemas.cache import ObjectList
 
 SCANNED_MAX: Final = 500_000

@@ -1,6 +1,6 @@
 """Health of the origins as seen from this node, for status output, alerts and the choice of peers.
 
-Circuit breakers and health checks (`neuro.upstream`) decide where requests go, and a single origin
+Circuit breakers and health checks (`neuro.origins`) decide where requests go, and a single origin
 has neither by default. This module therefore watches the request counters. If requests fail without
 any response, it opens test connections until one succeeds, so that the result stays correct after
 the traffic has stopped. An origin without failures is probed only in a cluster: once when it is

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from neuro.clock import Clock
     from neuro.dns.service import DnsService
-    from neuro.prefetch.model_sync import ModelSync
+    from neuro.engine.storage import ObjectStore
+    from neuro.learning.prefetch.model_sync import ModelSync
+    from neuro.learning.tuning.service import TuningService
     from neuro.server.access_log_controller import AccessLogController
     from neuro.server.edge_service import EdgeService
     from neuro.server.reload import Reloader
@@ -22,11 +23,10 @@ if TYPE_CHECKING:
     from neuro.server.reports.readiness import ClusterServices, NodeReadiness
     from neuro.server.reports.site_analytics import SiteAnalytics
     from neuro.server.reports.stats_sampler import StatsSampler
-    from neuro.storage import ObjectStore
     from neuro.telemetry.metrics import NodeMetrics
     from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
     from neuro.tls.service import HttpsService
-    from neuro.tuning.service import TuningService
+    from neuro.util.clock import Clock
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

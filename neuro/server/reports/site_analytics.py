@@ -16,21 +16,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.cluster.secrets.local_store import LocalSecretStore
 from neuro.errors import NeuroCacheError, StartError
-from neuro.tasks import keep_running
 from neuro.telemetry import site_rollups as numbers
 from neuro.telemetry.schemas import SCHEMA_VERSION
 from neuro.telemetry.site_rollups import MINUTE_S, SPANS, Rollup, add_counts, describe_counts
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from neuro.clock import Clock
     from neuro.cluster.control_plane.secret_store import ClusterSecrets
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
     from neuro.server.edge_service import EdgeService
     from neuro.telemetry.schemas.stats import Analytics, TrafficSite
     from neuro.telemetry.site_rollups import Counts, Sites
+    from neuro.util.clock import Clock
 
 PREFIX: Final = "analytics/"
 NAMES_MAX: Final = 2_048

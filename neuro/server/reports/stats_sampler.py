@@ -13,20 +13,20 @@ import struct
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from neuro.cache.key import primary_of, url_of
+from neuro.engine.cache.key import primary_of, url_of
 from neuro.server.reports.origin_health import OriginHealth
-from neuro.tasks import keep_running
 from neuro.telemetry.metrics import HIT_OUTCOMES, OUTCOMES
 from neuro.telemetry.request_stats_history import History, read_counters
 from neuro.telemetry.top_k import NAMES_MAX, WINDOW_S, WINDOWS, Counters, select_top, sum_windows
+from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from neuro.clock import Clock
     from neuro.server.edge_service import EdgeService
     from neuro.telemetry.schemas.stats import Ranked, SampledTraffic
+    from neuro.util.clock import Clock
 
 FILE_NAME: Final = "history"
 TICK_S: Final = 1.0

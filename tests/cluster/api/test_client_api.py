@@ -44,6 +44,7 @@ from neuro.raft import Busy
 from neuro.raft import NotLeader as RaftNotLeader
 from tests.cluster.api.api_harness import serve
 from tests.cluster.member.memory_replica import MemoryCluster
+from tests.support.repository import ROOT
 
 WAIT_S = 30.0
 SHORT_MS = 900
@@ -510,7 +511,7 @@ async def test_clients_and_members_show_each_other_certificates(tmp_path: Path) 
 
 
 def test_the_reference_page_lists_every_operation() -> None:
-    page = (Path(__file__).parents[3] / "docs/reference/kv-api.md").read_text()
+    page = (ROOT / "docs/reference/kv-api.md").read_text()
     table = page.split("## Operations")[1].split("##")[0]
     rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
     listed = {name for row in rows for name in re.findall(r"`(\w+)`", row)} - {"op"}

@@ -22,7 +22,7 @@ from neuro.cluster.protocol.errors import (
     OutcomeUnknown,
     RequestTimeout,
 )
-from neuro.units import Address
+from neuro.util.units import Address
 from tests.cluster.api.api_harness import serve
 
 WAIT_S = 30.0

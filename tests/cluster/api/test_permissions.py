@@ -16,7 +16,7 @@ from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.protocol.permissions import ClientRole, Forbidden, check_allowed
-from neuro.units import Address
+from neuro.util.units import Address
 from tests.cluster.member.memory_replica import MemoryCluster
 
 READS = {"get", "scan", "watch", "cancel", "lease_show", "lease_list", "status", "health"}

@@ -15,7 +15,7 @@ from neuro.cluster.api.backpressure import UNSENT_BYTES_MAX
 from neuro.cluster.client.client import Client
 from neuro.framing import FRAME_BYTES_MAX
 from tests.cluster.api.api_harness import Cluster, serve
-from tests.waiting import wait_for
+from tests.support.waiting import wait_for
 
 WAIT_S = 60.0
 LARGE = b"\x01" * ((1 << 20) - 1)

@@ -15,7 +15,6 @@ from typing import Protocol
 
 import pytest
 
-from neuro.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.cluster.control_plane.control_plane import ClusterControlPlane
 from neuro.cluster.control_plane.node_registration import ControlPlaneSettings, NodeRegistration
 from neuro.cluster.control_plane.raft_backend import RaftLog
@@ -32,12 +31,13 @@ from neuro.cluster.member.raft_driver import Driver
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.metadata.access_patterns import AccessPattern, Patterns
 from neuro.cluster.metadata.control_plane_interfaces import Announcement, ControlPlane, hash_key
+from neuro.engine.cache.purge_rule import Purge, Selector, SelectorKind
 from neuro.raft import Configuration
-from neuro.units import parse_address
-from tests.cluster.member.in_memory_cluster import FAST, MemoryTransport, Network
-from tests.nodes.etcd_server import EtcdServer
-from tests.steady_loop import LoopClock
-from tests.waiting import wait_for
+from neuro.util.units import parse_address
+from tests.support.etcd_server import EtcdServer
+from tests.support.in_memory_cluster import FAST, MemoryTransport, Network
+from tests.support.steady_loop import LoopClock
+from tests.support.waiting import wait_for
 
 DEADLINE_S = 60.0
 SETTINGS = ControlPlaneSettings(

@@ -24,7 +24,7 @@ from neuro.cluster.metadata.control_plane_interfaces import (
     PurgeUncertain,
     hash_key,
 )
-from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION, SecretTable
+from neuro.cluster.metadata.tables import ANY_REVISION, SecretTable
 from neuro.tls.acme_challenges import ChallengeResponses
 from neuro.tls.acme_client import ChallengeResponse
 from tests.cluster.control_plane import cluster_fixtures
@@ -40,10 +40,10 @@ from tests.cluster.control_plane.cluster_fixtures import (
     session,
     wait_for_holders,
 )
-from tests.cluster.member.in_memory_cluster import FAST
 from tests.cluster.member.memory_replica import MemoryCluster
-from tests.nodes.https import NoEngine
-from tests.waiting import wait_for
+from tests.support.https import NoEngine
+from tests.support.in_memory_cluster import FAST
+from tests.support.waiting import wait_for
 
 LEASE_MS = 5_000
 

@@ -23,10 +23,10 @@ from neuro.cluster.etcd.replicated_log import EtcdLog
 from neuro.cluster.pki.ca import init_ca, issue_client, issue_node
 from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.config.secret import Secret
-from neuro.units import Address, parse_address
-from tests.nodes.etcd_server import EtcdServer
-from tests.ports import reserve_port
-from tests.waiting import wait_for
+from neuro.util.units import Address, parse_address
+from tests.support.etcd_server import EtcdServer
+from tests.support.ports import reserve_port
+from tests.support.waiting import wait_for
 
 needs_etcd = pytest.mark.needs("etcd", "etcdctl")
 

@@ -21,7 +21,7 @@ from neuro.cluster.feature_versions import FIRST_VERSIONS, HEAD_BYTES, VERSION
 from neuro.cluster.metadata import MetadataStateMachine, Op, make_command
 from neuro.cluster.metadata.commands import pack_secret
 from neuro.cluster.metadata.control_plane_interfaces import PurgeRejected, hash_key
-from neuro.units import parse_address
+from neuro.util.units import parse_address
 from tests.cluster.control_plane.cluster_fixtures import (
     KEY,
     OTHER_KEY,
@@ -31,7 +31,7 @@ from tests.cluster.control_plane.cluster_fixtures import (
     session,
     wait_for_holders,
 )
-from tests.waiting import wait_for
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs("etcd", "etcdctl")
 

@@ -21,16 +21,16 @@ from neuro.cluster.join.join_protocol import encode_request, send_request
 from neuro.cluster.join.join_token import JoinToken, derive_token_id, generate_secret
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import make_server_context
-from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.pki.trust_store import read_certificate
 from neuro.cluster.service.raft_member_lifecycle import RaftControlPlane
 from neuro.config import load_config
 from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
 from neuro.telemetry.schemas.kv_stats import Store
-from neuro.units import Address, parse_address
-from tests.certificate_files import write
-from tests.ports import reserve_ports
-from tests.waiting import wait_for
+from neuro.util.units import Address, parse_address
+from tests.support.certificate_files import write
+from tests.support.ports import reserve_ports
+from tests.support.waiting import wait_for
 
 
 class Host:

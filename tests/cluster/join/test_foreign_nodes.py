@@ -22,8 +22,8 @@ from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
     remove,
     running,
 )
-from tests.config.flags import make_flags
-from tests.waiting import wait_for
+from tests.operations.config.flags import make_flags
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 # ruff: noqa: F811

@@ -24,10 +24,10 @@ from neuro.cluster.join.join_server import POLL_S, TOKENS_SECRET
 from neuro.cluster.join.join_token import JoinError, derive_token_id, generate_secret
 from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
 from neuro.cluster.metadata import Op, commands, make_command
-from neuro.cluster.metadata.purges_patterns_and_secrets import ANY_REVISION
+from neuro.cluster.metadata.tables import ANY_REVISION
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.ca import make_server_context
-from neuro.cluster.pki.revocation_and_rotation import read_certificate
+from neuro.cluster.pki.trust_store import read_certificate
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.transport.codec import encode_message
 from neuro.cluster.transport.frames import (
@@ -44,9 +44,9 @@ from neuro.peers.connections import PeerRejected
 from neuro.peers.listener import identify_node
 from neuro.raft import Change, ChangeKind
 from neuro.raft.messages import Propose
-from neuro.units import Address
+from neuro.util.units import Address
 from tests.cluster.join.join_cluster import Cluster, group
-from tests.waiting import wait_for
+from tests.support.waiting import wait_for
 
 __all__ = ["group"]  # A fixture.
 

@@ -15,7 +15,7 @@ from neuro.cluster.join.token_registry import (
 from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
 from neuro.raft import Change, ChangeKind, Configuration
 from neuro.raft.configuration import change_configuration, leave_joint
-from neuro.units import Address
+from neuro.util.units import Address
 
 TOKEN = JoinToken(
     Address("203.0.113.7", 7002), bytes(range(16)), b"sixteen letters!", 1_800_000_000

@@ -20,15 +20,14 @@ from neuro.cluster.join.key_list_sync import ACKNOWLEDGMENT
 from neuro.cluster.join.managed_ca import CA_SECRET
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import KeyList, ListedKey, hash_public_key, make_node_urn
-from neuro.cluster.pki.revocation_and_rotation import has_signed, read_certificate
+from neuro.cluster.pki.trust_store import has_signed, read_certificate
 from neuro.cluster.protocol.errors import ClientError
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.transport import Member, TransportProtocol, TransportSettings, make_transport
 from neuro.cluster.transport.channel import TransportError
 from neuro.cluster.transport.frames import ChannelType
 from neuro.cluster.transport.outbound_handshake import OutboundHandshake
-from neuro.units import Address
-from tests.certificate_files import write
+from neuro.util.units import Address
 from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
     Cluster,
     Host,
@@ -37,7 +36,8 @@ from tests.cluster.join.join_cluster import (  # noqa: F401  (a fixture)
     remove,
     running,
 )
-from tests.waiting import wait_for
+from tests.support.certificate_files import write
+from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 # ruff: noqa: F811

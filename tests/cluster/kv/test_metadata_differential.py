@@ -16,7 +16,7 @@ from neuro.cluster.member.combined_state_machine import ReplicatedState
 from neuro.cluster.metadata import commands
 from neuro.cluster.metadata.commands import Op, make_command, pack_changes
 from neuro.native import MetadataTable
-from tests.nodes.peer_cluster import directory_counter
+from tests.support.peer_cluster import directory_counter
 
 KEYS = [blake2b(bytes([n]), digest_size=16).digest() for n in range(40)]
 # These keys collide in one index slot of one shard, so each removal moves others.

@@ -10,7 +10,7 @@ from neuro.cluster.kv import Op as KeyOp
 from neuro.cluster.kv import make_payload
 from neuro.cluster.member import combined_state_machine
 from neuro.cluster.member.combined_state_machine import ReplicatedState
-from neuro.cluster.metadata import Op, commands, make_command, purges_patterns_and_secrets
+from neuro.cluster.metadata import Op, commands, make_command, tables
 from neuro.cluster.metadata.limits import PATTERNS_BATCH_BYTES_MAX
 
 COUNT_MAX, BYTES_MAX, AGE_S_MAX = 5, 100, 50
@@ -20,9 +20,9 @@ STEPS = st.lists(st.tuples(st.integers(0, 200), st.binary(min_size=1, max_size=6
 @pytest.fixture(autouse=True, scope="module")
 def _small_limits() -> object:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(purges_patterns_and_secrets, "PATTERNS_COUNT_MAX", COUNT_MAX)
-        patch.setattr(purges_patterns_and_secrets, "PATTERNS_BYTES_MAX", BYTES_MAX)
-        patch.setattr(purges_patterns_and_secrets, "PATTERNS_AGE_S_MAX", AGE_S_MAX)
+        patch.setattr(tables, "PATTERNS_COUNT_MAX", COUNT_MAX)
+        patch.setattr(tables, "PATTERNS_BYTES_MAX", BYTES_MAX)
+        patch.setattr(tables, "PATTERNS_AGE_S_MAX", AGE_S_MAX)
         yield
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.alarm_version_hash_state import WITHHELD
+from neuro.cluster.driver_state import WITHHELD
 from neuro.cluster.log.filesystem_interface import SYNC_CHUNK_BYTES, DiskFile, DiskFull, RealDisk
 from neuro.cluster.log.snapshot_format import CHUNK_BYTES_MAX, SnapshotCorrupt
 from neuro.cluster.log.snapshots import SnapshotStore, StoredSnapshot

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.alarm_version_hash_state import WITHHELD
+from neuro.cluster.driver_state import WITHHELD
 from neuro.cluster.log import offline_recovery
 from neuro.cluster.log.filesystem_interface import RealDisk, replace_file
 from neuro.cluster.log.member_identity_file import IdentityError, load_identity, save_identity

@@ -29,7 +29,7 @@ from neuro.raft import (
 )
 from neuro.raft.messages import AppendReply, PreVoteReply, VoteReply
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.waiting import DEADLINE_S, wait_for
+from tests.support.waiting import DEADLINE_S, wait_for
 
 SEGMENT_BYTES = 8_192
 TERM = 5

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from neuro.cluster.alarm_version_hash_state import HASH_INTERVAL
+from neuro.cluster.driver_state import HASH_INTERVAL
 from neuro.cluster.kv import Op, make_payload
 from neuro.cluster.member.applier import Applier
 from neuro.cluster.member.combined_state_machine import ReplicatedState

@@ -25,8 +25,8 @@ from neuro.cluster.replica_interfaces import OutcomeUnknown
 from neuro.errors import NeuroCacheError
 from neuro.raft import Busy, Change, ChangeKind, NodeId
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import InMemoryCluster, Member
-from tests.waiting import wait_for
+from tests.support.in_memory_cluster import InMemoryCluster, Member
+from tests.support.waiting import wait_for
 
 NEW = b"new command"
 OLD = VERSION - 1

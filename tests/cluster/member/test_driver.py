@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from neuro.cluster.alarm_version_hash_state import SystemState
+from neuro.cluster.driver_state import SystemState
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import (
     Alarm,
@@ -20,8 +20,8 @@ from neuro.cluster.replica_interfaces import (
 )
 from neuro.raft import Change, ChangeKind, NodeId, NotLeader, Role
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import InMemoryCluster
-from tests.waiting import wait_for
+from tests.support.in_memory_cluster import InMemoryCluster
+from tests.support.waiting import wait_for
 
 MakeGroup = Callable[..., InMemoryCluster]
 

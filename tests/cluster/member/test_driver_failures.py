@@ -13,11 +13,11 @@ from neuro.cluster.log.filesystem_interface import Disk
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaError
 from neuro.errors import NeuroCacheError
-from neuro.invariants import check
 from neuro.raft import NodeId, Options
+from neuro.util.invariants import check
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import DEADLINE_S, InMemoryCluster
-from tests.waiting import wait_for
+from tests.support.in_memory_cluster import DEADLINE_S, InMemoryCluster
+from tests.support.waiting import wait_for
 
 QUICK = Options(
     heartbeat_ms=2, election_timeout_ms_min=10, election_timeout_ms_max=20, disk_stall_ms_max=2_000
@@ -138,7 +138,7 @@ async def test_unreadable_snapshot_only_costs_disk_space() -> None:
 
 # -- Three members under power loss and isolation, with clients that record every response. Timers
 # and threads are real, so a seed reproduces the faults but not the order of events. The simulator
-# in `tests/sim` is the deterministic counterpart.
+# in `tests/cluster/sim` is the deterministic counterpart.
 
 
 class Clients:

@@ -19,8 +19,8 @@ from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import Change, ChangeKind, LogIndex, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import AppendReply, InstallSnapshot
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import DEADLINE_S, FAST, InMemoryCluster, ListMachine
-from tests.waiting import wait_for
+from tests.support.in_memory_cluster import DEADLINE_S, FAST, InMemoryCluster, ListMachine
+from tests.support.waiting import wait_for
 
 SETTINGS = DriverSettings(
     snapshot_entry_count=20,

@@ -7,14 +7,14 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from neuro.cluster.alarm_version_hash_state import HashCheck, SystemState, encode_alarm, encode_hash
+from neuro.cluster.driver_state import HashCheck, SystemState, encode_alarm, encode_hash
 from neuro.cluster.member.settings import DriverSettings
 from neuro.cluster.replica_interfaces import CONTROL_MARK, Alarm, AlarmKind, StateCorrupt
 from neuro.errors import NeuroCacheError
 from neuro.raft import Change, ChangeKind, Configuration, InvalidTransfer, NodeId
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import FAST, InMemoryCluster, Member
-from tests.waiting import wait_for
+from tests.support.in_memory_cluster import FAST, InMemoryCluster, Member
+from tests.support.waiting import wait_for
 
 SETTINGS = DriverSettings(
     space_reserve_bytes=0, housekeeping_ms=20, compare_ms=300, compare_idle_ms=300

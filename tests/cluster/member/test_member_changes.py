@@ -34,8 +34,8 @@ from neuro.raft.messages import (
 )
 from tests.cluster.api.api_harness import serve
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import InMemoryCluster, Member
-from tests.waiting import wait_for
+from tests.support.in_memory_cluster import InMemoryCluster, Member
+from tests.support.waiting import wait_for
 
 MakeGroup = Callable[[int], InMemoryCluster]
 INITIAL_MEMBERS = Configuration(voters=(1, 2, 3))

@@ -17,7 +17,7 @@ from neuro.cluster.member.pending_requests import (
 )
 from neuro.cluster.replica_interfaces import OutcomeUnknown, ReplicaTimeout
 from neuro.raft import Busy, NotLeader
-from tests.raft.raft_group import Cluster
+from tests.cluster.raft.raft_group import Cluster
 
 
 def future() -> asyncio.Future[int]:

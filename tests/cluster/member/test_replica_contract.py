@@ -19,9 +19,9 @@ from neuro.cluster.member.clock_tick_proposer import TickProposer
 from neuro.cluster.protocol.errors import KeyNotFound
 from neuro.cluster.replica_interfaces import Replica
 from neuro.raft import Change, ChangeKind, InvalidTransfer, Role
-from tests.cluster.member.in_memory_cluster import start_driver
 from tests.cluster.member.memory_replica import MemoryCluster
-from tests.steady_loop import LoopClock
+from tests.support.in_memory_cluster import start_driver
+from tests.support.steady_loop import LoopClock
 
 Pair = tuple[Replica[CommandResult], KvStateMachine]
 

@@ -16,9 +16,9 @@ from neuro.cluster.replica_interfaces import Alarm, AlarmKind
 from neuro.raft import Change, ChangeKind, NodeId
 from tests.cluster.api.api_harness import Cluster, serve
 from tests.cluster.log.fault_disk import FaultDisk
-from tests.cluster.member.in_memory_cluster import InMemoryCluster
-from tests.steady_loop import LoopClock
-from tests.waiting import wait_for
+from tests.support.in_memory_cluster import InMemoryCluster
+from tests.support.steady_loop import LoopClock
+from tests.support.waiting import wait_for
 
 SETTINGS = DriverSettings(space_reserve_bytes=0, housekeeping_ms=50)
 Disks = dict[NodeId, FaultDisk]

@@ -11,7 +11,7 @@ import pytest
 from neuro.cluster.api.server import ClientApi
 from neuro.cluster.client.client import Client
 from neuro.cluster.pki import ca
-from neuro.cluster.pki import revocation_and_rotation as trust
+from neuro.cluster.pki import trust_store as trust
 from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
 from neuro.cluster.protocol.errors import ClientError
 from tests.cluster.member.memory_replica import MemoryCluster

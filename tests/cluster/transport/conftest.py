@@ -22,7 +22,7 @@ from neuro.cluster.transport import (
     make_transport,
 )
 from neuro.testbed.network_partition_proxy import Relay
-from neuro.units import Address
+from neuro.util.units import Address
 from tests.cluster.transport.transport_contract import RecordingDriver
 
 

@@ -21,9 +21,9 @@ from neuro.cluster.transport.codec import (
     estimate_size,
 )
 from neuro.framing import FrameDecoder, FrameEncoder
-from neuro.invariants import InvariantError
 from neuro.raft import Code, Configuration, Entry, EntryKind, Message, SnapshotMeta
 from neuro.raft import messages as kinds
+from neuro.util.invariants import InvariantError
 
 NUMBERS = st.integers(0, INTEGER_MAX)
 NODES = st.integers(1, INTEGER_MAX)

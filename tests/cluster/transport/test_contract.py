@@ -14,7 +14,7 @@ from neuro.cluster.transport import DialState
 from neuro.raft import Entry, EntryKind, Message
 from neuro.raft import messages as kinds
 from tests.cluster.transport.transport_contract import MemorySource, keep_sending
-from tests.waiting import wait_for
+from tests.support.waiting import wait_for
 
 from .conftest import LONG_TIMEOUTS, QUICK, Net
 

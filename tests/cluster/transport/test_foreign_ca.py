@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.cli.main import main
-from tests.certificate_files import issue, write
+from tests.support.certificate_files import issue, write
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from neuro.cluster.feature_versions import VERSION
 from neuro.cluster.pki import ca
-from neuro.cluster.pki import revocation_and_rotation as trust
+from neuro.cluster.pki import trust_store as trust
 from neuro.cluster.pki.ca import CertificateError, Identity, IdentityKind, TlsFiles
 from neuro.cluster.protocol.permissions import ClientRole
 from neuro.cluster.transport import (
@@ -26,10 +26,10 @@ from neuro.cluster.transport import (
 )
 from neuro.framing import FrameDecoder, FrameEncoder
 from neuro.raft import messages as kinds
-from neuro.units import Address
-from tests.certificate_files import write
+from neuro.util.units import Address
 from tests.cluster.transport.transport_contract import MemorySource, keep_sending
-from tests.waiting import wait_for
+from tests.support.certificate_files import write
+from tests.support.waiting import wait_for
 
 from .conftest import CLUSTER, Net, files_of
 

@@ -16,7 +16,7 @@ from neuro.cluster.transport import MemberTransport
 from neuro.cluster.transport_interfaces import SnapshotOffer
 from neuro.raft import Configuration, Message, NodeId, SnapshotMeta, Term
 from neuro.raft.messages import InstallSnapshot
-from tests.waiting import wait_for
+from tests.support.waiting import wait_for
 
 DEADLINE_S = 30.0
 

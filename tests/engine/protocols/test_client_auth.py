@@ -14,11 +14,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from neuro.engine.settings import ClientVerification
 from neuro.errors import InvalidArgument
-from tests.certificate_files import Issued, issue, write
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
 from tests.engine.protocols.tls_client import SecureClient
+from tests.support.certificate_files import Issued, issue, write
+from tests.support.certificates import make_certificate
 
 OWN = make_certificate(HOST)
 ROOT = issue("Clients", is_authority=True)

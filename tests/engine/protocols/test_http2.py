@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS, BodyEvent, ClosedEvent
-from neuro.rules.host_routing import encode_sites
+from neuro.sites.host_routing import encode_sites
 from neuro.telemetry.access_log_format import AccessJoiner
 from tests.engine.engine_driver import ETAG, HOST, EngineDriver
 from tests.engine.protocols.http2_client import (

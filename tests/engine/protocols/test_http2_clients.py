@@ -17,8 +17,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from neuro._core.engine import OUTCOME_MISS, ClosedEvent, RequestEvent
-from tests.certificates import Certificate, make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
+from tests.support.certificates import Certificate, make_certificate
 
 BODY = os.urandom(50_000)
 PART_COUNT = 50

@@ -21,12 +21,12 @@ from neuro._core.engine import (
     RequestEvent,
     WritableEvent,
 )
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import ETAG, HOST, E, EngineDriver
 from tests.engine.protocols.http3_streams import BEGIN, HEADERS
 from tests.engine.protocols.quic_client import Http3Response, QuicClient
 from tests.engine.proxy_driver import ProxyDriver, read_exactly, run_proxy
-from tests.ports import reserve_port
+from tests.support.certificates import make_certificate
+from tests.support.ports import reserve_port
 
 OWN = make_certificate(HOST)
 OTHER = make_certificate("other.test")

@@ -10,9 +10,9 @@ import pytest
 from aioquic.tls import Epoch
 
 from neuro._core.engine import ClosedEvent, RequestEvent
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.quic_client import QuicClient
+from tests.support.certificates import make_certificate
 
 OWN = make_certificate(HOST)
 TICKET_KEY = bytes(range(48))

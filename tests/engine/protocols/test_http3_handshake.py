@@ -17,7 +17,6 @@ from aioquic.tls import ClientHello, Epoch, Group, SessionTicket
 from cryptography.hazmat.primitives import hashes
 
 from neuro.engine.settings import ClientVerification
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.fuzz_budget import LIFETIME_S, seeds
 from tests.engine.protocols.quic_client import QuicClient, hello_changed
@@ -30,6 +29,7 @@ from tests.engine.protocols.tls_messages import (
     Messages,
     write,
 )
+from tests.support.certificates import make_certificate
 
 RETRY = sha256(b"HelloRetryRequest").digest()
 """Replaces the server's random value (RFC 8446 section 4.1.3)."""

@@ -14,11 +14,11 @@ import pytest
 from aioquic.quic.connection import QuicConnection, QuicConnectionState
 
 from neuro._core.engine import OUTCOME_MISS, RequestEvent
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver
 from tests.engine.protocols.fuzz_budget import FIRST_SEED, LIFETIME_S, seeds
 from tests.engine.protocols.http3_streams import Streams
 from tests.engine.protocols.quic_client import Frames, Http3Response, Mute, QuicClient
+from tests.support.certificates import make_certificate
 
 LARGE = bytes(200_000)
 NO_ERROR = 0x100

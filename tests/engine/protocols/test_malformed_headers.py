@@ -13,8 +13,7 @@ import pytest
 from aioquic.h3.connection import encode_frame
 
 from neuro._core.engine import ClosedEvent, RequestEvent
-from neuro.cache.http_messages import ANY_COOKIE
-from tests.certificates import make_certificate
+from neuro.engine.cache.http_messages import ANY_COOKIE
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import (
     DATA,
@@ -27,6 +26,7 @@ from tests.engine.protocols.http2_client import (
     frame,
 )
 from tests.engine.protocols.quic_client import Http3Response, QuicClient
+from tests.support.certificates import make_certificate
 
 MESSAGE_ERROR = 0x10E
 REJECTIONS = {b"URI Too Long\n": 414, b"Request Header Fields Too Large\n": 431}

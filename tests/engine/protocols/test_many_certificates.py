@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from neuro.engine.settings import Certificate
 from neuro.errors import InvalidArgument
 from neuro.tls.pem import make_server_certificate
-from tests.certificate_files import Issued, Key, issue
 from tests.engine.engine_driver import EngineDriver
 from tests.engine.protocols.tls_client import SecureClient
+from tests.support.certificate_files import Issued, Key, issue
 
 ROOT = issue("root", is_authority=True)
 RSA_KEY = rsa.generate_private_key(65_537, 2_048)

@@ -17,7 +17,6 @@ import pytest
 from aioquic.h3.connection import encode_frame
 from aioquic.quic.events import StreamDataReceived, StreamReset
 
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols import http2_client as h2
 from tests.engine.protocols.http3_streams import (
@@ -31,6 +30,7 @@ from tests.engine.protocols.http3_streams import (
     UNKNOWN,
 )
 from tests.engine.protocols.quic_client import RESET_STREAM, Mute, QuicClient, varint
+from tests.support.certificates import make_certificate
 
 M_PERTURB = -6
 UPLOAD = b"0123456789"

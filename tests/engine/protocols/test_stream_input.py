@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import pytest
 
 from neuro._core.engine import BodyEvent
-from tests.certificates import make_certificate
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.protocols.http2_client import (
     DATA,
@@ -18,6 +17,7 @@ from tests.engine.protocols.http2_client import (
     frame,
 )
 from tests.engine.protocols.quic_client import QuicClient
+from tests.support.certificates import make_certificate
 
 INITIAL_WINDOW_SIZE = 4
 

@@ -16,11 +16,11 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from neuro._core.engine import ClosedEvent
 from neuro.errors import InvalidArgument
-from tests.certificate_files import issue
-from tests.certificates import Certificate, make_certificate
 from tests.engine.engine_driver import HOST, WAIT_S, EngineDriver, trust
 from tests.engine.protocols.tls_client import OWN, SecureClient
 from tests.engine.proxy_driver import UPGRADE_HEADERS, ProxyDriver, run_proxy
+from tests.support.certificate_files import issue
+from tests.support.certificates import Certificate, make_certificate
 
 LARGE = os.urandom(3 << 20)
 OTHER = make_certificate("other.test")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import ssl
 
-from tests.certificates import Certificate, make_certificate
 from tests.engine.engine_driver import HOST, Client
+from tests.support.certificates import Certificate, make_certificate
 
 OWN = make_certificate(HOST, f"*.{HOST}")
 

@@ -5,7 +5,7 @@
 //! also appends a 24-byte record: `remove` (no object with this hash is valid), `keep` (only this
 //! object is valid; written for a replacement) or `stale` (this object is valid but stale). A
 //! removal is acknowledged only after `flush` has made its record durable. Prefix and tag purges
-//! are persisted by neuro.storage, not here.
+//! are persisted by neuro.engine.storage, not here.
 //!
 //! The journal consists of two halves in page 0. When one is full, appends continue in the other. A
 //! checkpoint syncs the whole arena, which makes the full half redundant and frees it. If both

@@ -294,7 +294,7 @@ fn toRequest(scratch: *Scratch, headers: Headers) !request_semantics.Request {
     return request;
 }
 
-/// `Directives` in neuro/http/caching/cache_control.py.
+/// `Directives` in neuro/engine/http/caching/cache_control.py.
 const DirectiveList = struct {
     source: []const u8,
     is_empty: bool,

@@ -1,5 +1,5 @@
 //! Reports the engine's fetches to Python, for `ctl explain`, the access log, overload protection
-//! and learning. neuro/proxy/engine_fetches.py reads the reports; no request waits for that.
+//! and learning. neuro/server/engine_fetches.py reads the reports; no request waits for that.
 //!
 //! At low rates every fetch is reported. At high rates a sample is, each report weighted by the
 //! number of fetches that it represents.

@@ -1,5 +1,5 @@
 //! The first phase of a miss: waits until its site is open, and responds to the requests that must
-//! not reach an origin. neuro/proxy/router.py replies to the queries.
+//! not reach an origin. neuro/endpoints/router.py replies to the queries.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");

@@ -1,5 +1,5 @@
 //! Distributed tracing of misses: one span for the request, with children for each upstream attempt
-//! and for storing the response. neuro/proxy/request_spans.py exports the finished spans.
+//! and for storing the response. neuro/engine/request_spans.py exports the finished spans.
 
 const std = @import("std");
 const sys = @import("../sys.zig");

@@ -53,7 +53,7 @@ pub const State = struct {
         return self.lags_on_purges or self.write_age_s != null;
     }
 
-    /// Return the rules that do not apply; see `Tag` in neuro/rules/compiler.py. The sender has
+    /// Return the rules that do not apply; see `Tag` in neuro/sites/compiler.py. The sender has
     /// admitted the client, and a cacheable request matched no client-specific rule there.
     pub fn skippedTags(self: *const State) u8 {
         const access, const client_specific = .{ 1, 2 };

@@ -279,8 +279,8 @@ fn createEvent(
     return blob;
 }
 
-/// Whether neuro/proxy/router.py serves the request, because it is for the node itself or for no
-/// site.
+/// Whether neuro/endpoints/router.py serves the request, because it is for the node itself or for
+/// no site.
 fn isForControlPlane(
     loop: *const LoopContext,
     site: *const Site,

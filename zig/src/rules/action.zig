@@ -1,6 +1,6 @@
 //! What a site rule does to a request that matches its conditions.
 //!
-//! neuro/rules/compiler.py encodes each action by its name, followed by its members in order.
+//! neuro/sites/compiler.py encodes each action by its name, followed by its members in order.
 
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");

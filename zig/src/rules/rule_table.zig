@@ -1,6 +1,6 @@
 //! A site's rules as a flat table, and their evaluation for one request.
 //!
-//! neuro/rules/compiler.py turns the configuration into rows of conditions (condition.zig) and one
+//! neuro/sites/compiler.py turns the configuration into rows of conditions (condition.zig) and one
 //! action (action.zig). The rows are tested once, in order, until one responds. There are no loops,
 //! variables or allocations, so the cost is bounded by the length of the table. Python calls the
 //! same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
@@ -27,7 +27,7 @@ pub const Rule = struct {
     /// Of the rules with the same nonzero group, only the first that matches applies. If it is not
     /// certain that an origin reads the path and method as that rule does, the next applies too.
     group: u5,
-    /// Bits that the caller of `evaluate` can skip rules by; see `Tag` in neuro/rules/compiler.py.
+    /// Bits that the caller of `evaluate` can skip rules by; see `Tag` in neuro/sites/compiler.py.
     tags: u8,
     /// Whether the action runs only if the cache cannot serve the request.
     is_for_misses: bool,

@@ -1,5 +1,5 @@
 //! Heuristic detection of secrets and personal identifiers in URLs; see
-//! neuro/cache/sensitive_urls.py.
+//! neuro/engine/cache/sensitive_urls.py.
 
 const std = @import("std");
 const http_headers = @import("../http/headers.zig");

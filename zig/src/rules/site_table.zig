@@ -1,6 +1,6 @@
 //! The engine's immutable site table: each host's site, with its rules and cache key settings.
 //!
-//! neuro/rules/host_routing.py encodes the table, and engine/config_publish.zig publishes it.
+//! neuro/sites/host_routing.py encodes the table, and engine/config_publish.zig publishes it.
 
 const std = @import("std");
 const binary_reader = @import("../shared/binary_reader.zig");

@@ -18,7 +18,7 @@ pub const LearnedValues = struct {
     /// The hits during an object's last freshness lifetime, by its key
     /// (fetch/learning/adaptive_ttl.zig).
     hit_counts: Table = .{},
-    /// The request targets of pending ACME HTTP-01 challenges, from neuro/proxy/engine_fetches.py.
+    /// The request targets of pending ACME HTTP-01 challenges, from neuro/server/engine_fetches.py.
     acme_targets: Table = .{},
     early_hints_sent: std.atomic.Value(u64) = .init(0),
 

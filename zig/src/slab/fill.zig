@@ -36,7 +36,7 @@ const compact_bytes_max = 4 << 20;
 const inline_bytes_limited = size_class.granule_bytes;
 const inline_bytes_crowded = 2048;
 /// The first this many bytes of a body do not wait for other fills' write-back. Mirrored in
-/// neuro/storage/async_slab_io.py.
+/// neuro/engine/storage/async_slab_io.py.
 const early_bytes = 256 << 10;
 
 pub const Spec = struct {

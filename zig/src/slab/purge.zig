@@ -22,7 +22,7 @@ const reclaim = @import("maintenance/reclaim.zig");
 const Slab = @import("slab.zig").Slab;
 const Object = object_layout.Object;
 
-/// Prefix of variant keys. No client request can produce such a key (see neuro.cache.key).
+/// Prefix of variant keys. No client request can produce such a key (see neuro.engine.cache.key).
 const variant_prefix = "vary:";
 /// Maximum objects pinned and then purged per acquisition of the lock.
 const batch_max = 64;

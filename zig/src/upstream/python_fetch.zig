@@ -1,7 +1,7 @@
 //! The control plane's own GET and HEAD requests, and its replies to a connection attempt that
 //! needs addresses or a certificate check.
 //!
-//! Python's side is neuro/upstream/client.py. A fetch is destroyed with its last event, and later
+//! Python's side is neuro/origins/client.py. A fetch is destroyed with its last event, and later
 //! commands for it are dropped.
 
 const std = @import("std");

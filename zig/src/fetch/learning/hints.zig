@@ -1,7 +1,7 @@
 //! Sends browser hints: 103 Early Hints (RFC 8297), and a page's `Link` and `Speculation-Rules`
 //! headers.
 //!
-//! neuro/prefetch/early_hints.py publishes the links and serves the speculation rules.
+//! neuro/learning/prefetch/early_hints.py publishes the links and serves the speculation rules.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -12,7 +12,7 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
-/// Mirrors `RULES_PATH` in neuro/proxy/router.py.
+/// Mirrors `RULES_PATH` in neuro/endpoints/router.py.
 const rules_path = "/.neurocache/next/";
 
 /// Let a browser load a page's styles and scripts while the origin generates the page.

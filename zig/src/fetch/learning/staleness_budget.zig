@@ -1,4 +1,5 @@
-//! The engine's side of the staleness budget (neuro/stale), which serves expired responses at once.
+//! The engine's side of the staleness budget (neuro/learning/stale), which serves expired responses
+//! at once.
 //!
 //! A request for an eligible expired response queries Python. If the budget pays for it, the
 //! response is served and revalidated in the background. Otherwise, or without a reply, the client
@@ -55,7 +56,8 @@ const Previous = struct {
     body_crc32c: u32 = 0,
 };
 
-/// What a fetch has shown about the previous response. Mirrored in neuro/stale/serve_stale.py.
+/// What a fetch has shown about the previous response. Mirrored in
+/// neuro/learning/stale/serve_stale.py.
 const Finding = enum { unknown, unchanged, changed };
 
 // ---------------------------------------------------------------- eligibility

@@ -14,7 +14,8 @@ const list_length_max = 1024;
 
 const List = []const []const u8;
 
-/// `EntryMeta` in neuro/cache/entry_meta.py documents the members, and has them in the same order.
+/// `EntryMeta` in neuro/engine/cache/entry_meta.py documents the members, and has them in the same
+/// order.
 pub const Metadata = struct {
     request_time_s: u64 = 0,
     response_time_s: u64 = 0,

@@ -4,8 +4,8 @@ const std = @import("std");
 const cache_control = @import("cache_control.zig");
 const Headers = @import("../headers.zig").Headers;
 
-/// A site's choices where RFC 9111 leaves them open. neuro/cache/site_cache_settings.py documents
-/// each one, and passes them in this order.
+/// A site's choices where RFC 9111 leaves them open. neuro/engine/cache/site_cache_settings.py
+/// documents each one, and passes them in this order.
 pub const Policy = struct {
     default_ttl_s: u32 = 0,
     negative_ttl_s: u32 = 0,

@@ -35,7 +35,8 @@ const compared_count = 16;
 /// An expired object with a validator can be revalidated, so it is kept for this long or for its
 /// freshness lifetime, whichever is longer.
 const validator_grace_s = 3600;
-/// How long a retained object is kept after it expires: STALE_S_MAX in neuro/stale/budget.py.
+/// How long a retained object is kept after it expires: STALE_S_MAX in
+/// neuro/learning/stale/budget.py.
 const retained_grace_s = 86_400;
 
 /// Adapter that presents the slab as a store (eviction/list.zig) to the policies.

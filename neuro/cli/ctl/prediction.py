@@ -1,0 +1,134 @@
+"""`neurocache ctl predict`: prefetch statistics, and the predicted successors of a URL."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import typer
+
+from neuro.cli import admin_endpoints
+from neuro.cli.ctl.options import Node, Output
+from neuro.cli.output_formats import print_json, print_rows
+from neuro.cli.typer_extensions import App
+from neuro.util.units import format_size_rounded
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.prediction import Next, Outcomes, Prediction, Successor
+
+_COLUMNS: Final = ("share", "state", "url")
+_Kind = Literal["refresh", "next", "subresources", "sequences"]
+_KINDS: Final[tuple[tuple[_Kind, str], ...]] = (
+    ("refresh", "refresh-ahead (revalidated before expiry)"),
+    ("next", "prefetch of predicted next pages"),
+    ("subresources", "prefetch of subresources"),
+    ("sequences", "prefetch of the next item in a sequence"),
+)
+_Exclusion = Literal["cookie", "bot", "ineligible", "not_stored", "private_url", "too_many"]
+_EXCLUSIONS: Final[tuple[tuple[_Exclusion, str], ...]] = (
+    ("cookie", "had a session cookie; list other cookies in `site.key.ignored_cookies`"),
+    ("bot", "came from bots or had no `User-Agent`"),
+    ("ineligible", "were not GET requests for a site, or had credentials or a signature"),
+    ("not_stored", "had no complete cached response; `neurocache ctl explain URL` shows why"),
+    ("private_url", "had a URL that may contain a secret or matches `patterns.exclude`"),
+    ("too_many", "were skipped by sampling under load"),
+)
+_BUDGETS: Final = (
+    ("extra_requests", "extra origin requests"),
+    ("origin_growth", "growth of origin traffic"),
+    ("wasted_bytes", "wasted bytes"),
+)
+
+app = App()
+
+
+@app.command("status", examples=["ctl predict status"])
+def show_status(*, node: Node, output: Output) -> None:
+    """Show prefetch statistics.
+
+    Counts are since the node started. See docs/guides/prefetch/prediction.md.
+    """
+    response = node.get(admin_endpoints.PREDICTION)
+    if output in ("json", "jsonl"):
+        print_json(output, response)
+    else:
+        print("\n".join(describe(response)))
+
+
+@app.command("next", examples=["ctl predict next http://example.org/"])
+def list_successors(
+    *,
+    url: Annotated[str, typer.Argument(metavar="URL", help="URL of a page: http://HOST/PATH.")],
+    node: Node,
+    output: Output,
+) -> None:
+    """List the pages that clients request after a URL."""
+    response = node.post(admin_endpoints.PREDICTION_NEXT, {"url": url})
+    if output in ("json", "jsonl"):
+        print_json(output, response)
+    else:
+        print_rows(output, _COLUMNS, map(_make_row, response["successors"]))
+
+
+def _make_row(successor: "Successor") -> dict[str, str]:
+    state = successor["state"] + ("" if successor["may_fetch"] else ", too few clients to prefetch")
+    return {"share": f"{successor['share']:.0%}", "state": state, "url": successor["url"]}
+
+
+def describe(state: "Prediction") -> Iterator[str]:
+    """Format the prediction status as lines of text."""
+    if not state["enabled"]:
+        yield "prediction is disabled: enable it with `prediction.enabled`"
+        return
+    for name, text in _KINDS:
+        if name in state and state[name]["fetched"] + state[name]["failed"]:
+            yield from _describe_outcomes(text, state[name])
+    if "from_model" in state:
+        yield from _describe_model(state["next"], state["from_model"])
+    if any((hints := state.get("hints", {})).values()):
+        yield "browser hints"
+        yield f"  103 Early Hints: {hints['early']} sent"
+        yield f"  speculation rules: {hints['rules']} sent, {hints['used']} used"
+    if counts := state.get("requests"):
+        total = counts["learned"] + sum(counts[name] for name, _ in _EXCLUSIONS)
+        yield f"access patterns learned from {counts['learned']} of {total} requests"
+        yield from (f"  {counts[name]} {text}" for name, text in _EXCLUSIONS if counts[name])
+    learned = state.get("next", {})
+    if learned.get("evaluated"):
+        yield f"prediction accuracy over {learned['evaluated']} requests"
+        for expert in learned["experts"]:
+            yield f"  {expert['name']}: top-1 {expert['top1']:.0%}, top-10 {expert['top10']:.0%}"
+    yield "budgets"
+    for budget, text in _BUDGETS:
+        yield f"  {text}: {100 * max(0.0, state['budgets'][budget]):.0f}% left"
+    threshold = state["threshold"]
+    yield f"  admission threshold: {threshold:g} (0.05 admits almost all, 10 almost none)"
+    queue = state["queue"]
+    yield "queue"
+    yield f"  {queue['waiting']} waiting, {queue['running']} running"
+    for origin in queue["origins"]:
+        pause = f", paused for {origin['paused_for_s']} s" if origin["paused_for_s"] else ""
+        yield f"  {origin['url']}: concurrency limit {origin['window']}{pause}"
+
+
+def _describe_model(predicted: "Next", from_model: "Outcomes") -> Iterator[str]:
+    model = predicted.get("model", {"name": "", "error": ""})
+    if model.get("error"):
+        yield f"GPT-2 model: not loaded: {model['error']}"
+    else:
+        name = model.get("name") or "none active; see `neurocache ctl predict model train`"
+        yield f"GPT-2 model: {name}"
+    if model.get("name") or from_model["fetched"]:
+        used, total = from_model["used"], predicted["used"]
+        share = f"{used / max(1, total):.0%} ({used} of {total})"
+        yield f"  fetched: {from_model['fetched']}, used: {used}, wasted: {from_model['wasted']}"
+        yield f"  share of useful next-page prefetches: {share}"
+
+
+def _describe_outcomes(text: str, outcomes: "Outcomes") -> Iterator[str]:
+    size = format_size_rounded
+    yield text
+    confirmed = f", {outcomes['confirmed']} of them not modified (304)"
+    yield f"  fetched: {outcomes['fetched']} ({size(outcomes['fetched_bytes'])}){confirmed}"
+    yield f"  used: {outcomes['used']} ({size(outcomes['used_bytes'])}), late: {outcomes['late']}"
+    wasted = f"{outcomes['wasted']} ({size(outcomes['wasted_bytes'])})"
+    yield f"  wasted: {wasted}, failed: {outcomes['failed']}"
+    yield f"  misses avoided: {outcomes['saved']}"

@@ -1,0 +1,294 @@
+"""The backup and recovery commands of `neurocache ctl`: `backup`, `snapshot`, `wal`, `cluster`.
+
+Except for `backup`, `snapshot take` and `save`, they work on the directory of a stopped member. The
+directory's lock keeps them away from a running one.
+"""
+
+# The log modules load the native library, which `--help` does not need.
+# ruff: noqa: PLC0415
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
+
+import typer
+
+from neuro.cli.ctl import status
+from neuro.cli.ctl.kv_connection_options import Cluster, ClusterOptions
+from neuro.cli.ctl.options import Output
+from neuro.cli.error_output import print_warnings
+from neuro.cli.option_value_parsers import whole_number
+from neuro.cli.output_formats import escape, print_one, print_rows
+from neuro.cli.typer_extensions import App, fail
+from neuro.cluster.protocol.errors import ClientError
+from neuro.cluster.protocol.json_bytes import parse_bytes
+from neuro.errors import NeuroCacheError
+from neuro.util.units import format_size_rounded
+
+if TYPE_CHECKING:
+    from neuro.cluster.log.filesystem_interface import RealDisk
+
+DUMPED: Final = ("file", "offset", "kind", "index", "term", "size_bytes", "preview")
+VERIFIED: Final = (
+    "cluster_id", "node", "first_index", "last_index", "segment_count", "torn_bytes",
+    "snapshot_index", "snapshot_bytes",
+)  # fmt: skip
+BACKED_UP: Final = ("has_config", "certificates", "keys")
+SNAPSHOT_SILENCE_S: Final = 30.0
+"""Long enough for a member to read the next chunk from a busy disk."""
+_CLUSTER_ID: Final = re.compile(r"[0-9A-Za-z][0-9A-Za-z._-]{0,63}", re.ASCII)
+
+
+def _parse_cluster_id(text: str) -> str:
+    if _CLUSTER_ID.fullmatch(text) is None:
+        raise typer.BadParameter(f"expected 1 to 64 letters, digits, `.`, `_` or `-`, got `{text}`")
+    return text
+
+
+Directory = Annotated[
+    Path,
+    typer.Argument(metavar="DIRECTORY", help="The `raft` directory in the node's data directory."),
+]
+OutputFile = Annotated[str, typer.Argument(metavar="FILE", help="Output file; `-` for stdout.")]
+ClusterId = Annotated[
+    str,
+    typer.Option(
+        "--cluster-id", metavar="NAME", parser=_parse_cluster_id, help="ID of the new cluster."
+    ),
+]
+RaftAddress = Annotated[
+    str,
+    typer.Option(
+        "--address", metavar="HOST:PORT", help="Address at which future members reach this member."
+    ),
+]
+
+app = App()
+snapshots = app.group("snapshot", "Save and restore the complete state of one member.")
+wal = app.group("wal", "Inspect the write-ahead log (WAL) of a stopped member.")
+app.command("status", examples=["ctl cluster status"])(status.show_cluster_status)
+
+
+@snapshots.command("take", examples=["ctl cluster snapshot take"])
+def take(*, cluster: Cluster, output: Output) -> None:
+    """Make the member write a snapshot to its own disk and truncate its log."""
+    print_one(output, ("index", "term", "size_bytes"), cluster.connect().call("snapshot_take"))
+
+
+@snapshots.command(
+    "save",
+    examples=[
+        "ctl cluster snapshot save backup.snap",
+        "ctl cluster snapshot save - | ssh vault 'cat > b.snap'",
+    ],
+)
+def save(
+    *,
+    file: OutputFile,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Save the member's state to a file.
+
+    The file appears only when it is complete. It can contain private keys, so only you can read it.
+    """
+    size_bytes, _ = _save(cluster, "snapshot_save", file)
+    if file == "-":
+        return
+    if output == "table":
+        print(f"Saved a snapshot of {format_size_rounded(size_bytes)} to {file}")
+    else:
+        print_one(output, ("size_bytes",), {"size_bytes": size_bytes, "file": file})
+
+
+@app.command(
+    "backup",
+    examples=[
+        "ctl cluster backup cdn.backup",
+        "ctl cluster backup - | ssh vault 'cat > cdn.backup'",
+    ],
+)
+def backup(*, file: OutputFile, cluster: Cluster, output: Output) -> None:
+    """Save the sites, certificates, secrets and KV store to a file.
+
+    `neurocache up --restore FILE` creates a new cluster from it. The file appears only when it is
+    complete. It contains private keys, so only you can read it.
+    """
+    size_bytes, summary = _save(cluster, "backup", file)
+    if not summary["has_config"]:
+        fix = "back up the node's configuration file too"
+        print_warnings([f"the backup has no sites, as there is no cluster configuration; {fix}"])
+    if summary["excluded"]:
+        print_warnings([f"{summary['excluded']} certificates did not fit into the backup"])
+    if file == "-":
+        return
+    row = {"file": file, "size_bytes": size_bytes} | {name: summary[name] for name in BACKED_UP}
+    if output in ("json", "jsonl"):
+        print_one(output, (), row)
+        return
+    print(
+        f"Saved {file} ({format_size_rounded(size_bytes)}). Cluster configuration: "
+        f"{'yes' if row['has_config'] else 'no'}, ACME certificates: {row['certificates']}, "
+        f"KV keys: {row['keys']}.\n"
+        "The file contains private keys. Keep it encrypted, on another host."
+    )
+
+
+def _save(cluster: ClusterOptions, op: str, file: str) -> tuple[int, dict[str, Any]]:
+    """Download a stream to a private file or stdout. Return its size and its first event."""
+    if file == "-":
+        return _download(cluster, op, sys.stdout.buffer)
+    partial = Path(f"{file}.partial")
+    try:
+        partial.unlink(missing_ok=True)  # An existing file would keep its permissions.
+        with open(partial, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
+            result = _download(cluster, op, stream)
+            stream.flush()
+            os.fsync(stream.fileno())
+        partial.replace(file)
+    except OSError as error:
+        raise ClientError(f"cannot write `{file}`: {error.strerror}") from error
+    finally:
+        partial.unlink(missing_ok=True)
+    return result
+
+
+def _download(cluster: ClusterOptions, op: str, stream: BinaryIO) -> tuple[int, dict[str, Any]]:
+    size_bytes, first = 0, dict[str, Any]()
+    for event in cluster.connect().stream(op, silence_s=SNAPSHOT_SILENCE_S):
+        first = first or event
+        if event.get("event") == "end":
+            return size_bytes, first
+        data = parse_bytes(event, "data") or b""
+        size_bytes += len(data)
+        stream.write(data)
+    raise ClientError("the download is incomplete")
+
+
+@snapshots.command(
+    "restore",
+    examples=["ctl cluster snapshot restore backup.snap data/raft --cluster-id new --node 1"],
+)
+def restore(
+    *,
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="File from `snapshot save` or `backup`.")
+    ],
+    directory: Directory,
+    cluster_id: ClusterId,
+    node: Annotated[
+        int, typer.Option("--node", metavar="ID", parser=whole_number, help="ID of the member.")
+    ],
+    address: RaftAddress = "",
+    output: Output,
+) -> None:
+    """Create a new single-member cluster from a saved snapshot.
+
+    DIRECTORY must be empty or not exist.
+    """
+    from neuro.cluster.log import offline_recovery
+
+    if node == 0:
+        fail("invalid `--node`: expected an ID of 1 or more, got 0")
+    try:
+        with closing(_open_disk(directory, must_exist=False)) as disk:
+            index = offline_recovery.restore(disk, file, cluster_id, node, address)
+            _purge_all(directory)
+    except OSError as error:
+        raise NeuroCacheError(f"cannot restore `{file}`: {error}") from error
+    _give_to_owner(directory)
+    if output == "table":
+        print(f"Restored {file} to {directory} as node {node}, at log index {index}")
+    else:
+        print_one(output, ("index",), {"index": index, "node": node})
+
+
+@wal.command("dump", examples=["ctl cluster wal dump data/raft -o table"])
+def dump(*, directory: Directory, output: Output) -> None:
+    """Print every record of the log, in order."""
+    from neuro.cluster.log import offline_recovery
+
+    def read_rows(disk: "RealDisk") -> Iterator[dict[str, Any]]:
+        for record in offline_recovery.dump(disk):
+            row = {name: getattr(record, name) for name in DUMPED}
+            # The other formats escape bytes themselves.
+            yield row | {"preview": escape(record.preview)} if output.startswith("json") else row
+
+    with closing(_open_disk(directory)) as disk:
+        print_rows(output, DUMPED, read_rows(disk))
+
+
+@wal.command("verify", examples=["ctl cluster wal verify data/raft --json"])
+def verify(*, directory: Directory, output: Output) -> None:
+    """Check the entire log and snapshot for corruption.
+
+    If there is any, print its position and exit with code 1.
+    """
+    from neuro.cluster.log import offline_recovery
+
+    with closing(_open_disk(directory)) as disk:
+        found = offline_recovery.verify(disk)
+    print_one(output, VERIFIED, {name: getattr(found, name) for name in VERIFIED})
+
+
+@app.command("force-new", examples=["ctl cluster force-new data/raft --cluster-id rescued --yes"])
+def force_new(
+    *,
+    directory: Directory,
+    cluster_id: ClusterId,
+    address: RaftAddress = "",
+    is_confirmed: Annotated[
+        bool, typer.Option("--yes", help="Confirm. Without this option, nothing is changed.")
+    ] = False,
+    output: Output,
+) -> None:
+    """UNSAFE: Make a stopped member the only member of a new cluster.
+
+    Writes that only the other members had are lost, and those members can never rejoin. The node's
+    cache is purged, because the node may have missed purges.
+    """
+    from neuro.cluster.log import offline_recovery
+
+    if not is_confirmed:
+        fail("this discards all writes that only other members have", "add `--yes` to confirm")
+    with closing(_open_disk(directory)) as disk:
+        configuration = offline_recovery.force_new(disk, cluster_id, address)
+        _purge_all(directory)
+    row = {"cluster_id": cluster_id, "node": configuration.voters[0]}
+    print_one(output, ("cluster_id", "node"), row)
+
+
+def _open_disk(directory: Path, *, must_exist: bool = True) -> "RealDisk":
+    from neuro.cluster.log.filesystem_interface import RealDisk
+    from neuro.engine.storage.data_format import check_data_format
+
+    check_data_format(directory.resolve().parent)
+    if must_exist and not directory.is_dir():
+        raise ClientError(f"`{directory}` is not a directory")
+    try:
+        return RealDisk(directory)
+    except OSError as error:
+        reason = error.strerror or error
+        raise ClientError(f"cannot open `{directory}`; it may be in use: {reason}") from error
+
+
+def _purge_all(directory: Path) -> None:
+    """Purge the node's cache, which may hold responses that were purged on other nodes."""
+    from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+
+    path = directory.resolve().parent / PURGE_LOG_NAME
+    if path.exists():
+        with closing(LocalPurgeLog(path)) as log:
+            log.purge_all("the cluster lost its log")
+
+
+def _give_to_owner(directory: Path) -> None:
+    """If running as root, give the files to the owner of the data directory, who runs the node."""
+    if os.geteuid() == 0:
+        owner = directory.resolve().parent.stat()
+        for path in (directory, *directory.iterdir()):
+            os.chown(path, owner.st_uid, owner.st_gid)

@@ -1,0 +1,34 @@
+"""The control plane's view of the cache, without I/O. The engine makes all caching decisions.
+
+`key` builds and parses cache keys, `site_cache_settings` holds a site's settings, and `purge_rule`
+describes purges. `http_messages` and `entry_meta` read stored responses. `request_plan` and `reply`
+call the engine's decisions, for `ctl explain` and the object API.
+"""
+
+from neuro.engine.cache.entry_meta import EntryMalformed, EntryMeta
+from neuro.engine.cache.http_messages import (
+    AUTHORIZED_OK,
+    NO_DIRECT_HIT,
+    VARIANTS,
+    CacheRequest,
+    StoredResponse,
+)
+from neuro.engine.cache.key import object_key, site_key, variant_key
+from neuro.engine.cache.outcome import WORDS, Outcome
+from neuro.engine.cache.site_cache_settings import SharedCachePolicy
+
+__all__ = [
+    "AUTHORIZED_OK",
+    "NO_DIRECT_HIT",
+    "VARIANTS",
+    "WORDS",
+    "CacheRequest",
+    "EntryMalformed",
+    "EntryMeta",
+    "Outcome",
+    "SharedCachePolicy",
+    "StoredResponse",
+    "object_key",
+    "site_key",
+    "variant_key",
+]

@@ -1,0 +1,139 @@
+"""A request as the cache looks it up, and the head of a stored response."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final, cast
+
+from neuro.engine.cache.entry_meta import EntryMeta
+from neuro.engine.cache.key import has_implicit_vary
+from neuro.engine.http.headers import Headers
+from neuro.native import Object, call_caching_rule
+
+# Object flags of the native library; tests/engine/cache compares them with neuro._core.slab.
+NO_DIRECT_HIT: Final = 1
+AUTHORIZED_OK: Final = 2
+PREFETCHED: Final = 8
+VARIANTS: Final = 16
+TAGGED: Final = 64
+SOFT_PURGED: Final = 32
+ANY_COOKIE: Final = 128
+
+# Wall seconds fit 32 bits in the slab; the last value means "never".
+TIME_MAX_S: Final = 2**32 - 2
+
+
+@dataclass(frozen=True, slots=True)
+class CacheRequest:
+    """A request as the cache looks it up.
+
+    Attributes:
+        key: The primary cache key.
+        fields: The headers by which the origin can select a response.
+        unkeyed: The headers that might affect the response. Unless they all select its variant, the
+            response is not shared.
+        has_own_cookie: Whether the request has a session cookie or a message signature.
+        is_image: Whether the request is for an optimized image. Its Accept then has the normal form
+            of zig/src/rules/image_variant.zig, and is in `unkeyed`.
+    """
+
+    method: bytes
+    key: bytes
+    fields: Headers
+    has_body: bool = False
+    unkeyed: frozenset[bytes] = frozenset()
+    has_own_cookie: bool = False
+    is_image: bool = False
+
+    @property
+    def unknown_headers(self) -> frozenset[bytes]:
+        """The names in `unkeyed` that the client is responsible for."""
+        return self.unkeyed - {b"accept"} if self.is_image else self.unkeyed
+
+    @property
+    def native(self) -> tuple[object, ...]:
+        """The members of `CacheRequest` in zig/src/rules/origin/request_rules.zig."""
+        return (self.method, self.message, sorted(self.unkeyed))
+
+    @property
+    def message(self) -> tuple[object, ...]:
+        """The members of `Request` in zig/src/http/caching/types.zig."""
+        return (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0)
+
+    @classmethod
+    def from_native(cls, members: Any, *, has_body: bool = False) -> CacheRequest:
+        """Build a request from the form that `native` has."""
+        method, (key, headers, has_session_cookie, *_), unkeyed = members
+        return cls(method, key, headers, has_body, frozenset(unkeyed), has_session_cookie)
+
+    @property
+    def collapse_key(self) -> bytes:
+        """The key that requests share if they may wait for the same response."""
+        return cast("bytes", call_caching_rule("collapse_key", self.native))
+
+
+@dataclass(frozen=True, slots=True)
+class StoredResponse:
+    """A stored response, or a Vary marker (`meta.is_marker`). Times are Unix seconds."""
+
+    key: bytes
+    status: int
+    fields: Headers
+    body_length: int | None
+    born_s: int
+    expires_s: int
+    stale_while_revalidate_s: int
+    stale_if_error_s: int
+    flags: int
+    meta: EntryMeta
+    needs_revalidation: bool = False
+    """Whether a purge may have been missed, so that even a fresh response is revalidated."""
+
+    @classmethod
+    def from_object(cls, view: Object) -> StoredResponse:
+        """Copy the head and the metadata of a slab object.
+
+        Raises:
+            EntryMalformed: The metadata is corrupt or of another version.
+            InvalidHeaderError: The header lines are corrupt.
+        """
+        # The stored dates may predate a revalidation (zig/src/http/proxying/date_rebase.zig).
+        head = call_caching_rule("rebase_dates", view.headers, view.body_length or 0, view.born)
+        fields, meta = Headers.from_bytes(head), EntryMeta.from_bytes(view.meta)
+        return cls(
+            key=view.key,
+            status=view.status,
+            fields=fields,
+            body_length=view.body_length,
+            born_s=view.born,
+            expires_s=view.expires,
+            stale_while_revalidate_s=view.stale_while_revalidate_s,
+            stale_if_error_s=view.stale_if_error_s,
+            # These two flags are bookkeeping of the slab, and do not describe the response.
+            flags=view.flags & ~(TAGGED | PREFETCHED),
+            meta=meta,
+        )
+
+    @property
+    def whole_length(self) -> int | None:
+        """The length of the representation, even if only a range or slices are stored."""
+        return self.meta.complete_length or self.body_length
+
+    @property
+    def freshness(self) -> tuple[object, ...]:
+        """The members of `Stored` in zig/src/http/caching/reuse.zig."""
+        meta = self.meta
+        times = (self.born_s, self.expires_s, self.stale_while_revalidate_s, self.stale_if_error_s)
+        return (*times, meta.must_validate, meta.may_serve_stale, meta.freshness_source.encode())
+
+    def age_s(self, now_s: int) -> int:
+        """The current age, 0 or more. Source: RFC 9111 section 4.2.3."""
+        return max(0, now_s - self.born_s)
+
+    def ttl_s(self, now_s: int) -> int:
+        """Seconds of freshness left; 0 or less means stale. Source: RFC 9111 section 4.2."""
+        return self.expires_s - now_s
+
+    def is_fresh(self, now_s: int) -> bool:
+        """Whether the response may be reused without validation. Source: RFC 9111 section 4.2."""
+        return now_s < self.expires_s

@@ -1,0 +1,132 @@
+"""Cache keys, which determine the requests that share a cached response.
+
+This module takes apart the primary keys that the engine builds (zig/src/rules/cache_key.zig), and
+defines variant keys. Dot segments are removed, but a target is never percent-decoded: the origin
+receives the same bytes as the key contains (docs/development/decisions/0010). Keys are only hashed
+and compared, never used as file names.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from neuro import native
+
+SITE_PREFIX: Final = b"http://"
+SITE_PREFIXES: Final = (SITE_PREFIX, b"https://")
+"""Each scheme has its own key, because an origin may redirect one scheme to the other."""
+OBJECT_PREFIX: Final = b"cache:"
+OBJECT_PATH: Final = b"/cache/"
+"""Path prefix of the object API, on hosts that have no site or are listed in `objects.hosts`."""
+KEY_BYTES_MAX: Final = 16_384
+_IMPLICIT_VARY_SUFFIX: Final = b"#"
+"""Key suffix for XHR, JSON and prefetch requests (implicit Vary). No request target contains it."""
+# No site or object key has this prefix, so a client cannot request a variant key directly.
+_VARIANT_PREFIX: Final = b"vary:"
+
+BLOB_PATH_PREFIX: Final = b"/cache/.nodes/"
+
+
+def site_key(
+    authority: bytes, target: bytes, *, scheme: bytes = b"http", has_implicit_vary: bool = False
+) -> bytes:
+    """Build the primary cache key of a URL that the site's key settings have been applied to.
+
+    `neuro.sites.rule_table.RuleTable.make_key` applies them.
+
+    Args:
+        authority: Host and optional port, already normalized by the HTTP parser.
+        target: Path and query.
+        has_implicit_vary: Whether this is an XHR, JSON or prefetch request, which gets a separate
+            key (`neuro.engine.http.proxying.implicit_vary`).
+    """
+    url = scheme + b"://" + authority + native.remove_dot_segments(target)
+    return with_implicit_vary(url) if has_implicit_vary else url
+
+
+def with_implicit_vary(url: bytes) -> bytes:
+    """Return the separate primary key that a URL has for XHR, JSON and prefetch requests."""
+    return url + _IMPLICIT_VARY_SUFFIX
+
+
+def normalize_prefix(prefix: bytes) -> bytes:
+    """Remove dot segments from the start of a site key; its last segment may be incomplete."""
+    authority = prefix.partition(b"://")[2].partition(b"/")[0]
+    target = target_of_key(prefix, authority)
+    directory = target[: target.partition(b"?")[0].rfind(b"/") + 1]
+    rest = target[len(directory) :]
+    return prefix.removesuffix(target) + native.remove_dot_segments(directory) + rest
+
+
+def has_implicit_vary(key: bytes) -> bool:
+    """Whether a primary key is the separate one for XHR, JSON and prefetch requests."""
+    return key.endswith(_IMPLICIT_VARY_SUFFIX)
+
+
+def url_of(key: bytes) -> bytes:
+    """Return the URL of a primary cache key, without any implicit Vary suffix."""
+    return key.removesuffix(_IMPLICIT_VARY_SUFFIX)
+
+
+def target_of_key(key: bytes, authority: bytes) -> bytes:
+    """Extract the normalized path and query from a site's primary cache key."""
+    return url_of(key)[key.index(b"://") + 3 + len(authority) :]
+
+
+def both_schemes(start: bytes) -> tuple[bytes, ...]:
+    """Expand a cache key prefix to its HTTP and HTTPS forms, so that a purge covers both."""
+    scheme, separator, rest = start.partition(b"://")
+    if scheme + separator not in SITE_PREFIXES:
+        return (start,)
+    return tuple(prefix + rest for prefix in SITE_PREFIXES)
+
+
+def all_keys(url: bytes) -> tuple[bytes, ...]:
+    """Return every primary cache key of a URL: both schemes, with and without implicit Vary.
+
+    Purges and invalidations must cover all of them. An object API key is returned unchanged.
+    """
+    schemes = both_schemes(url)
+    return (
+        schemes
+        if len(schemes) == 1
+        else (*schemes, *(key + _IMPLICIT_VARY_SUFFIX for key in schemes))
+    )
+
+
+def object_key(path: bytes) -> bytes:
+    """Build the cache key for an object API path, ignoring any query string."""
+    return OBJECT_PREFIX + path.partition(b"?")[0]
+
+
+def primary_of(key: bytes) -> bytes:
+    """Extract the primary cache key from a variant key; return any other key unchanged.
+
+    Mirrored in `primaryOf` in zig/src/slab/purge.zig.
+    """
+    if not key.startswith(_VARIANT_PREFIX):
+        return key
+    at = key.find(b":", len(_VARIANT_PREFIX)) + 1
+    while 0 < at < len(key):
+        if key[at : at + 1] == b"-":
+            at += 1
+            continue
+        colon = key.find(b":", at)
+        digits = key[at:colon] if colon > 0 else b""
+        if not digits.isdigit():
+            return key
+        at = colon + 1 + int(digits)
+        if at == len(key):
+            return key[colon + 1 :]
+    return key
+
+
+def variant_key(primary: bytes, nonce: int, suffix: bytes) -> bytes | None:
+    """Build the cache key of a variant, or return None if it would exceed `KEY_BYTES_MAX`."""
+    key = b"%b%d:%b%d:%b" % (_VARIANT_PREFIX, nonce, suffix, len(primary), primary)
+    return key if len(key) <= KEY_BYTES_MAX else None
+
+
+def is_blob_key(key: bytes) -> bool:
+    """Whether an object API key is in the internal namespace that only nodes may access."""
+    return key.startswith(object_key(BLOB_PATH_PREFIX))

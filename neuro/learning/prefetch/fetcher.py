@@ -1,0 +1,177 @@
+"""Prefetch and refresh-ahead requests, which the engine fetches like a client's miss.
+
+This module turns a cache key back into a request. It skips responses that vary by client identity,
+sensitive URLs, URLs that the site's rules bypass or deny to anonymous clients, URLs that recently
+returned an error, and sites with prediction disabled. zig/src/fetch/background.zig decides whether
+a response is accepted.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from neuro.engine.cache import EntryMalformed, EntryMeta
+from neuro.engine.cache.key import primary_of, site_key, url_of
+from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.engine.http.caching.vary import AS_BROWSERS, ENCODING
+from neuro.engine.http.headers import Headers
+from neuro.engine.http.proxying.request_header_classification import identifies_client
+from neuro.engine.internal_request_info import make_anonymous_request
+from neuro.native import remove_dot_segments
+from neuro.sites.compiler import Tag
+from neuro.sites.rule_table import COOKIE_HEADER_PREFIX, DEVICE_HEADER
+
+if TYPE_CHECKING:
+    from asyncio import Future
+    from collections.abc import Callable
+
+    from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
+    from neuro.engine.cache import CacheRequest
+    from neuro.engine.internal_request_info import RequestInfo
+    from neuro.explain.query_parser import ExplainQuery
+    from neuro.native import Slab
+    from neuro.sites.site import Site
+    from neuro.sites.site_table import SiteTable
+    from neuro.util.clock import Clock
+
+_NODE_PATH_PREFIX: Final = b"/.neurocache/"
+"""Prefix of the paths that the node serves itself; they never reach an origin."""
+_NAVIGATION_HEADERS: Final = Headers(
+    ((b"Accept", b"text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"),)
+)
+"""The Accept header of Firefox and Safari navigations. Without it, some origins return JSON."""
+_BROWSER_HEADERS: Final = _NAVIGATION_HEADERS.append(ENCODING, AS_BROWSERS)
+"""With a browser's Accept-Encoding, the prefetched variant is the one that clients request."""
+_DERIVED_HEADERS: Final = (DEVICE_HEADER, b"host", b"via", b"cdn-loop")
+
+
+class PrefetchFetcher:
+    """Sender of prefetch and refresh-ahead requests for all sites of a node."""
+
+    def __init__(
+        self,
+        get_sites: Callable[[], SiteTable],
+        fetches: BackgroundFetches,
+        would_fetch: Callable[[Site, CacheRequest], bool],
+        may_serve_stale: Callable[[bytes, float], bool],
+        slab: Slab,
+        clock: Clock,
+        excluded: tuple[str, ...] = (),
+    ) -> None:
+        """Create the fetcher. `excluded` has the operator's glob patterns for private URLs."""
+        self._get_sites = get_sites
+        self._fetches = fetches
+        self._would_fetch = would_fetch
+        self._may_serve_stale = may_serve_stale
+        self._excluded = excluded
+        self._slab = slab
+        self._clock = clock
+
+    def find_origin(self, key: bytes) -> str | None:
+        """Return the origin URL that would serve `key`, or None if prefetching is not allowed."""
+        request = make_anonymous_request(primary_of(key))
+        site = self._find_site(request)
+        return None if site is None else site.origins.choose(request).url
+
+    def make_key(self, query: ExplainQuery) -> bytes:
+        """Compute the primary cache key of a request, using the query rules of its site."""
+        site = self._get_sites().find(query.authority)
+        if site is None:
+            return site_key(query.authority, query.target, scheme=query.scheme)
+        return site.rules.table.make_key(query.scheme, query.authority, query.target)
+
+    def normalize(self, url: str) -> str:
+        """Return the cache key of a URL under its site's query rules, as a string."""
+        request = make_anonymous_request(url.encode("latin-1"))
+        site = self._get_sites().find(request.authority)
+        if site is None:
+            return url
+        key = site.rules.table.make_key(request.scheme, request.authority, request.target)
+        return key.decode("latin-1")
+
+    def needs_prefetch(self, key: bytes) -> bool:
+        """Whether a client would wait for the origin, and the response is likely cacheable."""
+        request = make_anonymous_request(key)
+        site = self._find_site(request)
+        if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
+            return False
+        return self._would_fetch(site, site.to_cache_request(request, _BROWSER_HEADERS))
+
+    def can_serve_stale_after_expiry(self, key: bytes) -> bool:
+        """Whether an object could be served stale for one more TTL after it expires.
+
+        The site's staleness budget decides this. If so, no client would wait for the object even
+        without a refresh.
+        """
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return False
+        at_s = 2 * pinned.expires - pinned.born
+        pinned.release()
+        return self._may_serve_stale(key, at_s)
+
+    def fetch(self, key: bytes) -> Future[FetchResult] | None:
+        """Start prefetching a missing or stale object. Returns None if that is not allowed."""
+        return self._start("prefetch", key, _BROWSER_HEADERS)
+
+    def revalidate(self, key: bytes) -> Future[FetchResult] | None:
+        """Start revalidating an object before it expires. Returns None if that is not allowed."""
+        headers = self._find_selecting_headers(key)
+        return None if headers is None else self._start("refresh_ahead", key, headers)
+
+    def copy_from_peer(self, key: bytes) -> Future[FetchResult] | None:
+        """Like `fetch`, but never from the origin, and also if the site has prediction disabled."""
+        return self._start("peer_copy", key, _BROWSER_HEADERS)
+
+    # ------------------------------------------------------------- helpers
+
+    def _start(self, kind: Kind, key: bytes, headers: Headers) -> Future[FetchResult] | None:
+        request = make_anonymous_request(primary_of(key))
+        site = self._find_site(request, needs_prediction=kind != "peer_copy")
+        if site is None or (kind != "refresh_ahead" and _is_image(site, request)):
+            return None
+        skipped = Tag.ACCESS | Tag.CLIENT_SPECIFIC
+        return self._fetches.start(kind, request, headers, key=key, skipped_tags=skipped)
+
+    def _find_site(self, request: RequestInfo, *, needs_prediction: bool = True) -> Site | None:
+        sites, target = self._get_sites(), request.target
+        site = sites.find(request.authority)
+        if site is None or (needs_prediction and not site.rules.config.prediction):
+            return None
+        # No client request has such a key, so nothing could use the response.
+        if remove_dot_segments(target) != target or sites.is_object_api(request.authority, target):
+            return None
+        if target.startswith(_NODE_PATH_PREFIX) or find_secret(url_of(request.key), self._excluded):
+            return None
+        if site.rules.is_https_shared:
+            request.scheme = b"https"
+        decision = site.rules.table.evaluate(request, (), now_s=self._clock.wall_s())
+        return None if decision.response is not None or decision.bypasses_cache else site
+
+    def _find_selecting_headers(self, key: bytes) -> Headers | None:
+        """Return request headers that select a cached variant, or None if it cannot be refreshed.
+
+        Headers that the node derives cannot be sent. The engine skips the refresh if the request
+        then selects another variant.
+        """
+        if (pinned := self._slab.acquire(key, touch=False)) is None:
+            return None
+        try:
+            meta = EntryMeta.from_bytes(pinned.meta)
+        except EntryMalformed:
+            return None
+        finally:
+            pinned.release()
+        # A Vary marker may have replaced the response since the refresh was scheduled.
+        if meta.is_marker or meta.must_validate or any(map(identifies_client, meta.vary_names)):
+            return None
+        headers = _NAVIGATION_HEADERS
+        for name, value in zip(meta.vary_names, meta.vary_values, strict=True):
+            if name not in _DERIVED_HEADERS and not name.startswith(COOKIE_HEADER_PREFIX):
+                headers = headers.without(name) if value is None else headers.replace(name, value)
+        return headers
+
+
+def _is_image(site: Site, request: RequestInfo) -> bool:
+    """Whether the URL is an optimized image, whose key does not determine width and format."""
+    rules = site.rules
+    return bool(rules.config.images.path and rules.table.find_image_accept(request, Headers()))

@@ -1,0 +1,355 @@
+"""Admission of prefetches by expected benefit, under request and byte budgets.
+
+An object is admitted if `p / ((1 - p) * (size + 1)) >= threshold`, where `p` is the probability of
+use and `size` is in units of the mean object size. This is the expected benefit divided by the
+expected waste.
+
+The budgets are token buckets. Client requests add tokens, and prefetches that avoid no miss remove
+them. The threshold rises as the emptiest bucket drains, so it settles where spending equals income.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from typing import Final, Literal, Protocol
+
+from neuro.telemetry.schemas.prediction import Outcomes as OutcomesDocument
+from neuro.telemetry.stat_declarations import copy_stats
+
+Reason = Literal["refresh", "prefetch"]
+"""Reason for a background fetch: the object is about to expire, or is predicted to be requested."""
+THRESHOLD_MIN: Final = 0.05
+"""Threshold with full buckets: an object of mean size is admitted from a probability of 1/11."""
+THRESHOLD_EMPTY: Final = 10.0
+"""Threshold with an empty bucket: a probability of 20/21. The range is moderate, because tokens
+spent at a low threshold are missing at a high one.
+"""
+HORIZON: Final = 2_048
+"""Bucket capacity, as the income from this many client requests. It bounds bursts."""
+AT_RISK_MAX: Final = 8
+"""Maximum outstanding cost of unsettled prefetches, in bucket capacities. Overspending never
+exceeds this plus one bucket, whatever clients do.
+"""
+_MEAN_WINDOW: Final = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class Budgets:
+    """Limits on the cost of prefetching, as fractions of client traffic."""
+
+    extra_requests: float = 0.10
+    """Additional origin requests per client request."""
+    origin_growth: float = 0.2
+    """Additional origin requests per origin request without prefetching. This protects the origins
+    of sites with a very high hit ratio.
+    """
+    wasted_bytes: float = 0.15
+    """Wasted prefetch bytes per byte that clients requested."""
+
+
+@dataclass(slots=True)
+class PrefetchRecord:
+    """Cost record of one prefetch, kept until it is known whether a client used the object."""
+
+    p: float
+    size: float
+    """Transfer size, in units of the mean object size."""
+    size_bytes: int
+    would_expire_s: float
+    """Time until which clients would have had hits without this prefetch."""
+    was_used: bool = False
+    saved: int = 0
+    """Misses that this prefetch avoided."""
+    origin_cost: float = 0.0
+    """Cost of the origin request in client waits, which the ledger sets at admission."""
+
+    def record_hit(self, now_s: float, lifetime_s: float) -> None:
+        """Record a hit on the prefetched object, whose TTL is `lifetime_s`.
+
+        It counts as an avoided miss if the object would have expired without the prefetch.
+        """
+        self.was_used = True
+        if now_s >= self.would_expire_s:
+            self.saved += 1
+            self.would_expire_s = now_s + lifetime_s
+
+
+class Ledger(Protocol):
+    """Observer that accounts for prefetches and can veto them; see
+    `neuro.learning.tuning.core.prefetch_reward`.
+    """
+
+    def may_admit(self) -> bool:
+        """Whether one more prefetch is allowed, given the losses that pending ones may cause."""
+        ...
+
+    def record_admitted(self, record: PrefetchRecord) -> None:
+        """Record that a prefetch was admitted."""
+        ...
+
+    def record_ended(self, record: PrefetchRecord, *, was_fetched: bool) -> None:
+        """Record the final result of a prefetch. `was_fetched` is False if it was never sent."""
+        ...
+
+    def record_lost_hits(self, count: int) -> None:
+        """Record `count` misses that would have been hits without prefetching."""
+        ...
+
+
+@dataclass(slots=True)
+class _TokenBucket:
+    """Token bucket that holds requests, or bytes in units of the mean object size."""
+
+    share: float
+    start_fill: float
+    level: float = field(init=False)
+    at_risk: float = 0.0
+
+    def __post_init__(self) -> None:
+        self.level = self.capacity * self.start_fill
+
+    @property
+    def capacity(self) -> float:
+        return self.share * HORIZON
+
+    @property
+    def fill(self) -> float:
+        return self.level / self.capacity if self.capacity else 0.0
+
+    def change(self, share: float) -> None:
+        fill, self.share = self.fill, share
+        self.level = fill * self.capacity
+
+    def refill(self, amount: float) -> None:
+        self.level = min(self.capacity, self.level + self.share * amount)
+
+    def may_pay(self, p: float, amount: float) -> bool:
+        if not self.capacity:
+            return amount == 0
+        return (
+            self.level >= (1 - p) * amount
+            and self.at_risk + p * amount <= AT_RISK_MAX * self.capacity
+        )
+
+    def pay(self, p: float, amount: float) -> None:
+        self.level -= (1 - p) * amount
+        self.at_risk += p * amount
+
+    def settle(self, p: float, amount: float, cost: float) -> None:
+        """Charge the difference between the actual `cost` and the prepaid (1 - p) * amount."""
+        self.at_risk -= p * amount
+        self.level = min(self.capacity, self.level + (1 - p) * amount - cost)
+
+
+class PrefetchBudget:
+    """Admission controller for prefetches, whose threshold rises as the budgets are spent."""
+
+    def __init__(self, budgets: Budgets | None = None) -> None:
+        budgets = budgets or Budgets()
+        self.ledger: Ledger | None = None
+        self.multipliers: dict[Reason, float] = {"refresh": 1.0, "prefetch": 1.0}
+        """Threshold multiplier for each reason. Infinity disables that kind of fetch."""
+        self.floor = THRESHOLD_MIN
+        """Minimum threshold, which represents the configured cost of an origin request."""
+        self._requests = _TokenBucket(budgets.extra_requests, 0.5)
+        # Starts full, as it refills only on misses.
+        self._growth = _TokenBucket(budgets.origin_growth, 1.0)
+        self._bytes = _TokenBucket(budgets.wasted_bytes, 0.5)
+        self._mean_bytes = 0.0
+        self._mean_count = 0
+
+    @property
+    def threshold(self) -> float:
+        """The benefit-to-cost ratio that a prefetch must currently reach to be performed.
+
+        It rises exponentially as the emptiest budget drains, and is never below `floor`.
+        """
+        fill = max(0.0, min(self.fills))
+        return float(
+            max(self.floor, THRESHOLD_MIN * (THRESHOLD_EMPTY / THRESHOLD_MIN) ** (1 - fill))
+        )
+
+    @property
+    def mean_bytes(self) -> float:
+        """Moving average of the size of the objects that clients request."""
+        return self._mean_bytes
+
+    @property
+    def fills(self) -> tuple[float, float, float]:
+        """The unspent fractions of the three prefetch budgets, where 1 means full.
+
+        In order, they limit extra origin requests per client request, extra origin requests per
+        miss, and wasted bytes.
+        """
+        return self._requests.fill, self._growth.fill, self._bytes.fill
+
+    def record_requests(self, count: int, size_bytes: int, miss_count: int) -> None:
+        """Refill the budgets for `count` cacheable client requests of `size_bytes` in total.
+
+        Args:
+            miss_count: How many of these requests went to an origin.
+        """
+        if count <= 0:
+            return
+        self._mean_count = min(self._mean_count + count, max(_MEAN_WINDOW, count))
+        self._mean_bytes += (size_bytes / count - self._mean_bytes) * count / self._mean_count
+        self._requests.refill(count)
+        self._growth.refill(miss_count)
+        self._bytes.refill(size_bytes / self._mean_bytes if self._mean_bytes else 0)
+
+    def benefit_ratio(self, p: float, size_bytes: int) -> float:
+        """Return the benefit-to-cost ratio of a prefetch that is used with probability `p`.
+
+        Args:
+            size_bytes: Expected transfer size; 0 if the origin will return 304.
+        """
+        size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
+        return p / (max(1 - p, 1e-3) * (size + 1))
+
+    def set_budgets(self, budgets: Budgets) -> None:
+        """Change the budget sizes, keeping each bucket's relative fill level."""
+        self._requests.change(budgets.extra_requests)
+        self._growth.change(budgets.origin_growth)
+        self._bytes.change(budgets.wasted_bytes)
+
+    def meets_threshold(self, p: float, size_bytes: int, reason: Reason) -> bool:
+        """Whether a prefetch's expected benefit-to-cost ratio is high enough to perform it.
+
+        Unlike `try_admit`, this neither checks nor charges the remaining budgets.
+
+        Args:
+            p: Probability, 0 to 1, that a client requests the object while it is fresh.
+            size_bytes: Expected transfer size.
+            reason: Whether this is a refresh or a predicted request; each scales the threshold.
+        """
+        return self.benefit_ratio(p, size_bytes) >= self.multipliers[reason] * self.threshold
+
+    def compute_price(self, size_bytes: int, reason: Reason) -> float:
+        """Return the odds of use from which a prefetch of this size meets the threshold."""
+        size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
+        return self.multipliers[reason] * self.threshold * (size + 1)
+
+    def try_admit(
+        self, p: float, size_bytes: int, would_expire_s: float, reason: Reason = "refresh"
+    ) -> PrefetchRecord | None:
+        """Admit a prefetch if its expected benefit reaches the threshold, and charge the budgets.
+
+        Args:
+            p: Probability, 0 to 1, that the object is requested while it is fresh.
+            size_bytes: Expected transfer size.
+            would_expire_s: When the cached copy expires without this prefetch; in the past if there
+                is none.
+
+        Returns:
+            A record to pass to `settle` or `cancel`, or None if the prefetch is rejected.
+        """
+        if not self.meets_threshold(p, size_bytes, reason):
+            return None
+        return self.try_charge(p, size_bytes, would_expire_s)
+
+    def try_charge(self, p: float, size_bytes: int, would_expire_s: float) -> PrefetchRecord | None:
+        """Admit a prefetch that a policy has chosen, if the budgets can pay for it.
+
+        This is `try_admit` without the threshold.
+        """
+        size = size_bytes / self._mean_bytes if self._mean_bytes else 1.0
+        if self.ledger is not None and not self.ledger.may_admit():
+            return None
+        if not (
+            self._requests.may_pay(p, 1)
+            and self._growth.may_pay(p, 1)
+            and self._bytes.may_pay(p, size)
+        ):
+            return None
+        self._requests.pay(p, 1)
+        self._growth.pay(p, 1)
+        self._bytes.pay(p, size)
+        record = PrefetchRecord(p, size, size_bytes, would_expire_s)
+        if self.ledger is not None:
+            self.ledger.record_admitted(record)
+        return record
+
+    def record_lost_hits(self, count: int = 1) -> None:
+        """Charge the prefetch budgets for `count` misses that would have been hits without
+        prefetching.
+
+        Such a miss occurs because an object that was fetched early also expires early.
+        """
+        self._requests.level -= count
+        self._growth.level -= count
+        if self.ledger is not None:
+            self.ledger.record_lost_hits(count)
+
+    def cancel(self, record: PrefetchRecord) -> None:
+        """Refund an admitted prefetch that was never sent."""
+        self._requests.settle(record.p, 1, 0)
+        self._growth.settle(record.p, 1, 0)
+        self._bytes.settle(record.p, record.size, 0)
+        if self.ledger is not None:
+            self.ledger.record_ended(record, was_fetched=False)
+
+    def settle(self, record: PrefetchRecord) -> None:
+        """Correct the estimated cost that a prefetch was charged at admission to its actual cost.
+
+        Call this once per record, when the object expires, is evicted or is refreshed. The record's
+        `would_expire_s` stays valid for the next refresh or for `record_lost_hits`.
+        """
+        self._growth.refill(record.saved)
+        self._requests.settle(record.p, 1, 1 - record.saved)
+        self._growth.settle(record.p, 1, 1 - record.saved)
+        self._bytes.settle(record.p, record.size, 0 if record.was_used else record.size)
+        if self.ledger is not None:
+            self.ledger.record_ended(record, was_fetched=True)
+
+
+# Prefetch statistics for the status API.
+
+
+@dataclass(slots=True)
+class Outcomes:
+    """Cumulative prefetch results. Objects that are still fresh may be neither used nor wasted."""
+
+    fetched: int = 0
+    """Usable responses, including 304s."""
+    confirmed: int = 0
+    """Responses that were 304s."""
+    late: int = 0
+    """Responses for which a client was already waiting."""
+    failed: int = 0
+    """Origin requests without a usable response."""
+    used: int = 0
+    wasted: int = 0
+    saved: int = 0
+    """Client misses avoided."""
+    fetched_bytes: int = 0
+    used_bytes: int = 0
+    wasted_bytes: int = 0
+
+    def record_response(
+        self, record: PrefetchRecord | None, size_bytes: int, *, was_waited_for: bool
+    ) -> None:
+        """Count a usable prefetch response. `size_bytes` is 0 for a 304."""
+        self.fetched += 1
+        self.confirmed += not size_bytes
+        self.late += was_waited_for
+        self.fetched_bytes += size_bytes
+        if record is not None:
+            record.size_bytes = size_bytes
+
+    def record_end(self, record: PrefetchRecord) -> None:
+        """Count a prefetch as used or wasted once its object is expired, evicted or refreshed."""
+        self.saved += record.saved
+        if record.was_used:
+            self.used += 1
+            self.used_bytes += record.size_bytes
+        else:
+            self.wasted += 1
+            self.wasted_bytes += record.size_bytes
+
+    def describe(self, *others: Outcomes) -> OutcomesDocument:
+        """Return the prefetch counters by name, with those of `others` added."""
+        counts = {
+            name: count + sum(getattr(other, name) for other in others)
+            for name, count in asdict(self).items()
+        }
+        return copy_stats(OutcomesDocument, counts)

@@ -1,0 +1,451 @@
+"""Refresh-ahead: selects popular objects to revalidate shortly before they expire.
+
+For each tracked object, this module records the hits per freshness lifetime. Near expiry, a table
+of observed rates gives the probability of another request, and `prefetch_budget` decides whether a
+refresh is worthwhile. The caller counts hits and performs the fetches.
+
+At most `OBJECTS_MAX` objects are tracked, with second-chance (CLOCK) eviction.
+"""
+
+from __future__ import annotations
+
+import heapq
+from dataclasses import dataclass, field
+from math import inf, log2
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from zlib import crc32
+
+from neuro.learning.prefetch.predictors.prefetch_budget import Outcomes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from neuro.learning.prefetch.predictors.prefetch_budget import PrefetchBudget, PrefetchRecord
+
+OBJECTS_MAX: Final = 16_384
+"""Objects tracked (about 8 MB). Few objects of a site are requested repeatedly."""
+LIFETIME_S_MIN: Final = 1.5
+"""Shortest TTL that is tracked. Shorter ones would be refreshed constantly."""
+LIFETIME_S_MAX: Final = 86_400.0
+"""Longest TTL that is tracked. Longer ones are rarely worth it and expire normally."""
+REQUESTS_MIN: Final = 2
+"""Minimum requests within two lifetimes. Refreshing objects that were requested once gains nothing
+on public logs.
+"""
+LONG_S: Final = 600.0
+USAGE_CHECK_S: Final = 5.0
+"""A prefetched object with a TTL above `LONG_S` is checked for use after this time, then at growing
+intervals. Until its use is known, it counts as wasted and ties up budget.
+"""
+CERTAIN_PROBABILITY: Final = 0.9
+"""Probability from which an object is refreshed even if it could be served stale, since that adds
+almost no requests and avoids the risk.
+"""
+LEAD_SHARE: Final = 1 / 32
+LEAD_S_MIN: Final = 1.0
+LEAD_S_MAX: Final = 5.0
+"""Upper bound of the lead time before expiry, which lets the origin respond. Jitter of up to 2x
+spreads out objects that were stored together.
+"""
+LEAD_S_LEAST: Final = 0.2
+"""Minimum lead time when a log is replayed at high speed, since the origin is no faster."""
+_POINTS_MAX: Final = 8
+HITS_BUCKETS: Final = 8
+BEFORE_BUCKETS: Final = 4
+SEEN_MAX: Final = 4_096
+"""Observations per table cell at which its counts are halved, so that it follows changes."""
+_PRIOR_WEIGHT: Final = 2.0
+"""Weight of the prior, in observations."""
+
+
+class ObjectState(NamedTuple):
+    """Snapshot of a cached object's key, expiry time and refresh cost."""
+
+    key: bytes
+    expires_s: float
+    size_bytes: int
+    """Expected bytes transferred by a refresh; 0 if the origin will return 304."""
+    grace_s: float = 0.0
+    """The stale-while-revalidate window, during which no client waits."""
+
+
+class Objects(Protocol):
+    """Cache interface for refresh-ahead. A handle is valid until replacement or eviction."""
+
+    def inspect(self, handle: int) -> ObjectState | None:
+        """Return an object's current state, or None if it is gone or must not be refreshed."""
+        ...
+
+    def pop_hits(self, handle: int) -> int:
+        """Return and reset an object's hit count."""
+        ...
+
+    def track(self, handle: int) -> bool:
+        """Start counting an object's hits. Return False if the counter table is full."""
+        ...
+
+    def forget(self, handle: int) -> None:
+        """Stop counting an object's hits."""
+        ...
+
+
+@dataclass(slots=True, eq=False)
+class TrackedObject:
+    """Refresh-ahead state of one cached object."""
+
+    state: ObjectState
+    handle: int
+    begins_s: float
+    due_s: float
+    hits: int = 0
+    """Hits already collected from the caller's counters."""
+    hits_before: int = 0
+    cell: int | None = None
+    """Table cell of the previous lifetime, until its outcome is known."""
+    would_expire_s: float = 0.0
+    """Time until which clients would have had hits without refresh-ahead."""
+    record: PrefetchRecord | None = None
+    outcomes: Outcomes | None = None
+    """Counters that receive this prefetch's result, or None for the refresh counters."""
+    is_over: bool = False
+    """Whether the tracked lifetime has ended and no new one has begun."""
+    is_watched: bool = False
+    """Whether the next scheduled event is a usage check rather than the expiry."""
+    is_fixed: bool = False
+    """Whether the origin sets a fixed expiry time that revalidation does not extend."""
+
+
+@dataclass(frozen=True, slots=True)
+class DueRefresh:
+    """An object to refresh now. Report the result with `record_refreshed` or `record_failed`."""
+
+    key: bytes
+    handle: int
+    tracked: TrackedObject = field(repr=False)
+
+
+class RefreshAhead:
+    """Tracker of popular cached objects that decides which to refresh before they expire."""
+
+    def __init__(
+        self,
+        objects: Objects,
+        budget: PrefetchBudget,
+        table: RefreshTable | None = None,
+        *,
+        time_scale: int = 1,
+    ) -> None:
+        """Create an empty tracker. `time_scale` is the speedup factor when a log is replayed."""
+        self.table = table or RefreshTable()
+        self._time_scale = time_scale
+        self.outcomes = Outcomes()
+        self.is_covered: Callable[[bytes], bool] = lambda _: False
+        """Whether the staleness budget would serve this key without a wait.
+        """
+        self.on_hit_count: Callable[[bytes, int, float, float], None] = lambda *_: None
+        """Called with a key, its hits, and the start and end of the lifetime that is about to end.
+
+        Also called with 0 hits when the key is no longer tracked.
+        """
+        self._objects = objects
+        self._budget = budget
+        self._tracked: dict[bytes, TrackedObject] = {}
+        self._order: list[tuple[float, int, TrackedObject]] = []
+        self._entered = 0
+
+    def __len__(self) -> int:
+        return len(self._tracked)
+
+    def track(self, handle: int, now_s: float) -> None:
+        """Start tracking a cached object that a client requested, to consider refreshing it at
+        expiry.
+
+        If an older object with the same key is tracked, this one takes its place. Objects with a
+        very short or very long remaining TTL are ignored.
+        """
+        state = self._objects.inspect(handle)
+        if state is None or not LIFETIME_S_MIN <= state.expires_s - now_s <= LIFETIME_S_MAX:
+            return
+        known = self._tracked.get(state.key)
+        if known is not None:
+            if known.handle != handle:
+                self._replace(known, handle, state, now_s)
+            return
+        if not self._objects.track(handle):
+            return
+        if len(self._tracked) >= OBJECTS_MAX:
+            self._evict_one()
+        self._tracked[state.key] = tracked = TrackedObject(state, handle, now_s, 0)
+        self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
+
+    def adopt(self, handle: int, record: PrefetchRecord, outcomes: Outcomes, now_s: float) -> bool:
+        """Track a prefetched object until it is known whether a client used it.
+
+        The prefetch's `record` is then charged to the budget, and the result is counted in
+        `outcomes`. Returns False if the object is already gone or cannot be tracked.
+        """
+        state = self._objects.inspect(handle)
+        if state is None or state.expires_s <= now_s or not self._objects.track(handle):
+            return False
+        known = self._tracked.get(state.key)
+        if known is not None:
+            self._drop(known, keeps_handle=known.handle == handle)
+        elif len(self._tracked) >= OBJECTS_MAX:
+            self._evict_one()
+        tracked = TrackedObject(state, handle, now_s, 0, record=record, outcomes=outcomes)
+        self._tracked[state.key] = tracked
+        self._watch(tracked, now_s)
+        return True
+
+    @property
+    def next_due_s(self) -> float:
+        """Earliest time at which `pop_due` has work to do; infinity if nothing is tracked."""
+        return self._order[0][0] if self._order else inf
+
+    def pop_due(self, now_s: float) -> list[DueRefresh]:
+        """Return the objects that are about to expire and are popular enough to revalidate now.
+
+        This also stops tracking objects that are gone or no longer requested. Call it about every
+        0.5 s.
+        """
+        due: list[DueRefresh] = []
+        while self._order and self._order[0][0] <= now_s:
+            due_s, _, tracked = heapq.heappop(self._order)
+            if tracked.due_s != due_s or self._tracked.get(tracked.state.key) is not tracked:
+                continue
+            state = self._objects.inspect(tracked.handle)
+            if state is not None and state.expires_s > tracked.state.expires_s:
+                self._begin_again(tracked, state, now_s)
+            elif tracked.is_over or state is None:
+                self._drop(tracked)
+            elif tracked.is_watched:
+                self._watch(tracked, now_s)
+            elif self._end_lifetime(tracked, now_s):
+                due.append(DueRefresh(state.key, tracked.handle, tracked))
+        return due
+
+    def record_refreshed(self, due: DueRefresh, now_s: float) -> None:
+        """Record that the origin responded to a refresh, and schedule the object's next one.
+
+        A response that did not extend the expiry time counts as a failure. If the response replaced
+        the object, this does nothing; the new object is tracked once a client requests it.
+        """
+        tracked = due.tracked
+        state = self._objects.inspect(tracked.handle)
+        if state is None:
+            return  # Replaced. `track` follows if a client requests the new object.
+        if state.expires_s > tracked.state.expires_s:
+            self._enter_lifetime(tracked, state, now_s)
+        else:
+            tracked.is_fixed = True
+            self.record_failed(due)
+
+    def record_failed(self, due: DueRefresh) -> None:
+        """Record a refresh without a usable response, and charge its cost."""
+        record, due.tracked.record = due.tracked.record, None
+        self.outcomes.failed += 1
+        if record is not None:
+            self._budget.settle(record)
+
+    def record_cancelled(self, due: DueRefresh) -> None:
+        """Record that a refresh was not sent, and refund its cost."""
+        record, due.tracked.record = due.tracked.record, None
+        if record is not None:
+            self._budget.cancel(record)
+
+    # ------------------------------------------------------------- helpers
+
+    def _schedule(self, tracked: TrackedObject, due_s: float) -> None:
+        tracked.due_s = due_s
+        self._entered += 1
+        heapq.heappush(self._order, (due_s, self._entered, tracked))
+
+    def _watch(self, tracked: TrackedObject, now_s: float) -> None:
+        """Settle a prefetch at its first hit, which is its full benefit, or check again later."""
+        state, age_s = tracked.state, now_s - tracked.begins_s
+        tracked.hits = self._pop_hits(tracked)
+        if tracked.hits and age_s:
+            self._settle(tracked, 1, now_s)
+        end_s = min(state.expires_s, tracked.begins_s + LIFETIME_S_MAX) - self._lead_s(state, now_s)
+        check_s = now_s + max(USAGE_CHECK_S, age_s)
+        is_long = state.expires_s - tracked.begins_s > LONG_S
+        tracked.is_watched = is_long and tracked.record is not None and check_s < end_s
+        self._schedule(tracked, check_s if tracked.is_watched else end_s)
+
+    def _end_lifetime(self, tracked: TrackedObject, now_s: float) -> bool:
+        """Close the current lifetime, and return whether a refresh was admitted."""
+        hits = self._pop_hits(tracked)
+        self._learn(tracked, was_requested=hits > 0)
+        state = tracked.state
+        lifetime_s = state.expires_s - tracked.begins_s
+        would_expire_s = state.expires_s + state.grace_s
+        if tracked.record is not None:
+            self._settle(tracked, hits, now_s)
+            would_expire_s = tracked.would_expire_s
+        cell = tracked.cell = cell_of(hits, tracked.hits_before)
+        is_popular = hits + tracked.hits_before >= REQUESTS_MIN
+        tracked.hits_before = hits
+        # Requests within the stale window would not wait, so they add no benefit.
+        share = max(0.0, 1 - state.grace_s / lifetime_s)
+        record = None
+        is_ending = state.expires_s - now_s <= 2 * LEAD_S_MAX
+        if hits and is_popular and share and is_ending and not tracked.is_fixed:
+            probability = self.table.probability(cell) * share
+            if probability >= CERTAIN_PROBABILITY or not self.is_covered(state.key):
+                record = self._budget.try_admit(probability, state.size_bytes, would_expire_s)
+        tracked.record = record
+        tracked.is_over = True
+        self.on_hit_count(state.key, hits, tracked.begins_s, state.expires_s)
+        # One lifetime later, it is known whether the object was requested again.
+        self._schedule(tracked, state.expires_s + lifetime_s - 2 * self._lead_s(state, now_s))
+        return record is not None
+
+    def _enter_lifetime(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
+        tracked.state = state
+        tracked.begins_s = now_s
+        tracked.is_over = tracked.is_watched = False
+        self._schedule(tracked, state.expires_s - self._lead_s(state, now_s))
+
+    def _begin_again(self, tracked: TrackedObject, state: ObjectState, now_s: float) -> None:
+        """Start a new lifetime after a client request or a peer revalidated the object."""
+        if tracked.is_over:
+            self._learn(tracked, was_requested=True)
+            self._record_miss(tracked, now_s)
+        self._enter_lifetime(tracked, state, now_s)
+
+    def _replace(
+        self, tracked: TrackedObject, handle: int, state: ObjectState, now_s: float
+    ) -> None:
+        """Switch to the object that replaced the tracked one after a miss or a refresh."""
+        old, tracked.handle = tracked.handle, handle
+        is_late = tracked.is_over and tracked.record is None
+        if is_late:
+            lifetime_s = tracked.state.expires_s - tracked.begins_s
+            self._learn(tracked, was_requested=now_s - tracked.state.expires_s <= lifetime_s)
+            self._record_miss(tracked, now_s)
+        self._objects.forget(old)
+        if self._objects.track(handle):
+            self._enter_lifetime(tracked, state, now_s)
+        else:
+            self._drop(tracked)
+
+    def _learn(self, tracked: TrackedObject, *, was_requested: bool) -> None:
+        if tracked.cell is not None:
+            self.table.record_outcome(tracked.cell, was_requested=was_requested)
+            tracked.cell = None
+
+    def _settle(self, tracked: TrackedObject, hits: int, now_s: float) -> None:
+        """Settle the current prefetch, assuming that its hits were evenly spread."""
+        record, tracked.record = tracked.record, None
+        if record is None:
+            return
+        lifetime_s = tracked.state.expires_s - tracked.begins_s
+        points = min(hits, _POINTS_MAX)
+        for index in range(points):
+            at_s = tracked.begins_s + (now_s - tracked.begins_s) * (index + 0.5) / points
+            record.record_hit(at_s, lifetime_s)
+        tracked.would_expire_s = record.would_expire_s
+        (tracked.outcomes or self.outcomes).record_end(record)
+        tracked.outcomes = None
+        self._budget.settle(record)
+
+    def _record_miss(self, tracked: TrackedObject, now_s: float) -> None:
+        """Charge a client miss that would have been a hit without refresh-ahead."""
+        if tracked.would_expire_s > now_s:
+            self._budget.record_lost_hits()
+        tracked.would_expire_s = 0
+
+    def _lead_s(self, state: ObjectState, now_s: float) -> float:
+        least_s = max(LEAD_S_LEAST, LEAD_S_MIN / self._time_scale)
+        lead_s = min(LEAD_S_MAX / self._time_scale, (state.expires_s - now_s) * LEAD_SHARE)
+        if lead_s <= least_s:
+            return least_s
+        return lead_s * (1 + crc32(state.key) % 256 / 256)
+
+    def _pop_hits(self, tracked: TrackedObject) -> int:
+        hits = tracked.hits + self._objects.pop_hits(tracked.handle)
+        tracked.hits = 0
+        return hits
+
+    def _drop(self, tracked: TrackedObject, *, keeps_handle: bool = False) -> None:
+        hits = self._pop_hits(tracked)
+        self._learn(tracked, was_requested=hits > 0)
+        self._settle(tracked, hits, tracked.due_s)
+        if not keeps_handle:
+            self._objects.forget(tracked.handle)
+        self._tracked.pop(tracked.state.key, None)
+        self.on_hit_count(tracked.state.key, 0, 0, 0)
+
+    def _evict_one(self) -> None:
+        """Evict the oldest object without recent hits, or the last one examined."""
+        key, tracked = next(iter(self._tracked.items()))
+        for _ in range(_POINTS_MAX):
+            hits = self._objects.pop_hits(tracked.handle)
+            if not hits:
+                break
+            tracked.hits += hits
+            self._tracked[key] = self._tracked.pop(key)
+            key, tracked = next(iter(self._tracked.items()))
+        self._drop(tracked)
+
+
+# The probability of another request is learned from observation. It needs no client history and
+# adapts to the site: a news page and an archive get different rates.
+
+
+def cell_of(hits: int, hits_before: int) -> int:
+    """Map an expiring object's request counts to an index into `RefreshTable`.
+
+    The counts are bucketed logarithmically, so that similarly popular objects share one learned
+    probability of being requested again.
+
+    Args:
+        hits: Requests in the ending freshness lifetime, including the one that stored the object.
+        hits_before: Requests in the previous lifetime, or 0 if there was none.
+    """
+    row = min(HITS_BUCKETS - 1, int(1.5 * log2(1 + hits)))
+    return row * BEFORE_BUCKETS + min(BEFORE_BUCKETS - 1, int(log2(1 + hits_before)))
+
+
+class RefreshTable:
+    """Learned probabilities that an expiring object is requested within its next lifetime.
+
+    The 32 cells (512 bytes) are indexed by past hit counts. Call `probability` at expiry and
+    `settle` once the outcome is known, whether or not the object was refreshed.
+    """
+
+    def __init__(self) -> None:
+        self._seen = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
+        self._requested = [0.0] * (HITS_BUCKETS * BEFORE_BUCKETS)
+
+    def probability(self, cell: int) -> float:
+        """Estimate the probability that an expiring object is requested again within one more TTL.
+
+        `cell` is the object's popularity bucket from `cell_of`. The result is strictly between 0
+        and 1.
+        """
+        # The prior: one request is weak evidence, and eight in a lifetime are strong evidence.
+        hits = 2 ** (cell // BEFORE_BUCKETS / 1.5)
+        prior = hits / (hits + 1)
+        return (self._requested[cell] + prior * _PRIOR_WEIGHT) / (self._seen[cell] + _PRIOR_WEIGHT)
+
+    def record_outcome(self, cell: int, *, was_requested: bool) -> None:
+        """Record whether an expired object was requested again within one more TTL.
+
+        `cell` is the popularity bucket (`cell_of`) that the object had at expiry.
+        """
+        self._seen[cell] += 1
+        self._requested[cell] += was_requested
+        if self._seen[cell] >= SEEN_MAX:
+            self._seen[cell] /= 2
+            self._requested[cell] /= 2
+
+    def rows(self) -> list[list[float]]:
+        """Return all probabilities for display: rows by recent hits, columns by earlier hits."""
+        return [
+            [
+                round(self.probability(row * BEFORE_BUCKETS + column), 3)
+                for column in range(BEFORE_BUCKETS)
+            ]
+            for row in range(HITS_BUCKETS)
+        ]

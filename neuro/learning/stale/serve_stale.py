@@ -1,0 +1,436 @@
+"""Applies the staleness budget (`neuro.learning.stale.budget`) to requests.
+
+The engine queries this module before it serves an expired object, and reports what each fetch has
+found (zig/src/fetch/learning/staleness_budget.zig). Stale responses are tracked until their
+revalidation ends. Nothing is written to the slab, so no grace period has to be revoked after a
+restart or purge, or on another node.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from weakref import WeakKeyDictionary
+
+from neuro import native
+from neuro.engine.abi_constants import PackedReader
+from neuro.engine.access_log_feed import RECORD, RECORD_BYTES
+from neuro.engine.cache import Outcome
+from neuro.engine.cache.key import SITE_PREFIXES, primary_of, url_of
+from neuro.engine.cache.purge_rule import SelectorKind
+from neuro.engine.http.headers import Headers
+from neuro.engine.internal_request_info import (
+    make_anonymous_request,
+)
+from neuro.learning.stale.budget import PROJECTED_ONE_IN, StalenessBudget, StalenessState, Tally
+from neuro.learning.stale.change_history import (
+    CODE,
+    DATA,
+    DURATION,
+    MEDIA,
+    PAGE,
+    CachedCopy,
+    url_pattern,
+)
+from neuro.learning.stale.retention import EVICT, Fetched, RetentionPolicy
+from neuro.sites.condition_encoding import PathMode
+from neuro.sites.rule_table import ConditionList
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from neuro.config.sites.schema import SiteConfig
+    from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
+    from neuro.engine.cache import CacheRequest, SharedCachePolicy, StoredResponse
+    from neuro.engine.cache.purge_rule import Purge
+    from neuro.engine.queries import Queries, Query
+    from neuro.learning.ppo.agent import Agent
+    from neuro.native import Object, Slab
+    from neuro.sites.site import Site
+    from neuro.sites.site_table import SiteTable
+    from neuro.telemetry.schemas.tuning import Stale
+    from neuro.util.clock import Clock
+
+SAMPLED_MAX: Final = 32
+"""Access records sampled per 100 ms block to attribute requests to sites."""
+ENTRIES_MAX: Final = 16_384
+"""Entries in the table of pending stale responses (4 MB)."""
+SHOWN_MAX: Final = 20
+_KINDS: Final = (
+    (PAGE, (b"text/html", b"application/xhtml")),
+    (CODE, (b"text/css", b"text/javascript", b"application/javascript", b"font/")),
+    (MEDIA, (b"image/", b"audio/", b"video/")),
+)
+_MS_PER_S: Final = 1_000
+_US_PER_S: Final = 1_000_000
+
+
+class Finding(IntEnum):
+    """What a fetch has shown about the response that was cached before it."""
+
+    UNKNOWN = 0
+    UNCHANGED = 1
+    CHANGED = 2
+
+
+class FetchReport(NamedTuple):
+    """The result of one fetch. The last five fields describe the previous response, if any."""
+
+    finding: int
+    weight: int
+    """The number of fetches that this one represents."""
+    has_waited: int
+    first_byte_us: int
+    handle: int
+    """Slab handle of the stored or revalidated object, or 0."""
+    is_from_peer: int
+    born_s: int
+    expires_s: int
+    size_bytes: int
+    key: bytes
+    content_type: bytes
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> FetchReport:
+        """Decode the payload of the engine's notification."""
+        reader = PackedReader(data)
+        numbers = reader.read_integers(len(cls._fields) - 2)
+        return cls._make((*numbers, reader.read_bytes(), reader.read_bytes()))
+
+
+@dataclass(slots=True)
+class _PendingStale:
+    """Stale responses served from one object whose revalidation result is not yet known."""
+
+    born_s: int
+    tally: Tally
+    """Counters of the budget that was charged for them."""
+    count: int = 0
+    is_withheld: bool = False
+    """Whether clients must wait until a revalidation confirms the object."""
+
+
+class StaleRegistry:
+    """Registry of a node's staleness budgets, which keeps them across configuration reloads."""
+
+    def __init__(
+        self,
+        slab: Slab,
+        agent: Agent,
+        feed: AccessFeed,
+        clock: Clock,
+        get_sites: Callable[[], SiteTable],
+    ) -> None:
+        self.staleness = StalenessState(agent.learner(DURATION))
+        self._retention = RetentionPolicy(
+            agent.learner(EVICT), cast("int", slab.stats()["arena_bytes"])
+        )
+        self.clock = clock
+        self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
+        self.sites: WeakKeyDictionary[Site, SiteStaleness] = WeakKeyDictionary()
+        self.slab = slab
+        self._feed = feed
+        self._get_sites = get_sites
+        self._budgets: dict[str, dict[tuple[str, ...], StalenessBudget]] = {}
+        self._subscription: AccessSubscription | None = None
+
+    @property
+    def now_s(self) -> float:
+        """Current Unix time in seconds."""
+        return self.clock.wall_ms() / _MS_PER_S
+
+    def register(self, queries: Queries) -> None:
+        """Handle the engine's queries and notifications about staleness."""
+        queries.register("serve-stale", self._decide)
+        queries.register("staleness", self._record_fetch)
+        queries.register("edit", self._record_edit)
+
+    def open(
+        self, title: str, rules: Iterable[tuple[tuple[str, ...], int]]
+    ) -> list[StalenessBudget]:
+        """Return one staleness budget per rule of the site named `title`, reusing existing budgets.
+
+        Args:
+            rules: Pairs of path patterns and N, where 1 in N responses for those paths may be
+                outdated.
+        """
+        known, budgets = self._budgets.get(title, {}), []
+        kept = self._budgets[title] = {}
+        for paths, one_in in rules:
+            if paths not in kept:
+                kept[paths] = known.get(paths) or StalenessBudget(self.staleness)
+                kept[paths].set_limit(one_in)
+            budgets.append(kept[paths])
+        if self._subscription is None:
+            self._subscription = self._feed.subscribe(pick=self._count)
+        return budgets
+
+    def retain(self, titles: set[str]) -> None:
+        """Drop the budgets of all sites except those with these titles."""
+        self._budgets = {title: each for title, each in self._budgets.items() if title in titles}
+
+    def find_site(self, key: bytes) -> SiteStaleness | None:
+        """Return the staleness budget handler of the site that a cache key belongs to, if any."""
+        key = primary_of(key)
+        if not key.startswith(SITE_PREFIXES):
+            return None
+        site = self._get_sites().find(key.partition(b"://")[2].partition(b"/")[0])
+        return None if site is None else self.sites[site]
+
+    def covers(self, key: bytes, at_s: float) -> bool:
+        """Whether the object with this key has expired at `at_s`, but may be served stale."""
+        site = self.find_site(key)
+        return site is not None and site.find_coverage(key, at_s) is not None
+
+    def would_serve(self, request: CacheRequest, stored: StoredResponse) -> bool:
+        """Whether a request would get this expired response now. Has no side effects."""
+        return self.covers(stored.key, self.now_s) and bool(
+            native.call_caching_rule("may_use_staleness_budget", request.message)
+        )
+
+    def decide_retention(self, pinned: Object, budget: StalenessBudget) -> None:
+        """Decide whether a response that was just fetched is retained after it expires.
+
+        Without an active budget nothing would be served stale, so the decision only trains.
+        """
+        fetched = Fetched(
+            hash(pinned.key),
+            _read_cached_copy(pinned),
+            max(pinned.stale_while_revalidate_s, pinned.stale_if_error_s),
+            bool(pinned.etag or pinned.last_modified),
+        )
+        is_retained = self._retention.decide(fetched, budget, self.now_s)
+        if pinned.state == "live":
+            pinned.set_retained(is_retained and budget.is_active)
+
+    def record_purge(self, purge: Purge) -> None:
+        """Notify the affected sites' staleness budgets of a purge, so that they serve stale less
+        readily.
+
+        A purge suggests that related pages have changed too. A tag purge affects every site.
+        """
+        is_anywhere = False
+        for selector in purge.selectors:
+            is_anywhere |= selector.kind is SelectorKind.TAG
+            if site_staleness := self.find_site(selector.text):
+                site_staleness.record_edit(selector.urls())
+        for budgets in self._budgets.values() if is_anywhere else ():
+            for budget in budgets.values():
+                budget.record_edit(None, self.now_s)
+
+    def describe(self) -> Stale:
+        """Return the results of active budgets and the projections of inactive ones, as JSON."""
+        totals, rows = {True: Tally(), False: Tally()}, []
+        for title, budgets in self._budgets.items():
+            for number, (paths, budget) in enumerate(budgets.items(), 1):
+                if budget.is_active or not paths:
+                    totals[budget.is_active].add(budget.tally)
+                    rows.append((title, number if paths else 0, budget))
+        rows.sort(key=lambda row: (not row[2].is_active, -row[2].tally.served_stale))
+        return {
+            "active": totals[True].describe(),
+            "projected": totals[False].describe(),
+            "projected_one_in": PROJECTED_ONE_IN,
+            "budgets": [
+                {
+                    "site": title,
+                    "rule": number,
+                    "is_active": budget.is_active,
+                    "one_in": budget.one_in,
+                    **budget.tally.describe(),
+                }
+                for title, number, budget in rows[:SHOWN_MAX]
+            ],
+        }
+
+    def _decide(self, query: Query) -> None:
+        site = self.find_site(query.request.key)
+        query.reply(b"1" if site is not None and site.try_charge(query.payload) else b"")
+
+    def _record_fetch(self, query: Query) -> None:
+        if (site := self.find_site(query.request.key)) is not None:
+            site.record_fetch(query.request.key, FetchReport.from_bytes(query.payload))
+
+    def _record_edit(self, query: Query) -> None:
+        if (site := self.find_site(query.request.key)) is not None:
+            site.record_edit(query.payload.splitlines())
+
+    def _count(self, block: bytes) -> bytes:
+        """Refill the budgets from a sample of access records.
+
+        Uncached and evicted objects are skipped. Stale objects are soon replaced, so
+        `SiteStaleness.try_charge` counts those requests itself.
+        """
+        count, now_s = len(block) // RECORD_BYTES, self.now_s
+        sampled = min(count, SAMPLED_MAX)
+        for index in range(sampled):
+            at = index * count // sampled * RECORD_BYTES
+            *_, handle, _, _, outcome, _, _ = RECORD.unpack_from(block, at)
+            pinned = self.slab.pin(handle) if handle and outcome != Outcome.STALE else None
+            if pinned is not None:
+                key = pinned.key
+                pinned.release()
+                site_staleness = self.find_site(key)
+                if (
+                    site_staleness is not None
+                    and (budget := site_staleness.find_budget(key)) is not None
+                ):
+                    budget.record_requests(count / sampled, now_s)
+        return b""
+
+
+class SiteStaleness:
+    """Per-site handler that serves expired objects within the site's staleness budgets."""
+
+    def __init__(
+        self,
+        registry: StaleRegistry,
+        config: SiteConfig,
+        policy: SharedCachePolicy,
+        one_in: int,
+        *,
+        should_project: bool,
+    ) -> None:
+        """Set up the budgets of a site.
+
+        Args:
+            one_in: Limit for paths without their own rule; 0 disables it.
+            should_project: Whether to project the effect of a budget if none is active.
+        """
+        self._registry = registry
+        self._policy = policy
+        self._rules = ConditionList(config.stale, PathMode.BROAD)
+        rules = [*((rule.path, rule.outdated_max) for rule in config.stale), ((), one_in)]
+        self.is_active = any(allowed for _, allowed in rules)
+        self._budgets: list[StalenessBudget | None] = [None] * len(rules)
+        if self.is_active or should_project:
+            pairs = zip(rules, registry.open(config.title, rules), strict=True)
+            self._budgets = [
+                each if limit_rule[1] or not limit_rule[0] else None for limit_rule, each in pairs
+            ]
+
+    def find_budget(self, key: bytes) -> StalenessBudget | None:
+        """Return the staleness budget of the first path rule that matches a key, or the site's
+        default.
+
+        Returns None if there is no budget, or if the match depends on how the path is normalized.
+        """
+        if len(self._budgets) > 1:
+            found = self._rules.find(make_anonymous_request(primary_of(key)))
+            if found is not None:
+                return self._budgets[found[0]] if found[1] else None
+        return self._budgets[-1]
+
+    def try_charge(self, key: bytes) -> bool:
+        """Charge the budget for one stale response. Returns False if the client has to wait."""
+        now_s = self._registry.now_s
+        if (covered := self.find_coverage(key, now_s)) is None:
+            return False
+        budget, born_s = covered
+        self._track(key, born_s, budget).count += 1
+        budget.record_requests(1, now_s)
+        budget.charge()
+        return True
+
+    def record_edit(self, keys: Iterable[bytes]) -> None:
+        """Record a purge or modification, after which objects are revalidated, not served stale.
+
+        Args:
+            keys: The affected cache keys. Empty if they are not known, as for a purge by tag.
+        """
+        names: list[int | None] = [hash(key) for key in keys]
+        for name in names or [None]:
+            for budget in filter(None, self._budgets):
+                budget.record_edit(name, self._registry.now_s)
+
+    def record_fetch(self, primary_key: bytes, report: FetchReport) -> None:
+        """Learn from a fetch whether the content had changed, and decide on retention."""
+        if (budget := self.find_budget(primary_key)) is None:
+            return
+        if report.finding != Finding.UNKNOWN:
+            self._learn(budget, report)
+        elif (pending := self._find_pending(report.key, report.born_s)) is not None:
+            pending.is_withheld = True
+        if not report.handle or (pinned := self._registry.slab.pin(report.handle)) is None:
+            return
+        try:
+            # A peer's stale response may have been soft-purged, which its copy does not show.
+            if report.is_from_peer and budget.is_active and pinned.expires <= self._registry.now_s:
+                self._track(pinned.key, pinned.born, budget).is_withheld = True
+            # If fetches are sampled, the next one of this object is likely to be missed.
+            if report.weight == 1 and self._is_eligible(pinned):
+                self._registry.decide_retention(pinned, budget)
+        finally:
+            pinned.release()
+
+    def find_coverage(self, key: bytes, at_s: float) -> tuple[StalenessBudget, int] | None:
+        """Return the budget that would pay for serving an object stale, and its birth time."""
+        budget = self.find_budget(key) if self.is_active else None
+        if budget is None or not budget.is_active:
+            return None
+        if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
+            return None
+        try:
+            if at_s < pinned.expires or pinned.needs_revalidation or not self._is_eligible(pinned):
+                return None
+            born_s, cached = pinned.born, _read_cached_copy(pinned)
+        finally:
+            pinned.release()
+        if (pending := self._find_pending(key, born_s)) is not None and pending.is_withheld:
+            return None
+        return (budget, born_s) if budget.may_serve_stale(cached, at_s) else None
+
+    def _is_eligible(self, pinned: Object) -> bool:
+        times, digest = (pinned.born, pinned.expires), self._policy.rules_digest
+        stored = (pinned.status, pinned.flags, *times, pinned.headers, pinned.meta)
+        return bool(native.call_caching_rule("is_eligible_for_staleness_budget", stored, digest))
+
+    def _find_pending(self, key: bytes, born_s: int) -> _PendingStale | None:
+        pending = self._registry.pending_stale.get(hash(key))
+        return pending if pending is not None and pending.born_s == born_s else None
+
+    def _track(self, key: bytes, born_s: int, budget: StalenessBudget) -> _PendingStale:
+        table = self._registry.pending_stale
+        pending = self._find_pending(key, born_s) or _PendingStale(born_s, budget.tally)
+        table[hash(key)] = pending
+        table.move_to_end(hash(key))
+        if len(table) > ENTRIES_MAX:
+            table.popitem(last=False)
+        return pending
+
+    def _learn(self, budget: StalenessBudget, report: FetchReport) -> None:
+        key, born_s, is_changed = report.key, report.born_s, report.finding == Finding.CHANGED
+        served_stale = 0
+        if (pending := self._find_pending(key, born_s)) is not None:
+            served_stale = pending.count * (pending.tally is budget.tally)
+            del self._registry.pending_stale[hash(key)]
+        if is_changed and budget.is_active and (pending is not None or not report.handle):
+            self._track(key, born_s, budget).is_withheld = True
+        budget.learn(
+            _make_cached_copy(
+                key, report.content_type, born_s, report.expires_s, report.size_bytes
+            ),
+            # Whole seconds, like `born_s`. Otherwise a change would seem later than the new copy.
+            self._registry.clock.wall_s(),
+            is_changed=is_changed,
+            served_stale=served_stale,
+            waited=report.weight * report.has_waited,
+            latency_s=report.first_byte_us / _US_PER_S,
+        )
+
+
+def _read_cached_copy(pinned: Object) -> CachedCopy:
+    content_type = Headers.from_bytes(pinned.headers).get(b"content-type") or b""
+    size_bytes = pinned.body_length or 0
+    return _make_cached_copy(pinned.key, content_type, pinned.born, pinned.expires, size_bytes)
+
+
+def _make_cached_copy(
+    key: bytes, content_type: bytes, born_s: int, expires_s: int, size_bytes: int
+) -> CachedCopy:
+    key, content_type = primary_of(key), content_type.lower()
+    kind = next((kind for kind, starts in _KINDS if content_type.startswith(starts)), DATA)
+    pattern = url_pattern(b"/" + url_of(key).partition(b"://")[2].partition(b"/")[2])
+    return CachedCopy(hash(key), kind, born_s, expires_s, pattern, size_bytes)

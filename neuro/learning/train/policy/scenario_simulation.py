@@ -1,0 +1,172 @@
+"""Window-by-window simulation of a cache, its origin and its tuning policy.
+
+Cost is measured in client waits for an unloaded origin. Each wait is weighted by its duration, each
+origin request by the configured origin cost, and each outdated response by the waits for which the
+baseline policy would risk it (25 with a budget of 1 in 1,000).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field, replace
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from neuro.learning.prefetch.predictors.prefetch_budget import Budgets
+from neuro.learning.train.policy.simulated_cache import CacheCounters, SimulatedCache
+from neuro.learning.tuning.core.controller import (
+    WINDOW_REQUESTS,
+    WINDOW_S,
+    NodeStats,
+    PolicySettings,
+    TuningController,
+)
+from neuro.learning.tuning.core.presets import parse_origin_cost
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from neuro.learning.train.policy.prediction_annotated_trace import Traffic
+    from neuro.learning.train.policy.simulated_cache import Changes
+
+WINDOW: Final = WINDOW_REQUESTS
+INTERVALS: Final = 5
+INTERVAL_REQUESTS: Final = WINDOW // INTERVALS
+"""Requests after which a node notices that its origin is slow."""
+
+
+class Features(NamedTuple):
+    """The features that are enabled in a simulation."""
+
+    prefetch: bool = True
+    """Prefetching and refresh-ahead."""
+    stale: bool = True
+    """Serving stale, if the conditions include a staleness budget."""
+
+
+ALL: Final = Features()
+NO_PREFETCH: Final = Features(prefetch=False)
+OFF: Final = Features(prefetch=False, stale=False)
+
+
+class Conditions(NamedTuple):
+    """Configuration and origin load in a simulation, independent of the client traffic."""
+
+    origin_cost: str = "normal"
+    one_in: int = 0
+    """Staleness budget: 1 in this many responses may be outdated; 0 disables it."""
+    origin_load: float = 0.0
+    """Origin utilization caused by other traffic, 0 to 1."""
+    origin_capacity: float = inf
+    """Requests per second that the otherwise idle origin can serve."""
+
+
+class Window(NamedTuple):
+    """Result of simulating 250 requests: duration, cost and event counts."""
+
+    duration_s: float
+    cost: float
+    """Cost per request, in client waits."""
+    waits: int
+    fetches: int
+    outdated: int
+
+
+@dataclass(slots=True)
+class Scenario:
+    """Deterministic simulation input: traffic, TTLs, content changes and conditions."""
+
+    name: str
+    traffic: Traffic
+    lifetimes_s: Sequence[float]
+    """TTL of each object."""
+    changes: Sequence[Changes]
+    conditions: dict[int, Conditions]
+    """Conditions keyed by the window in which they take effect, starting with 0."""
+    _windows: dict[Features, list[Window]] = field(default_factory=dict, init=False)
+
+    @property
+    def window_count(self) -> int:
+        """Number of complete windows in the traffic."""
+        return len(self.traffic.requests) // WINDOW
+
+    def simulate(self, features: Features = ALL) -> list[Window]:
+        """Simulate the whole scenario, and return each window's result. Results are cached."""
+        if features not in self._windows:
+            simulation = Simulation(self, features)
+            self._windows[features] = [simulation.step() for _ in range(self.window_count)]
+        return self._windows[features]
+
+
+class Simulation:
+    """One run of a scenario, stepped window by window."""
+
+    def __init__(self, scenario: Scenario, features: Features = ALL) -> None:
+        self.cache = SimulatedCache(
+            scenario.traffic.objects, scenario.lifetimes_s, scenario.changes
+        )
+        self.policy = TuningController(PolicySettings(), 0)
+        if not features.prefetch:
+            self.policy.knobs.change(
+                {"refresh_threshold": "off", "prefetch_threshold": "off"}, [], 0
+            )
+        self._features = features
+        self.cache.prefetch_budget.ledger = self.policy.reward
+        self._scenario = scenario
+        self._conditions = scenario.conditions[0]
+        self._at = 0
+        self._passed_s = 0.0
+        self._fetches = deque[int](maxlen=INTERVALS)
+        """Origin requests in each of the most recent intervals."""
+
+    def step(self) -> Window:
+        """Simulate the next window, and return its result."""
+        cache, policy = self.cache, self.policy
+        if (conditions := self._scenario.conditions.get(self._at // WINDOW)) is not None:
+            self._conditions = conditions
+            policy.configure(PolicySettings(origin_cost=conditions.origin_cost), 0)
+            cache.budget.set_limit(conditions.one_in if self._features.stale else 0)
+        self._apply_knobs()
+        before = replace(cache.counters)
+        waited = sum(self._run_interval() for _ in range(INTERVALS))
+        requests = self._scenario.traffic.requests
+        passed_s = requests[self._at - 1].at_s - requests[max(0, self._at - WINDOW - 1)].at_s
+        duration_s = max(WINDOW_S + 1, passed_s)
+        self._passed_s += duration_s
+        policy.observe(self._read(cache.counters), self._passed_s, 0)
+        fetches = cache.counters.fetches - before.fetches
+        outdated = cache.counters.outdated - before.outdated
+        work = parse_origin_cost(self._conditions.origin_cost) * fetches
+        cost = (waited + work + outdated / cache.budget.risk_max) / WINDOW
+        return Window(duration_s, cost, cache.counters.waits - before.waits, fetches, outdated)
+
+    def _apply_knobs(self) -> None:
+        """Apply the knobs to the simulated cache, as `neuro.learning.tuning.service` does."""
+        knobs, budget = self.policy.knobs, self.cache.prefetch_budget
+        budget.floor = knobs["origin_cost"]
+        extra, wasted = knobs["extra_requests"] / 100, knobs["wasted_bytes"] / 100
+        budget.set_budgets(Budgets(extra, wasted_bytes=wasted))
+        budget.multipliers["refresh"] = knobs["refresh_threshold"]
+        budget.multipliers["prefetch"] = knobs["prefetch_threshold"]
+
+    def _run_interval(self) -> float:
+        """Simulate one interval, and return the waiting time in waits for an unloaded origin."""
+        cache, requests = self.cache, self._scenario.traffic.requests
+        waits, fetches = cache.counters.waits, cache.counters.fetches
+        for request in requests[self._at : self._at + INTERVAL_REQUESTS]:
+            cache.handle_request(request)
+        self._at += INTERVAL_REQUESTS
+        self._fetches.append(cache.counters.fetches - fetches)
+        passed_s = requests[self._at - 1].at_s - requests[max(0, self._at - WINDOW)].at_s
+        ours = sum(self._fetches) / max(1.0, passed_s) / self._conditions.origin_capacity
+        others = self._conditions.origin_load
+        cache.origin.serve(self._fetches[-1], others + (1 - others) * ours)
+        return (cache.counters.waits - waits) * cache.origin.factor
+
+    def _read(self, counters: CacheCounters) -> NodeStats:
+        return NodeStats(
+            requests=counters.requests,
+            hits=counters.requests - counters.waits,
+            sent_bytes=counters.sent_bytes,
+            first_bytes={"": tuple(self.cache.origin.histogram)},
+        )

@@ -1,0 +1,264 @@
+"""Discrete-event simulation of a cache with expiry, stale serving and prefetching.
+
+It uses the production prefetch budget, refresh-ahead and staleness budget, and knows when each
+object really changes. Capacity is unlimited, so the effects of eviction are not modeled.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from neuro.learning.ppo.learner import Learner
+from neuro.learning.prefetch.predictors.prefetch_budget import Outcomes, PrefetchBudget
+from neuro.learning.prefetch.predictors.prefetch_policy import PREFETCH, Offer, PrefetchPolicy
+from neuro.learning.prefetch.predictors.refresh_ahead import ObjectState, RefreshAhead
+from neuro.learning.stale.budget import StalenessBudget, StalenessState
+from neuro.learning.stale.change_history import PAGE
+from neuro.learning.train.policy.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from neuro.learning.prefetch.predictors.prefetch_budget import PrefetchRecord
+    from neuro.learning.prefetch.predictors.refresh_ahead import DueRefresh
+    from neuro.learning.stale.change_history import CachedCopy
+    from neuro.learning.train.policy.prediction_annotated_trace import Request, TraceObject
+
+Changes = tuple[float, ...] | None
+"""Sorted times at which an object changes, or None if it changes on every request."""
+PREFETCH_DELAY_S: Final = 0.5
+"""Delay between a request and the start of the prefetches that it triggers."""
+TICK_REQUESTS: Final = 10
+"""Requests per budget update, which models the node's bulk counting."""
+_CHANGED_WEIGHT: Final = 0.02
+
+
+@dataclass(slots=True)
+class CacheCounters:
+    """Cumulative request, wait and origin fetch counts of a simulated cache."""
+
+    requests: int = 0
+    waits: int = 0
+    fetches: int = 0
+    """Origin requests, including background requests."""
+    outdated: int = 0
+    """Stale responses whose content had changed at the origin."""
+    sent_bytes: int = 0
+
+
+@dataclass(slots=True, eq=False)
+class _Stored:
+    number: int
+    cached: CachedCopy
+    handle: int
+    hits: int = 0
+    is_tracked: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class _Fetch:
+    number: int
+    is_background: bool = False
+    served_stale: int = 0
+    waited: int = 0
+    due: DueRefresh | None = None
+    record: PrefetchRecord | None = None
+
+
+class SimulatedCache:
+    """Simulated cache of one site, which also serves as the object view for refresh-ahead."""
+
+    def __init__(
+        self,
+        objects: Sequence[TraceObject],
+        lifetimes_s: Sequence[float],
+        changes: Sequence[Changes],
+    ) -> None:
+        self.counters = CacheCounters()
+        self.origin = SimulatedOrigin()
+        self.prefetch_budget = PrefetchBudget()
+        self.prefetch_policy = PrefetchPolicy(
+            self.prefetch_budget,
+            Learner(PREFETCH, mode="baseline"),
+            PREFETCH_DELAY_S + BASELINE_LATENCY_S,
+        )
+        self.staleness = StalenessState()
+        self.budget = StalenessBudget(self.staleness)
+        self.refresh_ahead = RefreshAhead(self, self.prefetch_budget)
+        self.refresh_ahead.is_covered = self._is_covered
+        self.predicted = Outcomes()
+        self._objects, self._lifetimes_s, self._changes = objects, lifetimes_s, changes
+        self._stored: dict[int, _Stored] = {}
+        self._handles: dict[int, _Stored] = {}
+        self._fetches: dict[int, _Fetch] = {}
+        self._completions: list[tuple[float, int]] = []
+        self._changed_share = 0.25
+        self._sent_bytes = self._misses = 0
+
+    def handle_request(self, request: Request) -> None:
+        """Simulate a client request and the prefetches that it triggers."""
+        now_s, number, has_session_cookie, candidates = request
+        self._catch_up(now_s)
+        stored, size_bytes = self._stored.get(number), self._objects[number].size_bytes
+        fetches, has_waited = self.counters.fetches, False
+        if stored is not None and (
+            now_s < stored.cached.expires_s
+            or (not has_session_cookie and self._serve_stale(stored, now_s))
+        ):
+            self._count(stored, now_s)
+        else:
+            has_waited = True
+            (self._fetches.get(number) or self._fetch(_Fetch(number), now_s)).waited += 1
+        self.counters.requests += 1
+        self.counters.waits += has_waited
+        self.counters.sent_bytes += size_bytes
+        self._misses += has_waited and self.counters.fetches > fetches
+        if self.counters.requests % TICK_REQUESTS == 0:
+            self._tick(now_s)
+        if not has_session_cookie:
+            self.prefetch_policy.record_request(number, now_s)
+        if candidates and not self.origin.is_busy:
+            probability_min = self.prefetch_policy.probability_min
+            for offered, probability in candidates:
+                if probability < probability_min:
+                    break
+                self._consider(offered, probability, now_s)
+
+    def inspect(self, handle: int) -> ObjectState | None:
+        """Return an object's current state, or None if it has been replaced."""
+        stored = self._handles.get(handle)
+        if stored is None or self._stored[stored.number] is not stored:
+            return None
+        size_bytes = int(self._objects[stored.number].size_bytes * self._changed_share)
+        return ObjectState(b"%d" % stored.number, stored.cached.expires_s, size_bytes)
+
+    def pop_hits(self, handle: int) -> int:
+        """Return and reset an object's hit count."""
+        stored = self._handles[handle]
+        hits, stored.hits = stored.hits, 0
+        return hits
+
+    def track(self, handle: int) -> bool:
+        """Mark an object as tracked by refresh-ahead. Always succeeds."""
+        self._handles[handle].is_tracked = True
+        return True
+
+    def forget(self, handle: int) -> None:
+        """Do nothing, because the simulation always counts hits."""
+
+    # ------------------------------------------------------------- helpers
+
+    def _tick(self, now_s: float) -> None:
+        """Refill the budgets."""
+        self.budget.record_requests(TICK_REQUESTS, now_s)
+        self.prefetch_budget.record_requests(
+            TICK_REQUESTS, self.counters.sent_bytes - self._sent_bytes, self._misses
+        )
+        self._sent_bytes, self._misses = self.counters.sent_bytes, 0
+
+    def _count(self, stored: _Stored, now_s: float, count: int = 1) -> None:
+        stored.hits += count
+        if not stored.is_tracked:
+            stored.is_tracked = True
+            self.refresh_ahead.track(stored.handle, now_s)
+
+    def _may_serve_stale(self, stored: _Stored, at_s: float) -> bool:
+        return self.budget.is_active and self.budget.may_serve_stale(stored.cached, at_s)
+
+    def _is_covered(self, key: bytes) -> bool:
+        stored = self._stored[int(key)]
+        return self._may_serve_stale(stored, 2 * stored.cached.expires_s - stored.cached.born_s)
+
+    def _serve_stale(self, stored: _Stored, now_s: float) -> bool:
+        fetch = self._fetches.get(stored.number)
+        if (fetch is not None and not fetch.is_background) or not self._may_serve_stale(
+            stored, now_s
+        ):
+            return False
+        (fetch or self._fetch(_Fetch(stored.number, is_background=True), now_s)).served_stale += 1
+        self.budget.charge()
+        self.counters.outdated += self._has_changed(stored, now_s)
+        return True
+
+    def _has_changed(self, stored: _Stored, now_s: float) -> bool:
+        times = self._changes[stored.number]
+        return times is None or bisect(times, stored.cached.born_s) != bisect(times, now_s)
+
+    def _consider(self, number: int, probability: float, now_s: float) -> None:
+        """Offer a candidate to the prefetch policy, as `neuro.learning.prefetch.scheduler` does."""
+        stored, item = self._stored.get(number), self._objects[number]
+        is_needed = number not in self._fetches and (
+            stored is None
+            or (now_s >= stored.cached.expires_s and not self._may_serve_stale(stored, now_s))
+        )
+        if not is_needed and not self.prefetch_policy.is_unused_prefetch(number, now_s):
+            return
+        size_bytes = round(item.size_bytes * (1 if stored is None else self._changed_share))
+        offer = Offer(
+            number,
+            probability,
+            item.size_bytes,
+            size_bytes,
+            self._lifetimes_s[number],
+            item.kind == PAGE,
+        )
+        if self.prefetch_policy.decide(offer, now_s) and is_needed:
+            record = self.prefetch_budget.try_charge(probability, size_bytes, 0)
+            if record is not None:
+                self._fetch(_Fetch(number, record=record), now_s + PREFETCH_DELAY_S)
+
+    def _fetch(self, fetch: _Fetch, now_s: float) -> _Fetch:
+        self.counters.fetches += 1
+        self._fetches[fetch.number] = fetch
+        heapq.heappush(
+            self._completions, (now_s + BASELINE_LATENCY_S * self.origin.factor, fetch.number)
+        )
+        return fetch
+
+    def _catch_up(self, now_s: float) -> None:
+        """Process all fetch completions and refreshes up to `now_s`, in time order."""
+        while True:
+            completes_s = self._completions[0][0] if self._completions else inf
+            due_s = self.refresh_ahead.next_due_s
+            if min(completes_s, due_s) > now_s:
+                return
+            if completes_s <= due_s:
+                self._complete(self._fetches.pop(heapq.heappop(self._completions)[1]), completes_s)
+                continue
+            for due in self.refresh_ahead.pop_due(due_s):
+                if self.origin.is_busy or int(due.key) in self._fetches:
+                    self.refresh_ahead.record_cancelled(due)
+                else:
+                    self._fetch(_Fetch(int(due.key), due=due), due_s)
+
+    def _complete(self, fetch: _Fetch, now_s: float) -> None:
+        number, item = fetch.number, self._objects[fetch.number]
+        is_changed = True
+        if (old := self._stored.get(number)) is not None:
+            is_changed = self._has_changed(old, now_s)
+            self.budget.learn(
+                old.cached,
+                now_s,
+                is_changed=is_changed,
+                served_stale=fetch.served_stale,
+                waited=min(1, fetch.waited),
+            )
+        cached = item.to_cached_copy(number, now_s, self._lifetimes_s[number])
+        stored = self._stored[number] = _Stored(number, cached, len(self._handles) + 1)
+        self._handles[stored.handle] = stored
+        size_bytes = item.size_bytes * is_changed
+        if fetch.due is not None:
+            self._changed_share += (is_changed - self._changed_share) * _CHANGED_WEIGHT
+            record = fetch.due.tracked.record
+            self.refresh_ahead.outcomes.record_response(record, size_bytes, was_waited_for=False)
+        elif fetch.record is not None:
+            self.predicted.record_response(
+                fetch.record, size_bytes, was_waited_for=fetch.waited > 0
+            )
+            self.refresh_ahead.adopt(stored.handle, fetch.record, self.predicted, now_s)
+        if fetch.waited:
+            self._count(stored, now_s, fetch.waited)

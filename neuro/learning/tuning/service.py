@@ -1,0 +1,174 @@
+"""Connects the tuning controller (`neuro.learning.tuning.core`) to a running node.
+
+The service reads the node's counters, applies knob values to eviction and prefetching, and logs
+changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from neuro.engine.settings import PrefetchParameters
+from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
+from neuro.telemetry.metrics import HIT_OUTCOMES, LOOKUP_OUTCOMES
+from neuro.util.tasks import keep_running
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from neuro.config import Config
+    from neuro.engine.storage import ObjectStore
+    from neuro.learning.ppo.agent import Agent
+    from neuro.learning.prefetch.scheduler import PrefetchScheduler
+    from neuro.learning.stale.serve_stale import StaleRegistry
+    from neuro.telemetry.schemas.tuning import Policy
+    from neuro.util.clock import Clock
+
+_log = logging.getLogger("neuro.learning")
+
+TICK_S: Final = 1.0
+_MS_PER_S: Final = 1_000
+
+
+class TuningEdge(Protocol):
+    """The parts of the edge service that the tuning policy observes and adjusts."""
+
+    @property
+    def agent(self) -> Agent: ...
+
+    @property
+    def prediction(self) -> PrefetchScheduler | None: ...
+
+    @property
+    def stale_budget(self) -> StaleRegistry: ...
+
+    def stats(self) -> dict[str, Any]: ...
+
+    def upstream_stats(self) -> dict[str, dict[str, Any]]: ...
+
+
+class TuningService:
+    """Background service that tunes a node's eviction and prefetching."""
+
+    def __init__(self, config: Config, edge: TuningEdge, store: ObjectStore, clock: Clock) -> None:
+        self._edge = edge
+        self._store = store
+        self._clock = clock
+        self._eviction_policy = config.cache.eviction_policy
+        self._controller = TuningController(read_settings(config), self._now_s())
+        if edge.prediction is not None:
+            edge.prediction.set_ledger(self._controller.reward)
+        edge.agent.set_learning(is_on=config.policy.online_learning)
+        self._task: asyncio.Task[None] | None = None
+        self._apply_knobs()
+
+    def start(self) -> None:
+        """Start the periodic tuning task."""
+        self._task = keep_running(self._run, "policy")
+
+    async def stop(self) -> None:
+        """Stop the tuning task. Idempotent."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
+
+    def configure(self, config: Config) -> None:
+        """Apply a reloaded configuration to the tuning policy, keeping all learned state."""
+        self._eviction_policy = config.cache.eviction_policy
+        self._edge.agent.set_learning(is_on=config.policy.online_learning)
+        self._controller.configure(read_settings(config), self._now_s())
+        self._apply_knobs()
+
+    def change(self, values: Mapping[str, float | str], names: Sequence[str], *, by: str) -> Policy:
+        """Set the knobs in `values`, reset those in `names`, and return the new state.
+
+        Raises:
+            KnobInvalid: The request is invalid. Nothing was changed.
+        """
+        self._controller.knobs.change(values, names, self._now_s())
+        _log.info("knobs changed by operator", extra={"by": by, "set": values, "reset": names})
+        self._apply_knobs()
+        return self.describe()
+
+    async def install_weights(self, data: bytes, *, by: str) -> Policy:
+        """Give the PPO agent the weights from `ctl predict policy train`, and return the new state.
+
+        Raises:
+            WeightsInvalid: The weights are unusable. Nothing was changed.
+        """
+        await self._edge.agent.install(data)
+        _log.info("policy weights uploaded", extra={"by": by})
+        return self.describe()
+
+    def describe(self) -> Policy:
+        """Return the tuning state, as served by `GET /api/v1/policy`."""
+        return self._controller.describe() | {
+            "stale": self._edge.stale_budget.describe(),
+            "learning": self._edge.agent.describe(),
+        }
+
+    def tick(self) -> None:
+        """Read the node's counters, and update the knobs if a window has ended."""
+        monotonic_s = self._clock.monotonic_ms() / _MS_PER_S
+        if self._controller.observe(self._read_stats(), monotonic_s, self._now_s()):
+            self._apply_knobs()
+
+    # ------------------------------------------------------------- helpers
+
+    def _now_s(self) -> float:
+        return self._clock.wall_ms() / _MS_PER_S
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(TICK_S)
+            self.tick()
+
+    def _read_stats(self) -> NodeStats:
+        engine = self._edge.stats()
+        outcomes = engine["outcomes"]
+        return NodeStats(
+            requests=sum(outcomes[name] for name in LOOKUP_OUTCOMES),
+            hits=sum(outcomes[name] for name in HIT_OUTCOMES),
+            sent_bytes=engine["bytes_sent"],
+            first_bytes={
+                url: stats["first_byte"] for url, stats in self._edge.upstream_stats().items()
+            },
+        )
+
+    def _apply_knobs(self) -> None:
+        """Log knob changes, and apply the current values to the node."""
+        for decision in self._controller.knobs.pop_decisions():
+            attributes = {
+                name: value for name, value in decision.describe().items() if name != "at"
+            }
+            _log.info("knob changed", extra=attributes)
+        knobs = self._controller.knobs
+        if not self._store.slab.closed:
+            self._store.set_eviction(self._eviction_policy, round(knobs["eviction_goal"]))
+        if self._edge.prediction is not None:
+            self._edge.prediction.apply_settings(
+                PrefetchParameters(
+                    origin_cost=knobs["origin_cost"],
+                    refresh_threshold=knobs["refresh_threshold"],
+                    prefetch_threshold=knobs["prefetch_threshold"],
+                    extra_requests=knobs["extra_requests"] / 100,
+                    wasted_bytes=knobs["wasted_bytes"] / 100,
+                    requests_per_s_max=knobs["prefetch_requests"],
+                    bytes_per_min_max=knobs["prefetch_bytes"],
+                )
+            )
+
+
+def read_settings(config: Config) -> PolicySettings:
+    """Extract the tuning settings from a node's configuration."""
+    return PolicySettings(
+        goal=config.policy.goal,
+        origin_cost=config.policy.origin_cost,
+        knobs={
+            "prefetch_requests": config.policy.prefetch_requests_max,
+            "prefetch_bytes": config.policy.prefetch_bytes_max,
+        },
+    )

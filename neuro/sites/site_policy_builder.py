@@ -1,0 +1,70 @@
+"""Translation of a site's settings and profile into its compiled rules and cache policy.
+
+The default `strict` profile stores less than the standards allow in cases that have caused leaks or
+cache poisoning elsewhere. The `permissive` profile trusts the origin wherever a standard or common
+practice allows it. See docs/development/decisions/0050-profiles.md.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from neuro.config.sites.schema import DEFAULT_HOST, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.cache import SharedCachePolicy
+from neuro.engine.http.caching.cache_control import RULE_FIELD
+from neuro.engine.http.caching.freshness import HeuristicRule
+from neuro.engine.http.proxying.implicit_vary import GROUPS
+from neuro.sites.cache_rules_hash import digest_rules
+from neuro.sites.site_rules import SiteRules
+
+if TYPE_CHECKING:
+    from neuro.engine.settings import SiteSettings
+
+PERMISSIVE: Final = "permissive"
+
+
+def make_rules(site: SiteSettings) -> SiteRules:
+    """Compile a site's settings into the rules that are applied to its requests.
+
+    Raises:
+        ConfigError, OSError: A file that the rules refer to is no longer usable.
+    """
+    config = site.rules
+    if config is None:
+        hosts = site.hosts or (DEFAULT_HOST,)
+        origins = tuple(OriginEntry(origin.url) for origin in site.list_origins())
+        config = SiteConfig(hosts=hosts, origins=origins)
+    return SiteRules(
+        config,
+        obeys_directives=not site.ignore_request_cache_control,
+        redirects_to_https=site.redirects_to_https,
+        hsts_s=site.hsts_s,
+    )
+
+
+def make_policy(site: SiteSettings, rules: SiteRules) -> SharedCachePolicy:
+    """Build a site's cache policy from its settings, profile and compiled rules."""
+    cache = rules.config.cache
+    is_permissive = site.profile == PERMISSIVE
+    heuristic = HeuristicRule(site.heuristic_percent, site.heuristic_max_s)
+    return SharedCachePolicy(
+        default_ttl_s=site.default_ttl_s,
+        negative_ttl_s=site.negative_ttl_s,
+        heuristic=heuristic if site.heuristic_percent else None,
+        object_bytes_max=site.object_bytes_max,
+        slice_bytes=site.slice_bytes,
+        respects_request_directives=not site.ignore_request_cache_control,
+        stale_when_disconnected_s=site.stale_when_disconnected_s,
+        rejects_deceptive_types=site.checks_content_type,
+        stores_set_cookie=cache.set_cookie == "store" if cache.set_cookie else is_permissive,
+        stores_bad_request=is_permissive,
+        revalidates_on_other_etag=is_permissive,
+        combines_without_validator=is_permissive,
+        variants_max=cache.variants_max,
+        selecting_names=rules.selecting_names,
+        handled_vary=rules.handled_vary,
+        implicit_vary_names=frozenset(name for group in rules.vary_names for name in GROUPS[group]),
+        rules_digest=digest_rules(site, rules.config),
+        targets=(RULE_FIELD, *SharedCachePolicy().targets),
+    )

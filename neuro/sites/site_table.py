@@ -1,0 +1,215 @@
+"""The table that maps host names to sites, with lazy creation of site handlers.
+
+A node can have thousands of sites. Most are idle and differ only in hosts and origins, so their
+handlers are created on the first request and their engine rules are shared. A reload reuses
+unchanged sites. Everything that can fail happens when the table is built, not during a request.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields, replace
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final
+
+from neuro.config.sites.schema import SiteConfig
+from neuro.engine.cache.key import OBJECT_PATH, SITE_PREFIX, normalize_prefix, target_of_key
+from neuro.engine.cache.purge_rule import Selector, SelectorKind
+from neuro.engine.settings import EdgeSettings
+from neuro.sites.host_routing import ENGINE_ROWS_MAX, HostTable, encode_sites
+from neuro.sites.site_policy_builder import make_rules
+from neuro.telemetry.schemas import SCHEMA_VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from neuro.engine.settings import SiteSettings
+    from neuro.sites.site import Site
+    from neuro.sites.site_rules import SiteRules
+    from neuro.telemetry.schemas.stats import Site as SiteDocument
+
+EAGER_SITES_MAX: Final = 64
+"""Number of sites opened eagerly (about 1 ms each), so that their origins appear in the status."""
+_PER_SITE_SETTINGS: Final[dict[str, Any]] = {
+    "hosts": (),
+    "origin_host": None,
+    "name": "alike",
+}
+"""Settings that may differ between sites that share engine rules, with neutral values. Their
+origins may differ too, but rules depend on whether there are any.
+"""
+_get_shared_settings = attrgetter(
+    *(item.name for item in fields(SiteConfig) if item.name not in (*_PER_SITE_SETTINGS, "origins"))
+)
+
+
+@dataclass(slots=True, eq=False)
+class _Site:
+    settings: SiteSettings
+    hosts: tuple[str, ...]
+    rules: SiteRules | None
+    """Set only for a site that is opened eagerly."""
+    shared_rules: SiteRules
+    """The rules that the engine gets, which other sites may share."""
+    handler: Site | None = None
+
+    @property
+    def title(self) -> str:
+        return self.settings.title
+
+
+class SiteTable:
+    """A node's sites by host name. It can be built in any thread but is used on the event loop."""
+
+    def __init__(
+        self,
+        open_site: Callable[[SiteSettings, SiteRules], Site],
+        settings: EdgeSettings | None = None,
+        active: SiteTable | None = None,
+        checked: SiteTable | None = None,
+    ) -> None:
+        """Build the table, reusing the unchanged sites of the `active` and `checked` tables.
+
+        Raises:
+            ConfigError, OSError: A file that a site refers to is unusable.
+        """
+        settings = settings or EdgeSettings()
+        self._open_site = open_site
+        self._trusted = settings.trusted_proxies  # Each handler has a copy.
+        self._trusts_forwarded_host = settings.trusts_forwarded_host
+        self._object_hosts = settings.object_api.config.hosts
+        self._object_host_table = HostTable((host, True) for host in self._object_hosts)
+        self._shared_rules_cache: dict[object, SiteRules] = {}
+        is_same = (
+            active is not None
+            and active._trusted == self._trusted
+            and active._trusts_forwarded_host == self._trusts_forwarded_host
+        )
+        known = {s.settings.hosts: s for s in active._sites} if active and is_same else {}
+        unused = {id(s.settings): s for s in checked._sites if not s.handler} if checked else {}
+        self._sites: list[_Site] = []
+        for index, wanted in enumerate(settings.sites):
+            site = known.get(wanted.hosts)
+            if site is None or (site.settings is not wanted and site.settings != wanted):
+                site = unused.get(id(wanted)) if is_same else None
+            if site is None or _reads_files(wanted):
+                site = self._make(wanted, is_eager=index < EAGER_SITES_MAX)
+            self._sites.append(site)
+        self._hosts = HostTable((host, site) for site in self._sites for host in site.hosts)
+        self._titled = {site.title: site for site in self._sites}
+        self.titles = self._titled.keys()
+        self.rows: dict[str, int] = dict(active.rows) if active else {"": 0}
+        """Each site's row in the engine's counters. Rows are never reused, because responses can
+        outlive a table.
+        """
+        for title in self.titles:
+            if len(self.rows) < ENGINE_ROWS_MAX:
+                self.rows.setdefault(title, len(self.rows))
+        self._groups = _group_by_rules(self._sites)
+
+    def find(self, authority: bytes) -> Site | None:
+        """Return the handler of the site for a normalized authority, opening it if necessary; or
+        None.
+        """
+        site = self._hosts.find(authority)
+        return None if site is None else site.handler or self._open(site)
+
+    def is_object_api(self, authority: bytes, target: bytes) -> bool:
+        """Whether a URL belongs to the object API, as `Table.isObjectApi` decides in the engine."""
+        return target.startswith(OBJECT_PATH) and (
+            self._hosts.find(authority) is None or bool(self._object_host_table.find(authority))
+        )
+
+    def normalize_selector(self, selector: Selector) -> Selector:
+        """Normalize a purge selector by its site's key rules. Object API keys are unchanged."""
+        if selector.kind is SelectorKind.PREFIX and selector.text.startswith(SITE_PREFIX):
+            return Selector(SelectorKind.PREFIX, normalize_prefix(selector.text))
+        if selector.kind is not SelectorKind.URL or not selector.text.startswith(SITE_PREFIX):
+            return selector
+        authority = selector.text[len(SITE_PREFIX) :].partition(b"/")[0]
+        site = self.find(authority)
+        if site is None:
+            return selector
+        target = target_of_key(selector.text, authority)
+        return Selector(SelectorKind.URL, site.rules.table.make_key(b"http", authority, target))
+
+    def is_host_of(self, title: str, authority: str) -> bool:
+        """Whether the site named `title` serves the host `authority`. Thread-safe."""
+        site = self._hosts.find(authority.encode("latin-1"))
+        return site is not None and site.title == title
+
+    def describe(self, title: str) -> SiteDocument | None:
+        """Return a site's hosts and origins for `/api/v1/site`, or None if it does not exist."""
+        if (site := self._titled.get(title)) is None:
+            return None
+        origins = list(dict.fromkeys(origin.url for origin in site.settings.list_origins()))
+        return {
+            "schema_version": SCHEMA_VERSION,
+            "name": title,
+            "hosts": list(site.hosts),
+            "origins": origins,
+        }
+
+    def open(self) -> list[Site]:
+        """Create the request handlers that are needed at startup, and return all existing handlers.
+
+        The handler of any other site is created at its first request.
+        """
+        wanted = (site for site in self._sites if site.handler or site.rules)
+        return [site.handler or self._open(site) for site in wanted]
+
+    def list_open(self) -> list[Site]:
+        """Return the request handlers that have been created so far."""
+        return [site.handler for site in self._sites if site.handler]
+
+    def encode(self, text_every: int) -> bytes:
+        """Serialize the site table in the engine's binary format.
+
+        The engine then records one in `text_every` requests for the access log, or none if it is 0.
+        """
+        return encode_sites(
+            groups=self._groups,
+            text_every=text_every,
+            trusted=self._trusted,
+            trusts_forwarded_host=self._trusts_forwarded_host,
+            object_hosts=self._object_hosts,
+            rows={host: self.rows.get(s.title, 0) for s in self._sites for host in s.hosts},
+        )
+
+    def _open(self, site: _Site) -> Site:
+        site.handler = self._open_site(site.settings, site.rules or make_rules(site.settings))
+        return site.handler
+
+    def _make(self, settings: SiteSettings, *, is_eager: bool) -> _Site:
+        config = settings.rules
+        has_probes = any(each.health is not None for each in settings.origin_sets)
+        is_eager = is_eager or has_probes or _reads_files(settings)
+        if config is None or is_eager:
+            rules = make_rules(settings)
+            return _Site(settings, rules.hosts, rules, rules)
+        inherited = (settings.ignore_request_cache_control, settings.redirects_to_https)
+        seen = (inherited, settings.hsts_s, bool(config.origins), _get_shared_settings(config))
+        if (shared_rules := self._shared_rules_cache.get(seen)) is None:
+            neutral = replace(settings, rules=replace(config, **_PER_SITE_SETTINGS))
+            shared_rules = self._shared_rules_cache[seen] = make_rules(neutral)
+        return _Site(settings, config.hosts, None, shared_rules)
+
+
+def _reads_files(site: SiteSettings) -> bool:
+    """Whether a site refers to files, which must be read again on each reload."""
+    rules = site.rules
+    if rules is None:
+        return False
+    has_password = any(rule.password_file for rule in rules.access)
+    return bool(rules.error_page or rules.signed.key or has_password)
+
+
+def _group_by_rules(sites: Sequence[_Site]) -> list[tuple[SiteRules, list[str]]]:
+    """Group the sites for the engine: the first ones individually, the rest by equal rules."""
+    groups: dict[object, tuple[SiteRules, list[str]]] = {}
+    for index, site in enumerate(sites):
+        table = site.shared_rules.table
+        name = (
+            index if index < EAGER_SITES_MAX else (table.encoded_for_engine, table.ignored_cookies)
+        )
+        groups.setdefault(name, (site.shared_rules, []))[1].extend(site.hosts)
+    return list(groups.values())

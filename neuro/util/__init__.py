@@ -1,0 +1,4 @@
+"""Small building blocks without knowledge of caching.
+
+They cover clocks, units, tasks, listeners, file descriptors and the locations of files.
+"""

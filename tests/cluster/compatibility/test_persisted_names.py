@@ -1,0 +1,222 @@
+"""Names that are stored on disk, kept in the Raft log or sent to other nodes.
+
+Identifiers may be renamed, but these bytes must stay: rolling upgrades and existing data
+directories depend on them.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import pkgutil
+import shutil
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import pytest
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from neuro.cluster.etcd.key_layout import Head
+from neuro.cluster.join.join_protocol import encode_request
+from neuro.cluster.join.join_token import derive_token_id
+from neuro.cluster.join.token_registry import TokenRecord, TokenRegistry
+from neuro.cluster.log.member_identity_file import Identity
+from neuro.config import load_config
+from neuro.learning.prefetch.model_sync import KnownModel
+from neuro.learning.prefetch.predictors.model_card import ModelCard, write_card
+from neuro.rollout import state_machine
+from neuro.rollout.revision_store import RevisionStore
+from neuro.server.edge_settings import make_edge_settings
+from neuro.sites.cache_rules_hash import digest_rules
+from tests.support.repository import ROOT
+
+CONSTANTS = {
+    # Headers between peers
+    "peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
+    "peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
+    "peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
+    "http.caching.cache_control:RULE_FIELD": b"neurocache-control",
+    # Join protocol
+    "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache join response\x00",
+    "cluster.join.join_token:PREFIX": "nc1_",
+    # Keys in the Raft log
+    "cluster.join.managed_ca:CA_SECRET": "join/ca",
+    "cluster.join.join_server:TOKENS_SECRET": "join/tokens",
+    "tls.acme_challenges:PREFIX": "acme-challenge/",
+    "tls.acme_challenges:_HTTP": "acme-challenge/http/",
+    "cluster.pki.key_list:FILE_SUFFIX": ".accepted-keys",
+    "cluster.secrets:GENERATION_SECRET": "generation",
+    "tls.session_tickets:_GENERATION_NAME": "tickets-generation",
+    "tls.acme_challenges:_TLS": "acme-challenge/tls/",
+    "tls.session_tickets:_NAME": "tickets",
+    "server.reports.site_analytics:PREFIX": "analytics/",
+    "rollout.revision_store:_PARTS": "config/part/",
+    "prefetch.model_sync:_KNOWN": "models/catalog/",
+    "prefetch.learned_data_erasure:_NAME": "models/erasures",
+    # Files in the data directory
+    "overload.admission_registry:FILE_NAME": "baseline-latency",
+    "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
+    "learning.agent:FILE_NAME": "policy.json",
+    "learning.agent:FORMAT": "neurocache-policy-1",
+    "server.reports.stats_sampler:FILE_NAME": "history",
+    "server.auth_token_loader:TOKEN_NAME": "token",
+    "cluster.service.raft_member_lifecycle:DIRECTORY_NAME": "raft",
+    "tls.internal_ca:DIRECTORY_NAME": "https/ca",
+    "cluster.secrets.local_store:DIRECTORY_NAME": "https/secrets",
+    "cluster.log.member_identity_file:NAME": "identity.json",
+    "cluster.log.member_identity_file:COPY_NAME": "identity-copy.json",
+    "cluster.log.membership_record:FILE_NAME": "members.json",
+    "config.revision:DIRECTORY_NAME": "config",
+    "config.revision:SAVED_FILE_NAME": "revision",
+    "config.cache_sizing:ARENA_FILE_NAME": "arena",
+    "purge.log:PURGE_LOG_NAME": "purges",
+    "prefetch.predictors.model_store:DIRECTORY_NAME": "models",
+    "cli.setup.join:_REDEEMED_FILE_NAME": "join-token-id",
+    "storage.data_format:FORMAT_FILE_NAME": "format",
+    # Format names
+    "storage.data_format:FORMAT": "neurocache-data-1",
+    "prefetch.predictors.model_card:CARD_NAME": "neurocache",
+}
+JOIN_FIELDS = {
+    "cluster/join/join_server.py": (
+        *(
+            "op",
+            "inspect",
+            "redeem",
+            "renew",
+            "raft",
+            "client",
+            "certificate",
+            "witness",
+            "observed_host",
+        ),
+        *("node", "replaces", "members", "options", "error", "hint"),
+        *("token_id", "ttl_s", "endpoint", "ca_hash", "expires_at_s", "revoked"),
+    ),
+    "cluster/join/join_protocol.py": ("now_s", "error", "hint"),
+    "cluster/service/join_service.py": ("cluster.name", "cluster.transport"),
+}
+
+
+class MemoryStore:
+    """Records what is written to the cluster's secret store."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, bytes] = {}
+
+    def find(self, name: str) -> tuple[int, bytes]:
+        return 1, self.values.get(name, b"")
+
+    def items(self, prefix: str) -> dict[str, bytes]:
+        return {name: data for name, data in self.values.items() if name.startswith(prefix)}
+
+    async def put(self, name: str, data: bytes) -> None:
+        self.values[name] = data
+
+    async def swap(self, name: str, data: bytes, _version: int) -> None:
+        self.values[name] = data
+
+
+@pytest.mark.parametrize("name", CONSTANTS)
+def test_persisted_constant_is_unchanged(name: str) -> None:
+    assert pkgutil.resolve_name(f"neuro.{name}") == CONSTANTS[name]
+
+
+def test_rules_digests_are_unchanged(tmp_path: Path) -> None:
+    shutil.copy(Path(__file__).with_name("every_site_key.toml"), tmp_path / "neurocache.toml")
+    (tmp_path / "error.html").write_text("<h1>Unavailable</h1>")
+    sites = make_edge_settings(load_config({}, {}, directory=tmp_path).config, "node").sites
+    digests = [digest_rules(site, site.rules) for site in sites if site.rules]
+    assert digests == [b"b314ce14da5b294e", b"b593a5ccce33487b"]
+
+
+def test_site_without_rules_has_an_empty_digest(tmp_path: Path) -> None:
+    config = load_config({"--origin": "http://127.0.0.1:9"}, {}, directory=tmp_path).config
+    (site,) = make_edge_settings(config, "node").sites
+    assert digest_rules(site, config.sites[0]) == b""
+
+
+async def test_rollout_state_round_trips_with_its_stored_keys() -> None:
+    entry = {"number": 2, "digest": "d", "size_bytes": 3, "at_s": 4, "node": 5, "note": "n"}
+    entry |= {"canary_s": 6, "before": 1, "purges_cache": True, "was_active": True, "decision": "v"}
+    stored = msgpack.packb(
+        {"entries": [entry], "stable": 1, "next": 2, "step": "canary", "canary_node": 3}
+    )
+    store: Any = MemoryStore()
+    store.values["config/state"] = stored
+    version, state = RevisionStore(store).read()
+    store.values.clear()
+    await RevisionStore(store).swap(version, state)
+    assert store.values == {"config/state": stored}
+    assert (state_machine.CHECK, state_machine.CANARY) == ("check", "canary")
+
+
+async def test_node_report_round_trips_with_its_stored_keys() -> None:
+    report: dict[str, Any] = {
+        "revision": 1,
+        "apply_error": "b",
+        "candidate": 2,
+        "candidate_error": "f",
+    }
+    report |= {"replay": [["a", "b", 1, 2, "c"]], "before": [3, 1]}
+    report |= {"canary_elapsed_s": 5, "samples": [["site", [3, 2, 1], [6, 5, 4]]]}
+    store: Any = MemoryStore()
+    store.values["config/node/7"] = stored = msgpack.packb(report)
+    parsed = RevisionStore(store).read_reports()[7]
+    store.values.clear()
+    await RevisionStore(store).report(7, parsed)
+    assert store.values == {"config/node/7": stored}
+
+
+def test_join_token_record_is_unchanged() -> None:
+    record = TokenRegistry({"name": TokenRecord(1, True, 2, "key", 3, "address")}, 4)
+    assert record.to_bytes() == (
+        b'{"known":{"name":{"expires_at_s":1,"is_witness":true,"replaces":2,"key":"key","node":3,'
+        b'"address":"address"}},"last_node":4}'
+    )
+
+
+def test_member_identity_keys_are_unchanged() -> None:
+    assert list(Identity.__dataclass_fields__) == [
+        "cluster_id",
+        "node",
+        "disk_id",
+        "incarnation",
+        "is_complete",
+        "is_voteless",
+        "vote_floor",
+    ]
+
+
+def test_etcd_root_record_is_unchanged() -> None:
+    assert Head("id", 1, 2, 3, 4, 5, "d").to_bytes() == (
+        b'{"identity": "id", "version": 1, "generation": 2, "revision": 3, "writer": 4, '
+        b'"piece_count": 5, "digest": "d"}'
+    )
+
+
+def test_model_record_keys_are_unchanged() -> None:
+    assert KnownModel._fields == ("name", "created_s", "size_bytes", "url_count", "report")
+    card = write_card(ModelCard(("/a",), 2, {}))
+    assert card == '{"format":1,"urls":["/a"],"context":2,"report":{}}'
+
+
+def test_join_request_is_unchanged() -> None:
+    key, secret = ec.derive_private_key(7, ec.SECP256R1()), bytes(range(16))
+    request = encode_request({"op": "inspect"}, key, secret)
+    body, signature, _ = map(base64.b64decode, request[1:].split(b"."))
+    assert request.startswith(b"K")
+    assert list(json.loads(body)) == ["op", "key", "nonce", "token_id"]
+    prefix = b"neurocache join request\0"
+    key.public_key().verify(signature, prefix + body, ec.ECDSA(hashes.SHA256()))
+    assert derive_token_id(secret) == (
+        "f6d9d5cbf636d70504e38afad191d4127930cbae169fce12cf4ac712e549e31a"
+    )
+
+
+@pytest.mark.parametrize("file", JOIN_FIELDS)
+def test_join_server_still_uses_its_message_fields(file: str) -> None:
+    source = (ROOT / "neuro" / file).read_text()
+    assert [name for name in JOIN_FIELDS[file] if f'"{name}"' not in source] == []

@@ -1,0 +1,249 @@
+"""Mutants of votes, terms, logs and elections. For the numbers, see `catalogue`."""
+
+from __future__ import annotations
+
+from tests.cluster.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
+
+ELECTIONS = (
+    plant_core(
+        0,
+        "witnesses may form a quorum",
+        "configuration",
+        "        if len(self.witnesses) > len(self.voters) // 2:",
+        "        if not self.voters:",
+    ),
+    plant_core(
+        0,
+        "a witness runs ahead of the leader's disk",
+        "replication",
+        "held if peer in witnesses else last",
+        "last",
+    ),
+    plant_core(
+        1,
+        "a vote is sent before it is durable",
+        "election",
+        "core.send_after_persist(VoteReply(",
+        "core.send(VoteReply(",
+    ),
+    plant_core(
+        2,
+        "term is forgotten at restart",
+        "member_state",
+        "self.term: Term = hard_state.term",
+        "self.term: Term = log.last_term",
+    ),
+    plant_core(
+        3,
+        "vote is erased on every step-down",
+        "election",
+        "        core.term = term\n        core.vote = NO_NODE\n    if core.role",
+        "        core.term = term\n    core.vote = NO_NODE\n    if core.role",
+    ),
+    plant_core(
+        4,
+        "logs are compared by length",
+        "log",
+        "return (term, index) >= (self.last_term, self.last_index)",
+        "return index >= self.last_index",
+    ),
+    plant_core(
+        5,
+        "older terms are committed by counting",
+        "replication",
+        " and log.store.term_at(agreed) == core.term",
+        "",
+    ),
+    plant_core(
+        6,
+        "commit index decreases",
+        "log",
+        "if index <= self.commit_index:\n            return False",
+        "if index == self.commit_index:\n            return False",
+    ),
+    plant_core(
+        7,
+        "match index decreases",
+        "progress",
+        "        if has_advanced:\n            self.match_index = match",
+        "        self.match_index = match",
+    ),
+    plant_core(
+        8,
+        "next index falls to match",
+        "progress",
+        "max(min(rejected, hint + 1), self.match_index + 1)",
+        "min(rejected, hint + 1)",
+    ),
+    plant_core(
+        9,
+        "quorum from an unsorted list",
+        "quorum",
+        "    reached.sort()\n",
+        "",
+    ),
+    plant_core(
+        10,
+        "a deposed leader rolls back",
+        "election",
+        "    core.progress.clear()\n    core.round_started_ms.clear()",
+        "    if core.log.last_index > core.log.commit_index:\n"
+        "        core.log.truncate_from(core.log.commit_index + 1)\n"
+        "    core.progress.clear()\n    core.round_started_ms.clear()",
+    ),
+    plant_core(
+        11,
+        "an empty append is not checked",
+        "replication",
+        "    if log.matches(message.prev_index, message.prev_term):",
+        "    if not message.entries or log.matches(message.prev_index, message.prev_term):",
+    ),
+    plant_core(
+        12,
+        "a stale append truncates",
+        "log",
+        "        return entries[-1].index\n",
+        "        last = entries[-1].index\n"
+        "        if self.commit_index <= last < self.last_index:\n"
+        "            self.truncate_from(last + 1)\n"
+        "        return last\n",
+    ),
+    plant_core(
+        13,
+        "a compacted prev counts as conflict",
+        "replication",
+        "    if message.prev_index < log.commit_index:",
+        "    if message.prev_index < log.store.base_index:\n"
+        "        log.truncate_from(message.prev_index + 1)\n"
+        "    if message.prev_index < log.commit_index:",
+    ),
+    plant_core(
+        15,
+        "a follower acknowledges before its disk",
+        "replication",
+        "    core.send_after_persist(AppendReply(core.id, leader, core.term, match, round_))",
+        "    core.send(AppendReply(core.id, leader, core.term, match, round_))",
+    ),
+    plant_core(
+        16,
+        "a leader counts itself before its disk",
+        "replication",
+        "core.match_indexes(log.stable_index)",
+        "core.match_indexes(log.last_index)",
+    ),
+    plant_shell(
+        17,
+        "the shell sends before it writes",
+        "shell",
+        "        for message in ready.messages:\n            self._send(message)",
+        "        for message in (*ready.messages, *ready.messages_after_persist):\n"
+        "            self._send(message)",
+    ),
+    plant_core(
+        18,
+        "a rejected probe does not back off",
+        "progress",
+        "        self.next_index = max(min(rejected, hint + 1), self.match_index + 1)\n",
+        "",
+    ),
+    Mutant(
+        19,
+        "a removed member can disrupt the leader",
+        (
+            Edit(
+                "neuro.raft.member_state",
+                "return self.now - self.leader_heard_ms < self.options.election_timeout_ms_min",
+                "return False",
+            ),
+            Edit(
+                "neuro.raft.member_state",
+                "        if self.is_removed or self.log.has_withheld:",
+                "        if self.log.has_withheld:",
+            ),
+        ),
+    ),
+    plant_core(
+        20,
+        "no pre-vote: a partitioned member raises its term",
+        "election",
+        "    elif core.options.pre_vote:",
+        "    elif not core.options.pre_vote:",
+    ),
+    plant_core(
+        21,
+        "a deposed leader is not notified of the newer term",
+        "dispatch",
+        "    elif isinstance(message, m.LEADER_MESSAGES):",
+        "    elif message.term < 0:",
+    ),
+    Mutant(
+        22,
+        "pre-vote deadlock between log and term",
+        (
+            Edit(
+                "neuro.raft.dispatch",
+                "    if isinstance(message, m.PreVote):\n        is_removed",
+                "    if isinstance(message, m.PreVote):\n        return\n        is_removed",
+            ),
+        ),
+    ),
+    plant_core(
+        23,
+        "a pre-candidate does not count itself",
+        "election",
+        "core.votes = {core.id: True}",
+        "core.votes = {}",
+    ),
+    Mutant(
+        24,
+        "a pre-candidate keeps the old leader",
+        (
+            Edit(
+                "neuro.raft.election",
+                "    core.role = Role.PRE_CANDIDATE\n    core.leader = NO_NODE\n",
+                "    core.role = Role.PRE_CANDIDATE\n",
+            ),
+            Edit(
+                "neuro.raft.member_state",
+                "return self.now - self.leader_heard_ms < self.options.election_timeout_ms_min",
+                "return self.leader != NO_NODE",
+            ),
+        ),
+    ),
+    plant_core(
+        25,
+        "a leader without a quorum does not step down",
+        "election",
+        "    if core.now - silent_since > core.options.election_timeout_ms_min:",
+        "    if silent_since < 0:",
+    ),
+    plant_core(
+        26,
+        "sending a heartbeat counts as a response",
+        "leader_actions",
+        "        commit = min(core.log.commit_index, progress.match_index)",
+        "        progress.heard_ms = core.now\n"
+        "        commit = min(core.log.commit_index, progress.match_index)",
+    ),
+    plant_core(
+        27,
+        "a restarted follower never times out",
+        "member_state",
+        "        self.reset_election_deadline()\n\n    def reset",
+        "        self.election_deadline_ms = 1 << 60\n\n    def reset",
+    ),
+    plant_core(
+        28,
+        "a leader with a stalled disk does not step down",
+        "leadership_transfer",
+        "    if core.is_disk_stalled():\n        resign(core)",
+        "    pass",
+    ),
+    plant_core(
+        30,
+        "lost appends are never noticed",
+        "replication",
+        "        progress.needs_empty_append = True",
+        "        progress.needs_empty_append = False",
+    ),
+)

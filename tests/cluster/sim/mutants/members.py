@@ -1,0 +1,205 @@
+"""Mutants of leadership transfer, reads and membership. For the numbers, see `catalogue`."""
+
+from __future__ import annotations
+
+from tests.cluster.sim.mutants.mutant import Edit, Mutant, plant_core, plant_shell
+
+MEMBERS = (
+    plant_core(
+        31,
+        "a transfer target requests pre-votes",
+        "leadership_transfer",
+        "core.may_campaign():\n        election.start_election(core, is_transfer=True)",
+        "core.may_campaign():\n        election.start_pre_vote(core)",
+    ),
+    plant_core(
+        32,
+        "a failed transfer blocks proposals forever",
+        "leadership_transfer",
+        "        core.transfer_target = NO_NODE\n\n\ndef resign_if",
+        "        pass\n\n\ndef resign_if",
+    ),
+    plant_core(
+        0,
+        "a repeated request extends a transfer",
+        "leadership_transfer",
+        "    if core.transfer_target == NO_NODE:\n        # Only the first",
+        "    if core.transfer_target in (NO_NODE, target):\n        # Only the first",
+    ),
+    Mutant(
+        33,
+        "leadership is offered to learners",
+        (
+            Edit(
+                "neuro.raft.leadership_transfer",
+                "    if target == core.id or target not in configuration.voters:",
+                "    if target == core.id or target not in configuration.members():",
+            ),
+            Edit(
+                "neuro.raft.leadership_transfer",
+                "    if not configuration.may_lead(target):\n        raise",
+                "    if target in configuration.witnesses:\n        raise",
+            ),
+        ),
+    ),
+    plant_core(
+        35,
+        "reads before the term's first commit",
+        "read_index",
+        "    core.read_count += len(requests)\n"
+        "    if core.log.commit_index < core.term_start_index:",
+        "    core.read_count += len(requests)\n    if core.log.commit_index < 0:",
+    ),
+    plant_core(
+        36,
+        "a leader serves reads without a quorum",
+        "read_index",
+        "    core.reads_pending.append(read)\n    core.is_round_due = True",
+        "    _respond(core, read, Code.OK)",
+    ),
+    plant_core(
+        37,
+        "a read is confirmed by an older round",
+        "read_index",
+        "core.log.commit_index, core.round + 1)",
+        "core.log.commit_index, core.round)",
+    ),
+    plant_core(
+        34,
+        "the lease outlives the election timeout",
+        "options",
+        "return self.election_timeout_ms_min * (100 - self.lease_drift_percent) // 100",
+        "return self.election_timeout_ms_min * 4",
+    ),
+    plant_core(
+        38,
+        "a lease is checked against the time of the last event",
+        "node",
+        "        self._set_time(now)\n        return reading.request_read(self._core)",
+        "        self._is_dirty = True\n        return reading.request_read(self._core)",
+    ),
+    Mutant(
+        39,
+        "the lease survives a transfer",
+        (
+            Edit(
+                "neuro.raft.leadership_transfer",
+                "        core.may_use_lease = False\n",
+                "",
+            ),
+            Edit(
+                "neuro.raft.read_index",
+                "if not core.may_use_lease or core.transfer_target != NO_NODE:",
+                "if not core.may_use_lease:",
+            ),
+        ),
+    ),
+    plant_shell(
+        40,
+        "a read does not wait for the applied index",
+        "client_frontend",
+        "            elif machine.applied_index >= index:",
+        "            elif machine.applied_index >= 0:",
+    ),
+    plant_core(
+        41,
+        "one acknowledgement confirms a read",
+        "read_index",
+        "    return quorum.quorum_value(core.log.configuration, core.acked_rounds(core.round))",
+        "    is_single = len(core.log.configuration.voters) == 1\n"
+        "    return core.round if is_single else max(core.acked_rounds(0).values())",
+    ),
+    plant_core(
+        42,
+        "members change before the term's first commit",
+        "membership",
+        "\n        or log.commit_index < core.term_start_index",
+        "",
+    ),
+    plant_core(
+        43,
+        "a second change while one is pending",
+        "membership",
+        "        log.configuration_index > log.commit_index\n        or log",
+        "        log",
+    ),
+    plant_core(
+        44,
+        "commitment ignores the outgoing half",
+        "quorum",
+        "    if configuration.outgoing:\n        agreed",
+        "    if not configuration.voters:\n        agreed",
+    ),
+    plant_core(
+        44,
+        "elections ignore the outgoing half",
+        "quorum",
+        "    if configuration.outgoing:\n        other",
+        "    if not configuration.voters:\n        other",
+    ),
+    plant_core(
+        44,
+        "configuration is not read back at restart",
+        "log",
+        "            self._track_special_entries(held)",
+        "            pass",
+    ),
+    plant_core(
+        45,
+        "an uncommitted configuration survives a snapshot",
+        "log",
+        "        self._configurations = [(snapshot.index, snapshot.configuration)]",
+        "        self._configurations = [\n"
+        "            (snapshot.index, snapshot.configuration), self._configurations[-1]\n        ]",
+    ),
+    plant_core(
+        46,
+        "compaction forgets the configuration",
+        "log",
+        "        active = self.configuration_at(index)",
+        "        active = self._configurations[0][1]",
+    ),
+    plant_core(
+        47,
+        "truncation keeps the configuration",
+        "log",
+        "        while self._configurations[-1][0] >= index:\n"
+        "            self._configurations.pop()\n",
+        "",
+    ),
+    plant_core(
+        48,
+        "learners count in the quorum",
+        "quorum",
+        "    agreed = agreed_value(configuration.voters, values)",
+        "    agreed = agreed_value(configuration.members(), values)",
+    ),
+    plant_core(
+        48,
+        "learners campaign",
+        "configuration",
+        "return self.is_voter(node) and node not in self.witnesses",
+        "return node in self.members() and node not in self.witnesses",
+    ),
+    plant_core(
+        49,
+        "a removed leader does not step down",
+        "membership",
+        "        leadership_transfer.resign(core)",
+        "        pass",
+    ),
+    plant_core(
+        49,
+        "a removed follower is still sent entries",
+        "election",
+        "    core.progress = {}\n",
+        "    core.progress = dict(known)\n",
+    ),
+    plant_core(
+        50,
+        "a removed id can rejoin",
+        "configuration",
+        "        if node in self.removed:",
+        "        if node in ():",
+    ),
+)

@@ -1,0 +1,38 @@
+"""The `Mutant` type and its constructors. `catalogue` lists the mutants and explains `line`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Edit:
+    """One replacement; `old` occurs exactly once in the module."""
+
+    module: str
+    old: str
+    new: str
+
+
+@dataclass(frozen=True)
+class Mutant:
+    """A deliberate bug, as a list of source edits."""
+
+    line: int
+    name: str
+    edits: tuple[Edit, ...]
+
+
+def plant_core(line: int, name: str, module: str, old: str, new: str) -> Mutant:
+    """A bug in one module of the core."""
+    return Mutant(line, name, (Edit(f"neuro.raft.{module}", old, new),))
+
+
+def plant_store(line: int, name: str, module: str, old: str, new: str) -> Mutant:
+    """A bug in the storage or the state machine that serve."""
+    return Mutant(line, name, (Edit(f"neuro.cluster.{module}", old, new),))
+
+
+def plant_shell(line: int, name: str, module: str, old: str, new: str) -> Mutant:
+    """A bug in the simulated shell, client side or state machine."""
+    return Mutant(line, name, (Edit(f"tests.cluster.sim.{module}", old, new),))

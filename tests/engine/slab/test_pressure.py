@@ -1,0 +1,287 @@
+"""Tests of a full arena: eviction, rebalancing, pins, allocation failures, a reference model."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from neuro._core.slab import POLICIES, Object, Slab
+from neuro.errors import InvalidArgument, ObjectTooLarge, SlabFull
+from tests.engine.slab.slab_driver import MIB, begin, body_of, put, read
+
+LENGTHS = (0, 1, 100, 1000, 4000, 15_000, 60_000, 250_000, 270_000, 900_000, 2_000_000)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("arena_mib", [8, 16, 64])
+def test_slab_matches_a_dictionary(seed: int, arena_mib: int) -> None:
+    """A dict that never forgets: what the slab still has must be the newest of its key."""
+    rng = random.Random(seed)
+    slab = Slab(arena_mib * MIB, hash_key=(seed, seed))
+    reference: dict[bytes, bytes] = {}
+    held: list[tuple[Object, bytes]] = []
+    hits = rejections = 0
+    for version in range(4000):
+        key = b"key%d" % rng.randrange(150)
+        match rng.randrange(10):
+            case 0 | 1 | 2 | 3:
+                length = int(rng.choice(LENGTHS) * rng.uniform(0.5, 1))
+                body = body_of(key, version, length)
+                try:
+                    put(slab, key, body, is_length_known=rng.random() < 0.5).release()
+                except SlabFull:
+                    rejections += 1
+                else:
+                    reference[key] = body
+            case 4:
+                was_there = slab.delete(key)
+                assert not was_there or key in reference
+                reference.pop(key, None)
+            case 5:
+                fill = begin(slab, key, None)
+                fill.write(b"never seen" * rng.randrange(2000))
+                fill.abort()
+            case 6:
+                found = slab.acquire(key)
+                if found is not None:
+                    held.append((found, reference[key]))
+                if len(held) > 5:
+                    found, body = held.pop(rng.randrange(len(held)))
+                    assert found.read() == body
+                    found.release()
+            case _:
+                body_now = read(slab, key)
+                if body_now is not None:
+                    hits += 1
+                    assert body_now == reference[key]
+    assert hits > 60
+    # Six pinned objects can stand on each page of the smallest arena, never on those of the others.
+    assert rejections < 60 if arena_mib == 8 else rejections == 0
+    for found, body in held:
+        assert found.read() == body
+        found.release()
+    assert_stats_agree(slab, reference)
+    for key in list(reference):
+        slab.delete(key)
+    slab.reclaim()
+    slab.reclaim()
+    stats = slab.stats()
+    assert (stats["objects_live"], stats["objects_retired"], stats["index_used"]) == (0, 0, 0)
+    assert stats["body_bytes_live"] == 0
+    assert all(row["slots_live"] == row["bytes_requested"] == 0 for row in stats["size_classes"])  # type: ignore[attr-defined]
+    slab.close()
+
+
+def assert_stats_agree(slab: Slab, reference: dict[bytes, bytes]) -> None:
+    stats = slab.stats()
+    present = [body for key, body in reference.items() if read(slab, key) is not None]
+    assert stats["objects_live"] == stats["index_used"] == len(present)
+    assert stats["body_bytes_live"] == sum(map(len, present))
+    owned = sum(row["page_count"] for row in stats["size_classes"])  # type: ignore[attr-defined]
+    assert owned + stats["pages_free"] <= stats["pages_total"]  # type: ignore[operator]
+
+
+def test_space_moves_between_small_and_large_objects() -> None:
+    slab = Slab(32 * MIB)
+    for turn in range(3):
+        for i in range(12_000):
+            put(slab, b"s%d.%d" % (turn, i), b"s" * 2500).release()
+        for i in range(12):
+            body = body_of(b"l%d" % i, turn, 7 * MIB)
+            put(slab, b"l%d" % i, body).release()
+            assert read(slab, b"l%d" % i) == body
+    stats = slab.stats()
+    assert stats["allocation_failures"] == 0
+    assert stats["pages_moved"] > 20  # type: ignore[operator]
+    slab.close()
+
+
+def test_fully_pinned_arena_reports_full_and_recovers() -> None:
+    slab = Slab(8 * MIB)
+    held: list[Object] = []
+    with pytest.raises(SlabFull):
+        fill_with_pinned(slab, held)
+    assert len(held) > 190
+    for length in (0, 1000, 500_000, 2_000_000):
+        with pytest.raises(SlabFull):
+            put(slab, b"other", b"x" * length)
+    assert slab.stats()["allocation_failures"] >= 4  # type: ignore[operator]
+    for i, stored in enumerate(held):
+        assert stored.read() == body_of(b"k%d" % i, i, 20_000)
+        stored.release()
+    for length in (0, 1000, 500_000, 2_000_000):
+        put(slab, b"other", b"x" * length).release()
+    slab.close()
+
+
+def fill_with_pinned(slab: Slab, held: list[Object]) -> None:
+    for i in range(10_000):
+        held.append(put(slab, b"k%d" % i, body_of(b"k%d" % i, i, 20_000)))  # noqa: PERF401
+
+
+def test_open_fills_are_not_evicted() -> None:
+    slab = Slab(8 * MIB)
+    fill = begin(slab, b"slow", 300_000)
+    fill.write(b"a" * 100_000)
+    for i in range(3000):
+        put(slab, b"k%d" % i, b"b" * 9000).release()
+    fill.write(b"c" * 200_000)
+    fill.publish().release()
+    assert read(slab, b"slow") == b"a" * 100_000 + b"c" * 200_000
+    slab.close()
+
+
+def test_touched_objects_stay_longer_than_untouched_ones() -> None:
+    slab = Slab(16 * MIB)
+    for i in range(400):
+        put(slab, b"warm%d" % i, b"w" * 10_000).release()
+    for i in range(5000):
+        put(slab, b"cold%d" % i, b"c" * 10_000).release()
+        read(slab, b"warm%d" % (i % 400))
+    assert sum(read(slab, b"warm%d" % i) is not None for i in range(400)) > 380
+    slab.close()
+
+
+def open_and_use(fail_allocation: int) -> bool:
+    """Whether the n-th allocation was not reached; failures before must leave nothing behind."""
+    try:
+        slab = Slab(8 * MIB, fail_allocation=fail_allocation)
+    except MemoryError:
+        return False
+    is_complete = True
+    for key, length, is_known in ((b"a", 100, True), (b"b", 900_000, True), (b"c", 700_000, False)):
+        body = body_of(key, 1, length)
+        try:
+            put(slab, key, body, is_length_known=is_known).release()
+        except SlabFull:
+            is_complete = False
+            assert read(slab, key) is None
+            put(slab, key, body, is_length_known=is_known).release()
+        assert read(slab, key) == body
+        is_complete &= slab.stats()["allocation_failures"] == 0
+    stats = slab.stats()
+    assert stats["objects_filling"] == 0
+    for key in (b"a", b"b", b"c"):
+        assert slab.delete(key)
+    slab.reclaim()
+    slab.reclaim()
+    assert slab.stats()["objects_retired"] == 0
+    slab.close()
+    return is_complete
+
+
+def test_every_allocation_may_fail_once() -> None:
+    runs = 1
+    while not open_and_use(runs):
+        runs += 1
+        assert runs < 200
+    assert runs > 12
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_each_policy_keeps_popular_objects(policy: str) -> None:
+    """A set of popular keys among a stream of keys that come once: the popular ones stay."""
+    slab = Slab(16 * MIB)
+    slab.set_policy({"policy": policy})
+    rng = random.Random(1)
+    hits = requested = 0
+    for turn in range(12_000):
+        is_popular = rng.random() < 0.5
+        key = b"p%d" % rng.randrange(1000) if is_popular else b"once%d" % turn
+        found = slab.acquire(key)
+        if turn > 4000 and is_popular:
+            requested += 1
+            hits += found is not None
+        if found is not None:
+            found.release()
+        else:
+            put(slab, key, body_of(key, turn, 6000)).release()
+    assert slab.stats()["evictions"] > 1000  # type: ignore[operator]
+    assert hits / requested > 0.6
+    slab.close()
+
+
+def test_policy_changes_under_load_lose_only_evicted_objects() -> None:
+    slab = Slab(16 * MIB)
+    rng = random.Random(2)
+    for turn in range(6000):
+        if turn % 250 == 0:
+            slab.set_policy({"policy": POLICIES[turn // 250 % len(POLICIES)]})
+        key = b"k%d" % rng.randrange(4000)
+        body = read(slab, key)
+        if body is None:
+            put(slab, key, body_of(key, 0, 3000 + 500 * rng.randrange(9))).release()
+        else:
+            assert body == body_of(key, 0, len(body))
+    stats = slab.stats()
+    assert stats["allocation_failures"] == 0
+    assert stats["objects_live"] == stats["index_used"]
+    for at in range(4000):
+        slab.delete(b"k%d" % at)
+    assert slab.stats()["objects_live"] == 0
+    slab.close()
+
+
+def test_expired_objects_are_evicted_before_fresh_ones() -> None:
+    """Only those past their stale windows and past the time in which a 304 could revive them."""
+    slab = Slab(8 * MIB)
+    slab.tick(1_000_000)
+    for at in range(200):
+        # `begin` gives a validator and freshness from 1000 to 2000: useless from 5600 on.
+        put(slab, b"old%d" % at, b"o" * 10_000).release()
+    for at in range(1200):
+        fill = slab.begin_fill(
+            b"new%d" % at,
+            status=200,
+            headers=b"",
+            headers_304=b"",
+            meta=b"",
+            body_length=10_000,
+            born=999_000,
+            expires=1_000_100,
+        )
+        fill.write(b"n" * 10_000)
+        fill.publish().release()
+    stats = slab.stats()
+    assert stats["expirations"] > 150  # type: ignore[operator]
+    assert all(read(slab, b"old%d" % at) is None for at in range(0, 200, 7))
+    slab.close()
+
+
+def test_a_policy_out_of_range_is_rejected_and_the_old_one_stays() -> None:
+    slab = Slab(8 * MIB)
+    assert slab.policy()["policy"] == "adaptive"
+    slab.set_policy({"policy": "gdsf", "object_weight_permille": 300})
+    refused: list[dict[str, int | str]]
+    refused = [{"policy": "fifo"}, {"policy": "lru", "flags": 1}, {"small_permille": 2000}]
+    for settings in refused:
+        with pytest.raises(InvalidArgument):
+            slab.set_policy(settings)
+    assert slab.policy()["object_weight_permille"] == 300
+    slab.close()
+
+
+# -- Admission by size: a body above the policy's share of the arena is refused, known length or
+# not.
+
+
+def test_no_larger_body_than_the_policy_admits_is_stored() -> None:
+    slab = Slab(16 * MIB)
+    put(slab, b"before", bytes(2 * MIB)).release()
+    slab.set_policy({"policy": "adaptive", "admit_permille": 50})
+    bound = 16 * MIB // 1000 * 50
+    put(slab, b"fits", body_of(b"fits", 1, bound)).release()
+    assert read(slab, b"fits") == body_of(b"fits", 1, bound)
+    with pytest.raises(ObjectTooLarge):
+        begin(slab, b"large", bound + 1)
+    fill = begin(slab, b"unknown", None)
+    with pytest.raises(ObjectTooLarge):
+        fill.write(bytes(bound + 1))
+    fill.abort()
+    # What is stored stays; admission looks at newcomers only.
+    assert read(slab, b"before") == bytes(2 * MIB)
+    slab.set_policy({"policy": "adaptive"})
+    put(slab, b"large", bytes(bound + 1)).release()
+    slab.close()

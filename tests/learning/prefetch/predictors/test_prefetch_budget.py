@@ -1,0 +1,124 @@
+"""The prefetch admission threshold and its budgets hold for any client behavior."""
+
+import random
+
+import pytest
+
+from neuro.learning.prefetch.predictors.prefetch_budget import (
+    AT_RISK_MAX,
+    HORIZON,
+    THRESHOLD_EMPTY,
+    THRESHOLD_MIN,
+    Budgets,
+    PrefetchBudget,
+)
+
+
+def _spend(
+    price: PrefetchBudget,
+    p_said: float,
+    p_true: float,
+    *,
+    rounds: int,
+    size_bytes: int = 1_000,
+    seed: int = 1,
+) -> tuple[int, int]:
+    """Return the wasted prefetches if each is used with probability `p_true`. Each round has a
+    request.
+    """
+    luck, wasted, admitted = random.Random(seed), 0, 0
+    for now_s in range(rounds):
+        price.record_requests(1, 1_000, 1)
+        copy = price.try_admit(p_said, size_bytes, would_expire_s=0)
+        if copy is None:
+            continue
+        admitted += 1
+        if luck.random() < p_true:
+            copy.record_hit(now_s, 10)
+        else:
+            wasted += 1
+        price.settle(copy)
+    return admitted, wasted
+
+
+def test_useless_prefetch_costs_nothing() -> None:
+    price = PrefetchBudget()
+    admitted, wasted = _spend(price, 0.99, 1.0, rounds=1_000)
+    assert admitted == 1_000
+    assert wasted == 0
+
+
+@pytest.mark.parametrize("p_true", [0.0, 0.3, 0.5])
+def test_request_budget_holds_with_wrong_probabilities(p_true: float) -> None:
+    price = PrefetchBudget(Budgets(extra_requests=0.1, origin_growth=1, wasted_bytes=1))
+    rounds = 10_000
+    _, wasted = _spend(price, 0.95, p_true, rounds=rounds)
+    assert wasted <= 0.1 * (rounds + (1 + AT_RISK_MAX) * HORIZON)
+
+
+def test_the_budget_of_bytes_holds_for_large_objects() -> None:
+    price = PrefetchBudget(Budgets(extra_requests=1, origin_growth=1, wasted_bytes=0.15))
+    rounds = 10_000
+    _, wasted = _spend(price, 0.9, 0.5, rounds=rounds, size_bytes=20_000)
+    assert wasted * 20 <= 0.15 * (rounds + (1 + AT_RISK_MAX) * HORIZON)
+
+
+def test_initial_spending_is_limited_to_the_buckets() -> None:
+    price = PrefetchBudget()
+    price.record_requests(10, 10_000, 10)
+    copies = [copy for _ in range(5_000) if (copy := price.try_admit(0.99, 1_000, 0)) is not None]
+    assert 0 < len(copies) <= 0.1 * HORIZON * (AT_RISK_MAX + 1) / 0.99 + 1
+
+
+def test_hits_do_not_add_origin_budget() -> None:
+    """On a site without misses, 10% of the client requests would flood the origin."""
+    price = PrefetchBudget()
+    wasted = 0
+    for _ in range(5_000):
+        price.record_requests(20, 20_000, 0)
+        copy = price.try_admit(0.6, 1_000, 0)
+        if copy is not None:
+            wasted += 1
+            price.settle(copy)
+    assert wasted <= 0.25 * HORIZON
+
+
+def test_threshold_rises_as_buckets_empty_and_falls_as_they_fill() -> None:
+    price = PrefetchBudget()
+    price.record_requests(1, 1_000, 1)
+    before = price.threshold
+    for _ in range(20):
+        copy = price.try_admit(0.99, 1_000, 0)
+        assert copy is not None
+        price.settle(copy)
+    assert price.threshold > before
+    price.record_requests(100_000, 100_000_000, 100_000)
+    assert price.threshold == pytest.approx(THRESHOLD_MIN)
+    assert before < THRESHOLD_EMPTY
+
+
+def test_revalidated_copy_is_worth_more_than_a_transferred_one() -> None:
+    price = PrefetchBudget()
+    price.record_requests(10, 10_000, 10)
+    assert (
+        price.benefit_ratio(0.5, 0)
+        > price.benefit_ratio(0.5, 1_000)
+        > price.benefit_ratio(0.5, 100_000)
+    )
+
+
+def test_a_use_before_the_clients_own_copy_would_have_expired_saves_nothing() -> None:
+    price = PrefetchBudget()
+    copy = price.try_admit(0.9, 0, would_expire_s=100)
+    assert copy is not None
+    copy.record_hit(99, 300)
+    assert (copy.was_used, copy.saved) == (True, 0)
+    copy.record_hit(100, 300)
+    copy.record_hit(399, 300)
+    assert (copy.saved, copy.would_expire_s) == (1, 400)
+
+
+def test_no_budget_means_no_fetch() -> None:
+    price = PrefetchBudget(Budgets(extra_requests=0))
+    price.record_requests(1_000, 1_000_000, 1_000)
+    assert price.try_admit(0.99, 0, 0) is None

@@ -1,0 +1,187 @@
+"""Which requests the engine flags as eligible for learning, and how records are sampled."""
+
+from __future__ import annotations
+
+import socket
+import struct
+import time
+from collections.abc import Iterator
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from neuro._core.engine import (
+    OUTCOME_BYPASS,
+    OUTCOME_ERROR,
+    OUTCOME_HIT,
+    OUTCOME_MISS,
+    Engine,
+    pick_visits,
+)
+from neuro._core.slab import ANY_COOKIE, AUTHORIZED_OK, Slab
+from tests.engine.engine_driver import FIELDS, HOST, WAIT_S, EngineDriver, listen_settings
+from tests.support.ports import needs_ipv6
+
+OPEN, COOKIE = 8, 16  # NC_ACCESS_* of neurocache.h
+ALL = 1 << 32
+BROWSER = "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
+RECORD = struct.Struct("=QQQQQQIHBBQ")
+
+
+@pytest.fixture
+def driver() -> Iterator[EngineDriver]:
+    with EngineDriver() as made:
+        made.put("/a", flags=AUTHORIZED_OK | ANY_COOKIE)
+        yield made
+
+
+def flags_of(driver: EngineDriver, *lines: str, path: str = "/a", method: str = "GET") -> int:
+    """Send a request on a new connection and return the flags of its access record."""
+    seen = int(str(driver.engine.stats()["access_recorded"]))
+    client = driver.client()
+    client.get(path, *lines, method=method)
+    if path != "/a":
+        event = driver.next_request()
+        driver.respond_in_full(event.request)
+    client.read_response(is_head=method == "HEAD")
+    driver.wait_for_stat("access_recorded", seen + 1)
+    return driver.engine.poll_access()[55]
+
+
+@pytest.mark.parametrize("path", ["/a", "/miss"])
+def test_plain_get_of_a_browser_is_open(driver: EngineDriver, path: str) -> None:
+    assert flags_of(driver, BROWSER, path=path) == OPEN
+
+
+@pytest.mark.parametrize("path", ["/a", "/miss"])
+def test_cookie_has_its_own_flag(driver: EngineDriver, path: str) -> None:
+    assert flags_of(driver, BROWSER, "Cookie: a=b", path=path) == OPEN | COOKIE
+
+
+@pytest.mark.parametrize("path", ["/a", "/miss"])
+def test_request_with_authorization_is_not_open(driver: EngineDriver, path: str) -> None:
+    assert flags_of(driver, BROWSER, "Authorization: Basic YTpi", path=path) & OPEN == 0
+
+
+def test_head_is_not_open(driver: EngineDriver) -> None:
+    assert flags_of(driver, BROWSER, method="HEAD") & OPEN == 0
+
+
+def test_post_is_not_open(driver: EngineDriver) -> None:
+    assert flags_of(driver, BROWSER, "Content-Length: 0", path="/miss", method="POST") & OPEN == 0
+
+
+def test_object_api_is_not_open(driver: EngineDriver) -> None:
+    assert flags_of(driver, BROWSER, path="/cache/key") & OPEN == 0
+
+
+def test_signed_url_is_not_open_although_its_key_has_no_signature(driver: EngineDriver) -> None:
+    assert flags_of(driver, BROWSER, path="/clip?nc_key=1&nc_signature=abc") & OPEN == 0
+
+
+@pytest.mark.parametrize(
+    "agent",
+    [
+        "Mozilla/5.0 (compatible; Googlebot/2.1; +http://www.google.com/bot.html)",
+        "Mozilla/5.0 (compatible; YandexBOT/3.0)",
+        "facebookexternalhit/1.1 (+https://www.facebook.com/externalhit_uatext.php)",
+        "Baiduspider",
+        "a web Crawler",
+        "",
+    ],
+)
+def test_client_that_calls_itself_a_robot_is_not_open(driver: EngineDriver, agent: str) -> None:
+    assert flags_of(driver, f"User-Agent: {agent}") & OPEN == 0
+
+
+def test_client_without_a_name_is_a_program(driver: EngineDriver) -> None:
+    assert flags_of(driver) & OPEN == 0
+
+
+def test_joined_fill_is_as_open_as_its_request(driver: EngineDriver) -> None:
+    now_s = int(time.time())
+    fill = driver.slab.begin_fill(
+        f"http://{HOST}/clip".encode(),
+        status=200,
+        headers=FIELDS,
+        headers_304=b"",
+        meta=b"",
+        body_length=5,
+        born=now_s,
+        expires=now_s + 1_000,
+        flags=ANY_COOKIE,
+    )
+    handle = fill.handle
+    driver.set_joinable(handle, True)
+    client = driver.client()
+    client.get("/clip", BROWSER, "Cookie: a=b")
+    client.read_head()
+    fill.write(b"hello")
+    driver.set_joinable(handle, False)
+    fill.publish().release()
+    driver.notify_fill(handle)
+    assert client.read_exactly(5) == b"hello"
+    driver.wait_for_stat("access_recorded", 1)
+    assert driver.engine.poll_access()[55] == OPEN | COOKIE
+
+
+@pytest.mark.parametrize(
+    ("host", "named"),
+    [
+        ("127.0.0.1", bytes([127, 0, 0, 1]) + bytes(12)),
+        pytest.param("::1", bytes(8), marks=needs_ipv6),
+    ],
+)
+def test_client_is_an_address_of_ipv4_and_a_network_of_ipv6(host: str, named: bytes) -> None:
+    slab = Slab(32 << 20)
+    engine = Engine(slab, listen_settings(host=host, port=0))
+    engine.start()
+    with socket.create_connection((host, engine.port), WAIT_S) as connection:
+        connection.sendall(b"BROKEN\r\n\r\n")
+        while connection.recv(4_096):
+            pass
+    engine.stop()
+    (*_, client_hash) = RECORD.unpack(engine.poll_access())[:4]
+    assert client_hash == slab.hash(named)[0]
+    slab.close()
+
+
+RECORDS = st.lists(
+    st.tuples(
+        st.integers(0, 5).map(lambda number: number * 0x1234_5678_9ABC_DEF1 % 2**64),
+        st.integers(0, 1),
+        st.sampled_from([200, 206, 304, 404, 500]),
+        st.sampled_from([OUTCOME_HIT, OUTCOME_MISS, OUTCOME_BYPASS, OUTCOME_ERROR]),
+        st.integers(0, 31),
+    ),
+    max_size=40,
+)
+
+
+@given(RECORDS, st.integers(0, 2**64 - 1), st.integers(0, ALL), st.integers(1, 5), st.booleans())
+def test_records_are_picked_as_the_rules_say(
+    rows: list[tuple[int, int, int, int, int]],
+    seed: int,
+    share: int,
+    client_count_max: int,
+    with_cookies: bool,
+) -> None:
+    records = [
+        RECORD.pack(at, 1, 2, client, 0, handle, 0, status, outcome, flags, 0)
+        for at, (client, handle, status, outcome, flags) in enumerate(rows)
+    ]
+    taken = dict.fromkeys(range(1_024), 0)
+    expected = []
+    for record, (client, handle, status, outcome, flags) in zip(records, rows, strict=True):
+        is_open = flags & OPEN and (with_cookies or not flags & COOKIE)
+        is_stored = handle and status in (200, 304)
+        if not is_open or not is_stored or outcome in (OUTCOME_BYPASS, OUTCOME_ERROR):
+            continue
+        if (client ^ seed) >> 32 >= share:
+            continue
+        taken[client % 1_024] += 1
+        if taken[client % 1_024] <= client_count_max:
+            expected.append(record)
+    found = pick_visits(b"".join(records), seed, share, client_count_max, with_cookies)
+    assert found == b"".join(expected)

@@ -1,0 +1,337 @@
+"""A running edge learns navigation patterns and prefetches the next URL within its budget."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import os
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from neuro.config.sections.prediction import PatternsConfig
+from neuro.config.sites.schema import KeyConfig, SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.settings import PredictionSettings, PrefetchParameters
+from neuro.learning.prefetch import predictor_thread as forecast
+from neuro.learning.prefetch.early_hints import format_preload_links
+from neuro.learning.prefetch.predictor_thread import HORIZON_S_MIN, PredictorThread
+from neuro.learning.prefetch.predictors import prefetch_budget
+from neuro.learning.prefetch.predictors.online_predictor import Candidate
+from tests.support.explain import explain
+from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, Certain, request_many
+
+if TYPE_CHECKING:
+    pass
+
+TRAPS = [b"/trap/%d" % number for number in range(200)]
+HORIZON = 32
+"""A small token bucket, so that thousands of requests behave like a million."""
+VISITORS = 60
+REQUESTS = 40
+BUDGET = 0.1
+GROWTH = prefetch_budget.Budgets().origin_growth
+
+
+async def test_next_page_is_prefetched_before_it_is_requested(origin: Any, start_edge: Any) -> None:
+    control = b"Cache-Control: max-age=%d" % TTL_S
+    origin.gives(b"/start", b"start", b"Cache-Control: max-age=600", b"Content-Type: text/html")
+    origin.gives(b"/next", b"next", control, b"Content-Type: text/html")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        edge.service.prediction.worker._predictor = Certain()
+        for visitor in (1, 2):
+            await request_many(edge, f"127.0.1.{visitor}", [b"/start", b"/next"], 1)
+        async with asyncio.timeout(30):
+            while not edge.service.prediction.describe()["next"]["fetched"]:
+                # The next page has now expired and is not being requested.
+                await asyncio.sleep(TTL_S + 0.2)
+                await request_many(edge, "127.0.1.3", [b"/start"], 1)
+                await asyncio.sleep(0.3)
+    own, *_ = [request for request in origin.requests if request.get(OWN[0]) == OWN[1]]
+    assert own.target == b"/next"
+    assert b"gzip" in own.get(b"accept-encoding")
+    assert own.get(b"accept").startswith(b"text/html,")  # The same as a browser navigation.
+    assert own.get(b"sec-purpose") is None
+
+
+async def test_prediction_horizon_matches_object_ttls(origin: Any, start_edge: Any) -> None:
+    origin.gives(b"/short", b"short", b"Cache-Control: max-age=9")
+    origin.gives(b"/long", b"long", b"Cache-Control: max-age=86400")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        forecast = edge.service.prediction.worker
+        assert forecast.horizon_s == GENEROUS.horizon_s
+        async with asyncio.timeout(30):
+            while forecast.horizon_s > 10:
+                await request_many(edge, "127.0.1.1", [b"/short", b"/long"], 20)
+                await asyncio.sleep(0.1)
+
+
+async def test_prediction_never_preempts_engine_threads(origin: Any, start_edge: Any) -> None:
+    policy = os.sched_getscheduler(0)
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        thread = edge.service.prediction.worker._thread
+        assert thread.submit(os.sched_getscheduler, 0).result() == os.SCHED_BATCH
+        # The event loop keeps its priority, because misses wait for it.
+        assert os.sched_getscheduler(0) == policy
+
+
+async def test_urls_of_a_single_client_are_not_prefetched(origin: Any, start_edge: Any) -> None:
+    invented = [b"/invented/%d" % number for number in range(5)]
+    for target in invented:
+        origin.gives(target, b"x", b"Cache-Control: max-age=%d" % TTL_S)
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        await request_many(edge, "127.0.6.6", invented, 20_000)
+        await request_many(edge, "127.0.6.7", invented[:1], 1)
+        await asyncio.sleep(0.6)
+        state = edge.service.prediction.describe()
+    assert state["next"]["fetched"] == 0
+    assert sum(origin.counts.values()) < 200
+
+
+@pytest.mark.slow
+async def test_what_a_page_names_is_fetched_and_hinted_at(origin: Any, start_edge: Any) -> None:
+    html = b"<html><link rel=stylesheet href=/a.css><script src='/b.js'></script><img src=/c.png>"
+    lines = (b"Cache-Control: max-age=%d" % TTL_S, b"Content-Type: text/html")
+    origin.gives(b"/page", html, *lines)
+    for part in (b"/a.css", b"/b.js", b"/c.png"):
+        origin.gives(part, b"part", b"Cache-Control: max-age=600")
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), early_hints=True)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        await edge.get(b"/page", AGENT)
+        async with asyncio.timeout(20):
+            while origin.counts[b"/c.png"] == 0:
+                await asyncio.sleep(0.05)
+        await asyncio.sleep(TTL_S + 0.2)
+        reply = await edge.get(b"/page", AGENT, b"Sec-Fetch-Mode: navigate")
+        part = await edge.get(b"/a.css", AGENT)
+        assert edge.service.prediction.describe()["hints"]["early"] == 1
+    assert reply.informed == [103]
+    links = [value for name, value in reply.lines if name == b"Link"]
+    assert links == [b"</a.css>; rel=preload; as=style", b"</b.js>; rel=preload; as=script"]
+    assert b"; hit" in part.cache_status
+    assert all(origin.counts[part] == 1 for part in (b"/a.css", b"/b.js", b"/c.png"))
+
+
+async def test_speculation_rules_list_pages_of_several_clients(
+    origin: Any, start_edge: Any
+) -> None:
+    lines = (b"Cache-Control: max-age=600", b"Content-Type: text/html")
+    for path in (b"/a", b"/b", b"/alone", b"/own"):
+        origin.gives(path, b"page", *lines)
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), speculation_rules=True)
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        for visitor in (1, 2, 3):
+            targets = [b"/a", b"/b", b"/a"] if visitor < 3 else [b"/a", b"/alone", b"/a"]
+            await request_many(edge, f"127.0.1.{visitor}", targets, 1)
+        page = await edge.get(b"/a", AGENT)
+        assert page.get(b"speculation-rules") == b'"/.neurocache/next/%2Fa"'
+        assert (await edge.get(b"/own?token=1", AGENT)).get(b"speculation-rules") is None
+        async with asyncio.timeout(20):
+            while (rules := await edge.get(b"/.neurocache/next/%2Fa", AGENT)).body == b"{}":
+                await asyncio.sleep(0.05)
+    assert rules.get(b"content-type") == b"application/speculationrules+json"
+    (rule,) = json.loads(rules.body)["prefetch"]
+    assert rule["urls"] == ["/b"], "the URL of a single client must not be hinted"
+
+
+async def test_subresource_is_prefetched_under_the_shared_key(origin: Any, start_edge: Any) -> None:
+    origin.gives(
+        *(b"/page", b"<script src='/app.js?v=1'></script>"),
+        *(b"Cache-Control: max-age=600", b"Content-Type: text/html"),
+    )
+    origin.gives(b"/app.js", b"part", b"Cache-Control: max-age=600")
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(query="none"))
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        await edge.get(b"/page", AGENT)
+        async with asyncio.timeout(20):
+            while not edge.service.prediction.describe()["subresources"]["fetched"]:
+                await asyncio.sleep(0.05)
+        part = await edge.get(b"/app.js?v=2", AGENT)
+    assert b"; hit" in part.cache_status
+    assert origin.counts[b"/app.js"] == 1
+
+
+async def test_https_site_is_prefetched_over_https(origin: Any, start_edge: Any) -> None:
+    """Keys start with http if both schemes share them, but an HTTP prefetch would only be
+    redirected.
+    """
+    site = SiteConfig(hosts=("*",), origins=(OriginEntry(origin.url),), key=KeyConfig(scheme=False))
+    async with start_edge(
+        origin.url, prediction=GENEROUS, rules=site, redirects_to_https=True
+    ) as edge:
+        found = edge.service.prediction._fetcher.find_origin(b"http://site.test/")
+    assert found == origin.url
+
+
+async def test_private_response_is_neither_refreshed_nor_prefetched(
+    origin: Any, start_edge: Any
+) -> None:
+    settings = PredictionSettings(patterns=PatternsConfig(exclude=("site.test/mine/*",)))
+    targets = (b"/open?page=2", b"/open?token=1", b"/open?customer_id=7", b"/mine/1")
+    for path in (b"/open", b"/mine/1"):
+        origin.gives(path, b"x", b"Cache-Control: max-age=600")
+    async with start_edge(origin.url, prediction=settings) as edge:
+        fetcher = edge.service.prediction._fetcher
+        for target in targets:
+            await edge.get(target, AGENT)
+        keys = [b"http://site.test" + target for target in targets]
+        revalidated = [fetcher.revalidate(key) is not None for key in keys]
+        fetched = [fetcher.find_origin(key) is not None for key in keys]
+    assert revalidated == fetched == [True, False, False, False]
+
+
+async def test_clients_still_collapse_after_a_rejected_prefetch(
+    origin: Any, start_edge: Any, until: Any
+) -> None:
+    rejection = asyncio.Event()
+
+    @origin.on(b"/page")
+    async def respond(request: Any) -> None:
+        if request.get(OWN[0]) is None:
+            await request.respond(b"page", b"Cache-Control: max-age=600")
+        else:
+            await rejection.wait()
+            await request.respond(b"", status=b"403 Forbidden")
+
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        service = edge.service
+        assert service.prediction._fetcher.fetch(b"http://site.test/page")
+        await until(lambda: origin.counts[b"/page"] == 1)
+        pending = [asyncio.create_task(edge.get(b"/page", AGENT)) for _ in range(20)]
+        await until(lambda: explain(edge, b"/page")["fetch"]["waiting"] == len(pending))
+        rejection.set()
+        replies = await asyncio.gather(*pending)
+    assert {reply.body for reply in replies} == {b"page"}
+    assert origin.counts[b"/page"] == 2
+
+
+async def test_a_site_that_was_built_again_hints_at_its_new_scripts(
+    origin: Any, start_edge: Any
+) -> None:
+    lines = (b"Cache-Control: max-age=%d" % TTL_S, b"Content-Type: text/html")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        pages = edge.service.prediction.worker.pages
+        hinted = b""
+        async with asyncio.timeout(30):
+            for script in (b"/old.js", b"/new.js"):
+                origin.gives(script, b"part", b"Cache-Control: max-age=600")
+                origin.gives(b"/page", b"<script src=%b></script>" % script, *lines)
+                while script not in hinted:
+                    await edge.get(b"/page", AGENT)
+                    await asyncio.sleep(0.3)
+                    page = pages._by_url.get("http://site.test/page")
+                    hinted = " ".join(page.subresources if page else ()).encode()
+    assert b"/old.js" not in hinted
+
+
+async def test_what_is_forgotten_is_forgotten_for_both_schemes(
+    origin: Any, start_edge: Any
+) -> None:
+    origin.gives(b"/private/a", b"a", b"Cache-Control: max-age=600")
+    async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        prediction = edge.service.prediction
+        async with asyncio.timeout(30):
+            while not prediction.worker.pages._by_url:
+                await edge.get(b"/private/a", AGENT)
+                await asyncio.sleep(0.1)
+        clients = [await prediction.forget_client(a) for a in ("127.0.0.9", "127.0.0.1")]
+        found = await prediction.forget_urls("https://site.test/private/")
+        assert not prediction.worker.pages._by_url
+    assert found == {"forgotten": 1}
+    assert clients == [{"forgotten": 0}, {"forgotten": 1}], "only the client with this address"
+
+
+# -- Origin load stays within the budget for any clients and any predictor error.
+
+
+class Fooled:
+    """Fake of a poisoned predictor, which is confident and always wrong."""
+
+    def __init__(self) -> None:
+        self.traps = itertools.cycle(TRAPS)
+
+    def observe(self, *_: Any) -> None:
+        pass
+
+    def candidates(self, *_: Any) -> list[Candidate]:
+        return [
+            Candidate("http://site.test" + next(self.traps).decode(), 0.95, 4, "rule")
+            for _ in range(10)
+        ]
+
+    def set_horizon(self, _: float) -> None:
+        pass
+
+    def learn(self, _: int) -> None:
+        pass
+
+    def report(self) -> dict[str, Any]:
+        return {"evaluated": 0, "experts": []}
+
+
+@pytest.mark.slow
+async def test_poisoned_predictor_stays_within_the_budget(
+    origin: Any, start_edge: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(prefetch_budget, "HORIZON", HORIZON)
+    # Ensure that each of the few clients is sampled.
+    monkeypatch.setattr(forecast, "RECORDS_MAX", 4_096)
+    origin.gives(b"/gate", b"gate", b"Cache-Control: max-age=600")
+    for trap in TRAPS:
+        origin.gives(trap, b"trap", b"Cache-Control: max-age=1")
+    terms = PrefetchParameters(extra_requests=BUDGET, wasted_bytes=1.0, requests_per_s_max=10_000)
+    async with start_edge(origin.url, prediction=PredictionSettings(terms)) as edge:
+        edge.service.prediction.worker._predictor = Fooled()
+        requested = own = 0
+        async with asyncio.timeout(120):
+            while not own:  # On a busy host the traps may expire before they are processed.
+                for visitor in (1, 2):  # A URL that only one client requested is never prefetched.
+                    await request_many(edge, f"127.0.1.{visitor}", TRAPS, 1)
+                for visitor in range(VISITORS):
+                    await request_many(edge, f"127.0.2.{visitor + 1}", [b"/gate"], REQUESTS)
+                    await asyncio.sleep(0.1)
+                requested += 2 * len(TRAPS) + VISITORS * REQUESTS
+                own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
+        state = edge.service.prediction.describe()
+    own = sum(request.get(OWN[0]) == OWN[1] for request in origin.requests)
+    missed = len(origin.requests) - own
+    at_once = (1 + prefetch_budget.AT_RISK_MAX) * HORIZON
+    assert 0 < own <= min(BUDGET * (requested + at_once), GROWTH * (missed + at_once))
+    assert state["next"]["used"] == 0
+
+
+# -- Hints point only to the site itself, however its URLs are written.
+
+
+def test_a_path_that_begins_with_two_slashes_names_no_other_host() -> None:
+    """Any client can request `//evil.test/a`, and many sites respond with their home page."""
+    parts = ("http://site.test//evil.test/a.js", "http://site.test/\\evil.test/a.css")
+    assert format_preload_links(parts).splitlines() == [
+        b"Link: </.//evil.test/a.js>; rel=preload; as=script",
+        b"Link: </./\\evil.test/a.css>; rel=preload; as=style",
+    ]
+
+
+# -- The prediction horizon follows the site's TTLs in both directions.
+
+
+def follow(site: Any, lifetime_s: float, visits: int) -> float:
+    for _ in range(visits):
+        PredictorThread._adapt_horizon(site, lifetime_s)
+    return float(site.horizon_s)
+
+
+def test_horizon_follows_ttls_down_and_up() -> None:
+    site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
+    assert follow(site, 1, visits=100) == HORIZON_S_MIN
+    assert follow(site, 365 * 86_400, visits=20_000) > 60
+
+
+def test_long_lived_objects_do_not_outweigh_misses() -> None:
+    site = SimpleNamespace(horizon_s=300.0, _horizon_s_max=300.0)
+    for _ in range(1_000):
+        follow(site, 365 * 86_400, visits=19)
+        follow(site, 30, visits=1)
+    assert 20 < site.horizon_s < 40

@@ -1,0 +1,302 @@
+"""Tests of knobs, reward accounting and the baseline policy."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import pytest
+
+from neuro.learning.prefetch.predictors.prefetch_budget import PrefetchBudget, PrefetchRecord
+from neuro.learning.tuning.core.controller import (
+    BUSY_WINDOWS,
+    NodeStats,
+    PolicySettings,
+    TuningController,
+)
+from neuro.learning.tuning.core.knobs import KNOBS, OFF, KnobInvalid, Knobs
+from neuro.learning.tuning.core.origin_slowdown_cost import compute_median
+from neuro.learning.tuning.core.prefetch_guardrail import (
+    PAUSE_WINDOWS,
+    RESET_AFTER_WINDOWS,
+    Guardrail,
+)
+from neuro.learning.tuning.core.prefetch_reward import CREDIT_START, RewardLedger
+from neuro.telemetry.schemas.tuning import Knob
+
+BUCKETS = 32
+PRICE = 0.25
+
+
+class Node:
+    """A node's counters, a window at a time."""
+
+    def __init__(self, said: PolicySettings | None = None) -> None:
+        self.policy = TuningController(said or PolicySettings(), 0)
+        self.now_s = 0.0
+        self.requests = self.sent_bytes = 0
+        self.responses = [0] * BUCKETS
+
+    def pass_window(self, latency_ms: float = 50, size_bytes: int = 10_000) -> bool:
+        self.now_s += 10
+        self.requests += 500
+        self.sent_bytes += 500 * size_bytes
+        self.responses[int(1_000 * latency_ms).bit_length()] += 100
+        stats = NodeStats(
+            requests=self.requests,
+            sent_bytes=self.sent_bytes,
+            first_bytes={"http://origin": tuple(self.responses)},
+        )
+        return self.policy.observe(stats, self.now_s, self.now_s)
+
+
+@pytest.mark.parametrize(
+    ("goal", "origin_work", "values"),
+    [
+        ("latency", "normal", (100, 0.25, 10, 15)),
+        ("hits", "low", (100, 0.1, 25, 38)),
+        ("bytes", "high", (0, 0.5, 5, 8)),
+        ("bytes", "2", (0, 2, 1, 2)),
+    ],
+)
+def test_presets_set_the_knobs(goal: Any, origin_work: str, values: tuple[float, ...]) -> None:
+    knobs = TuningController(PolicySettings(goal, origin_work), 0).knobs
+    names = ("eviction_goal", "origin_cost", "extra_requests", "wasted_bytes")
+    assert tuple(knobs[name] for name in names) == values
+
+
+def test_large_responses_shift_the_eviction_goal_to_bytes() -> None:
+    node = Node()
+    goals = []
+    for size_bytes in (10_000, 150_000, 500_000, 150_000, 20_000):
+        assert node.pass_window(size_bytes=size_bytes)
+        goals.append(node.policy.knobs["eviction_goal"])
+    assert goals == [100, 100, 75, 75, 100]
+
+
+def test_the_price_rises_while_an_origin_is_slow_and_falls_back() -> None:
+    node = Node()
+    node.pass_window()
+    node.pass_window(latency_ms=90)  # pages differ
+    assert node.policy.knobs["origin_cost"] == 0.25
+    node.pass_window(latency_ms=1_000)
+    assert node.policy.knobs["origin_cost"] > 4
+    assert "far above its baseline" in node.policy.describe()["decisions"][0]["reason"]
+    prices = []
+    for _ in range(60):
+        node.pass_window()
+        prices.append(node.policy.knobs["origin_cost"])
+    assert prices == sorted(prices, reverse=True)
+    assert prices[0] > 1, "one quiet moment is not the end of it"
+    assert prices[-1] == 0.25
+
+
+def test_an_origin_that_stays_slow_has_become_a_slower_one() -> None:
+    node = Node()
+    node.pass_window()
+    for _ in range(2_000):
+        node.pass_window(latency_ms=1_000)
+    assert node.policy.knobs["origin_cost"] == 0.25
+
+
+def test_an_origin_that_was_slow_is_not_spare_for_a_while() -> None:
+    node = Node(PolicySettings(origin_cost="low"))
+    knobs = node.policy.knobs
+    node.pass_window(latency_ms=200)
+    assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)
+    node.pass_window(latency_ms=400)
+    assert "recently been high" in node.policy.describe()["decisions"][0]["reason"]
+    for _ in range(BUSY_WINDOWS):
+        assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.25, 10)
+        node.pass_window(latency_ms=200)
+    assert (knobs["origin_cost"], knobs["extra_requests"]) == (0.1, 25)
+
+
+def test_site_may_be_idle_for_months() -> None:
+    node = Node()
+    node.pass_window()
+    node.now_s += 90 * 86_400
+    assert node.pass_window()
+    assert node.policy.knobs["origin_cost"] == 0.25
+
+
+def test_a_reload_changes_what_the_operator_says_and_nothing_else() -> None:
+    node = Node()
+    node.pass_window()
+    node.pass_window(latency_ms=1_000, size_bytes=500_000)
+    learned = {name: node.policy.knobs[name] for name in ("eviction_goal", "origin_cost")}
+    node.policy.configure(PolicySettings(knobs={"eviction_goal": 30}), node.now_s)
+    assert node.policy.knobs["eviction_goal"] == 30
+    assert node.policy.knobs["origin_cost"] == learned["origin_cost"]
+    node.policy.configure(PolicySettings(), node.now_s)
+    assert {name: node.policy.knobs[name] for name in learned} == learned
+
+
+def test_a_window_has_enough_requests_and_lasts_long_enough() -> None:
+    policy = TuningController(PolicySettings(), 0)
+    assert not policy.observe(NodeStats(requests=10_000), 4, 0)
+    assert policy.observe(NodeStats(requests=10_000), 5, 0)
+    assert not policy.observe(NodeStats(requests=10_249), 600, 0)
+    assert policy.observe(NodeStats(requests=10_250), 600, 0)
+
+
+def test_a_median_lies_within_its_bucket() -> None:
+    responses = [0] * BUCKETS
+    assert compute_median(responses) == 0
+    responses[10] = 4  # from 512 to 1,023
+    assert compute_median(responses) == pytest.approx(512 * 2**0.5)
+    responses[20] = 3
+    assert 512 < compute_median(responses) < 1_024
+
+
+def test_occasional_10_ms_from_a_nearby_origin_is_not_slow() -> None:
+    node = Node()
+    for latency_ms in (1, 30, 1, 30):
+        node.pass_window(latency_ms=latency_ms)
+        assert node.policy.knobs["origin_cost"] == 0.25
+
+
+# -- Who may set a knob on a running node, and which setting wins.
+
+
+def row(knobs: Knobs, name: str) -> Knob:
+    return next(knob for knob in knobs.describe()["knobs"] if knob["name"] == name)
+
+
+def test_operator_override_wins_and_keeps_the_learned_value() -> None:
+    knobs = Knobs(0)
+    knobs.decide("refresh_threshold", 1.6, "baseline", "it pays", 10)
+    knobs.configure({"refresh_threshold": 4}, 20)
+    assert (knobs["refresh_threshold"], knobs.is_free("refresh_threshold")) == (4, False)
+    knobs.change({"refresh_threshold": "off"}, [], 30)
+    knobs.decide("refresh_threshold", 2.5, "guardrail", "it does not", 40)
+    assert knobs["refresh_threshold"] == OFF
+    assert row(knobs, "refresh_threshold") == {
+        "name": "refresh_threshold",
+        "text": KNOBS["refresh_threshold"].text,
+        "unit": "x",
+        "value": None,
+        "operator": None,
+        "is_off_by_operator": True,
+        "set_here": True,
+        "minimum": 0.5,
+        "maximum": 100,
+        "may_be_off": True,
+        "set_by": "operator",
+        "since": "1970-01-01T00:00:30Z",
+        "reason": "set with `neurocache ctl predict policy set`",
+    }
+    knobs.change({}, ["refresh_threshold"], 50)
+    assert knobs["refresh_threshold"] == 4
+    knobs.configure({"refresh_threshold": None}, 60)
+    assert knobs["refresh_threshold"] == 2.5
+    assert row(knobs, "refresh_threshold")["set_by"] == "guardrail"
+
+
+def test_each_change_of_a_value_is_reported_once_with_its_reason() -> None:
+    knobs = Knobs(0)
+    knobs.decide("eviction_goal", 75, "baseline", "large objects", 1)
+    knobs.decide("eviction_goal", 75, "baseline", "still large", 2)
+    (told,) = knobs.pop_decisions()
+    assert (told.before, told.after, told.by, told.reason) == (100, 75, "baseline", "large objects")
+    assert not knobs.pop_decisions()
+    (kept,) = knobs.describe()["decisions"]
+    assert kept == {
+        "at": "1970-01-01T00:00:01Z",
+        "knob": "eviction_goal",
+        "from": 100,
+        "to": 75,
+        "by": "baseline",
+        "reason": "large objects",
+    }
+
+
+def test_a_program_cannot_leave_the_bounds() -> None:
+    knobs = Knobs(0)
+    knobs.decide("eviction_goal", 1_000, "baseline", "", 1)
+    knobs.decide("refresh_threshold", -math.inf, "baseline", "", 1)
+    assert (knobs["eviction_goal"], knobs["refresh_threshold"]) == (100, 0.5)
+
+
+@pytest.mark.parametrize(
+    ("values", "told"),
+    [
+        ({"eviction_goal": 101}, "from 0 to 100, not `101`"),
+        ({"eviction_goal": "off"}, "from 0 to 100, not `off`"),
+        ({"eviction_goal": 10**400}, "from 0 to 100, not `1000"),
+        ({"refresh_threshold": math.nan}, "from 0.5 to 100, or `off`, not `nan`"),
+        ({"refresh_threshold": math.inf}, "not `inf`"),
+        ({"refresh_threshold": True}, "not `True`"),
+        ({"refresh": 1}, "unknown knob `refresh`: expected one of `eviction_goal`"),
+    ],
+)
+def test_what_a_knob_does_not_take_changes_nothing(values: dict[str, object], told: str) -> None:
+    knobs = Knobs(0)
+    with pytest.raises(KnobInvalid) as refused:
+        knobs.change({"prefetch_threshold": 2, **values}, [], 1)
+    assert told in refused.value.message
+    assert knobs["prefetch_threshold"] == 1
+
+
+@pytest.mark.parametrize("name", ["speed", None, [], {}])
+def test_a_name_from_outside_that_is_none_is_rejected(name: Any) -> None:
+    with pytest.raises(KnobInvalid):
+        Knobs(0).change({}, [name], 1)
+
+
+# -- Reward of background requests, credit assignment and the loss limit.
+
+
+def admit_prefetch(account: RewardLedger) -> PrefetchRecord:
+    copy = PrefetchRecord(0.5, 1, 100, 0)
+    account.record_admitted(copy)
+    return copy
+
+
+def test_reward_counts_in_the_window_in_which_it_is_known() -> None:
+    account = RewardLedger(PRICE)
+    saving, useless = admit_prefetch(account), admit_prefetch(account)
+    assert account.end_window(100, 60, PRICE).reward == 0
+    saving.saved = 1
+    account.record_ended(saving, was_fetched=True)
+    account.record_ended(useless, was_fetched=True)
+    window = account.end_window(100, 60, PRICE)
+    assert window.reward == 1 - PRICE
+    assert window.baseline_cost == 41 * (1 + PRICE), "the saved one would have been a miss"
+    assert account.describe(50)["total_ms"] == 38  # 0.75 waits of 50 ms
+
+
+def test_what_was_never_fetched_cost_nothing() -> None:
+    account = RewardLedger(PRICE)
+    account.record_ended(admit_prefetch(account), was_fetched=False)
+    assert (account.reward, account.unused) == (0, 0)
+
+
+def test_nothing_is_admitted_without_credit_until_a_reward() -> None:
+    price = PrefetchBudget()
+    price.ledger = account = RewardLedger(PRICE)
+    price.record_requests(100_000, 10**7, 100_000)
+    copies = [copy for _ in range(500) if (copy := price.try_admit(0.99, 0, 0))]
+    assert len(copies) == CREDIT_START / PRICE
+    copies[0].saved = 1
+    price.settle(copies[0])
+    assert [price.try_admit(0.99, 0, 0) is not None for _ in range(7)] == [True] * 5 + [False] * 2
+    assert account.unused == 0
+
+
+def test_what_loses_is_ended_and_pauses_double_while_it_goes_on() -> None:
+    guard = Guardrail()
+    assert not any(guard.observe(1, 100) for _ in range(RESET_AFTER_WINDOWS))
+    pauses = []
+    for _ in range(3):
+        while not guard.observe(-5, 100):
+            pass
+        pauses.append(guard.pause)
+    assert pauses == [PAUSE_WINDOWS, 2 * PAUSE_WINDOWS, 4 * PAUSE_WINDOWS]
+    assert guard.describe()["trips"] == 3
+
+
+@pytest.mark.parametrize("reward", [0.0, -0.9])
+def test_negligible_loss_is_tolerated(reward: float) -> None:
+    guard = Guardrail()
+    assert not any(guard.observe(reward, 100) for _ in range(50))

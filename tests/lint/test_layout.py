@@ -1,0 +1,35 @@
+"""The repository's layout stays small enough to survey."""
+
+from __future__ import annotations
+
+import re
+
+from tests.support.repository import ROOT, name_of, sources
+
+PATHS = [file.relative_to(ROOT).parts for file in sources(".py", ".pyx", ".pxi", ".zig")]
+
+
+def list_subdirectories(directory: str) -> set[str]:
+    return {parts[1] for parts in PATHS if parts[0] == directory and len(parts) > 2}
+
+
+def test_product_has_few_packages_and_loose_modules() -> None:
+    assert len(list_subdirectories("neuro")) <= 22
+    assert len(list(ROOT.glob("neuro/*.py"))) <= 4
+
+
+def test_tests_have_few_groups() -> None:
+    assert len(list_subdirectories("tests")) <= 10
+
+
+def test_no_file_name_lists_its_contents() -> None:
+    assert not [parts for parts in PATHS if "_and_" in parts[-1]]
+
+
+def test_no_module_imports_a_test_module() -> None:
+    statement = re.compile(r"^ *(from|import) (tests)?\..*\btest_", re.MULTILINE)
+    assert not [name_of(file) for file in sources(".py") if statement.search(file.read_text())]
+
+
+def test_make_help_lists_few_targets() -> None:
+    assert len(re.findall(r"^[a-z-]+:.*## ", (ROOT / "Makefile").read_text(), re.MULTILINE)) <= 30

@@ -1,0 +1,317 @@
+"""`neurocache ctl` against KV store servers over sockets: output, stdin and exit codes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+from pathlib import Path
+
+import pytest
+
+from neuro.cli import exit_codes
+from neuro.cluster.api.server import ClientApi
+from neuro.cluster.kv import KvStateMachine, Op, make_payload
+from neuro.cluster.pki.ca import issue_node, make_server_context
+from neuro.cluster.replica_interfaces import Alarm, AlarmKind
+from neuro.cluster.replica_interfaces import OutcomeUnknown as ReplicaOutcomeUnknown
+from neuro.raft import PeerStatus, ProgressState
+from neuro.raft.configuration import leave_joint
+from tests.cluster.member.memory_replica import MemoryCluster
+from tests.operations.cli.store_terminal import RunningCluster, Terminal
+from tests.support.waiting import DEADLINE_S
+
+
+def test_put_get_and_del_keep_bytes_as_they_are(ctl: Terminal) -> None:
+    value = bytes(range(256))
+    assert ctl.run("put", "k", "-", stdin=value) == exit_codes.OK
+    assert ctl.out == "1\n"
+    assert ctl.run("get", "k") == exit_codes.OK
+    assert ctl.raw == value
+    assert ctl.run("del", "k") == exit_codes.OK
+    assert ctl.out == "1\t2\n"
+
+
+def test_a_value_is_shown_in_each_format(ctl: Terminal) -> None:
+    ctl.run("put", "k", "blue")
+    ctl.run("get", "k", "-o", "json")
+    assert ctl.document["value"] == "blue"
+    ctl.run("get", "k", "-o", "jsonl")
+    assert ctl.out.count("\n") == 1
+    ctl.run("get", "k", "-o", "table")
+    assert [line.split() for line in ctl.out.splitlines()] == [
+        ["KEY", "VALUE", "MOD", "REVISION", "VERSION", "LEASE"],
+        ["k", "blue", "1", "1", "0"],
+    ]
+    ctl.run("put", "k", "-", stdin=b"a\tb\n\\\x1b[2J\xff")
+    ctl.run("kv", "scan", "k")
+    assert ctl.out == "k\ta\\tb\\n\\\\\\x1b[2J\\xff\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("args", "code"),
+    [
+        (["get", "nothing"], exit_codes.NOT_FOUND),
+        (["del", "nothing"], exit_codes.NOT_FOUND),
+        (["kv", "lease", "show", "77"], exit_codes.NOT_FOUND),
+        (["put", "k", "v", "--lease", "77"], exit_codes.NOT_FOUND),
+        (["put", "", "v"], exit_codes.USAGE),
+        (["put", "k"], exit_codes.USAGE),
+        (["kv", "cas", "k", "v"], exit_codes.USAGE),
+        (["kv", "cas", "k", "v", "--expect", "x"], exit_codes.COMPARE_FAILED),
+        (["kv", "cas", "k", "v", "--revision", "7"], exit_codes.COMPARE_FAILED),
+        (["kv", "scan", "--revision", "99"], exit_codes.FAILED),
+        (["kv", "lease", "grant", "1ms"], exit_codes.USAGE),
+        (["kv", "lease", "grant", "soon"], exit_codes.USAGE),
+        (["get", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
+        (["get", "k", "--endpoints", "nowhere"], exit_codes.USAGE),
+        (["kv", "watch", "k", "--endpoints", "127.0.0.1:1"], exit_codes.UNREACHABLE),
+        (["members", "transfer", "9"], exit_codes.FAILED),
+        (["members"], exit_codes.USAGE),
+        (["get", "k", "--tls", "one-file"], exit_codes.USAGE),
+    ],
+)
+def test_each_failure_has_its_exit_code_and_says_nothing_on_stdout(
+    ctl: Terminal, args: list[str], code: int
+) -> None:
+    assert ctl.run(*args) == code
+    assert ctl.raw == b""
+    assert ctl.error
+
+
+def test_a_write_that_may_have_happened_has_an_exit_code_of_its_own(
+    ctl: Terminal, running: RunningCluster
+) -> None:
+    running.cluster.group.replicas[0].fail_after = [ReplicaOutcomeUnknown("leadership was lost")]
+    assert ctl.run("put", "k", "v") == exit_codes.UNKNOWN
+    assert len(running.cluster.group.replicas[0].proposals) == 1
+
+
+def test_no_leader_in_time_is_a_timeout(ctl: Terminal, running: RunningCluster) -> None:
+    running.cluster.group.leader = 0
+    assert ctl.run("put", "k", "v", "--timeout", "200ms") == exit_codes.TIMEOUT
+
+
+def test_dead_member_is_skipped(ctl: Terminal, running: RunningCluster) -> None:
+    running.do(running.cluster.servers[0].close())
+    assert ctl.run("put", "k", "v") == exit_codes.OK
+    assert ctl.run("get", "k") == exit_codes.OK
+    assert ctl.raw == b"v"
+
+
+def test_cas_and_txn_report_the_branch_taken(ctl: Terminal, tmp_path: Path) -> None:
+    assert ctl.run("kv", "cas", "lock", "me", "--absent") == exit_codes.OK
+    assert ctl.run("kv", "cas", "lock", "you", "--absent") == exit_codes.COMPARE_FAILED
+    assert ctl.run("kv", "cas", "lock", "you", "--expect", "me") == exit_codes.OK
+    assert ctl.run("kv", "cas", "lock", "me", "--revision", "2") == exit_codes.OK
+    text = json.dumps(
+        {
+            "compares": [{"key": "lock", "operand": "me"}],
+            "then": [{"op": "put", "key": "a", "value": "1"}],
+            "else": [{"op": "get", "key": "lock"}],
+        }
+    )
+    assert ctl.run("kv", "txn", "-o", "json", stdin=text.encode()) == exit_codes.OK
+    assert ctl.document["succeeded"] is True
+    ctl.run("put", "lock", "other")
+    file = tmp_path / "txn.json"
+    file.write_text(text)
+    assert ctl.run("kv", "txn", str(file)) == exit_codes.COMPARE_FAILED
+    assert ctl.out.splitlines()[0] == "else 5"
+    assert "other" in ctl.out
+    assert ctl.run("kv", "txn", str(tmp_path / "none")) == exit_codes.USAGE
+    assert ctl.run("kv", "txn", stdin=b"[]") == exit_codes.USAGE
+
+
+def test_scan_paginates_up_to_its_limit(ctl: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("neuro.cli.ctl.kv.PAGE_SIZE", 3)
+    for number in range(8):
+        ctl.run("put", f"k{number}", "v")
+    ctl.run("put", "other", "v")
+    ctl.run("kv", "scan", "k", "--keys")
+    assert ctl.out.split() == [f"k{number}" for number in range(8)]
+    ctl.run("kv", "scan", "k", "--keys", "--limit", "4")
+    assert len(ctl.out.split()) == 4
+    ctl.run("kv", "scan", "-o", "json", "--revision", "2")
+    assert [item["key"] for item in ctl.document] == ["k0", "k1"]
+    assert ctl.run("del", "k", "--prefix") == exit_codes.OK
+    assert ctl.out.split()[0] == "8"
+
+
+def test_watch_prints_each_change_and_continues_at_another_member(
+    ctl: Terminal, running: RunningCluster
+) -> None:
+    for number in range(3):
+        ctl.run("put", f"k{number}", "v")
+    ctl.run("del", "k1")
+    assert ctl.run("kv", "watch", "k", "--prefix", "--from", "1", "--count", "4") == exit_codes.OK
+    assert ctl.out == "1\tput\tk0\tv\n2\tput\tk1\tv\n3\tput\tk2\tv\n4\tdelete\tk1\t\n"
+    server, cluster = running.cluster.servers[0], running.cluster.group
+
+    async def move() -> None:
+        while not server.connection_count:
+            await asyncio.sleep(0.01)
+        await server.close()
+        cluster.commit(make_payload(Op.PUT, "k9", b"v", 0))
+
+    moving = asyncio.run_coroutine_threadsafe(move(), running.loop)
+    args = ["kv", "watch", "k", "--prefix", "--from", "4", "--count", "2", "-o", "jsonl"]
+    assert ctl.run(*args) == exit_codes.OK
+    assert [json.loads(line)["revision"] for line in ctl.out.splitlines()] == [4, 5]
+    moving.result(DEADLINE_S)
+
+
+def test_lease_commands_work(ctl: Terminal) -> None:
+    ctl.run("kv", "lease", "grant", "30s")
+    lease = ctl.out.strip()
+    assert ctl.run("put", "k", "v", "--lease", lease) == exit_codes.OK
+    assert ctl.run("kv", "lease", "keepalive", lease) == exit_codes.OK
+    ctl.run("kv", "lease", "show", lease, "-o", "json")
+    assert (ctl.document["ttl_ms"], ctl.document["keys"]) == (30_000, ["k"])
+    ctl.run("kv", "lease", "list")
+    assert ctl.out.split() == [lease]
+    ctl.run("kv", "lease", "revoke", lease)
+    assert ctl.out.split() == [lease, "1"]
+    assert ctl.run("get", "k") == exit_codes.NOT_FOUND
+
+
+def test_members_are_listed_added_promoted_replaced_removed(
+    ctl: Terminal, running: RunningCluster
+) -> None:
+    running.cluster.group.leader = 2
+    assert ctl.run("members", "list") == exit_codes.OK
+    assert ctl.out.splitlines()[1] == "2\tvoter\tyes\t127.0.0.1:7002\t\t0"
+    assert ctl.run("members", "add", "4", "h:7004", "h:3004") == exit_codes.OK
+    assert ctl.out.splitlines()[-1] == "4\tlearner\tno\th:7004\th:3004\t0"
+    assert ctl.run("members", "promote", "4") == exit_codes.OK
+    assert ctl.out.splitlines()[-1].startswith("4\tvoter")
+    ctl.run("members", "transfer", "1", "-o", "json")
+    assert ctl.document == {"leader": 1}
+    assert running.cluster.group.leader == 1
+
+
+def test_an_old_member_leaves_when_the_new_one_has_everything(
+    ctl: Terminal, running: RunningCluster
+) -> None:
+    cluster = running.cluster.group
+    cluster.leader = 2
+    args = ["members", "replace", "3", "4", "h:7004", "h:3004"]
+    assert ctl.run(*args, "--wait", "0s") == exit_codes.TIMEOUT
+    assert "neurocache ctl members remove 4" in ctl.error
+    assert (cluster.configuration.voters, cluster.configuration.learners) == ((1, 2, 3), (4,))
+    cluster.peers = [PeerStatus(4, ProgressState.PROBE, 0, 9_000)]
+    assert ctl.run(*args, "--wait", "100ms") == exit_codes.TIMEOUT
+    assert "it is not responding" in ctl.error
+    assert cluster.configuration.voters == (1, 2, 3)
+    cluster.peers = [PeerStatus(4, ProgressState.REPLICATE, cluster.index, 0)]
+    assert ctl.run(*args) == exit_codes.OK
+    assert cluster.configuration.voters == (1, 2, 4)
+    assert cluster.configuration.removed == (3,)
+    cluster.configuration = leave_joint(cluster.configuration)
+    assert ctl.run(*args) == exit_codes.FAILED
+    assert "node 3 is not a member" in ctl.error
+
+
+def test_status_and_health_report_each_endpoint(ctl: Terminal, running: RunningCluster) -> None:
+    ctl.run("put", "k", "v")
+    assert ctl.run("status", "--endpoints", running.endpoints, "-o", "json") == exit_codes.OK
+    assert [row["role"] for row in ctl.document] == ["leader", "follower", "follower"]
+    assert len({row["state_hash"] for row in ctl.document}) == 1
+    assert ctl.run("health", "--endpoints", running.endpoints) == exit_codes.OK
+    running.do(running.cluster.servers[2].close())
+    args = ["--endpoints", running.endpoints, "--timeout", "2s"]
+    assert ctl.run("status", *args) == exit_codes.UNREACHABLE
+    assert ctl.out.splitlines()[2].split()[1] == "cluster_unreachable"
+    assert ctl.run("health", *args) == exit_codes.UNHEALTHY
+    assert [line.split("\t")[1] for line in ctl.out.splitlines()] == ["yes", "yes", "no"]
+
+
+def test_alarms_are_an_exit_code_too(ctl: Terminal, running: RunningCluster) -> None:
+    assert ctl.run("cluster", "alarm") == exit_codes.OK
+    running.cluster.group.replicas[0].present_alarms = (Alarm(2, AlarmKind.NO_SPACE),)
+    assert ctl.run("cluster", "alarm") == exit_codes.UNHEALTHY
+    assert ctl.out == "2\tnospace\n"
+
+
+def test_a_saved_snapshot_is_the_whole_state(ctl: Terminal, tmp_path: Path) -> None:
+    ctl.run("put", "k", "-", stdin=b"\xff" * 100_000)
+    file = tmp_path / "state"
+    assert ctl.run("cluster", "snapshot", "save", str(file)) == exit_codes.OK
+    assert file.stat().st_mode & 0o777 == 0o600
+    machine = KvStateMachine()
+    machine.restore([file.read_bytes()])
+    record = machine.get("k")
+    assert record is not None
+    assert record.value == b"\xff" * 100_000
+    assert list(tmp_path.iterdir()) == [file]
+    assert ctl.run("cluster", "snapshot", "save", "-") == exit_codes.OK
+    assert ctl.raw == file.read_bytes()
+    assert (
+        ctl.run("cluster", "snapshot", "save", str(tmp_path / "no" / "file")) == exit_codes.FAILED
+    )
+    assert ctl.run("cluster", "snapshot", "take") == exit_codes.OK
+
+
+def test_history_is_compacted_by_hand(ctl: Terminal) -> None:
+    for _ in range(3):
+        ctl.run("put", "k", "v")
+    ctl.run("kv", "compact", "2")
+    assert ctl.out == "2\n"
+    assert ctl.run("kv", "watch", "k", "--from", "1") == exit_codes.FAILED
+    assert "compacted" in ctl.error
+
+
+@pytest.mark.slow
+def test_certificates_made_by_ctl_work_for_mutual_tls(
+    ctl: Terminal, running: RunningCluster, tmp_path: Path
+) -> None:
+    directory = str(tmp_path)
+    assert ctl.run("ca", "init", directory) == exit_codes.OK
+    assert ctl.run("ca", "init", directory) == exit_codes.FAILED
+    assert ctl.run("ca", "issue", directory, "--node", "1", "-o", "json") == exit_codes.OK
+    assert ctl.run("ca", "issue", directory, "--client", "bob", "-o", "json") == exit_codes.OK
+    client = ctl.document
+    cluster = MemoryCluster()
+    tls = make_server_context(issue_node(tmp_path, 2))
+    server = ClientApi(cluster.replicas[0], cluster.replicas[0].machine)
+
+    async def start() -> int:
+        return (await server.start("127.0.0.1", 0, tls=tls))[1]
+
+    endpoint = f"127.0.0.1:{running.do(start())}"
+    files = ",".join(client[name] for name in ("ca", "certificate", "key"))
+    args = ["--endpoints", endpoint]
+    assert ctl.run("put", "k", "v", *args, "--tls", files) == exit_codes.OK
+    assert ctl.run("get", "k", *args, "--timeout", "1s") != exit_codes.OK
+    running.do(server.close())
+    for whose in (["--node", "1"], ["--client", "bob"], ["--certificate", client["certificate"]]):
+        assert ctl.run("ca", "revoke", directory, *whose, "-o", "json") == exit_codes.OK
+    assert ctl.run("ca", "revoke", directory, "--node", "9") == exit_codes.FAILED
+    assert "pass the certificate file" in ctl.error
+    assert len((tmp_path / "revoked").read_text().splitlines()) == 2
+
+
+@pytest.mark.parametrize(
+    "args", [["--help"], ["kv", "cas", "--help"], ["members", "add", "--help"]]
+)
+def test_help_lists_every_subcommand(ctl: Terminal, args: list[str]) -> None:
+    assert ctl.run(*args) == exit_codes.OK
+    assert "Usage: neurocache ctl" in ctl.out
+    if args == ["--help"]:
+        for verb in ("put", "get", "del", "kv", "status", "health", "members", "ca", "cluster"):
+            assert f"\n│ {verb} " in ctl.out
+
+
+@pytest.mark.slow
+def test_member_replacement_waits_for_a_leader(ctl: Terminal, running: RunningCluster) -> None:
+    """The command retries for the `--wait` duration, although each request times out sooner."""
+    cluster = running.cluster.group
+    cluster.leader = 0
+    cluster.peers = [PeerStatus(4, ProgressState.REPLICATE, cluster.index, 0)]
+    election = threading.Timer(1.5, setattr, (cluster, "leader", 2))
+    election.start()
+    args = ["members", "replace", "3", "4", "h:7004", "h:3004", "--timeout", "300ms"]
+    assert ctl.run(*args, "--wait", "60s") == exit_codes.OK
+    assert "trying again" in ctl.error
+    assert cluster.configuration.voters == (1, 2, 4)

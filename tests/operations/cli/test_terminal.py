@@ -1,0 +1,85 @@
+"""CLI output on an 80x24 terminal."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pty
+import struct
+import subprocess
+import sys
+import termios
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.support.node_process import (
+    DEADLINE_S,
+    clean_environment,
+    request,
+    running_origin,
+    served,
+)
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+pytestmark = pytest.mark.slow
+
+LINES, COLUMNS = 24, 80
+
+
+class Screen:
+    """A pseudo-terminal that captures a program's output."""
+
+    def __init__(self, *args: str, cwd: Path) -> None:
+        self._master, slave = pty.openpty()
+        fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("4H", LINES, COLUMNS, 0, 0))
+        environment = clean_environment()
+        for name in ("LINES", "COLUMNS"):
+            environment.pop(name, None)
+        command = [sys.executable, "-m", "neuro.cli.main", *args]
+        self.process = subprocess.Popen(
+            command, cwd=cwd, env=environment, stdout=slave, stderr=subprocess.DEVNULL
+        )
+        os.close(slave)
+
+    def read_until(self, text: str) -> str:
+        """Return the output up to `text`, or until the program exits."""
+        said = b""
+        while text.encode() not in said:
+            try:
+                said += os.read(self._master, 4_096)
+            except OSError:  # The program has exited.
+                break
+        return said.decode().replace("\r\n", "\n")
+
+    def close(self) -> None:
+        self.process.terminate()
+        self.process.wait(DEADLINE_S)
+        os.close(self._master)
+
+
+def test_startup_prints_next_steps(tmp_path: Path) -> None:
+    ports = [f"--{name}=127.0.0.1:0" for name in ("edge", "admin")]
+    args = ["serve", "--memory=16M", f"--data={tmp_path}/data", "--no-cluster", *ports]
+    screen = Screen(*args, "--origin=127.0.0.1:9", cwd=tmp_path)
+    try:
+        text = screen.read_until("stop with Ctrl-C")
+    finally:
+        screen.close()
+    assert "in front of http://127.0.0.1:9\n" in text
+    assert "  curl -i http://127.0.0.1:" in text
+
+
+def test_top_fits_the_screen(tmp_path: Path) -> None:
+    args = ("--set", "log.access_clients=none", "--no-cluster")
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *args) as node:
+        for at in range(30):
+            request(node.edge, "GET", f"/{'long' * 30}/{at}")
+        screen = Screen("ctl", "top", "--once", "--admin", str(node.admin), cwd=tmp_path)
+        lines = screen.read_until("(nothing ends it but its end)").splitlines()
+        screen.close()
+        assert 0 < len(lines) < LINES, lines
+        assert max(map(len, lines)) <= COLUMNS, lines
+        assert any("requests" in line for line in lines)

@@ -1,0 +1,401 @@
+"""Every node of a real cluster reports each kind of member fault, and the shipped alerts fire."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import shutil
+import socketserver
+import threading
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+import neuro
+from neuro.cli import exit_codes
+from neuro.cli.main import main
+from neuro.util.units import parse_address
+from tests.operations.health.alert_rules import Observation, assert_fires, observe
+from tests.support.etcd_server import EtcdServer
+from tests.support.node_process import ServedNode, request, running_origin, start_ctl, wait_until
+from tests.support.ports import reserve_ports
+from tests.support.sharing_cluster import bootstrap_args
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs("promtool")]
+
+SITES = """
+[[site]]
+hosts = ["tcp.test"]
+origins = ["{url}"]
+[[site]]
+hosts = ["local.test"]
+origins = ["unix:/proc/self/cwd/origin.sock"]
+"""
+"""The second origin has one URL, but each node reaches it through a link in its own directory."""
+LOCAL_ORIGIN = "unix:/proc/self/cwd/origin.sock"
+
+
+class NoContentHandler(socketserver.BaseRequestHandler):
+    """Responds to any request with 204."""
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):
+            if self.request.recv(65_536):
+                self.request.sendall(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+
+
+class Cluster:
+    """Node processes by ID, and `ctl` commands for them."""
+
+    def __init__(self, directory: Path, url: str, capsys: pytest.CaptureFixture[str]) -> None:
+        self.directory = directory
+        self.nodes: dict[int, ServedNode] = {}
+        self.ports = {node: reserve_ports(2) for node in range(1, 6)}
+        self._capsys = capsys
+        (directory / "sites.toml").write_text(SITES.format(url=url))
+
+    def spawn(self, node: int, *args: str) -> ServedNode:
+        place = self.directory / str(node)
+        if not place.exists():
+            place.mkdir()
+            (place / "origin.sock").symlink_to("../origin.sock")
+        if any(arg.startswith("cluster.control_plane=") for arg in args):
+            args = (*args, "--config", str(self.directory / "sites.toml"))
+        own = ("--id", str(node), "--region", f"r{node}", "--threads", "1")
+        self.nodes[node] = ServedNode(place, *own, *args)
+        return self.nodes[node]
+
+    def format_peers(self, *nodes: int) -> tuple[str, str]:
+        peers = (f"{n}=127.0.0.1:{self.ports[n][0]}/{self.ports[n][1]}" for n in nodes)
+        return "--peers", ",".join(peers)
+
+    def kill(self, *nodes: int) -> None:
+        for node in nodes:
+            self.nodes[node].process.kill()
+            self.nodes[node].wait()
+
+    def read_members(self, node: int) -> dict[int, Any]:
+        members = self.nodes[node].get_json("/api/v1/status")[1]["members"]
+        return {member["node"]: member for member in members}
+
+    def wait_for_states(self, states: str, *, on: tuple[int, ...]) -> None:
+        """Wait until each node in `on` reports these states of all members, in the order of IDs."""
+
+        def read(node: int) -> str:
+            return " ".join(member["state"] for member in self.read_members(node).values())
+
+        try:
+            wait_until(lambda: all(read(node) == states for node in on), states)
+        except AssertionError as error:
+            error.add_note(json.dumps({node: self.read_members(node) for node in on}))
+            raise
+
+    def run(self, node: int, *args: str, code: int = exit_codes.OK) -> str:
+        """Run a command against a node's admin port, and return all its output."""
+        self._capsys.readouterr()
+        is_doctor = args[0] == "doctor"
+        more = ("--data", str(self.directory)) if is_doctor else ("--timeout", "60s")
+        got = main([*args, "--admin", str(self.nodes[node].admin), *more])
+        output = "".join(self._capsys.readouterr())
+        assert is_doctor or got == code, output  # `doctor` also depends on this host.
+        return output
+
+    def run_kv(self, node: int, *args: str, timeout: str = "60s") -> int:
+        endpoint = f"127.0.0.1:{self.ports[node][1]}"
+        return main(["ctl", *args, "--endpoints", endpoint, "--timeout", timeout])
+
+    def observe(
+        self, *, is_sustained: bool = True
+    ) -> contextlib.AbstractContextManager[Observation]:
+        return observe(*self.nodes.values(), is_sustained=is_sustained)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Cluster]:
+    with contextlib.chdir(tmp_path):  # A socket path is limited to 108 bytes.
+        local = socketserver.ThreadingUnixStreamServer("origin.sock", NoContentHandler)
+    with running_origin() as origin, local:
+        threading.Thread(target=local.serve_forever, daemon=True).start()
+        made = Cluster(tmp_path, origin.url, capsys)
+        try:
+            yield made
+        finally:
+            made.kill(*made.nodes)
+            local.shutdown()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def lone_voter(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+    """A voter with an empty disk that reaches no peer. Its 15 s wait overlaps the other tests."""
+    node = ServedNode(tmp_path_factory.mktemp("voter"), "--id", "3", *bootstrap_args(1, 2, 3))
+    yield node
+    node.process.kill()
+    node.wait()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def lone_etcd_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+    """A node that leaves on shutdown and cannot reach etcd. It waits like `lone_voter`."""
+    etcd = f"etcd://127.0.0.1:{reserve_ports(1)[0]}"
+    args = ("--set", f"cluster.control_plane={etcd}", "--set", "cluster.leave_on_shutdown=true")
+    node = ServedNode(tmp_path_factory.mktemp("etcd-node"), *args)
+    yield node
+    node.process.kill()
+    node.wait()
+
+
+def test_followers_and_witnesses_report_each_fault_of_a_raft_member(cluster: Cluster) -> None:
+    for node in (1, 2, 3):
+        sites = (
+            "--set",
+            "cluster.shared_config=true",
+            "--set",
+            "cluster.initial_config=../sites.toml",
+        )
+        cluster.spawn(node, *cluster.format_peers(1, 2, 3), *sites)
+    for node in (4, 5):
+        cluster.spawn(
+            node, *cluster.format_peers(1, 2, 3, node), "--join", "--set", "cluster.witness=true"
+        )
+    for node, running in cluster.nodes.items():
+        if node > 3:
+            addresses = (f"127.0.0.1:{port}" for port in cluster.ports[node])
+            assert not cluster.run_kv(1, "members", "add", str(node), *addresses, "--witness")
+        running.wait_until_ready()
+    cluster.wait_for_states("up up up up up", on=(1, 2, 3, 4))
+    with cluster.observe() as healthy:
+        assert cluster.nodes[2].get_json("/readyz")[1] == {"ready": True, "reasons": []}
+    check_leader_changes(cluster, healthy)
+    check_drain(cluster)
+    check_origin_fault(cluster, healthy)
+    check_dead_members(cluster, healthy)
+    check_cluster_log(cluster)
+    check_lost_quorum(cluster, healthy)
+
+
+def check_leader_changes(cluster: Cluster, healthy: Observation) -> None:
+    with cluster.observe(is_sustained=False) as faulty:
+        for node in (2, 1) * 4:
+            wait_until(lambda: not cluster.run_kv(1, "members", "transfer", str(node)), "transfer")  # noqa: B023
+    assert_fires("NeuroCacheLeaderChanges", healthy=healthy, faulty=faulty)
+
+
+def check_drain(cluster: Cluster) -> None:
+    cluster.run(3, "ctl", "drain")
+    cluster.wait_for_states("up up draining up up", on=(1, 2, 3))
+    cluster.run(3, "ctl", "drain", "--undo")
+
+
+def check_origin_fault(cluster: Cluster, healthy: Observation) -> None:
+    """Node 3 loses one of its two origins, and recovers without any further request."""
+    link = cluster.directory / "3" / "origin.sock"
+    with cluster.observe() as faulty:
+        link.unlink()
+        # A peer relays the request.
+        assert request(cluster.nodes[3].edge, "POST", "/", b"", {"Host": "local.test"})[0] == 204
+        cluster.wait_for_states("up up no_origin up up", on=(1, 2, 3))
+    assert_fires("NeuroCacheMemberWithoutOrigin", healthy=healthy, faulty=faulty)
+    assert f"node 3 cannot reach the origin {LOCAL_ORIGIN}" in cluster.run(2, "ctl", "status")
+    assert cluster.run(3, "ctl", "health") == "ready, but no_origin\n"
+    link.symlink_to("../origin.sock")
+    cluster.wait_for_states("up up up up up", on=(1, 2, 3))
+
+
+def check_dead_members(cluster: Cluster, healthy: Observation) -> None:
+    with cluster.observe() as faulty:
+        cluster.kill(3, 5)
+        cluster.wait_for_states("up up down up down", on=(1, 2, 4))
+    assert_fires("NeuroCacheDown", "NeuroCacheMemberDown", healthy=healthy, faulty=faulty)
+    for node in (1, 2, 4):
+        summary = cluster.run(node, "ctl", "status")
+        assert summary.startswith("degraded: 3 of 5 members up\n")
+        assert "node 3 is down: last seen" in summary
+        assert len(summary.splitlines()) < 25
+        assert "node 5 is down" in cluster.run(node, "doctor")
+        assert "member_down" in cluster.run(node, "ctl", "health")
+    purged = cluster.run(2, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+    assert "of 3 nodes" in purged
+    assert "not on 3 (down)" in purged
+    dead = cluster.read_members(2)[3]
+    assert (dead["region"], dead["version"]) == ("r3", neuro.__version__)
+    assert dead["last_seen_s"] > 5
+    file = cluster.directory / "new.toml"
+    file.write_text("")
+    rejected = cluster.run(2, "ctl", "config", "push", str(file), code=exit_codes.USAGE)
+    assert "removes: site tcp.test; site local.test" in rejected
+    file.write_text(
+        (cluster.directory / "sites.toml").read_text() + "[cache]\ndefault_ttl = '7s'\n"
+    )
+    pushed = cluster.run(2, "ctl", "config", "push", str(file), "--canary", "0s")
+    assert "active on 2 of 3 nodes" in pushed
+    assert "node 3 is down" in pushed
+
+
+def check_cluster_log(cluster: Cluster) -> None:
+    """`ctl log` on node 2 shows one client's requests to node 1, although node 3 is down."""
+    args = ("--cluster", "--client", "127.0.0.8/31", "--limit", "5", "-o", "jsonl")
+    with start_ctl(cluster.nodes[2], "log", *args) as follower:
+
+        def is_done() -> bool:
+            for node, client in ((1, "127.0.0.9"), (1, "127.0.0.10"), (2, "127.0.0.10")):
+                request(
+                    cluster.nodes[node].edge, "GET", "/", None, {"Host": "tcp.test"}, client=client
+                )
+            return follower.poll() is not None
+
+        try:
+            wait_until(is_done, "five entries")
+        finally:
+            follower.kill()
+        output, errors = follower.communicate()
+    entries = [json.loads(line) for line in output.splitlines()]
+    assert [(entry["node"], entry["client"]) for entry in entries] == [(1, "127.0.0.9")] * 5, errors
+    assert "node 3 is not included" in cluster.run(
+        2, "ctl", "top", "--cluster", "--once", "--interval", "1s"
+    )
+
+
+def check_lost_quorum(cluster: Cluster, healthy: Observation) -> None:
+    """The Raft member of node 2 fails, which leaves 2 of 5 votes."""
+
+    def has_failed() -> bool:
+        # Writing a snapshot is the first operation that needs the directory.
+        cluster.run_kv(
+            2, "cluster", "snapshot", "save", str(cluster.directory / "snapshot"), timeout="500ms"
+        )
+        return bool(cluster.nodes[2].find("raft member failed"))
+
+    with cluster.observe() as faulty:
+        shutil.rmtree(cluster.directory / "2" / "data" / "raft")
+        wait_until(has_failed, "the failure")
+        cluster.wait_for_states("lagging unknown unknown unknown unknown", on=(1,))
+    assert_fires(
+        "NeuroCacheRaftMemberFailed",
+        "NeuroCacheNoLeader",
+        "NeuroCacheMemberLagging",
+        healthy=healthy,
+        faulty=faulty,
+    )
+    assert cluster.nodes[1].get_json("/readyz")[0] == 200
+
+
+@pytest.mark.needs("etcd", "etcdctl")
+def test_nodes_on_etcd_report_a_stopped_member_and_a_full_etcd(cluster: Cluster) -> None:
+    with contextlib.ExitStack() as stack:
+        etcd = EtcdServer(cluster.directory / "etcd", "--quota-backend-bytes", "1000000")
+        etcd.start()
+        stack.callback(etcd.kill)
+        for node in (1, 2):
+            cluster.spawn(node, "--set", f"cluster.control_plane={etcd.url}")
+        for running in cluster.nodes.values():
+            running.wait_until_ready()
+        cluster.wait_for_states("up up", on=(1, 2))
+        wait_until(lambda: cluster.read_members(1)[2]["last_seen_s"] is not None, "a renewal")
+        assert "is running" in cluster.run(1, "ctl", "members", "forget", "2", code=1)
+        cluster.nodes[2].process.terminate()
+        cluster.wait_for_states("up down", on=(1,))
+
+        # Without a snapshot, etcd has no trace of the lease. Only the reports name the member.
+        wait_until(lambda: b'"last_seen":[[2,' in read_values(etcd), "the report of node 1")
+        cluster.kill(1)
+        cluster.spawn(1, "--set", f"cluster.control_plane={etcd.url}").wait_until_ready()
+        assert "node 2 is down: last seen" in cluster.run(1, "ctl", "status")
+        assert cluster.read_members(1)[2]["region"] == "r2"
+        cluster.run(1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+        cluster.run(1, "ctl", "members", "forget", "2")
+        cluster.run(1, "ctl", "purge", "--all")
+        cluster.wait_for_states("up", on=(1,))
+
+        with observe(cluster.nodes[1]) as healthy:
+            pass
+        with observe(cluster.nodes[1]) as faulty:
+            with contextlib.suppress(AssertionError):  # The write that exceeds the quota fails.
+                for number in range(100):
+                    etcd.control("put", f"filler-{number}", "x" * 100_000)
+            wait_until(lambda: "etcd_read_only" in cluster.run(1, "ctl", "health"), "the warning")
+        assert_fires("NeuroCacheEtcdUnavailable", healthy=healthy, faulty=faulty)
+        assert "database space exceeded" in cluster.run(1, "ctl", "status")
+
+
+def test_a_learner_that_shuts_down_is_not_a_fault_but_a_voter_is(cluster: Cluster) -> None:
+    cluster.spawn(1, *cluster.format_peers(1)).wait_until_ready()
+    args = {
+        n: (*cluster.format_peers(1, n), "--join", "--set", "cluster.leave_on_shutdown=true")
+        for n in (2, 3, 4)
+    }
+    for node, options in ((2, ()), (3, ()), (4, ("--learner",))):
+        addresses = [f"127.0.0.1:{port}" for port in cluster.ports[node]]
+        add = ("members", "add", str(node), *addresses, *options)
+        wait_until(lambda: not cluster.run_kv(1, *add), "the new member")  # noqa: B023
+        cluster.spawn(node, *args[node])
+    wait_until(lambda: cluster.read_members(1)[3]["role"] == "voter", "the promotion")
+    wait_until(lambda: cluster.read_members(1)[2]["role"] == "voter", "the promotion")
+    cluster.nodes[4].wait_until_ready()
+    cluster.wait_for_states("up up up up", on=(1,))
+
+    cluster.nodes[4].process.terminate()
+    cluster.wait_for_states("up up up", on=(1,))
+    assert "applied on 3 of 3 nodes" in cluster.run(1, "ctl", "purge", "--all")
+    assert cluster.nodes[1].get_json("/readyz")[1] == {"ready": True, "reasons": []}
+    assert cluster.nodes[4].wait() == 0
+
+    # After its return, a crash is a fault again.
+    cluster.spawn(4, *args[4]).wait_until_ready()
+    cluster.kill(4)
+    cluster.nodes[3].process.terminate()
+    cluster.wait_for_states("up up down down", on=(1,))
+    assert "is a voter" in cluster.run(1, "ctl", "members", "forget", "3", code=1)
+    cluster.run(1, "ctl", "members", "forget", "4")
+    cluster.wait_for_states("up up down", on=(1,))
+    assert "not on 3 (down)" in cluster.run(1, "ctl", "purge", "--all", code=exit_codes.PARTIAL)
+
+
+@pytest.mark.needs("etcd", "etcdctl")
+def test_a_node_on_etcd_that_shuts_down_is_not_a_fault(cluster: Cluster) -> None:
+    with contextlib.ExitStack() as stack:
+        etcd = EtcdServer(cluster.directory / "etcd")
+        etcd.start()
+        stack.callback(etcd.kill)
+        for node in (1, 2):
+            cluster.spawn(
+                node,
+                "--set",
+                f"cluster.control_plane={etcd.url}",
+                "--set",
+                "cluster.leave_on_shutdown=true",
+            )
+        for running in cluster.nodes.values():
+            running.wait_until_ready()
+        cluster.wait_for_states("up up", on=(1,))
+        cluster.nodes[2].process.terminate()
+        cluster.wait_for_states("up", on=(1,))
+        assert "not on" not in cluster.run(1, "ctl", "purge", "--all")
+
+
+def test_a_node_that_may_have_left_stays_unready_after_the_startup_wait(
+    lone_etcd_node: ServedNode,
+) -> None:
+    assert read_reasons_after_startup_wait(lone_etcd_node) == ["unregistered"]
+
+
+def read_reasons_after_startup_wait(node: ServedNode) -> list[str]:
+    wait_until(lambda: node.find("serving without the cluster"), "the end of the wait")
+    status, _, body = request(parse_address((node.find("ready") or {})["admin"]), "GET", "/readyz")
+    assert status == 503
+    return list(json.loads(body)["reasons"])
+
+
+def read_values(etcd: EtcdServer) -> bytes:
+    found = json.loads(etcd.control("get", "--prefix", "/neurocache", "--write-out", "json"))
+    return b"".join(base64.b64decode(item["value"]) for item in found["kvs"])
+
+
+def test_a_voter_that_cannot_vote_stays_unready_after_the_startup_wait(
+    lone_voter: ServedNode,
+) -> None:
+    assert read_reasons_after_startup_wait(lone_voter) == ["store_cannot_vote"]

@@ -1,0 +1,128 @@
+"""Tests that only the user who runs the node can use its local token to purge and write."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+import pytest
+
+from neuro.cli.admin_token_lookup import read_own_token
+from neuro.util.local_node_discovery import discovery_address
+from neuro.util.units import Address
+from tests.support.node_process import (
+    DEADLINE_S,
+    ServedNode,
+    clean_environment,
+    request,
+    running_origin,
+    served,
+    wait_until,
+)
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+NOBODY = 65_534
+
+
+def run_ctl(node: ServedNode, *words: str, token_file: str = "") -> tuple[int, str]:
+    environment = clean_environment() | {"NEUROCACHE_TOKEN_FILE": token_file}
+    done = subprocess.run(
+        [sys.executable, "-m", "neuro.cli.main", "ctl", "--admin", str(node.admin), *words],
+        env=environment, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_who_runs_a_node_purges_without_setting_anything_up(tmp_path: Path) -> None:
+    objects = ("--set", "objects.hosts=127.0.0.1")
+    with running_origin() as origin, served(tmp_path, "--origin", origin.url, *objects) as node:
+        url = f"http://{node.edge}/fresh"
+        wait_until(lambda: "; hit" in request(node.edge, "GET", "/fresh")[1]["cache-status"], "hit")
+        assert run_ctl(node, "purge", url) == (0, "purge 1: 1 object purged\n")
+        file = tmp_path / "data" / "token"
+        assert file.stat().st_mode & 0o777 == 0o600
+        # The same token works for every endpoint that needs one.
+        fields = {"Authorization": f"Bearer {file.read_text().strip()}"}
+        far = {**fields, "X-Forwarded-For": "192.0.2.1"}
+        assert request(node.edge, "PUT", "/cache/a", b"x", far)[0] == 201
+        assert request(node.edge, "PURGE", "/fresh", headers=fields)[0] == 200
+        assert run_ctl(node, "purge", url, token_file=str(file))[0] == 0
+        # A browser is not even given the token's path.
+        status, _, body = request(node.admin, "POST", "/api/v1/purge", b'{"all": true}')
+        assert status == 403
+        assert b"token_file" not in body
+        wrong = tmp_path / "wrong"
+        wrong.write_text("x" * 20)
+        code, said = run_ctl(node, "purge", url, "--token-file", str(wrong))
+        assert code == 1
+        assert "--token-file FILE" in said
+
+
+@pytest.mark.slow
+def test_doctor_and_info_know_how_the_running_node_was_started(tmp_path: Path) -> None:
+    with served(tmp_path, "--no-cluster", "--origin", "http://127.0.0.1:9") as node:
+        told = [
+            subprocess.run(
+                [sys.executable, "-m", "neuro.cli.main", verb, "--admin", str(node.admin)],
+                env=clean_environment(),
+                cwd=tmp_path,
+                capture_output=True,
+                text=True,
+                check=False,
+            ).stdout
+            for verb in ("doctor", "info")
+        ]
+    assert (
+        "fix: start the origin or check the firewall, then test with: curl -I http://127.0.0.1:9\n"
+        in told[0]
+    )
+    assert f"{tmp_path / 'data' / 'arena'}\n" in told[1]
+
+
+@pytest.mark.slow
+def test_a_token_of_the_operator_takes_the_place_of_the_nodes_own(tmp_path: Path) -> None:
+    file = tmp_path / "mine"
+    file.write_text("a-token-of-the-operator")
+    file.chmod(0o600)
+    with served(tmp_path, "--no-cluster", "--token-file", str(file)) as node:
+        assert not (tmp_path / "data" / "token").exists()
+        assert run_ctl(node, "purge", "--all")[0] == 0
+
+
+def test_a_file_of_another_user_is_not_shown_to_who_listens(tmp_path: Path) -> None:
+    file = "/etc/passwd"
+    if os.geteuid() == 0:
+        file = str(tmp_path / "secret")
+        (tmp_path / "secret").write_text("secret")
+
+    def read_from_impostor(address: Address) -> str | None:
+        with ThreadPoolExecutor(1) as pool:
+            token = pool.submit(read_own_token, address)
+            with discovery.accept()[0] as connection:
+                connection.sendall(file.encode())
+            return token.result()
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.socket(socket.AF_UNIX) as discovery,
+    ):
+        address = Address(*listener.getsockname())
+        assert read_own_token(address) is None, "a tunnel has no discovery socket"
+        discovery.bind(discovery_address(os.fstat(listener.fileno()).st_ino))
+        discovery.listen()
+        discovery.settimeout(DEADLINE_S)
+        if os.geteuid() == 0:
+            assert read_from_impostor(address) == "secret"
+            assert read_from_impostor(Address("localhost", address.port)) == "secret"
+            for host in ("192.0.2.1", "127.0.0.2"):
+                assert read_own_token(Address(host, address.port)) is None
+            os.chown(file, NOBODY, NOBODY)
+        assert read_from_impostor(address) is None
+    assert read_own_token(address) is None, "the port has no listener"

@@ -1,0 +1,134 @@
+"""Tests that a node syncs the cluster's models and survives missing or corrupt files."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from neuro.cluster.metadata.limits import SECRET_BYTES_MAX
+from neuro.cluster.secrets.local_store import LocalSecretStore
+from neuro.learning.prefetch.learned_data_erasure import ErasureSync
+from neuro.learning.prefetch.model_sync import MODELS_MAX, KnownModel, ModelRegistry, ModelSync
+from neuro.learning.prefetch.predictors.model_card import ModelInvalid, hash_model
+from neuro.learning.prefetch.predictors.model_store import ModelStore
+from neuro.telemetry.schemas.prediction import Forgotten
+from tests.support.models import make_model
+
+
+class Files:
+    """What other nodes have."""
+
+    def __init__(self) -> None:
+        self.known: dict[str, bytes] = {}
+        self.lost = False
+
+    def is_offered(self, name: str) -> bool:
+        return name in self.known
+
+    async def offer(self, name: str, data: bytes) -> bool:
+        self.known[name] = data
+        return True
+
+    async def fetch(self, name: str, _: int) -> bytes | None:
+        return None if self.lost else self.known.get(name)
+
+
+def make_manager(directory: Path, vault: LocalSecretStore, files: Any, node: int) -> ModelSync:
+    return ModelSync(ModelStore(directory / str(node)), vault, files, lambda _: [], node)
+
+
+async def test_a_missing_or_corrupt_file_changes_nothing_but_a_log_line(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    vault, files, old, new = (
+        LocalSecretStore(tmp_path),
+        Files(),
+        make_model("/old"),
+        make_model("/new"),
+    )
+    giver = make_manager(tmp_path, vault, files, 1)
+    taker, folder = make_manager(tmp_path, vault, files, 2), ModelStore(tmp_path / "2")
+    await giver.add(old, should_activate=True)
+    giver.start()
+    taker.start()
+    try:
+        async with asyncio.timeout(30):
+            while folder.find_active() != hash_model(old):
+                await asyncio.sleep(0.01)
+            await giver.stop()
+            files.lost = True
+            await giver.add(
+                new, should_activate=True
+            )  # The node leaves before any peer has the file.
+            while not caplog.records:
+                vault._on_change()
+                await asyncio.sleep(0.01)
+            assert "cannot download model" in (await taker.describe())["error"]
+            assert folder.find_active() == hash_model(old)
+            files.lost = False
+            vault._on_change()
+            while folder.find_active() != hash_model(new):
+                await asyncio.sleep(0.01)
+    finally:
+        await taker.stop()
+
+
+async def test_the_cluster_remembers_its_models_and_the_way_back(tmp_path: Path) -> None:
+    record = ModelRegistry(LocalSecretStore(tmp_path))
+    with pytest.raises(ModelInvalid, match="no model was active"):
+        await record.roll_back()
+    names = [f"{number:064x}" for number in range(1, MODELS_MAX + 3)]
+    for at, name in enumerate(names):
+        await record.add(KnownModel(name, at, 1, 1, {}))
+        if at == 0:
+            await record.activate(name)
+    known = [model.name for model in record.list_all()]
+    assert known == [*reversed(names[2:]), names[0]], "the one in use is not forgotten"
+    await record.activate("")
+    assert record.active_name == ""
+    await record.roll_back()
+    assert record.active_name == names[0]
+    for start in ("x", "0"):
+        with pytest.raises(ModelInvalid, match="expected exactly one match"):
+            record.find(start)
+
+
+async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -> None:
+    vault, forgotten = LocalSecretStore(tmp_path), dict[int, list[str]]()
+
+    def make_node(number: int) -> ErasureSync:
+        async def forget(prefix: str) -> Forgotten:
+            forgotten.setdefault(number, []).append(prefix)
+            return {"forgotten": number}
+
+        return ErasureSync(vault, forget)
+
+    nodes = [make_node(1), make_node(2)]
+    for node in nodes:
+        node.start()
+    await asyncio.sleep(0)
+    try:
+        assert await nodes[0].forget_urls("http://a/") == {"forgotten": 1, "is_replicated": True}
+        async with asyncio.timeout(30):
+            while 2 not in forgotten:
+                await asyncio.sleep(0.01)
+    finally:
+        for node in nodes:
+            await node.stop()
+    assert forgotten == {1: ["http://a/"], 2: ["http://a/"]}
+
+
+async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Path) -> None:
+    async def forget(_: str) -> Forgotten:
+        return {"forgotten": 0}
+
+    vault = LocalSecretStore(tmp_path)
+    forgetting = ErasureSync(vault, forget)
+    for letter in "abcd":
+        await forgetting.forget_urls("http://site/" + letter * 25_000)
+    (told,) = vault.items("models/erasures").values()
+    assert b"/ddd" in told
+    assert len(told) <= SECRET_BYTES_MAX, "the cluster would permanently reject a larger value"

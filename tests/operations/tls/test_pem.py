@@ -1,0 +1,157 @@
+"""Tests of loading certificates from PEM files, and of the errors and warnings."""
+
+from __future__ import annotations
+
+import base64
+import cProfile
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from neuro.errors import ConfigError
+from neuro.tls.pem import read_certificates
+from tests.support.certificate_files import Issued, issue, write
+
+ROOT = issue("Root", is_authority=True)
+MIDDLE = issue("Middle", ROOT, is_authority=True)
+SERVER = issue("a.example", MIDDLE, names=("a.example", "*.A.example", "192.0.2.7"))
+
+
+def fault_of(*paths: Path) -> str:
+    with pytest.raises(ConfigError) as caught:
+        read_certificates(paths)
+    assert len(caught.value.faults) == 1, caught.value.faults
+    return caught.value.faults[0]
+
+
+def chain_of(pem: bytes) -> list[x509.Certificate]:
+    return x509.load_pem_x509_certificates(pem)
+
+
+def test_a_certificate_and_its_key_are_served_with_the_chain_in_order(tmp_path: Path) -> None:
+    # The root is superfluous, and the order is wrong: both are common.
+    chain = write(tmp_path / "chain.pem", ROOT.pem, MIDDLE.pem, SERVER.pem)
+    key = write(tmp_path / "a.key", SERVER.key_pem())
+    (found,) = read_certificates([chain, key])
+    assert found.served.names == ("a.example", "*.a.example", "192.0.2.7")
+    assert chain_of(found.served.chain_pem) == [SERVER.certificate, MIDDLE.certificate]
+    assert found.remarks == ()
+    assert b"PRIVATE" not in repr(found).encode()
+
+
+def test_one_file_may_hold_both(tmp_path: Path) -> None:
+    both = write(tmp_path / "both.pem", SERVER.key_pem(), SERVER.pem, MIDDLE.pem)
+    assert read_certificates([both])[0].title == "a.example"
+
+
+def test_every_certificate_of_an_intermediate_is_served_in_file_order(tmp_path: Path) -> None:
+    expired = issue("Middle", ROOT, is_authority=True, key=MIDDLE.key, days=-1)
+    cross_signed = issue("Root", issue("Old", is_authority=True), is_authority=True, key=ROOT.key)
+    sent = (SERVER, expired, MIDDLE, cross_signed)
+    write(tmp_path / "a.pem", ROOT.pem, *(each.pem for each in sent), SERVER.key_pem())
+    other = issue("b.example", MIDDLE, names=("b.example",))
+    write(tmp_path / "b.pem", other.pem, MIDDLE.pem, ROOT.pem, other.key_pem())
+    first, second = read_certificates([tmp_path])
+    assert chain_of(first.served.chain_pem) == [each.certificate for each in sent]
+    assert chain_of(second.served.chain_pem) == [other.certificate, MIDDLE.certificate]
+
+
+def test_a_directory_of_certbot_gives_each_name_once_with_its_chain(tmp_path: Path) -> None:
+    other = issue("b.example", MIDDLE, names=("b.example",))
+    for name, server in (("a.example", SERVER), ("b.example", other)):
+        folder = tmp_path / "live" / name
+        write(folder / "README", b"what the files are")
+        write(folder / "cert.pem", server.pem)
+        write(folder / "chain.pem", MIDDLE.pem)
+        write(folder / "fullchain.pem", server.pem, MIDDLE.pem)
+        write(folder / "privkey.pem", server.key_pem())
+    found = read_certificates([tmp_path / "live"])
+    assert [each.title for each in found] == ["a.example", "b.example"]
+    assert all(len(chain_of(each.served.chain_pem)) == 2 for each in found)
+
+
+def test_of_two_certificates_for_one_key_the_newer_is_served(tmp_path: Path) -> None:
+    renewed = issue("a.example", MIDDLE, names=("a.example",), days=200, key=SERVER.key)
+    write(tmp_path / "a.pem", renewed.pem, MIDDLE.pem)
+    write(tmp_path / "b.pem", SERVER.pem, MIDDLE.pem, SERVER.key_pem())
+    (found,) = read_certificates([tmp_path])
+    assert found.not_after == renewed.certificate.not_valid_after_utc
+
+
+def test_one_key_may_be_that_of_several_hosts(tmp_path: Path) -> None:
+    first = issue("a", names=("a.test",))
+    second = issue("b", names=("b.test",), days=100, key=first.key)
+    file = write(tmp_path / "all.pem", first.pem, second.pem, first.key_pem())
+    assert [each.served.names for each in read_certificates([file])] == [("a.test",), ("b.test",)]
+
+
+@pytest.mark.parametrize("server", [SERVER, issue("c.example", names=("c.example",))])
+def test_mismatched_key_is_reported_with_both_paths(tmp_path: Path, server: Issued) -> None:
+    certificate = write(tmp_path / "a.pem", b"# first line\n", server.pem)
+    key = write(tmp_path / "b.key", issue("b").key_pem())
+    text = fault_of(certificate, key)
+    assert f"{certificate}:2" in text and f"{key}:1" in text and "does not match" in text
+
+
+def test_unreadable_file_is_reported_with_a_fix(tmp_path: Path) -> None:
+    key = write(tmp_path / "a.key", SERVER.key_pem())
+    certificate = write(tmp_path / "a.pem", SERVER.pem, MIDDLE.pem)
+    assert "No such file" in fault_of(tmp_path / "gone.pem", key)
+    assert "no private key matches this certificate" in fault_of(certificate)
+    assert "no certificate matches this private key" in fault_of(key)
+    assert "no server certificate found in" in fault_of(write(tmp_path / "no" / "x.txt").parent)
+    locked = write(tmp_path / "locked.key", SERVER.key_pem(b"secret"))
+    assert "openssl pkey -in" in fault_of(certificate, locked)
+    der = write(tmp_path / "a.der", SERVER.certificate.public_bytes(Encoding.DER))
+    assert "-inform der" in fault_of(der, key)
+    cut = write(tmp_path / "cut.pem", SERVER.pem[:-30])
+    assert "-----END CERTIFICATE-----` is missing" in fault_of(cut, key)
+    damaged = write(tmp_path / "bad.pem", SERVER.pem.replace(b"MII", b"AAA", 1))
+    assert f"{damaged}:1" in fault_of(damaged, key)
+    weak = issue("w.example", key=rsa.generate_private_key(65_537, 1_024))
+    assert "too weak" in fault_of(write(tmp_path / "weak.pem", weak.pem, weak.key_pem()))
+
+
+def test_certificate_that_clients_will_reject_is_served_with_a_warning(tmp_path: Path) -> None:
+    def remarks_of(*parts: bytes, mode: int = 0o600) -> str:
+        (found,) = read_certificates([write(tmp_path / "x.pem", *parts, mode=mode)])
+        return "\n".join(found.remarks)
+
+    assert "fullchain.pem" in remarks_of(SERVER.pem, SERVER.key_pem())
+    old = issue("o.example", MIDDLE, names=("o.example",), days=-3)
+    assert "expired on" in remarks_of(old.pem, MIDDLE.pem, old.key_pem())
+    nameless = issue("n.example", MIDDLE)
+    assert "subjectAltName" in remarks_of(nameless.pem, MIDDLE.pem, nameless.key_pem())
+    assert "chmod 600" in remarks_of(SERVER.pem, MIDDLE.pem, SERVER.key_pem(), mode=0o644)
+
+
+def test_twice_the_certificates_are_twice_the_work(tmp_path: Path) -> None:
+    def count_calls(count: int) -> int:
+        for number in range(count):  # one key for all, and two issuers of which each has a copy
+            issuer = (MIDDLE, ROOT)[2 * number // count]
+            server = issue("s", issuer, names=(f"s{number}.test",), key=SERVER.key)
+            write(tmp_path / f"{number:03}.pem", server.pem, issuer.pem, SERVER.key_pem())
+        with cProfile.Profile() as profile:
+            assert len(read_certificates([tmp_path])) == count
+        return sum(each.callcount for each in profile.getstats())
+
+    assert 2.05 * count_calls(60) > count_calls(120)
+
+
+def test_an_rsa_key_is_rejected_whichever_of_its_numbers_is_corrupt(tmp_path: Path) -> None:
+    key = rsa.generate_private_key(65_537, 2_048)
+    certificate = write(tmp_path / "a.pem", issue("a", names=("a.test",), key=key).pem)
+    der = key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
+
+    def write_key(data: bytes) -> Path:
+        pem = b"-----BEGIN PRIVATE KEY-----\n%b-----END PRIVATE KEY-----\n"
+        return write(tmp_path / "a.key", pem % base64.encodebytes(data))
+
+    assert read_certificates([certificate, write_key(der)])
+    own = key.private_numbers()
+    for number in (own.p, own.q, own.d, own.dmp1, own.dmq1, own.iqmp):
+        damaged = der.replace(number.to_bytes(256)[-64:], (number ^ 2).to_bytes(256)[-64:])
+        assert "cannot parse" in fault_of(certificate, write_key(damaged))

@@ -1,0 +1,51 @@
+"""Background loops restart after an exception."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from neuro.util.tasks import finish_in_thread, keep_running
+
+
+async def test_failed_loop_is_logged_and_restarted(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    runs = 0
+
+    async def work() -> None:
+        nonlocal runs
+        runs += 1
+        if runs < 3:
+            raise ValueError("a fault")
+
+    await asyncio.wait_for(keep_running(work, "work", restart_delay_s=0), 30)
+    assert (runs, len(caplog.records)) == (3, 2)
+
+
+async def test_a_loop_ends_when_it_is_cancelled() -> None:
+    begun = asyncio.Event()
+
+    async def work() -> None:
+        begun.set()
+        await asyncio.Event().wait()
+
+    task = keep_running(work, "work")
+    await begun.wait()
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+async def test_a_task_that_is_cancelled_ends_only_with_its_thread() -> None:
+    may_end = threading.Event()
+    task = asyncio.create_task(finish_in_thread(lambda: may_end.wait(30)))
+    await asyncio.sleep(0)
+    task.cancel()
+    ended, _ = await asyncio.wait((task,), timeout=0.05)
+    may_end.set()
+    assert not ended
+    with pytest.raises(asyncio.CancelledError):
+        await task

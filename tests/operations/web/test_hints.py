@@ -1,0 +1,108 @@
+"""A real browser uses the node's hints: early subresources and a prefetched next page."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from tests.operations.web.browser import NEAR, find_key_digest, open_browser
+from tests.support.node_process import DEADLINE_S, request, served, wait_until
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin, build_response
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from playwright.async_api import Browser, Page
+
+    from tests.support.node_process import ServedNode
+
+pytestmark = pytest.mark.slow
+
+AGENT = "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
+THINKS_S = 0.5
+PAGE = b"<!doctype html><link rel=stylesheet href=/a.css><a id=next href=/next>next</a>"
+CONFIGURATION = """
+[[site]]
+hosts = ["*"]
+origins = ["http://127.0.0.1:{port}"]
+early_hints = true
+speculation_rules = true
+
+[site.key]
+scheme = false
+"""
+EARLY = """performance.getEntriesByType('resource')
+    .filter(each => each.initiatorType === 'early-hints').length"""
+DELIVERY = "performance.getEntriesByType('navigation')[0].deliveryType"
+
+
+@pytest.fixture
+def origin() -> Any:
+    def respond_slowly(requested: RecordedRequest) -> None:
+        time.sleep(THINKS_S)  # Simulate origin think time, during which the hinted resources load.
+        requested.send(
+            build_response(PAGE, b"Content-Type: text/html", b"Cache-Control: s-maxage=1")
+        )
+
+    with RecordingOrigin() as running:
+        running.responses[b"/page"] = respond_slowly
+        for path, kind in ((b"/next", b"text/html"), (b"/a.css", b"text/css")):
+            lines = (b"Content-Type: " + kind, b"Cache-Control: max-age=600")
+            running.responses[path] = build_response(b"a {}", *lines)
+        yield running
+
+
+async def _open_hinted(browser: Browser, node: ServedNode, url: str, headers: Any) -> Page:
+    """Return a page that fetched a hinted subresource while waiting for the document."""
+    while True:
+        # Refresh-ahead would keep such a popular page fresh, leaving no wait for hints.
+        assert request(node.edge, "PURGE", "/page", headers=headers)[0] == HTTPStatus.OK
+        page = await browser.new_page()  # Start with an empty browser cache.
+        await page.goto(url)
+        if await page.evaluate(EARLY):
+            return page
+
+
+@pytest.mark.needs("chromium")
+async def test_a_browser_uses_what_the_node_hints_at(
+    origin: RecordingOrigin, tmp_path: Path
+) -> None:
+    file = tmp_path / "neurocache.toml"
+    file.write_text(CONFIGURATION.format(port=origin.port))
+    with served(tmp_path, "--no-cluster", "--config", str(file)) as node:
+        headers = {"User-Agent": AGENT, "Host": f"localhost:{node.edge.port}"}
+
+        def knows_the_way() -> bool:
+            for visitor in (1, 2):
+                for path in ("/page", "/next"):
+                    client = f"127.0.1.{visitor}"
+                    status, *_ = request(node.edge, "GET", path, headers=headers, client=client)
+                    assert status == HTTPStatus.OK
+            rules = request(node.edge, "GET", "/.neurocache/next/%2Fpage", headers=headers)
+            return b"/next" in rules[2]
+
+        wait_until(knows_the_way, "the node knows where visitors go")
+        trust = f"--ignore-certificate-errors-spki-list={find_key_digest(node.edge)}"
+        async with open_browser(trust, NEAR, "--disable-quic") as browser:
+            url = f"https://localhost:{node.edge.port}"
+            token = (tmp_path / "data" / "token").read_text().strip()
+            purging = {**headers, "Authorization": f"Bearer {token}"}
+            async with asyncio.timeout(DEADLINE_S):
+                page = await _open_hinted(browser, node, f"{url}/page", purging)
+            async with page.expect_request(f"{url}/next") as prefetch:
+                await page.hover("#next")
+            await (await prefetch.value).response()
+            await page.click("#next")
+            await page.wait_for_url(f"{url}/next")
+            assert await page.evaluate(DELIVERY) == "navigational-prefetch"
+
+        def counts() -> dict[str, int]:
+            found: dict[str, int] = node.get_json("/api/v1/prediction")[1]["hints"]
+            return found
+
+        wait_until(lambda: counts()["used"] == 1, "the next page was one of those named")
+        assert counts()["early"] >= 1

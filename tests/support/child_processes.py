@@ -1,0 +1,94 @@
+"""A pytest plugin that watches the processes that tests start.
+
+If a node crashes, the test fails even if its assertions hold. Every failure report includes the
+standard error of the nodes. A test of `make test` also fails if it runs a program that a new host
+may lack.
+
+The plugin wraps `subprocess.Popen`, so that it covers every fixture and `neuro.testbed` as well.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Generator, Iterator
+from pathlib import Path
+from typing import Any, TextIO
+
+import pytest
+
+from tests.support.failure_report import TAIL_LINE_COUNT, describe_process, read_tail
+from tests.support.programs import BASE_PROGRAMS
+
+CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
+
+_nodes: dict[subprocess.Popen[Any], TextIO | None] = {}
+"""Each node's log file, or None if its standard error is inherited or is a pipe.
+
+The files stay open, because a fixture may delete its directory before the report is made.
+"""
+_undeclared_programs: set[str] = set()
+log_directories: set[Path] = set()
+"""Directories other than `tmp_path` in which `up` or `test start` keeps the logs of its nodes."""
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _watch_child_processes() -> Iterator[None]:
+    start = subprocess.Popen.__init__
+
+    def start_and_record(process: Any, args: Any, *rest: Any, **options: Any) -> None:
+        start(process, args, *rest, **options)
+        command = args if isinstance(args, list | tuple) else os.fsdecode(args).split()
+        program = Path(os.fsdecode(command[0]))
+        if program.name not in BASE_PROGRAMS and not program.is_relative_to(sys.prefix):
+            _undeclared_programs.add(program.name)
+        if "serve" in command:
+            name = getattr(options.get("stderr"), "name", None)
+            _nodes[process] = Path(name).open(errors="replace") if isinstance(name, str) else None  # noqa: SIM115
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(subprocess.Popen, "__init__", start_and_record)
+        yield
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Fail the test after a crash or an undeclared program, and add the logs to a failure."""
+    report = yield
+    if report.when == "teardown" and report.passed and (faults := list(_find_faults(item))):
+        report.outcome, report.longrepr = "failed", "\n".join(faults)
+    if report.failed and (logs := "\n".join(_describe_nodes(item))):
+        report.sections.append(("Captured stderr of nodes", logs))
+    if report.when == "teardown":
+        _undeclared_programs.clear()
+        for process in [process for process in _nodes if process.poll() is not None]:
+            if log := _nodes.pop(process):
+                log.close()
+    return report
+
+
+def _find_faults(item: pytest.Item) -> Iterator[str]:
+    for process in _nodes:
+        if (number := -(process.poll() or 0)) in CRASH_SIGNALS:
+            yield f"the node with PID {process.pid} crashed with {signal.Signals(number).name}"
+    if not item.get_closest_marker("extended"):
+        for program in sorted(_undeclared_programs):
+            yield f'the test runs a system program: add @pytest.mark.needs("{program}")'
+
+
+def _describe_nodes(item: pytest.Item) -> Iterator[str]:
+    for process, log in _nodes.items():
+        yield f"the node with PID {process.pid} {describe_process(process)}"
+        if log:
+            log.seek(0)
+            yield from log.read().splitlines()[-TAIL_LINE_COUNT:]
+    # Nodes that another process has started are known only by their logs.
+    tmp_path = getattr(item, "funcargs", {}).get("tmp_path")
+    for directory in filter(None, (tmp_path, *log_directories)):
+        for log in sorted(directory.rglob("node*.log")):
+            yield str(log)
+            yield from read_tail(log)

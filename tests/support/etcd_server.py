@@ -1,0 +1,119 @@
+"""Runs Debian's etcd for tests, with fault injection. All waits poll with a deadline."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+from tests.support.ports import reserve_port
+from tests.support.programs import find_program
+
+DEADLINE_S = 30.0
+
+
+class EtcdServer:
+    """A single-member etcd cluster whose data survives restarts."""
+
+    def __init__(self, directory: Path, *args: str, scheme: str = "http") -> None:
+        self.port = reserve_port()
+        self._peer_port = reserve_port()
+        self._directory = directory
+        self._scheme = scheme
+        self._words = args
+        self._process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.port}"
+
+    @property
+    def url(self) -> str:
+        """The value for `cluster.control_plane`."""
+        return f"etcd://{self.address}"
+
+    @property
+    def is_running(self) -> bool:
+        return self._process is not None
+
+    def start(self) -> None:
+        """Start etcd and wait until it responds."""
+        program = find_program("etcd")
+        assert program is not None
+        self._directory.mkdir(parents=True, exist_ok=True)
+        client, peer = f"{self._scheme}://{self.address}", f"http://127.0.0.1:{self._peer_port}"
+        with (self._directory / "log").open("ab") as log:
+            self._process = subprocess.Popen(
+                [
+                    *(program, "--name", "one", "--data-dir", str(self._directory / "data")),
+                    *("--listen-client-urls", client, "--advertise-client-urls", client),
+                    *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+                    *("--initial-cluster", f"one={peer}", "--unsafe-no-fsync", "--logger", "zap"),
+                    *self._words,
+                ],
+                stdout=log,
+                stderr=log,
+            )
+        deadline = time.monotonic() + DEADLINE_S
+        while b"serving client traffic" not in self._new_log():
+            assert self._process.poll() is None, self._new_log().decode()
+            assert time.monotonic() < deadline, "etcd does not respond"
+            time.sleep(0.02)
+
+    def _new_log(self) -> bytes:
+        """Return the log of the current process, which starts with its listeners."""
+        text = (self._directory / "log").read_bytes()
+        return text[max(0, text.rfind(b'"configuring peer listeners')) :]
+
+    def pause(self) -> None:
+        """Pause etcd and wait until it has stopped. On a busy host it may keep responding briefly."""
+        assert self._process is not None
+        self._signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED)
+
+    def resume(self) -> None:
+        self._signal(signal.SIGCONT)
+
+    def kill(self) -> None:
+        """Kill etcd if it is running."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+            self._process = None
+
+    def save(self, place: Path) -> None:
+        """Copy the data directory of the stopped member."""
+        shutil.copytree(self._directory / "data", place)
+
+    def restore(self, place: Path) -> None:
+        """Restore a saved data directory, as from a backup."""
+        shutil.rmtree(self._directory / "data")
+        shutil.copytree(place, self._directory / "data")
+
+    def _signal(self, number: signal.Signals) -> None:
+        assert self._process is not None
+        self._process.send_signal(number)
+
+    def control(self, *args: str) -> str:
+        """Run `etcdctl` and return its output."""
+        program = find_program("etcdctl")
+        assert program is not None
+        done = subprocess.run(
+            [program, "--endpoints", self.address, *args],
+            env={"ETCDCTL_API": "3"},
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def revision(self) -> int:
+        """Return the current revision."""
+        status = json.loads(self.control("endpoint", "status", "--write-out", "json"))
+        return int(status[0]["Status"]["header"]["revision"])

@@ -1,0 +1,19 @@
+"""Runs `explain` on an in-process edge."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from neuro.explain.query_parser import parse_explain_query
+
+URL = "http://site.test"
+
+
+def explain(edge: Any, target: bytes, *lines: bytes, method: bytes = b"GET") -> Any:
+    pairs = [line.split(b": ", 1) for line in lines]
+    document: dict[str, Any] = {
+        "url": ("http://localhost" if target.startswith(b"/cache/") else URL) + target.decode(),
+        "method": method.decode(),
+        "headers": [[name.decode(), value.decode()] for name, value in pairs],
+    }
+    return edge.service.explainer.explain(parse_explain_query(**document))

@@ -1,0 +1,208 @@
+"""Runs a real `neurocache serve` subprocess in front of a small origin.
+
+Both use ports chosen by the kernel. All waits poll with a deadline.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+from neuro.util.units import Address, parse_address
+from tests.support.program import SOURCES
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin
+
+if TYPE_CHECKING:
+    import signal
+    from collections.abc import Callable, Iterator, Sequence
+    from pathlib import Path
+
+DEADLINE_S = 60.0
+"""An interpreter starts within seconds, or within 30 s on a busy host."""
+_POLL_S = 0.02
+_LAST_PATH = "/the-last-line-of-the-log"
+
+
+def wait_until(is_true: Callable[[], object], what: str) -> None:
+    """Wait until the condition holds, or fail the test with the message `what`."""
+    deadline = time.monotonic() + DEADLINE_S
+    while not is_true():
+        assert time.monotonic() < deadline, f"not within {DEADLINE_S:.0f} s: {what}"
+        time.sleep(_POLL_S)
+
+
+class ServedNode:
+    """One node process, whose JSON log is read from a file.
+
+    Args:
+        open_files: Open file limit; 0 inherits ours.
+        memory: Cache memory; empty uses the node's default.
+        launcher: Command prefix.
+        program: The source tree or the single binary.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        *args: str,
+        open_files: int = 0,
+        memory: str = "16MiB",
+        launcher: tuple[str, ...] = (),
+        program: Sequence[str] = SOURCES,
+    ) -> None:
+        self.log_file = directory / "log.jsonl"
+        self.output_file = directory / "output.txt"
+        command = [*launcher, *program, "serve"]
+        command += ["--memory", memory] if memory else []
+        command += ["--data", str(directory / "data"), "--set", "log.format=json", *args]
+        if "--edge" not in args:
+            command += ["--edge", "127.0.0.1:0"]
+        if "--admin" not in args:
+            command += ["--admin", "127.0.0.1:0"]
+        if not {"--peers", "--no-cluster", "--raft-bind"}.intersection(args):
+            command += ["--raft-bind", "127.0.0.1:0", "--client-bind", "127.0.0.1:0"]
+        if "--content-bind" not in args:
+            command += ["--content-bind", "127.0.0.1:0"]
+        if open_files:
+            command = ["prlimit", f"--nofile={open_files}:{open_files}", *command]
+        with self.log_file.open("wb") as log, self.output_file.open("wb") as output:
+            self.process = subprocess.Popen(
+                command, cwd=directory, env=clean_environment(), stdout=output, stderr=log
+            )
+        self.edge = self.admin = Address("127.0.0.1", 0)
+
+    def wait_until_ready(self) -> None:
+        """Wait until the node has logged its addresses and reports ready."""
+        wait_until(lambda: self.find("ready") or self.process.poll() is not None, "ready")
+        assert self.process.poll() is None, self.log_file.read_text()
+        line = self.find("ready")
+        assert line is not None
+        self.edge = parse_address(line["edge"])
+        self.admin = parse_address(line["admin"])
+        wait_until(lambda: self.get_json("/readyz")[0] == HTTPStatus.OK, "ready to serve")
+
+    def log(self) -> list[dict[str, Any]]:
+        """Return all complete log records so far."""
+        lines = self.log_file.read_text(encoding="utf-8").split("\n")[:-1]
+        return [json.loads(line) for line in lines if line.startswith("{")]
+
+    def find(self, event: str) -> dict[str, Any] | None:
+        """Return the first log record of an event, or None."""
+        return next((line for line in self.log() if line["event"] == event), None)
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal to the node."""
+        self.process.send_signal(number)
+
+    def wait(self) -> int:
+        """Wait for the node to exit and return its exit code."""
+        return self.process.wait(DEADLINE_S)
+
+    def get(self, path: str, *, admin: bool = False) -> tuple[int, dict[str, str], bytes]:
+        """Send a GET and return status, headers (with lowercase names) and body."""
+        return request(self.admin if admin else self.edge, "GET", path)
+
+    def read_metric(self, name: str) -> float:
+        """Return the sum of all samples of a metric, given without the `neurocache_` prefix."""
+        text = self.get("/metrics", admin=True)[2].decode()
+        values = re.findall(rf"^neurocache_{name}(?:\{{.*\}})? (\S+)$", text, re.MULTILINE)
+        assert values, f"the node has no metric {name}"
+        return sum(map(float, values))
+
+    def get_json(self, path: str) -> tuple[int, Any]:
+        """Return the status and JSON body of an admin API request."""
+        status, _, body = self.get(path, admin=True)
+        return status, json.loads(body)
+
+
+def request(
+    address: Address,
+    method: str,
+    path: str,
+    body: bytes | None = None,
+    headers: dict[str, str] | None = None,
+    *,
+    client: str = "",
+) -> tuple[int, dict[str, str], bytes]:
+    """Send one request on a new connection. `client` is the local source address."""
+    source = (client, 0) if client else None
+    connection = http.client.HTTPConnection(
+        address.host, address.port, timeout=DEADLINE_S, source_address=source
+    )
+    try:
+        connection.request(method, path, body, headers or {})
+        response = connection.getresponse()
+        response_headers = {name.lower(): value for name, value in response.getheaders()}
+        return response.status, response_headers, response.read()
+    finally:
+        connection.close()
+
+
+def read_nginx_log(file: Path, port: int) -> list[str]:
+    """Return the access log lines of all requests that nginx has served.
+
+    nginx logs after sending a response, so this first sends one more request to its single process.
+    """
+    request(Address("127.0.0.1", port), "GET", _LAST_PATH)
+    return [line for line in file.read_text().splitlines() if _LAST_PATH not in line]
+
+
+def clean_environment() -> dict[str, str]:
+    """Return the environment without NeuroCache settings."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("NEUROCACHE")}
+
+
+@contextlib.contextmanager
+def served(directory: Path, *args: str, **options: Any) -> Iterator[ServedNode]:
+    """Yield a ready node, and kill it afterwards if it is still running."""
+    node = ServedNode(directory, *args, **options)
+    try:
+        node.wait_until_ready()
+        yield node
+    finally:
+        if node.process.poll() is None:
+            node.process.kill()
+        node.process.wait()
+
+
+def running_origin(ttl_s: int = 60) -> RecordingOrigin:
+    """Start an origin whose paths are cacheable, except `/slow`, which it holds in mid-body."""
+    origin = RecordingOrigin()
+
+    def respond_slowly(request: RecordedRequest) -> None:
+        request.send(b"HTTP/1.1 200 OK\r\nContent-Length: 20\r\n\r\nfirst half")
+        origin.hold()
+        request.send(b"other half")
+
+    cache_control = b"Cache-Control: max-age=%d" % ttl_s
+    origin.default = lambda request: request.respond(b"hello from the origin", cache_control)
+    origin.responses[b"/slow"] = respond_slowly
+    return origin
+
+
+def start_ctl(node: ServedNode, *args: str) -> subprocess.Popen[str]:
+    command = [
+        sys.executable,
+        "-m",
+        "neuro.cli.main",
+        "ctl",
+        *args,
+        "--timeout=60s",
+        "--admin",
+        str(node.admin),
+    ]
+    return subprocess.Popen(
+        command,
+        env=clean_environment(),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )

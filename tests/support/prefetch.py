@@ -1,0 +1,66 @@
+"""Settings, clients and a fixed predictor for tests that trigger background requests."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from neuro.engine.settings import PredictionSettings, PrefetchParameters
+from neuro.learning.prefetch.predictors.online_predictor import Candidate
+
+AGENT = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
+TTL_S = 1
+GENEROUS = PredictionSettings(PrefetchParameters(extra_requests=1.0, wasted_bytes=1.0))
+
+
+async def request_many(edge: Any, address: str, targets: list[bytes], rounds: int) -> None:
+    """Pipeline all requests from one client on one connection."""
+    reader, writer = await asyncio.open_connection(
+        "127.0.0.1", edge.service.port, local_addr=(address, 0)
+    )
+    request = b"GET %b HTTP/1.1\r\nHost: site.test\r\n" + AGENT + b"\r\n\r\n"
+    last = request.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
+
+    async def read() -> None:
+        while await reader.read(1 << 20):
+            pass
+
+    reading = asyncio.create_task(read())
+    for _ in range(rounds):
+        for target in targets:
+            writer.write(request % target)
+        await writer.drain()
+    writer.write(last % targets[0])
+    await reading
+    writer.close()
+
+
+class Certain:
+    """Fake predictor that is confident without the hours of traffic that the real one needs."""
+
+    def __init__(self) -> None:
+        self.last: dict[int, str] = {}
+
+    def observe(self, client: int, url: str, *_: Any) -> None:
+        self.last[client] = url
+
+    def candidates(self, client: int, _: float) -> list[Candidate]:
+        is_start = self.last[client].endswith("/start")
+        return [Candidate("http://site.test/next", 0.98, 4, "rule")] if is_start else []
+
+    def set_horizon(self, _: float) -> None:
+        pass
+
+    def learn(self, _: int) -> bool:
+        return False
+
+    def report(self) -> dict[str, Any]:
+        return {"evaluated": len(self.last), "experts": []}
+
+
+OWN = (b"neurocache-purpose", b"prefetch")
+
+
+async def refresh(edge: Any, key: bytes) -> Any:
+    """Run a refresh-ahead request and return its outcome."""
+    return await asyncio.wait_for(edge.service.prediction._fetcher.revalidate(key), 30)

@@ -1,0 +1,24 @@
+"""Locates the program under test: the source tree or the single binary."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.repository import ROOT
+
+SOURCES = (sys.executable, "-m", "neuro.cli.main")
+ONE_FILE = ROOT / "dist" / "neurocache"
+
+
+def find_single_binary() -> Path:
+    """Return the single binary that `make` built, or skip the test. The CI gate builds it first."""
+    if not ONE_FILE.exists():
+        text = f"there is no `{ONE_FILE}`: run `make`"
+        if os.environ.get("NEUROCACHE_REQUIRE_ALL") == "1":
+            pytest.fail(text, pytrace=False)
+        pytest.skip(text)
+    return ONE_FILE
