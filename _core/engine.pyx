@@ -74,7 +74,7 @@ cdef bytes packed_list(parts):
 cdef bytes packed_certificate(certificate, names):
     return (packed_list(packed_text(name.encode("ascii")) for name in names)
             + packed_text(certificate.chain_pem) + packed_text(certificate.key_pem)
-            + packed_text(certificate.staple) + packed_text(certificate.kind))
+            + packed_text(certificate.kind))
 
 
 cdef bytes packed_clients(clients):

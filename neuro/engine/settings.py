@@ -336,8 +336,6 @@ class Certificate:
     chain_pem: bytes
     """The leaf certificate followed by the intermediates, without the root."""
     key_pem: bytes = field(repr=False)
-    staple: bytes = field(default=b"", repr=False)
-    """OCSP response to staple, in DER format. Empty if there is none."""
     kind: bytes = field(default=b"", repr=False)
     """Identifier shared by certificates that OpenSSL either all accepts or all rejects. A caller
     that sets it must have verified that the key matches. The engine immediately test-loads only the

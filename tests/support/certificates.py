@@ -22,7 +22,6 @@ class Certificate:
     names: tuple[str, ...]
     chain_pem: bytes
     key_pem: bytes
-    staple: bytes = b""
     kind: bytes = b""
 
 

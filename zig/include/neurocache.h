@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 16u
+#define NC_ABI_VERSION 17u
 
 uint32_t nc_abi_version(void);
 

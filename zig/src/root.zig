@@ -3,7 +3,7 @@
 const builtin = @import("builtin");
 
 pub const panic = @import("panic.zig").panic;
-pub const abi_version: u32 = 16;
+pub const abi_version: u32 = 17;
 
 export fn nc_abi_version() u32 {
     return abi_version;

@@ -8,7 +8,6 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -282,26 +281,12 @@ def test_curl_takes_both_from_one_port(driver: EngineDriver, tmp_path: Path) -> 
 
 
 @pytest.mark.needs("openssl")
-@pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
-def test_ocsp_response_is_stapled_on_request(driver: EngineDriver, version: str) -> None:
-    unauthorized = b"0\x03\x0a\x01\x06"  # The shortest OCSP response.
-    driver.engine.set_certificates([replace(OWN, staple=unauthorized), OTHER])
-    for name, shown in ((HOST, "Status: unauthorized"), ("other.test", "no response sent")):
-        address = f"127.0.0.1:{driver.engine.port}"
-        args = ["-connect", address, "-servername", name, "-status", version]
-        done = subprocess.run(
-            ["openssl", "s_client", *args], input=b"Q", capture_output=True, check=False
-        )
-        assert shown in done.stdout.decode("latin-1")
-
-
-@pytest.mark.needs("openssl")
 @pytest.mark.parametrize("order", [1, -1])
 def test_of_rsa_and_ecdsa_a_client_gets_what_it_can_check(driver: EngineDriver, order: int) -> None:
     root = issue("root", is_authority=True)
     middle = issue("middle", root, is_authority=True)
     old = issue("rsa", middle, names=OWN.names, key=rsa.generate_private_key(65_537, 2_048))
-    second = Certificate(OWN.names, old.pem + middle.pem, old.key_pem(), b"0\x03\x0a\x01\x06")
+    second = Certificate(OWN.names, old.pem + middle.pem, old.key_pem())
     driver.engine.set_certificates([*[OWN, second][::order], OTHER])
     only_rsa = ("-tls1_2", "-cipher", "ECDHE-RSA-AES128-GCM-SHA256")
     for name, args, subject in (
@@ -312,13 +297,12 @@ def test_of_rsa_and_ecdsa_a_client_gets_what_it_can_check(driver: EngineDriver, 
         ("unknown.example", only_rsa, "rsa"),
         ("other.test", only_rsa, None),
     ):
-        place = ("-connect", f"127.0.0.1:{driver.engine.port}", "-servername", name, "-status")
+        place = ("-connect", f"127.0.0.1:{driver.engine.port}", "-servername", name)
         told = subprocess.run(
             ["openssl", "s_client", *place, *args], input=b"Q", capture_output=True, check=False
         ).stdout.decode("latin-1")
         chain = re.findall(r"\d s:CN ?= ?(\S+)", told)
         assert chain == {"rsa": ["rsa", "middle"], HOST: [HOST], None: []}[subject]
-        assert ("Status: unauthorized" in told) == (subject == "rsa")
 
 
 def test_proxy_protocol_header_precedes_the_handshake() -> None:

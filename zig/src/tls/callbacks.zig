@@ -1,5 +1,4 @@
-//! OpenSSL handshake callbacks: certificate selection (SNI), ALPN, OCSP stapling and session
-//! tickets.
+//! OpenSSL handshake callbacks: certificate selection (SNI), ALPN and session tickets.
 //!
 //! Tickets are encrypted as in RFC 5077 section 4. The callbacks run within an event loop iteration
 //! on the connection's thread, so they may read the current credentials table.
@@ -22,11 +21,6 @@ pub fn install(context: *c.SSL_CTX) void {
     c.SSL_CTX_set_client_hello_cb(context, chooseCertificate, null);
     c.SSL_CTX_set_alpn_select_cb(context, chooseProtocol, null);
     _ = c.SSL_CTX_set_tlsext_ticket_key_evp_cb(context, onTicketKey);
-    _ = c.SSL_CTX_callback_ctrl(
-        context,
-        c.SSL_CTRL_SET_TLSEXT_STATUS_REQ_CB,
-        @ptrCast(&stapleOcsp),
-    );
 }
 
 fn channelOf(ssl: ?*const c.SSL) *Channel {
@@ -67,19 +61,6 @@ fn offer(ssl: ?*c.SSL, choice: Choice) bool {
     _ = c.SSL_set_SSL_CTX(ssl, choice.first.open() orelse return false);
     const other = choice.other orelse return true;
     return ssl_operations.offerCertificateOf(ssl.?, other.open() orelse return false);
-}
-
-/// Staple the OCSP response of the chosen certificate. OpenSSL calls this if the client requests
-/// it.
-fn stapleOcsp(ssl: ?*c.SSL, _: ?*anyopaque) callconv(.c) c_int {
-    const shown = c.SSL_get_certificate(ssl);
-    for (channelOf(ssl).thread_state.credentials.certificates.all.items) |*one| {
-        if (one.staple.len == 0) continue;
-        if (c.SSL_CTX_get0_certificate(one.findContext() orelse continue) == shown) {
-            ssl_operations.staple(ssl.?, one.staple);
-        }
-    }
-    return c.SSL_TLSEXT_ERR_OK;
 }
 
 fn extensionOf(ssl: ?*c.SSL, kind: c_uint) []const u8 {

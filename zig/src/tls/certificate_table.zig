@@ -43,8 +43,6 @@ pub const Certificate = struct {
     /// The leaf and intermediate certificates, in PEM.
     chain: []const u8,
     key: []const u8,
-    /// The OCSP response to staple, in DER (RFC 6960), or empty.
-    staple: []const u8,
     /// OpenSSL's key type ID, for RSA or ECDSA.
     key_kind: c_int = 0,
     /// Null until first use.
@@ -102,10 +100,9 @@ const Index = struct {
             const names = try reader.texts(memory);
             const chain = try reader.text();
             const key = try reader.text();
-            const staple = try reader.text();
             const kind = try reader.text();
             const one = self.all.addOneAssumeCapacity();
-            one.* = .{ .names = names, .chain = chain, .key = key, .staple = staple };
+            one.* = .{ .names = names, .chain = chain, .key = key };
             if (former.findOwn(one)) |choice| {
                 one.takeOver(choice.first);
                 if (one.findContext() == null) {

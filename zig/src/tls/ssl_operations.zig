@@ -71,15 +71,6 @@ pub fn useVerifyStore(ssl: *c.SSL, store: *c.X509_STORE) bool {
     return c.SSL_ctrl(ssl, c.SSL_CTRL_SET_VERIFY_CERT_STORE, 1, store) == 1;
 }
 
-/// Staple an OCSP response to this handshake. It is skipped if out of memory, since clients can
-/// query the CA.
-pub fn staple(ssl: *c.SSL, response: []const u8) void {
-    const copy = c.CRYPTO_malloc(response.len, "staple", 0) orelse return;
-    @memcpy(@as([*]u8, @ptrCast(copy)), response);
-    // The connection frees `copy`.
-    _ = c.SSL_ctrl(ssl, c.SSL_CTRL_SET_TLSEXT_STATUS_REQ_OCSP_RESP, @intCast(response.len), copy);
-}
-
 /// Write to a nonblocking socket. Returns how many bytes were accepted, or null after an error. The
 /// next call must begin with the remaining bytes.
 pub fn write(ssl: *c.SSL, bytes: []const u8) ?usize {
