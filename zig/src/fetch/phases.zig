@@ -151,9 +151,12 @@ pub fn processEvents(context: *Context) void {
                     continue;
                 }
             }
-        } else if (if (is_present) exchange.miss else blob.miss) |found| {
-            consume(@ptrCast(@alignCast(found)), blob);
-            continue;
+        } else {
+            const owner = if (is_present) exchange.miss else blob.miss;
+            if (owner) |found| {
+                consume(@ptrCast(@alignCast(found)), blob);
+                continue;
+            }
         }
         request_events.sendToPython(loop, blob);
     }
