@@ -66,10 +66,11 @@ $(COMPILERS_STAMP): constraints.txt | $(PYTHON)
 	@$(PIP_INSTALL) ziglang setuptools Cython
 	@touch $@
 
+# This runs while the engine compiles, which takes longer and therefore gets priority.
 $(RUNTIME_STAMP): $(COMPILERS_STAMP)
 	@echo "setup: installing the node's packages"
 	@$(PYTHON) -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["dependencies"], sep="\n")' \
-		<pyproject.toml | $(PIP_INSTALL) --requirement /dev/stdin
+		<pyproject.toml | nice -n 5 $(PIP_INSTALL) --requirement /dev/stdin
 	@touch $@
 
 $(PROJECT_STAMP): $(RUNTIME_STAMP) | extensions

@@ -107,6 +107,9 @@ class BuildExtensions(build_ext):
         with ThreadPoolExecutor(1) as beside:
             if self.extensions:
                 self.archive = beside.submit(zig_archive.build_archive)
+                if IS_DRAFT:
+                    # Zig takes longest, so it gets priority. On Linux, this affects one thread.
+                    os.nice(5)
                 translate(self.extensions)
             super().run()
 
@@ -118,9 +121,11 @@ class BuildExtensions(build_ext):
 
     def build_extension(self, extension: Extension) -> None:
         """Compile one extension, and print the duration unless it was up to date."""
-        if extension.name == f"{PACKAGE}.{NATIVE_OWNER}":
-            link_archive(extension, self.archive.result())
         built = Path(self.get_ext_fullpath(extension.name))
+        if extension.name == f"{PACKAGE}.{NATIVE_OWNER}":
+            if IS_DRAFT and not built.exists():
+                self.compile_early(extension)
+            link_archive(extension, self.archive.result())
         draft_mark = zig_archive.OUT / f"{built.name}.draft"
         if IS_DRAFT:
             extension.extra_compile_args.append("-O0")
@@ -135,6 +140,16 @@ class BuildExtensions(build_ext):
         if duration_s > TOLD_S:
             name = extension.name.rpartition(".")[2]
             print(f"  compiled {name} in {duration_s:.0f} s", file=sys.stderr, flush=True)
+
+    def compile_early(self, extension: Extension) -> None:
+        """Replace the extension's C sources with draft objects, while Zig is still compiling."""
+        extension.extra_objects += self.compiler.compile(
+            extension.sources,
+            output_dir=self.build_temp,
+            include_dirs=extension.include_dirs,
+            extra_postargs=[*extension.extra_compile_args, "-O0"],
+        )
+        extension.sources = []
 
 
 def translate(modules: list[Extension]) -> None:
