@@ -93,6 +93,8 @@ def _find_address_errors(values: Values, *, format_error: Any) -> Iterator[str]:
     admin: Address = values["admin.bind"]
     extra_binds = [("edge.extra_binds", address) for address in values["edge.extra_binds"]]
     for path, address in (("edge.bind", edge), *extra_binds, ("admin.bind", admin)):
+        if path == "edge.extra_binds" and address.host == edge.host:
+            continue  # Any error is reported for `edge.bind`. Port 80 may only be implied by it.
         if not _is_numeric(address.host):
             yield format_error(
                 path, f"`{address.host}` is a host name; expected an IP address to listen on"

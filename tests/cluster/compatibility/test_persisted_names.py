@@ -37,7 +37,7 @@ CONSTANTS = {
     "peers.node_requests:PEER_HEADER": b"NeuroCache-Peer",
     "peers.node_requests:POPULAR_KEYS_PATH": b"/popular-keys",
     "peers.node_requests:ACCESS_LOG_PATH": b"/access-log",
-    "http.caching.cache_control:RULE_FIELD": b"neurocache-control",
+    "engine.http.caching.cache_control:RULE_FIELD": b"neurocache-control",
     # Join protocol
     "cluster.join.join_protocol:RESPONSE_CONTEXT": b"neurocache join response\x00",
     "cluster.join.join_token:PREFIX": "nc1_",
@@ -53,13 +53,13 @@ CONSTANTS = {
     "tls.session_tickets:_NAME": "tickets",
     "server.reports.site_analytics:PREFIX": "analytics/",
     "rollout.revision_store:_PARTS": "config/part/",
-    "prefetch.model_sync:_KNOWN": "models/catalog/",
-    "prefetch.learned_data_erasure:_NAME": "models/erasures",
+    "learning.prefetch.model_sync:_KNOWN": "models/catalog/",
+    "learning.prefetch.learned_data_erasure:_NAME": "models/erasures",
     # Files in the data directory
     "overload.admission_registry:FILE_NAME": "baseline-latency",
     "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
-    "learning.agent:FILE_NAME": "policy.json",
-    "learning.agent:FORMAT": "neurocache-policy-1",
+    "learning.ppo.agent:FILE_NAME": "policy.json",
+    "learning.ppo.agent:FORMAT": "neurocache-policy-1",
     "server.reports.stats_sampler:FILE_NAME": "history",
     "server.auth_token_loader:TOKEN_NAME": "token",
     "cluster.service.raft_member_lifecycle:DIRECTORY_NAME": "raft",
@@ -72,12 +72,12 @@ CONSTANTS = {
     "config.revision:SAVED_FILE_NAME": "revision",
     "config.cache_sizing:ARENA_FILE_NAME": "arena",
     "purge.log:PURGE_LOG_NAME": "purges",
-    "prefetch.predictors.model_store:DIRECTORY_NAME": "models",
+    "learning.prefetch.predictors.model_store:DIRECTORY_NAME": "models",
     "cli.setup.join:_REDEEMED_FILE_NAME": "join-token-id",
-    "storage.data_format:FORMAT_FILE_NAME": "format",
+    "engine.storage.data_format:FORMAT_FILE_NAME": "format",
     # Format names
-    "storage.data_format:FORMAT": "neurocache-data-1",
-    "prefetch.predictors.model_card:CARD_NAME": "neurocache",
+    "engine.storage.data_format:FORMAT": "neurocache-data-1",
+    "learning.prefetch.predictors.model_card:CARD_NAME": "neurocache",
 }
 JOIN_FIELDS = {
     "cluster/join/join_server.py": (

@@ -53,7 +53,7 @@ SITES = {
     "redirect": make_rules("redirect", TEMPLATES[:3]),
     "moved": make_rules("redirect", tuple((pattern, "/new/$1") for pattern, _ in SPELLINGS)),
     "signed": f'[site.signed]\npaths = {PATTERNS}\n[[site.signed.key]]\nid = "k"\nfile = "key"',
-    "client": f'[[site.client]]\nagents = ["bot"]\naction = "deny"\ncounts = "all"\n'
+    "client": f'[[site.client]]\nuser_agents = ["bot"]\naction = "deny"\napplies_to = "all"\n'
     f"path = {PATTERNS}",
     "bypass": f'[[site.bypass]]\ncookies = ["session"]\npath = {PATTERNS}',
     "edited": '[[site.response_headers]]\npath = ["/up/*"]\nremove = ["Content-Type"]',

@@ -51,7 +51,7 @@ class Node:
 
 
 @pytest.mark.parametrize(
-    ("goal", "origin_work", "values"),
+    ("goal", "origin_cost", "values"),
     [
         ("latency", "normal", (100, 0.25, 10, 15)),
         ("hits", "low", (100, 0.1, 25, 38)),
@@ -59,8 +59,8 @@ class Node:
         ("bytes", "2", (0, 2, 1, 2)),
     ],
 )
-def test_presets_set_the_knobs(goal: Any, origin_work: str, values: tuple[float, ...]) -> None:
-    knobs = TuningController(PolicySettings(goal, origin_work), 0).knobs
+def test_presets_set_the_knobs(goal: Any, origin_cost: str, values: tuple[float, ...]) -> None:
+    knobs = TuningController(PolicySettings(goal, origin_cost), 0).knobs
     names = ("eviction_goal", "origin_cost", "extra_requests", "wasted_bytes")
     assert tuple(knobs[name] for name in names) == values
 
