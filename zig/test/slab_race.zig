@@ -239,7 +239,7 @@ test "eight threads never see a byte of another object" {
     for (&threads) |*thread| thread.join();
     var stats: slab_api.stats.SlabStats = undefined;
     slab_api.stats.read(slab, &stats);
-    std.debug.print(
+    errdefer std.debug.print(
         "{d} hits, {d} fills, {d} followed, {d} refused, {d} evictions, {d} pages moved, {d} " ++
             "relocated\n",
         .{
