@@ -14,6 +14,7 @@ PYTHON := $(BIN)/python
 # import, and only 1/10 of the files are ever imported.
 PIP_INSTALL := flock $(VENV) $(PYTHON) -m pip install --quiet --no-compile --constraint constraints.txt
 # Packages are installed in stages, so that compilation starts early and `make serve` installs little.
+ZIG_STAMP := $(VENV)/.neurocache-zig
 COMPILERS_STAMP := $(VENV)/.neurocache-compilers
 RUNTIME_STAMP := $(VENV)/.neurocache-runtime
 PROJECT_STAMP := $(VENV)/.neurocache-project
@@ -35,7 +36,7 @@ NAME :=
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program full deb image release help setup build native extensions libraries dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-zig-bench test-race test-python test-python-extended check check-pythons bench sim soak freeze docs clean
+.PHONY: program full deb image release help setup build native extensions bindings archive libraries dashboard tools serve test test-extended test-all test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-zig-bench test-race test-python test-python-extended check check-pythons bench sim soak freeze docs clean
 
 program: freeze ## build the single binary dist/neurocache (default target)
 	@$(PYTHON) packaging/single_binary.py
@@ -61,9 +62,14 @@ $(PYTHON):
 	@packaging/make_venv.sh $(VENV)
 
 # Do not depend on pyproject.toml: it changes often, and constraints.txt pins all of its packages.
-$(COMPILERS_STAMP): constraints.txt | $(PYTHON)
-	@echo "setup: installing Zig and Cython"
-	@$(PIP_INSTALL) ziglang setuptools Cython
+$(ZIG_STAMP): constraints.txt | $(PYTHON)
+	@echo "setup: installing Zig"
+	@$(PIP_INSTALL) ziglang
+	@touch $@
+
+$(COMPILERS_STAMP): $(ZIG_STAMP)
+	@echo "setup: installing Cython"
+	@$(PIP_INSTALL) setuptools Cython
 	@touch $@
 
 # This runs while the engine compiles, which takes longer and therefore gets priority.
@@ -73,9 +79,9 @@ $(RUNTIME_STAMP): $(COMPILERS_STAMP)
 		<pyproject.toml | nice -n 5 $(PIP_INSTALL) --requirement /dev/stdin
 	@touch $@
 
-$(PROJECT_STAMP): $(RUNTIME_STAMP) | extensions
+$(PROJECT_STAMP): $(RUNTIME_STAMP)
 	@echo "setup: installing $(BIN)/neurocache"
-	@PYTHONWARNINGS=ignore $(PIP_INSTALL) --no-deps --no-build-isolation --editable .
+	@NEUROCACHE_SKIP_EXTENSIONS=1 PYTHONWARNINGS=ignore $(PIP_INSTALL) --no-deps --no-build-isolation --editable .
 	@touch $@
 
 $(NODE_STAMP): $(RUNTIME_STAMP)
@@ -95,6 +101,10 @@ native: extensions $(PROJECT_STAMP)
 extensions: $(COMPILERS_STAMP) libraries
 	@$(PYTHON) setup.py -q build_ext --inplace
 
+# Early stages of `extensions`. `make serve` starts them first, because they take longest.
+bindings archive: $(ZIG_STAMP) libraries
+	@$(PYTHON) build/zig_archive.py $@ >/dev/null
+
 libraries: | $(PYTHON)
 	@$(PYTHON) build/protocol_libraries.py >/dev/null
 
@@ -106,7 +116,8 @@ tools: build $(TOOLS_STAMP)
 
 # Do not delay the first start for the dashboard. If it is missing, the demo builds it in the background.
 serve: $(if $(wildcard neuro/admin/static/sources.txt),dashboard) ## run a node in front of the bundled demo site; stop with Ctrl-C
-	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=2 native
+	@$(MAKE) --no-print-directory --jobs=2 bindings
+	@NEUROCACHE_DRAFT=1 $(MAKE) --no-print-directory --jobs=3 archive native
 	@exec $(PYTHON) packaging/demo/serve.py $(SERVE_ARGS)
 
 test: ## build, then run the unit tests, the Zig tests and an end-to-end test of every feature except ACME

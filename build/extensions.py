@@ -81,6 +81,8 @@ def stage_declarations() -> Path:
 
 def extension_modules() -> list[Extension]:
     """Return an `Extension` named `neuro._core.<stem>` for each _core/*.pyx, before cythonizing."""
+    if os.environ.get("NEUROCACHE_SKIP_EXTENSIONS") == "1":
+        return []  # The Makefile installs the project while another job builds the extensions.
     return [_extension(file) for file in sorted(CORE.glob("*.pyx"))]
 
 

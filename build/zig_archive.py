@@ -3,8 +3,8 @@
 The archive is compiled without `zig build`, whose build runner would delay the first `make serve`.
 Tests, checks and tools are steps of zig/build.zig.
 
-Usage: `python build/zig_archive.py archive`, or `python build/zig_archive.py STEP [OPTION...]` to
-run `zig build` with the pinned compiler and with its output in build/out.
+Usage: `python build/zig_archive.py archive|bindings`. Any other arguments, such as `test`, run
+`zig build` with the pinned compiler and with its output in build/out.
 """
 
 from __future__ import annotations
@@ -136,6 +136,7 @@ def translate_modules(root: Path, directory: Path) -> list[str]:
     Raises:
         subprocess.CalledProcessError: Translation failed; the errors are on stderr.
     """
+    directory.mkdir(parents=True, exist_ok=True)
     bindings = directory / "c.zig"
     include = protocol_libraries.library_folder() / "include"
     with bindings.open("wb") as output:
@@ -181,6 +182,9 @@ def main(arguments: Sequence[str]) -> None:
     try:
         if list(arguments) == ["archive"]:
             print(build_archive().relative_to(ROOT))
+        elif list(arguments) == ["bindings"]:
+            # Fills Zig's cache, from which the archive then takes the translation.
+            translate_modules(SOURCES / "root.zig", OUT / "native")
         else:
             run_zig(
                 *("build", "--build-file", "zig/build.zig", "--prefix", str(OUT)),
