@@ -35,7 +35,8 @@ pytest_plugins = (
     "tests.support.child_processes",
 )
 STARTS_PROCESSES = (
-    r"tests\.(soak|support\.(node_process|cluster_processes|\w+_cluster))|import subprocess"
+    r"import subprocess|tests\.soak|tests\.support\.(admin_node|attack_target|balancer|etcd_server"
+    r"|cluster_processes|nginx|node_process|pebble|program|(peer|revision|sharing)_cluster)\b"
 )
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are applied if the file name contains them."""

@@ -140,8 +140,8 @@ class Worker:
         self._start_s = time.monotonic()
         self._warm_until_s = self._start_s + job.warm_s
         self._end_s = self._warm_until_s + job.duration_s
-        self._requests = enumerate(itertools.cycle(job.order) if job.is_looping else job.order)
-        self._sent = 0
+        self._requests = itertools.cycle(job.order) if job.is_looping else iter(job.order)
+        self._taken = self._sent = 0
 
     async def run(self, on_progress: Callable[[int, int], None] = lambda *_: None) -> JobResult:
         """Send the requests, and pass the response and failure counts to `on_progress`."""
@@ -172,10 +172,10 @@ class Worker:
         deadline_s = self._end_s + (job.timeout_s if job.rate_per_s else 0.0)
         connection = await self._connect(number)
         while connection and (now_s := time.monotonic()) < deadline_s:
-            if (scheduled := next(self._requests, None)) is None:
+            if (index := next(self._requests, None)) is None:
                 break
-            position, index = scheduled
-            due_s = self._start_s + position / job.rate_per_s if job.rate_per_s else now_s
+            due_s = self._start_s + self._taken / job.rate_per_s if job.rate_per_s else now_s
+            self._taken += 1
             if due_s >= self._end_s:
                 break
             is_measured = due_s >= self._warm_until_s
@@ -211,7 +211,8 @@ class Worker:
                     self._connections[number] = connection
                     return connection
             self._targets[target].refused_connections += 1
-            if time.monotonic() >= self._end_s:
+            is_exhausted = not job.is_looping and self._taken == len(job.order)
+            if is_exhausted or time.monotonic() >= self._end_s:
                 return None
             await asyncio.sleep(_RECONNECT_S)
 

@@ -160,6 +160,12 @@ def test_a_cut_response_is_a_failure_and_the_next_connection_is_tried() -> None:
     assert found.failed["broken"] > 1
 
 
+def test_trace_ends_with_its_last_request_although_a_node_is_down() -> None:
+    with serving_response(RESPONSE) as port:
+        found = run(Job([port, reserve_port()], [REQUEST], [0] * 3, 3_600, connections=2))
+    assert [target.responses for target in found.targets] == [3, 0]
+
+
 def test_silence_is_a_timeout() -> None:
     def say_nothing(connection: socket.socket) -> None:
         connection.recv(1_000)
