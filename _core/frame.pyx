@@ -149,6 +149,8 @@ cdef int check_msgpack_items(bytes payload) except -1:
         elif 0x90 <= tag <= 0x9F or tag in (0xDC, 0xDD):
             count = unpacker.read_array_header()
             unread_values += count
+        elif 0xC7 <= tag <= 0xC9 or 0xD4 <= tag <= 0xD8:  # Extension types are slow to build.
+            raise malformed("type_unsupported")
         else:
             unpacker.skip()
             continue
@@ -160,12 +162,18 @@ cdef int check_msgpack_items(bytes payload) except -1:
 
 cdef int check_json_items(bytes payload) except -1:
     """Enforce the item limit without building values, by counting punctuation outside strings."""
-    unescaped = payload.replace(b"\\\\", b"").replace(b'\\"', b"")
-    # An item has at most 4 quotation marks: around its key and its value.
-    syntax = b"".join(unescaped.split(b'"', 4 * ITEM_LIMIT)[::2])
-    opened = syntax.count(b"[") + syntax.count(b"{")
-    empty = syntax.count(b"[]") + syntax.count(b"{}")
-    if syntax.count(b",") + opened - empty > ITEM_LIMIT:
+    cdef Py_ssize_t items = 0
+    cdef bint is_quoted = False, is_escaped = False
+    cdef uint8_t byte, previous = 0
+    for byte in payload:
+        if is_quoted:
+            is_quoted = is_escaped or byte != c'"'
+            is_escaped = not is_escaped and byte == c"\\"
+        elif byte > c" ":
+            is_quoted = byte == c'"'
+            items += previous in b",[{" and byte not in b"]}"
+            previous = byte
+    if items > ITEM_LIMIT:
         raise malformed("too_many_items")
     return 0
 

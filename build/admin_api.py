@@ -127,7 +127,8 @@ def _render_schema(name: str, schema: Schema) -> list[str]:
 
 def _link_types(typescript: str) -> str:
     """Turn a TypeScript type into Markdown for a table cell, with links to the named schemas."""
-    text = re.sub(r"Record<string, (.*)>", r"map of \1", typescript).replace("unknown", "any")
+    text = re.sub(r"Record<string, (.*)>", r"map of \1", typescript)
+    text = re.sub(r'(?<!")\bunknown\b', "any", text)
     text = text.replace(" | ", " or ").replace('"', "`").replace("``", "empty")
     text = text.replace("[", "\\[").replace("]", "\\]")
     return re.sub(r"\b[A-Z]\w+", lambda name: f"[{name[0]}](#{name[0].lower()})", text)

@@ -170,6 +170,8 @@ class AdminRoute(APIRoute):
         return require_token(request, tokens, subject, is_operator=self.access is not Access.PURGE)
 
     def _check_query(self, request: Request) -> None:
+        if not self.path.startswith("/api/"):
+            return  # Monitors add parameters to probes, to bypass caches.
         query = request.query_params
         _reject_unknown("parameter", query, [each.alias for each in self.dependant.query_params])
         for name in query:

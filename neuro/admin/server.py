@@ -22,7 +22,7 @@ from neuro.engine.http.bearer_auth import Tokens
 from neuro.util.fd_limits import cap_connections
 from neuro.util.listener import bind_listener
 from neuro.util.local_node_discovery import discovery_address
-from neuro.util.units import Address
+from neuro.util.units import Address, unmap_ipv4
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Generator
@@ -37,6 +37,8 @@ KEEP_ALIVE_S = 20
 """
 HEADER_TIMEOUT_S = 20
 """Timeout for reading request headers. uvicorn has none, and file descriptors are limited."""
+BODY_TIMEOUT_S = 20
+"""Timeout between two reads of a request body."""
 _BACKLOG = 32
 """Kept small: pending connections are accepted in a burst, and each uses a file descriptor before
 the excess can be closed.
@@ -49,7 +51,7 @@ count as local. Set explicitly so that no environment variable overrides it.
 
 
 class _Protocol(H11Protocol):
-    """uvicorn's HTTP/1.1 protocol with a request header timeout and a connection limit.
+    """uvicorn's HTTP/1.1 protocol with request timeouts and a connection limit.
 
     At the limit, the connection that has been idle longest is closed.
     """
@@ -60,6 +62,8 @@ class _Protocol(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        if self.client is not None:  # `_TRUSTED_PROXIES` must also match on a dual-stack socket.
+            self.client = (unmap_ipv4(self.client[0]), self.client[1])
         self._last_active_s = time.monotonic()
         self._deadline = self.loop.call_later(HEADER_TIMEOUT_S, transport.abort)
         if len(self.connections) > cap_connections(_CONNECTIONS_MAX, 32):
@@ -70,7 +74,9 @@ class _Protocol(H11Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether the connection has no response in progress."""
+        """Whether the connection is waiting for a request, or for the rest of one."""
+        if self.conn.their_state is h11.SEND_BODY:
+            return True
         return self.cycle is None or self.cycle.response_complete  # type: ignore[redundant-expr]
 
     def data_received(self, data: bytes) -> None:
@@ -78,6 +84,8 @@ class _Protocol(H11Protocol):
         super().data_received(data)
         if self.conn.their_state is not h11.IDLE:
             self._cancel_deadline()
+            if self.conn.their_state is h11.SEND_BODY:
+                self._deadline = self.loop.call_later(BODY_TIMEOUT_S, self.transport.abort)
         elif self._deadline is None:
             self._deadline = self.loop.call_later(HEADER_TIMEOUT_S, self.transport.abort)
 

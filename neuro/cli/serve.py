@@ -133,7 +133,7 @@ _SetOption = Annotated[
         metavar="KEY=VALUE",
         callback=_collect_assignments,
         help="Any setting by its configuration key, such as `log.format=json`. Repeat it for more "
-        "settings. It overrides the setting's own flag.",
+        "settings. It overrides the setting's own flag, and an earlier value for the same key.",
     ),
 ]
 

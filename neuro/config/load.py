@@ -420,6 +420,9 @@ def _add_sites(state: _LoadState, flags: Mapping[str, str], base: Path) -> None:
 
 
 def _check_variable_names(state: _LoadState, environ: Mapping[str, str]) -> None:
+    if (mode := environ.get("NEUROCACHE_TLS")) in ("acme", "auto", "off"):
+        hint = f"for `--tls {mode}`, set `NEUROCACHE_HTTPS`"
+        state.errors.append(f"environment: `NEUROCACHE_TLS` names the files of `ctl`; {hint}")
     for name in sorted(environ.keys() - KNOWN_VARIABLES):
         if not name.startswith(_ENVIRONMENT_PREFIX) or name == CONFIG_VARIABLE:
             continue

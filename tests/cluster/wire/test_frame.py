@@ -175,16 +175,25 @@ def test_punctuation_in_json_strings_does_not_count_as_items() -> None:
         (b"\x81\xa1a", b"\xdc\xff\xff" + b"\xe0" * 65_534, 30),
         (b"\x81\xa1a\xdd\x00\x10\x00\x00", b"\x90", 1 << 20),
         (b'{"a":"\\\\","b":[', b"{},", 1 << 20),
+        (b"{", b'"', 1 << 20),
+        (b"\x81\xa1a\xdc\xff\xff", b"\xd4\x01\x01", 65_535),
     ],
-    ids=["declared-arrays", "nested-arrays", "empty-arrays", "json-objects"],
+    ids=[
+        "declared-arrays",
+        "nested-arrays",
+        "empty-arrays",
+        "json-objects",
+        "quotes",
+        "extensions",
+    ],
 )
-def test_excess_items_are_rejected_before_they_are_allocated(
+def test_invalid_payload_is_rejected_before_its_items_are_allocated(
     start: bytes, repeated: bytes, count: int
 ) -> None:
     data = frame(start + repeated * count)
     tracemalloc.start()
     try:
-        with pytest.raises(FrameMalformed, match="too many items"):
+        with pytest.raises(FrameMalformed):
             read(data)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:

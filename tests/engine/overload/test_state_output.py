@@ -1,4 +1,4 @@
-"""The state of an origin in `neurocache ctl overload`."""
+"""The state of an origin in `neurocache ctl site overload`."""
 
 from typing import Any
 

@@ -78,7 +78,7 @@ async def test_size_is_limited_before_parsing(route: AdminRoute) -> None:
     await assert_rejected(route, "request body too large", 413, content=send_chunks())
 
 
-@for_each(ROUTES)
+@for_each(route for route in ROUTES if route.path.startswith("/api/"))
 async def test_unknown_repeated_or_invalid_parameters_are_rejected(route: AdminRoute) -> None:
     await assert_rejected(route, "unknown parameter `typo`", params={"typo": 1})
     operation = make_document(APP)["paths"][route.path][route.method.lower()]

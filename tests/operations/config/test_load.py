@@ -205,6 +205,12 @@ def test_paths_in_a_file_start_at_the_file(tmp_path: Path) -> None:
     assert loaded.config.node.data_dir == tmp_path / "here"
 
 
+def test_tls_mode_in_the_variable_of_ctl_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError) as caught:
+        load_config({}, {"NEUROCACHE_TLS": "acme"}, directory=tmp_path)
+    assert "NEUROCACHE_HTTPS" in str(vars(caught.value))
+
+
 def test_variables_of_kubernetes_the_build_and_ctl_are_not_options(tmp_path: Path) -> None:
     environ = {
         "NEUROCACHE_SERVICE_HOST": "10.0.0.1",
