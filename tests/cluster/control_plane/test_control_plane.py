@@ -344,8 +344,8 @@ async def test_challenge_response_is_on_a_quorum_when_published(
     async with running_cluster("raft", tmp_path) as group:
         known = []
         for node in (1, 2, 3):  # one of them leads
-            vault = secrets_of(group, node)
-            await ChallengeResponses(vault, NoEngine()).show(
+            secret_store = secrets_of(group, node)
+            await ChallengeResponses(secret_store, NoEngine()).show(
                 ChallengeResponse("a.test", f"token{node}", b"text")
             )
             name = f"acme-challenge/http/token{node}"

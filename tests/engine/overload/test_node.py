@@ -116,11 +116,11 @@ async def test_browser_retries_with_queue_and_js_cookies(site: OverloadedSite) -
 async def test_nodes_sharing_secrets_accept_each_others_queue_cookies(
     tmp_path: Path, edge: Edge
 ) -> None:
-    vault, nodes = (
+    secret_store, nodes = (
         LocalSecretStore(tmp_path),
         [QueueCookies(ManualClock()), QueueCookies(ManualClock())],
     )
-    rotators = [TicketKeys(vault, edge.service.tls, node.set_keys) for node in nodes]
+    rotators = [TicketKeys(secret_store, edge.service.tls, node.set_keys) for node in nodes]
     assert nodes[1].find_age_s(nodes[0].make()) is None
     for rotator in rotators:
         rotator.start()

@@ -64,8 +64,8 @@ def test_drill_all_three_hosts_are_lost_and_https_is_served_again(
     new_host: Callable[[], Host], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old, new = ([new_host() for _ in range(3)] for _ in range(2))
-    (vault := tmp_path / "vault").mkdir()
-    monkeypatch.chdir(vault)
+    (backups := tmp_path / "backups").mkdir()
+    monkeypatch.chdir(backups)
     with RecordingOrigin() as origin:
         serve_page(origin)
         port = old[0].edge.port
@@ -93,7 +93,7 @@ def test_drill_all_three_hosts_are_lost_and_https_is_served_again(
 
         for command in read_commands("Back up a cluster"):
             assert "ACME certificates: 1, KV keys: 1" in old[2].run(*command)
-        (backup,) = vault.iterdir()
+        (backup,) = backups.iterdir()
         assert backup.stat().st_mode & 0o777 == 0o600
         names = read_backup(backup).metadata.secrets.items("")
         assert {name.partition("/")[0] for name in names} == {"config", "account", "certificate"}

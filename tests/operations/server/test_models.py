@@ -36,21 +36,23 @@ class Files:
         return None if self.lost else self.known.get(name)
 
 
-def make_manager(directory: Path, vault: LocalSecretStore, files: Any, node: int) -> ModelSync:
-    return ModelSync(ModelStore(directory / str(node)), vault, files, lambda _: [], node)
+def make_manager(
+    directory: Path, secret_store: LocalSecretStore, files: Any, node: int
+) -> ModelSync:
+    return ModelSync(ModelStore(directory / str(node)), secret_store, files, lambda _: [], node)
 
 
 async def test_a_missing_or_corrupt_file_changes_nothing_but_a_log_line(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    vault, files, old, new = (
+    secret_store, files, old, new = (
         LocalSecretStore(tmp_path),
         Files(),
         make_model("/old"),
         make_model("/new"),
     )
-    giver = make_manager(tmp_path, vault, files, 1)
-    taker, folder = make_manager(tmp_path, vault, files, 2), ModelStore(tmp_path / "2")
+    giver = make_manager(tmp_path, secret_store, files, 1)
+    taker, folder = make_manager(tmp_path, secret_store, files, 2), ModelStore(tmp_path / "2")
     await giver.add(old, should_activate=True)
     giver.start()
     taker.start()
@@ -64,12 +66,12 @@ async def test_a_missing_or_corrupt_file_changes_nothing_but_a_log_line(
                 new, should_activate=True
             )  # The node leaves before any peer has the file.
             while not caplog.records:
-                vault._on_change()
+                secret_store._on_change()
                 await asyncio.sleep(0.01)
             assert "cannot download model" in (await taker.describe())["error"]
             assert folder.find_active() == hash_model(old)
             files.lost = False
-            vault._on_change()
+            secret_store._on_change()
             while folder.find_active() != hash_model(new):
                 await asyncio.sleep(0.01)
     finally:
@@ -97,14 +99,14 @@ async def test_the_cluster_remembers_its_models_and_the_way_back(tmp_path: Path)
 
 
 async def test_what_one_node_is_told_to_forget_all_forget_once(tmp_path: Path) -> None:
-    vault, forgotten = LocalSecretStore(tmp_path), dict[int, list[str]]()
+    secret_store, forgotten = LocalSecretStore(tmp_path), dict[int, list[str]]()
 
     def make_node(number: int) -> ErasureSync:
         async def forget(prefix: str) -> Forgotten:
             forgotten.setdefault(number, []).append(prefix)
             return {"forgotten": number}
 
-        return ErasureSync(vault, forget)
+        return ErasureSync(secret_store, forget)
 
     nodes = [make_node(1), make_node(2)]
     for node in nodes:
@@ -125,10 +127,10 @@ async def test_long_urls_never_keep_later_ones_from_being_forgotten(tmp_path: Pa
     async def forget(_: str) -> Forgotten:
         return {"forgotten": 0}
 
-    vault = LocalSecretStore(tmp_path)
-    forgetting = ErasureSync(vault, forget)
+    secret_store = LocalSecretStore(tmp_path)
+    forgetting = ErasureSync(secret_store, forget)
     for letter in "abcd":
         await forgetting.forget_urls("http://site/" + letter * 25_000)
-    (told,) = vault.items("models/erasures").values()
+    (told,) = secret_store.items("models/erasures").values()
     assert b"/ddd" in told
     assert len(told) <= SECRET_BYTES_MAX, "the cluster would permanently reject a larger value"

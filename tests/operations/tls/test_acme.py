@@ -53,9 +53,9 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
 
     monkeypatch.setattr(AcmeIssuer, "_get_client", find)
     config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault = LocalSecretStore(tmp_path)
-    proofs = ChallengeResponses(vault, NoEngine())
-    before = AcmeIssuer(config, ["a.test"], vault, proofs, lambda _: None)
+    secret_store = LocalSecretStore(tmp_path)
+    proofs = ChallengeResponses(secret_store, NoEngine())
+    before = AcmeIssuer(config, ["a.test"], secret_store, proofs, lambda _: None)
     before.start()
     async with asyncio.timeout(30):
         await server.is_requested.wait()
@@ -66,7 +66,7 @@ async def test_a_reload_does_not_lose_the_certificate_that_is_on_its_way(
         delivered.append(certificates)
         is_delivered.set()
 
-    after = AcmeIssuer(config, ["a.test"], vault, proofs, deliver, await before.retire())
+    after = AcmeIssuer(config, ["a.test"], secret_store, proofs, deliver, await before.retire())
     after.start()
     server.gate.set()
     async with asyncio.timeout(30):

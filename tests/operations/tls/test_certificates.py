@@ -338,11 +338,11 @@ async def test_a_key_is_replaced_twice_a_day_and_forgotten_a_day_later(
 async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) -> None:
     """Each time it would copy all certificates again."""
     for _ in ("the first start", "the next"):
-        engine, vault = KeyEngine(), LocalSecretStore(tmp_path)
+        engine, secret_store = KeyEngine(), LocalSecretStore(tmp_path)
         node = TicketKeys(LocalSecretStore(tmp_path), engine)
         node.install_initial()
         first = engine.keys
-        node.start(vault)
-        await wait_for(partial(vault.items, "tickets"))
+        node.start(secret_store)
+        await wait_for(partial(secret_store.items, "tickets"))
         await node.close()
         assert first and engine.keys is first

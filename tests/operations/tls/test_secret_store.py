@@ -44,20 +44,28 @@ async def test_a_restart_finds_the_certificate_of_every_host(tmp_path: Path, hos
 @pytest.mark.parametrize("server", ["acme.test", "10.0.0.1:14000", "[2001:db8::1]:14000"])
 async def test_an_account_has_a_place_forevery_server(tmp_path: Path, server: str) -> None:
     config = load_config({"https.acme_directory": f"https://{server}/directory"}, {}).config.https
-    vault = LocalSecretStore(tmp_path)
+    secret_store = LocalSecretStore(tmp_path)
     manager = AcmeIssuer(
-        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
+        config,
+        ["a.test"],
+        secret_store,
+        ChallengeResponses(secret_store, NoEngine()),
+        lambda _: None,
     )
-    await vault.put(f"account/{manager._server_key}", b"key")
-    assert len(vault.items("account/")) == 1
+    await secret_store.put(f"account/{manager._server_key}", b"key")
+    assert len(secret_store.items("account/")) == 1
 
 
 async def test_corrupt_certificate_is_requested_again(tmp_path: Path) -> None:
     config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault = LocalSecretStore(tmp_path)
-    await vault.put("certificate/127.0.0.1-1/a.test", b"-----BEGIN PRIVATE KEY-----")
+    secret_store = LocalSecretStore(tmp_path)
+    await secret_store.put("certificate/127.0.0.1-1/a.test", b"-----BEGIN PRIVATE KEY-----")
     manager = AcmeIssuer(
-        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
+        config,
+        ["a.test"],
+        secret_store,
+        ChallengeResponses(secret_store, NoEngine()),
+        lambda _: None,
     )
     manager.start()
     (state,) = manager.describe()
@@ -67,11 +75,11 @@ async def test_corrupt_certificate_is_requested_again(tmp_path: Path) -> None:
 
 async def test_what_is_read_ahead_is_handed_over_by_the_start(tmp_path: Path) -> None:
     config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault, one = LocalSecretStore(tmp_path), issue("a", names=("a.test",))
-    await vault.put("certificate/127.0.0.1-1/a.test", one.pem + one.key_pem())
+    secret_store, one = LocalSecretStore(tmp_path), issue("a", names=("a.test",))
+    await secret_store.put("certificate/127.0.0.1-1/a.test", one.pem + one.key_pem())
     given: list[ServerCertificate] = []
     manager = AcmeIssuer(
-        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), given.extend
+        config, ["a.test"], secret_store, ChallengeResponses(secret_store, NoEngine()), given.extend
     )
     await manager.preload()
     assert manager.describe()[0]["has_certificate"] and not given
@@ -98,17 +106,19 @@ async def test_nodes_share_the_acme_backoff(
 
     monkeypatch.setattr(AcmeIssuer, "_get_client", refuse)
     config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault, other = LocalSecretStore(tmp_path), OthersTurn(tmp_path)
-    other._values, other._on_change = vault._values, vault._on_change
+    secret_store, other = LocalSecretStore(tmp_path), OthersTurn(tmp_path)
+    other._values, other._on_change = secret_store._values, secret_store._on_change
     managers = [
-        AcmeIssuer(config, ["a.test"], each, ChallengeResponses(vault, NoEngine()), lambda _: None)
-        for each in (other, vault)
+        AcmeIssuer(
+            config, ["a.test"], each, ChallengeResponses(secret_store, NoEngine()), lambda _: None
+        )
+        for each in (other, secret_store)
     ]
     for manager in managers:
         manager.start()
     async with asyncio.timeout(30):
         await requested.wait()
-        while not vault.items("failure/"):
+        while not secret_store.items("failure/"):
             await asyncio.sleep(0.01)
     ((theirs,), (ours,)) = (manager.describe() for manager in managers)
     for manager in managers:
@@ -128,12 +138,16 @@ async def test_joining_node_retries_failed_orders_immediately(
     tmp_path: Path,
 ) -> None:
     config = load_config({"https.acme_directory": "https://127.0.0.1:1/dir"}, {}).config.https
-    vault = Joining(tmp_path)
+    secret_store = Joining(tmp_path)
     manager = AcmeIssuer(
-        config, ["a.test"], vault, ChallengeResponses(vault, NoEngine()), lambda _: None
+        config,
+        ["a.test"],
+        secret_store,
+        ChallengeResponses(secret_store, NoEngine()),
+        lambda _: None,
     )
     manager.start()
-    await vault.wait_current()
+    await secret_store.wait_current()
     # Its own failure: the port is closed.
     await wait_for(lambda: manager.describe()[0]["failures"] == 1)
     await manager.close()
@@ -203,8 +217,8 @@ async def test_single_node_secrets_move_to_the_cluster_and_stay_local(
     assert second.items("") == both
     await wait_for(lambda: LocalSecretStore(tmp_path / "a").items("") == both)
     await wait_for(lambda: LocalSecretStore(tmp_path / "b").items("") == both)
-    for vault in (first, second):
-        await vault.close()
+    for secret_store in (first, second):
+        await secret_store.close()
 
 
 @pytest.mark.slow
@@ -217,17 +231,17 @@ async def test_single_node_moves_secrets_out_of_its_log(
     for name, value in ((CERTIFICATE, b"pem"), (OTHER, b"old"), ("account/acme.test", b"key")):
         await secrets.put(name, value)
     expected = {CERTIFICATE: b"pem", OTHER: b"renewed since", "account/acme.test": b"key"}
-    vault = ReplicatedSecretStore(own, secrets, asyncio.Event())
-    vault.start()
+    secret_store = ReplicatedSecretStore(own, secrets, asyncio.Event())
+    secret_store.start()
     # A node contacts the ACME server only under the lock, after checking the store again.
-    assert await vault.try_lock(60)
-    assert vault.items("") == LocalSecretStore(tmp_path / "a").items("") == expected
+    assert await secret_store.try_lock(60)
+    assert secret_store.items("") == LocalSecretStore(tmp_path / "a").items("") == expected
     await wait_for(lambda: not secrets.items(""))
     if isinstance(group, RaftCluster):
         # A node that joins now does not receive the earlier secrets either.
         log, record = group._drivers[1].node, group.states[1].metadata.secrets
         await wait_for(lambda: log.first_index > record.revision)
-    await vault.close()
+    await secret_store.close()
 
 
 @pytest.mark.slow
@@ -247,19 +261,19 @@ async def test_secret_that_does_not_fit_is_offered_once_and_stays_local(
             return await bring(name, value, is_newest=is_newest)
 
         monkeypatch.setattr(secrets, "import_secret", count)
-        vault = ReplicatedSecretStore(own, secrets, None)
-        vault.start()
-        await vault.wait_current()
+        secret_store = ReplicatedSecretStore(own, secrets, None)
+        secret_store.start()
+        await secret_store.wait_current()
         for value in (b"1", b"2"):
             await group.planes[2].secrets.put("tickets", value)
             await wait_for(partial(has_tickets, own, value))
         assert sorted(offered) == [CERTIFICATE, OTHER]
         # One that was just issued is not lost, either.
-        await vault.put("certificate/acme.test/c.test", bytes(25))
-        assert len(vault.items("certificate/")) == 3
+        await secret_store.put("certificate/acme.test/c.test", bytes(25))
+        assert len(secret_store.items("certificate/")) == 3
         with pytest.raises(CommandRejected):
-            await vault.put("tickets", bytes(25))
-        await vault.close()
+            await secret_store.put("tickets", bytes(25))
+        await secret_store.close()
     assert sum("secret store full" in record.message for record in caplog.records) == 1
 
 
@@ -268,13 +282,13 @@ async def test_a_cluster_that_has_lost_its_log_gets_them_back(
     group: PlaneCluster, tmp_path: Path
 ) -> None:
     secrets = group.planes[1].secrets
-    vault = ReplicatedSecretStore(LocalSecretStore(tmp_path / "a"), secrets, None)
-    vault.start()
-    await vault.put(CERTIFICATE, b"pem")
+    secret_store = ReplicatedSecretStore(LocalSecretStore(tmp_path / "a"), secrets, None)
+    secret_store.start()
+    await secret_store.put(CERTIFICATE, b"pem")
     await wait_for(lambda: LocalSecretStore(tmp_path / "a").items("") == {CERTIFICATE: b"pem"})
     await group.planes[2].secrets.put(CERTIFICATE, None)
     await wait_for(lambda: group.planes[3].secrets.items("") == {CERTIFICATE: b"pem"})
-    await vault.close()
+    await secret_store.close()
 
 
 @pytest.mark.slow
@@ -286,16 +300,16 @@ async def test_without_a_quorum_what_was_known_is_served_and_nothing_kept(
     await own.put(CERTIFICATE, b"pem")
     async with running_cluster("raft", tmp_path) as group:
         await group.cut()
-        vault = ReplicatedSecretStore(own, group.planes[1].secrets, None)
-        vault.start()
+        secret_store = ReplicatedSecretStore(own, group.planes[1].secrets, None)
+        secret_store.start()
         with pytest.raises(TimeoutError):
-            await vault.put(CERTIFICATE, b"newer")
-        assert vault.items("") == {CERTIFICATE: b"pem"}
+            await secret_store.put(CERTIFICATE, b"newer")
+        assert secret_store.items("") == {CERTIFICATE: b"pem"}
         await group.heal()
-        await vault.wait_current()
-        await vault.put(CERTIFICATE, b"newer")
+        await secret_store.wait_current()
+        await secret_store.put(CERTIFICATE, b"newer")
         assert group.planes[1].secrets.items("") == {CERTIFICATE: b"newer"}
-        await vault.close()
+        await secret_store.close()
 
 
 @pytest.mark.slow
