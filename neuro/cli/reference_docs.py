@@ -44,10 +44,10 @@ on this host.
 _VARIABLES: Final = {
     "NEUROCACHE_CONFIG": "Default for `--config`.",
     "NEUROCACHE_TLS_CA": "Default for `--tls-ca` of `ctl`.",
-    "NEUROCACHE_TLS_CERT": "Default for `--tls-cert` of `ctl`, if a CA is set.",
-    "NEUROCACHE_TLS_KEY": "Default for `--tls-key` of `ctl`, if a CA is set.",
-    "NEUROCACHE_CLUSTER_TLS_CA": "If this is set and `NEUROCACHE_TLS_CA` is not, `ctl` uses the "
-    "node's `NEUROCACHE_CLUSTER_TLS_CA`, `_CERT` and `_KEY` instead of the three above.",
+    "NEUROCACHE_TLS_CERT": "Default for `--tls-cert` of `ctl`.",
+    "NEUROCACHE_TLS_KEY": "Default for `--tls-key` of `ctl`.",
+    "NEUROCACHE_CLUSTER_TLS_CA": "`ctl` uses the node's `NEUROCACHE_CLUSTER_TLS_CA`, `_CERT` or "
+    "`_KEY` if the corresponding `NEUROCACHE_TLS_*` variable is not set.",
     "NEUROCACHE_CACHE_DIR": "Directory into which the single binary unpacks itself.",
     "NO_COLOR": "Disables colors in the help.",
 }

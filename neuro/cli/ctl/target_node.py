@@ -84,16 +84,12 @@ def find_tls_files(
     if len(parts) != len(TLS_FILES):
         fail(f"invalid `--tls`: expected 3 files, got {len(parts)}", "--tls CA,CERT,KEY")
     # `ctl` often inherits the environment of a node, as in a container.
-    has_ca = any((separate[0], parts[0], values.get(TLS_FILES["ca"])))
-    if os.environ.get("NEUROCACHE_TLS_CA"):
-        prefix = "NEUROCACHE_TLS_"
-    elif os.environ.get("NEUROCACHE_CLUSTER_TLS_CA") or not has_ca:
-        # Without a CA, `NEUROCACHE_TLS_CERT` and `_KEY` are the certificate of the node's sites.
-        prefix = "NEUROCACHE_CLUSTER_TLS_"
-    else:
-        prefix = "NEUROCACHE_TLS_"
     files = {
-        f"--tls-{name}": own or part or os.environ.get(prefix + name.upper()) or values.get(key)
+        f"--tls-{name}": own
+        or part
+        or os.environ.get(f"NEUROCACHE_TLS_{name.upper()}")
+        or os.environ.get(f"NEUROCACHE_CLUSTER_TLS_{name.upper()}")
+        or values.get(key)
         for (name, key), own, part in zip(TLS_FILES.items(), separate, parts, strict=True)
     }
     missing = [option for option, file in files.items() if not file]

@@ -90,11 +90,15 @@ def test_file_of_another_user_is_trusted_only_if_named(ctl: Terminal, tmp_path: 
 @pytest.mark.parametrize(
     ("variables", "ca_option", "expected"),
     [
-        ("TLS_CERT TLS_KEY", None, ""),
+        (
+            "TLS_CERT TLS_KEY CLUSTER_TLS_CA CLUSTER_TLS_CERT CLUSTER_TLS_KEY",
+            None,
+            "CLUSTER_TLS_CA TLS_CERT TLS_KEY",
+        ),
         ("TLS_CERT TLS_KEY", "option", "option TLS_CERT TLS_KEY"),
         ("TLS_CA TLS_CERT TLS_KEY CLUSTER_TLS_CA", None, "TLS_CA TLS_CERT TLS_KEY"),
         (
-            "TLS_CERT TLS_KEY CLUSTER_TLS_CA CLUSTER_TLS_CERT CLUSTER_TLS_KEY",
+            "CLUSTER_TLS_CA CLUSTER_TLS_CERT CLUSTER_TLS_KEY",
             None,
             "CLUSTER_TLS_CA CLUSTER_TLS_CERT CLUSTER_TLS_KEY",
         ),
@@ -107,3 +111,12 @@ def test_ctl_works_in_the_environment_of_a_node(
         monkeypatch.setenv(f"NEUROCACHE_{name}", name)
     files = find_tls_files((ca_option, None, None), None, {})
     assert list(map(str, files)) == expected.split()
+
+
+def test_client_certificate_without_a_ca_is_rejected(
+    ctl: Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("NEUROCACHE_TLS_CERT", "client.pem")
+    monkeypatch.setenv("NEUROCACHE_TLS_KEY", "client.key")
+    assert ctl.run("get", "a", "--endpoints=127.0.0.1:1") == exit_codes.USAGE
+    assert "--tls-ca FILE" in ctl.error
