@@ -73,7 +73,7 @@ class RecordingOrigin:
 
     def __init__(self, host: str = "127.0.0.1") -> None:
         self.responses: dict[bytes, bytes | Handler] = {}
-        self.early_responses: dict[bytes, bytes] = {}  # Sent before the body is read.
+        self.early_responses: dict[bytes, bytes | Handler] = {}  # Sent before the body is read.
         self.default: Handler = self._say_target
         self.requests: list[RecordedRequest] = []
         self.request_counts = Counter[str]()  # By target. `take` does not reset it.
@@ -161,7 +161,7 @@ class RecordingOrigin:
             while (request := _read_head(reader, number)) is not None:
                 request.socket = connection
                 if (early := self.early_responses.get(request.target)) is not None:
-                    request.send(early)
+                    _respond(request, early)
                 elif (request.get(b"expect") or b"").lower() == b"100-continue":
                     request.send(b"HTTP/1.1 100 Continue\r\n\r\n")
                 if not _read_body(reader, request):
@@ -172,10 +172,7 @@ class RecordingOrigin:
                 if early is not None:
                     continue
                 response = self.responses.get(request.target.partition(b"?")[0], self.default)
-                if isinstance(response, bytes):
-                    request.send(response)
-                else:
-                    response(request)
+                _respond(request, response)
         except ValueError as error:
             self.faults.append(f"{error}: {bytes(stream[-500:])!r}")
         except OSError:
@@ -205,6 +202,13 @@ def start_tagging_origin() -> RecordingOrigin:
     return origin
 
 
+def _respond(request: RecordedRequest, response: bytes | Handler) -> None:
+    if isinstance(response, bytes):
+        request.send(response)
+    else:
+        response(request)
+
+
 class _Reader:
     def __init__(self, connection: socket.socket, stream: bytearray, lock: threading.Lock) -> None:
         self._connection = connection
@@ -212,8 +216,8 @@ class _Reader:
         self._lock = lock
         self._buffer = b""
 
-    def _fill(self) -> bool:
-        data = self._connection.recv(1 << 18)
+    def _fill(self, bytes_max: int = 1 << 18) -> bool:
+        data = self._connection.recv(bytes_max)
         with self._lock:
             self._stream += data
         self._buffer += data
@@ -221,7 +225,7 @@ class _Reader:
 
     def until(self, end: bytes) -> bytes | None:
         while end not in self._buffer:
-            if not self._fill():
+            if not self._fill(8192):  # Leaves a large body unread for `early_responses`.
                 return None
         found, self._buffer = self._buffer.split(end, 1)
         return found

@@ -6,12 +6,9 @@ import contextlib
 import socket
 import ssl
 import struct
-import threading
 from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
 from random import Random
-from typing import ClassVar
 
 import pytest
 
@@ -20,6 +17,7 @@ from tests.engine.engine_driver import HOST
 from tests.engine.protocols.http2_client import Http2Client
 from tests.engine.protocols.quic_client import QuicClient
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
+from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 from tests.support.tcp_sockets import list_tcp_sockets
 
 MIB = 1 << 20
@@ -48,64 +46,42 @@ encodings = ["zstd", "br"]
 """
 
 
-class OriginServer(ThreadingHTTPServer):
-    request_queue_size = CONNECTIONS_MAX
-    is_stopping = threading.Event()
-    upload_ports: ClassVar[dict[str, tuple[int, int]]] = {}
-    """The node's port and the origin's port of each upload, by path."""
-
-    def handle_error(self, *_: object) -> None:
-        """The node closes connections in mid-response."""
-
-
-class OriginHandler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    server: OriginServer
-
-    def do_GET(self) -> None:
-        if self.path == "/socket":
-            self.send_response(101)
-            self.send_header("Connection", "Upgrade")
-            self.send_header("Upgrade", "websocket")
-            self.end_headers()
-            self.wfile.write(LARGE)
-            self.close_connection = True
-            return
-        body = {"/cached": CACHED, "/small": b"hello"}.get(self.path, LARGE)
-        self.send_response(200)
-        self.send_header("Cache-Control", "max-age=3600" if body is CACHED else "no-store")
-        self.send_header("Content-Type", "text/plain" if self.path == "/text" else "image/png")
-        if self.path == "/chunked":
-            self.send_header("Transfer-Encoding", "chunked")
-            body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
-        else:
-            self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def do_POST(self) -> None:
-        """Never read the upload."""
-        self.server.upload_ports[self.path] = self.client_address[1], self.server.server_port
-        self.server.is_stopping.wait()
-        self.close_connection = True
-
-    def log_message(self, *_: object) -> None:
-        pass
+def respond(request: RecordedRequest) -> None:
+    assert request.socket is not None
+    request.socket.settimeout(None)  # Only the node may end a stalled response.
+    path = request.target
+    body = {b"/cached": CACHED, b"/small": b"hello"}.get(path, LARGE)
+    headers = (
+        b"Cache-Control: " + (b"max-age=3600" if body is CACHED else b"no-store"),
+        b"Content-Type: " + (b"text/plain" if path == b"/text" else b"image/png"),
+    )
+    status = b"200 OK"
+    if path == b"/socket":
+        status, lines = b"101 Switching Protocols", [b"Connection: Upgrade", b"Upgrade: websocket"]
+    elif path == b"/chunked":
+        lines = [*headers, b"Transfer-Encoding: chunked"]
+        body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+    else:
+        lines = [*headers, b"Content-Length: %d" % len(body)]
+    request.send(b"\r\n".join((b"HTTP/1.1 " + status, *lines, b"", b"")))
+    request.send(body)  # Sent separately, so that the connections share one copy.
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
+def origin() -> Iterator[RecordingOrigin]:
+    with RecordingOrigin() as origin:
+        origin.default = respond
+        origin.early_responses[b"/up"] = lambda _: origin.hold()  # Never reads the upload.
+        yield origin
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory, origin: RecordingOrigin) -> Iterator[ServedNode]:
     directory = tmp_path_factory.mktemp("buffer-budget")
-    with OriginServer(("127.0.0.1", 0), OriginHandler) as origin:
-        threading.Thread(target=origin.serve_forever, args=(0.02,), daemon=True).start()
-        config = directory / "config.toml"
-        config.write_text(CONFIG.format(origin=f"http://127.0.0.1:{origin.server_port}"))
-        try:
-            with served(directory, "--config", str(config)) as node:
-                yield node
-        finally:
-            origin.is_stopping.set()
-            origin.shutdown()
+    config = directory / "config.toml"
+    config.write_text(CONFIG.format(origin=origin.url))
+    with served(directory, "--config", str(config)) as node:
+        yield node
 
 
 def read_kernel_queue_bytes(node: ServedNode) -> int:
@@ -243,11 +219,20 @@ def test_default_budget_follows_the_memory_limit(
     assert choose_buffer_bytes(cache_mib * MIB, None, limit_mib * MIB) == budget_mib * MIB
 
 
-def test_abandoned_upload_leaves_nothing_in_the_kernel(node: ServedNode) -> None:
-    def count_unsent_bytes() -> int:
-        ports = OriginServer.upload_ports.get("/abandoned")
-        return sum(each.unsent_bytes for each in list_tcp_sockets() if each[:2] == ports)
+def test_abandoned_upload_leaves_nothing_in_the_kernel(
+    node: ServedNode, origin: RecordingOrigin
+) -> None:
+    ports: list[tuple[int, int]] = []
 
+    def hold_upload(request: RecordedRequest) -> None:
+        assert request.socket is not None
+        ports.append((request.socket.getpeername()[1], origin.port))
+        origin.hold()
+
+    def count_unsent_bytes() -> int:
+        return sum(each.unsent_bytes for each in list_tcp_sockets() if each[:2] in ports)
+
+    origin.early_responses[b"/abandoned"] = hold_upload
     with socket.create_connection(node.edge, DEADLINE_S) as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.sendall(head("/abandoned", f"Content-Length: {len(LARGE)}", method="POST"))
