@@ -37,9 +37,14 @@ HANDSHAKE_TIMEOUT_S: Final = 10.0
 PAUSE_S: Final = 0.05
 
 
-def bind_listener(host: str, port: int, *, is_ipv6_only: bool = False) -> socket.socket:
-    """Create a bound TCP socket for a `Listener`, without listening yet. Port 0 picks a free
-    port.
+def bind_listener(
+    host: str,
+    port: int,
+    *,
+    kind: socket.SocketKind = socket.SOCK_STREAM,
+    is_ipv6_only: bool = False,
+) -> socket.socket:
+    """Create a bound TCP or UDP socket, without listening yet. Port 0 picks a free port.
 
     If `host` resolves to several addresses, an IPv4 address is preferred. `::` also accepts IPv4
     clients, unless `is_ipv6_only` is set.
@@ -47,11 +52,12 @@ def bind_listener(host: str, port: int, *, is_ipv6_only: bool = False) -> socket
     Raises:
         OSError: The address is in use or not local, or the name cannot be resolved.
     """
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    found = socket.getaddrinfo(host, port, type=kind, flags=socket.AI_PASSIVE)
     family, _, _, _, address = min(found, key=lambda each: each[0] != socket.AF_INET)
-    listener = socket.socket(family)
+    listener = socket.socket(family, kind)
     try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if kind == socket.SOCK_STREAM:  # With UDP, the option lets two sockets share a port.
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if listener.family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, is_ipv6_only)
         listener.bind(address)

@@ -39,6 +39,7 @@ from neuro.cluster.transport.channel import UNSENT_BYTES_MAX, Channel, ChannelOw
 from neuro.cluster.transport.settings import TransportSettings
 from neuro.raft import NodeId
 from neuro.util.invariants import check
+from neuro.util.listener import bind_listener
 from neuro.util.units import Address
 
 ALPN: Final = "neurocache-raft/1"
@@ -78,14 +79,16 @@ class QuicChannelFactory:
             OSError: The address cannot be bound.
         """
         self._accept = accept
-        bind = self._settings.bind
+        sock = bind_listener(*self._settings.bind, kind=socket.SOCK_DGRAM)
         loop = asyncio.get_running_loop()
         endpoint, self._server = await loop.create_datagram_endpoint(
             lambda: QuicServer(
                 configuration=self._configure(is_client=False), create_protocol=self._make_protocol
             ),
-            local_addr=(bind.host, bind.port),
+            sock=sock,
         )
+        # libuv sets this option, which would let another process take over the port.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
         _enlarge_buffers(endpoint)
         host, port = endpoint.get_extra_info("sockname")[:2]
         return Address(host, port)

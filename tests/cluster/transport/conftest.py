@@ -104,13 +104,14 @@ class Net:
         cluster_id: str = CLUSTER,
         incarnation: int = 1,
         limits: TransportLimits = QUICK,
+        host: str = "127.0.0.1",
         port: int = 0,
     ) -> MemberTransport:
         """A transport that does not listen yet."""
         carrier = TransportProtocol.QUIC if self.is_udp else TransportProtocol.TCP
         tls = None if self.is_plain else files or files_of(self._authority, f"node-{node}")
         member = Member(cluster_id, node, incarnation)
-        bind = Address("127.0.0.1", port)
+        bind = Address(host, port)
         settings = TransportSettings(member, bind, tls=tls, protocol=carrier, limits=limits)
         transport = make_transport(settings)
         self._ends.append(transport.close)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,6 +12,7 @@ from neuro.cli.local.config_loading import load
 from neuro.cli.main import main
 from neuro.config import OPTIONS, value_types
 from neuro.util.units import Address
+from tests.support.ipv6_only import run_with_bindv6only
 from tests.support.node_process import request, running_origin, served
 
 if TYPE_CHECKING:
@@ -104,13 +103,5 @@ def test_both_ip_versions_are_served_before_and_after_a_reload(tmp_path: Path) -
 @pytest.mark.needs("ip")
 @pytest.mark.skipif(not value_types.has_ipv6(), reason="IPv6 is disabled")
 def test_ipv4_is_served_if_the_host_defaults_to_ipv6_only_sockets(tmp_path: Path) -> None:
-    script = 'ip link set lo up && echo 1 >/proc/sys/net/ipv6/bindv6only && exec "$@"'
     test = f"{__file__}::{test_both_ip_versions_are_served_before_and_after_a_reload.__name__}"
-    command = [sys.executable, "-m", "pytest", "-n0", f"--basetemp={tmp_path}/inner", test]
-    done = subprocess.run(
-        ["unshare", "--net", "sh", "-c", script, "sh", *command],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert "1 passed" in done.stdout, done.stdout + done.stderr
+    run_with_bindv6only(test, tmp_path)
