@@ -11,9 +11,12 @@ import random
 import struct
 import time
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from neuro.native import Object, Slab
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.counters import RecoveryStats
 
 MIB: Final = 1 << 20
 ARENA_BYTES: Final = 24 * MIB
@@ -156,7 +159,7 @@ class Actor:
         return version
 
 
-def wait_until_attached(slab: Slab, deadline_s: float = 60.0) -> dict[str, object]:
+def wait_until_attached(slab: Slab, deadline_s: float = 60.0) -> RecoveryStats:
     """Wait for the slab's recovery scan to finish, and return its status.
 
     Raises:

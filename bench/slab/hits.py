@@ -12,12 +12,15 @@ import sys
 from array import array
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from bench.policy import traces
 from bench.results import PAGES
 from neuro._core.slab import Simulator, Slab
 from neuro.errors import ObjectTooLarge, SlabFull
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.counters import SlabStats
 
 PAGE = PAGES / "slab-hits.md"
 MIB = 1 << 20
@@ -62,7 +65,7 @@ def key_of(number: int) -> bytes:
     return b"http://origin.example/objects/%08d" % number
 
 
-def replay(trace: traces.Trace, policy: str, arena_bytes: int) -> tuple[Ratios, dict[str, Any]]:
+def replay(trace: traces.Trace, policy: str, arena_bytes: int) -> tuple[Ratios, SlabStats]:
     """Replay a trace through a real slab, storing an object of the logged size on each miss."""
     slab = Slab(arena_bytes, hash_key=(1, 2))
     slab.set_policy({"policy": policy})

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from neuro.native import Engine
@@ -41,7 +41,7 @@ class BufferMonitor:
     def _check(self) -> None:
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(CHECK_INTERVAL_S, self._check)
-        drops = cast("int", self._engine.stats()["buffer_drops"])
+        drops = self._engine.stats()["buffer_drops"]
         if drops > self._logged_drops and loop.time() - self._logged_s >= WARNING_INTERVAL_S:
             _log.warning(
                 "buffer budget exceeded, slowest connections closed",

@@ -12,6 +12,7 @@ from neuro.images.worker import detect_format
 if TYPE_CHECKING:
     from neuro.engine.queries import Queries, Query
     from neuro.native import Engine
+    from neuro.telemetry.schemas.counters import ImageStats
 
 RESULT_HEADER: Final = b"NeuroCache-Image"
 
@@ -34,10 +35,10 @@ class ImageQueries:
         queries.register("image", self._start)
         queries.register("image-skipped", self._record_skipped)
 
-    def stats(self) -> dict[str, object]:
+    def stats(self) -> ImageStats:
         """Return the values that `neuro.telemetry.metrics` exports."""
         return {
-            "image_results": dict(self._results),
+            "image_results": dict(self._results.items()),
             "image_saved_bytes": self._saved_bytes,
             "image_queue_bytes": max(0, self._engine.control(Control.RELEASE_IMAGE_BYTES)),
             "image_worker_starts": self._converter.worker_starts,

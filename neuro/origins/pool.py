@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import os
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from neuro import native
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from neuro.engine.settings import OriginSettings
     from neuro.native import Engine, FetchEvent
     from neuro.origins.admission_interfaces import AdmissionControl
+    from neuro.telemetry.schemas.counters import PoolStats
 
 FRESH_IDLE_S = 1.0
 """A non-idempotent request reuses a connection only if it was idle for less than this, so that the
@@ -158,7 +159,7 @@ class OriginPool:
         """Whether the pool has been retired or closed."""
         return self._is_closed
 
-    def read_stats(self) -> dict[str, Any]:
+    def read_stats(self) -> PoolStats:
         """Return the origin's counters from Python and the engine combined, for metrics."""
         return self.stats.add_to(self.origin.stats())
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, field
-from typing import Any
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.counters import EngineOriginStats, PoolStats
 
 
 @dataclass(slots=True)
@@ -19,10 +22,14 @@ class UpstreamStats:
         """Count failed origin requests by error code."""
         self.errors[code] = self.errors.get(code, 0) + count
 
-    def add_to(self, engine_stats: dict[str, Any]) -> dict[str, Any]:
+    def add_to(self, engine_stats: EngineOriginStats) -> PoolStats:
         """Merge these counters with the engine's `nc_origin_stats`, and return the result for
         metrics.
         """
-        stats = engine_stats | asdict(self)
-        stats["requests"] += engine_stats["miss_requests"]
-        return stats
+        return {
+            **engine_stats,
+            "requests": self.requests + engine_stats["miss_requests"],
+            "probes": self.probes,
+            "probe_failures": self.probe_failures,
+            "errors": dict(self.errors),
+        }

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from neuro.rollout.canary_response_counts import SiteCountSource
 
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from neuro.engine.access_log_feed import AccessFeed
     from neuro.engine.settings import EdgeSettings, OriginSettings
     from neuro.native import RequestEvent
+    from neuro.telemetry.schemas.counters import EdgeStats
 
 
 class ConfigReloader(Protocol):
@@ -55,4 +56,4 @@ class RolloutEdge(SiteCountSource, Protocol):
 
     def watch_responses(self, listener: Callable[[RequestEvent, int], None]) -> None: ...
 
-    def stats(self) -> dict[str, Any]: ...
+    def stats(self) -> EdgeStats: ...

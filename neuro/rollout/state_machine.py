@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
+
+    from neuro.telemetry.schemas.counters import EdgeStats
 
 CHECK: Final = "check"
 CANARY: Final = "canary"
@@ -43,7 +45,7 @@ class Counts(NamedTuple):
     failures: int = 0
 
     @classmethod
-    def from_stats(cls, edge: Mapping[str, Any]) -> Counts:
+    def from_stats(cls, edge: EdgeStats) -> Counts:
         """Return the response and failure counts from the edge service's statistics.
 
         503 responses from overload protection are excluded, because they do not show that a new

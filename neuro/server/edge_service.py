@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from dataclasses import replace
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.endpoints.cluster_blob_transfer import ClusterBlobs
@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from neuro.peers.service import PeerServiceParts
     from neuro.purge.log import LocalPurgeLog
     from neuro.sites.site_rules import SiteRules
+    from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
     from neuro.telemetry.schemas.prediction import Prediction
     from neuro.util.clock import Clock
     from neuro.util.units import Address
@@ -354,22 +355,24 @@ class EdgeService:
 
     # ------------------------------------------------------------- statistics
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> EdgeStats:
         """Return the engine's counters, merged with those kept in Python."""
-        stats: dict[str, Any] = dict(self._engine.stats())
-        stats["buffer_bytes_max"] = self._buffer_monitor.budget_bytes
-        stats["handler_failures"] = 0 if self._bridge is None else self._bridge.count_failures()
-        stats["native_misses"] = self._engine_fetches.count_served()
-        stats["overload_shed"] = self.overload.clients.shed_count
-        stats["background_tasks"] = self._background.count + self._engine_fetches.count_background()
-        return stats | self._images.stats()
+        return {
+            **self._engine.stats(),
+            "buffer_bytes_max": self._buffer_monitor.budget_bytes,
+            "handler_failures": 0 if self._bridge is None else self._bridge.count_failures(),
+            "native_misses": self._engine_fetches.count_served(),
+            "overload_shed": self.overload.clients.shed_count,
+            "background_tasks": self._background.count + self._engine_fetches.count_background(),
+            **self._images.stats(),
+        }
 
     def read_site_counts(self) -> SiteCounts:
         """Return the response counters of each site since startup."""
         sites = self._handler.sites
         return SiteCounts(sites.rows, sites.titles, self._engine.read_site_counts(len(sites.rows)))
 
-    def upstream_stats(self) -> dict[str, dict[str, Any]]:
+    def upstream_stats(self) -> dict[str, OriginStats]:
         """Return the counters and state of each origin, by URL."""
         return collect_origin_stats(self._pools.values(), self._origins.values())
 

@@ -6,8 +6,8 @@ request. Label values come from fixed lists and the configuration, never from cl
 
 from __future__ import annotations
 
-from collections import Counter
-from typing import TYPE_CHECKING, Any
+from functools import reduce
+from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -28,13 +28,19 @@ from neuro.telemetry.metric_families import (
 )
 from neuro.telemetry.schemas.node_stats import Cache, Edge, Origin, SizeClass, Slab
 from neuro.telemetry.site_metrics import OTHER
-from neuro.telemetry.stat_declarations import export_labeled_stats, export_stats
+from neuro.telemetry.stat_declarations import (
+    add_stats,
+    export_labeled_stats,
+    export_stats,
+    read_counter,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from prometheus_client.metrics_core import Metric
 
+    from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, SlabStats
     from neuro.telemetry.schemas.kv_stats import StoreStats
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -183,9 +189,9 @@ class NodeMetrics:
         self,
         *,
         version: str,
-        engine_stats: Callable[[], Mapping[str, Any]],
-        slab_stats: Callable[[], Mapping[str, Any]],
-        upstream_stats: Callable[[], Mapping[str, Mapping[str, Any]]],
+        engine_stats: Callable[[], EdgeStats],
+        slab_stats: Callable[[], SlabStats],
+        upstream_stats: Callable[[], Mapping[str, OriginStats]],
         loop_lag: LoopLag,
         log_records_dropped: Callable[[], int],
         store_stats: Callable[[], StoreStats | None] = lambda: None,
@@ -216,9 +222,9 @@ class _NodeCollector(Collector):
     def __init__(
         self,
         version: str,
-        engine_stats: Callable[[], Mapping[str, Any]],
-        slab_stats: Callable[[], Mapping[str, Any]],
-        upstream_stats: Callable[[], Mapping[str, Mapping[str, Any]]],
+        engine_stats: Callable[[], EdgeStats],
+        slab_stats: Callable[[], SlabStats],
+        upstream_stats: Callable[[], Mapping[str, OriginStats]],
         loop_lag: LoopLag,
         log_records_dropped: Callable[[], int],
         store_stats: Callable[[], StoreStats | None],
@@ -266,11 +272,11 @@ class _NodeCollector(Collector):
             yield from peer_metrics(peers)
 
 
-def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
+def engine_metrics(stats: EdgeStats) -> Iterator[Metric]:
     """Yield the edge engine's Prometheus metrics: connections, requests and response times."""
     yield from export_stats(Edge, stats)
     for key, name, text in _ENGINE_COUNTERS:
-        yield counter(name, text, stats[key])
+        yield counter(name, text, read_counter(stats, key))
     yield labeled_counter(
         "image_conversions",
         "Attempted image conversions; the original is served unless the result is `converted`",
@@ -296,13 +302,13 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         "requests_rejected",
         "Requests rejected as malformed, too large or too slow, by HTTP status",
         "status",
-        ((status, stats[f"rejected_{status}"]) for status in _REJECTIONS),
+        ((status, read_counter(stats, f"rejected_{status}")) for status in _REJECTIONS),
     )
     yield labeled_counter(
         "connection_timeouts",
         "Client connections closed by a timeout: `idle`, `send` or `body`",
         "phase",
-        ((phase, stats[f"timeouts_{phase}"]) for phase in _TIMEOUT_PHASES),
+        ((phase, read_counter(stats, f"timeouts_{phase}")) for phase in _TIMEOUT_PHASES),
     )
     yield labeled_counter(
         "access_events",
@@ -319,7 +325,7 @@ def engine_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield from _engine_histograms(stats)
 
 
-def _engine_gauges(stats: Mapping[str, Any]) -> Iterator[Metric]:
+def _engine_gauges(stats: EdgeStats) -> Iterator[Metric]:
     yield gauge("spill_bytes", "Disk space reserved for buffered bodies", stats["spill_bytes"])
     yield gauge("buffer_bytes", "Memory in use for connection buffers", stats["buffer_bytes"])
     yield gauge(
@@ -335,7 +341,7 @@ def _engine_gauges(stats: Mapping[str, Any]) -> Iterator[Metric]:
     )
 
 
-def _engine_histograms(stats: Mapping[str, Any]) -> Iterator[Metric]:
+def _engine_histograms(stats: EdgeStats) -> Iterator[Metric]:
     yield histogram(
         "request_duration_seconds",
         "Time from receiving the request headers to passing the last response byte to the kernel",
@@ -355,12 +361,12 @@ def _engine_histograms(stats: Mapping[str, Any]) -> Iterator[Metric]:
     )
 
 
-def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
+def slab_metrics(stats: SlabStats) -> Iterator[Metric]:
     """Yield the cache storage's Prometheus metrics. Size classes are labeled by slot size."""
     yield from export_stats(Cache, stats)
     yield from export_stats(Slab, stats)
     for key, name, text in _SLAB_COUNTERS:
-        yield counter(name, text, stats[key])
+        yield counter(name, text, read_counter(stats, key))
     yield labeled_counter(
         "fills",
         "Cache fills: `started` and `aborted`",
@@ -373,7 +379,7 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
         labels=["state"],
     )
     for state in ("live", "filling", "retired"):
-        objects.add_metric([state], stats[f"objects_{state}"])
+        objects.add_metric([state], read_counter(stats, f"objects_{state}"))
     yield objects
     yield gauge(
         "slab_quarantined_bytes",
@@ -387,7 +393,7 @@ def slab_metrics(stats: Mapping[str, Any]) -> Iterator[Metric]:
     yield from _size_class_metrics(stats["size_classes"])
 
 
-def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric]:
+def _size_class_metrics(classes: Sequence[SizeClass]) -> Iterator[Metric]:
     rows = {str(row["slot_bytes"]): row for row in classes}
     yield from export_labeled_stats(SizeClass, "slot_bytes", rows)
     waste = GaugeMetricFamily(
@@ -404,7 +410,7 @@ def _size_class_metrics(classes: Sequence[Mapping[str, Any]]) -> Iterator[Metric
     yield waste
 
 
-def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
+def upstream_metrics(origins: Mapping[str, OriginStats]) -> Iterator[Metric]:
     """Yield the Prometheus metrics of origin requests and connections, labeled by origin."""
     if not origins:
         return
@@ -417,7 +423,7 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
     yield from export_labeled_stats(Origin, "origin", origins)
     for key, name, text in _UPSTREAM_COUNTERS:
         yield labeled_counter(
-            name, text, "origin", ((o, stats[key]) for o, stats in origins.items())
+            name, text, "origin", ((o, read_counter(stats, key)) for o, stats in origins.items())
         )
     errors = CounterMetricFamily(
         "neurocache_origin_errors",
@@ -468,14 +474,7 @@ def upstream_metrics(origins: Mapping[str, Mapping[str, Any]]) -> Iterator[Metri
     )
 
 
-def _add_origins(origins: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def _add_origins(origins: Sequence[OriginStats]) -> OriginStats:
     """Sum the statistics of several origins. The result is `up` only if all of them are."""
-    sums: dict[str, Any] = {"errors": Counter()}
-    for key, value in origins[0].items():
-        if isinstance(value, int):
-            sums[key] = sum(stats.get(key, 0) for stats in origins)
-        elif isinstance(value, list):
-            sums[key] = list(map(sum, zip(*(stats[key] for stats in origins), strict=True)))
-    for stats in origins:
-        sums["errors"].update(stats["errors"])
-    return sums | {"state": "up" if all(stats["state"] == "up" for stats in origins) else "down"}
+    state = "up" if all(stats["state"] == "up" for stats in origins) else "down"
+    return {**reduce(add_stats, origins), "state": state}

@@ -17,6 +17,7 @@ from neuro.telemetry.schemas import SCHEMA_VERSION
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
     from neuro.telemetry.schemas.stats import History as HistoryDocument
     from neuro.telemetry.schemas.stats import Point
 
@@ -45,7 +46,7 @@ class Counters(NamedTuple):
     durations: tuple[int, ...]
 
 
-def read_counters(engine: Mapping[str, Any], origins: Mapping[str, Mapping[str, Any]]) -> Counters:
+def read_counters(engine: EdgeStats, origins: Mapping[str, OriginStats]) -> Counters:
     """Extract the history's counters from the engine's and the origins' statistics."""
     outcomes = engine["outcomes"]
     return Counters(

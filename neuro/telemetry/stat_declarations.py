@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast, get_type_hints
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
@@ -59,6 +59,16 @@ def copy_stats(schema: type[_Schema], stats: Mapping[str, object]) -> _Schema:
     return schema(**{field: stats[field] for field in schema.__annotations__})
 
 
+def add_stats(first: _Schema, second: _Schema) -> _Schema:
+    """Add two sets of counters field by field. Strings are taken from `first`."""
+    return cast("_Schema", _add(first, second))
+
+
+def read_counter(stats: Mapping[str, object], key: str) -> int:
+    """Return an integer field of a `TypedDict` by a key that is not a literal."""
+    return cast("int", stats[key])
+
+
 def export_stats(schema: type, stats: Mapping[str, Any]) -> Iterator[Metric]:
     """Yield an unlabeled metric for each exported field of `schema` whose value is not None."""
     for export in _read_exports(schema).values():
@@ -82,6 +92,14 @@ def export_labeled_stats(
             if (value := stats[export.key]) is not None:
                 family.add_metric([label_value], value)
         yield family
+
+
+def _add(first: Any, second: Any) -> Any:
+    if isinstance(first, dict):
+        return {name: _add(first.get(name, 0), second.get(name, 0)) for name in first | second}
+    if isinstance(first, list):
+        return [one + other for one, other in zip(first, second, strict=True)]
+    return first if isinstance(first, str) else first + second
 
 
 @cache

@@ -14,7 +14,7 @@ import signal
 import time
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.log.sync_delay_injection import VARIABLE
@@ -38,6 +38,8 @@ from neuro.testbed.port_reservation import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
+
+    from neuro.telemetry.schemas.status import Status
 
 NODES_MAX: Final = 9
 """Maximum cluster size. More voters add no benefit, and more processes only overload the host."""
@@ -320,10 +322,10 @@ class LocalCluster:
 
     # -- Node queries
 
-    def status(self, node_id: int, *, timeout_s: float = 2.0) -> dict[str, Any] | None:
+    def status(self, node_id: int, *, timeout_s: float = 2.0) -> Status | None:
         """Fetch a node's status from its admin API, or return None if it does not respond."""
         node = self.state.find_node(node_id)
-        return fetch_json(node.admin, "/api/v1/status", timeout_s=timeout_s)
+        return cast("Status | None", fetch_json(node.admin, "/api/v1/status", timeout_s=timeout_s))
 
     def find_leader(self) -> int:
         """Return the ID of the node that claims leadership in the highest term, or else 0."""

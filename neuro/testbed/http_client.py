@@ -15,6 +15,8 @@ from neuro.testbed.demo_origin import STATS_PATH
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from neuro.telemetry.schemas.status import Status
+
 HOST: Final = "127.0.0.1"
 TIMEOUT_S: Final = 10.0
 HIT_TRIES: Final = 3
@@ -104,7 +106,7 @@ def fetch_json(port: int, path: str, *, timeout_s: float = 2.0) -> dict[str, Any
     return document if isinstance(document, dict) else None
 
 
-def has_discovered_all(status: dict[str, Any] | None, count: int) -> bool:
+def has_discovered_all(status: Status | None, count: int) -> bool:
     """Whether the node that reported `status` has discovered all `count` nodes for sharing."""
     if status is None:
         return False

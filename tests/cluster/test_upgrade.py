@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -28,6 +29,10 @@ from neuro.testbed.http_client import fetch
 from tests.support.balancer import HOST, Balancer, Page, is_hit
 from tests.support.cluster_processes import purge
 from tests.support.node_process import wait_until
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.kv_stats import Store
+    from neuro.telemetry.schemas.status import Status
 
 OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
 OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *program_command()]
@@ -138,7 +143,7 @@ def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: LocalCluste
     assert asyncio.run(count_written(cluster)) == writer.count
     versions = cluster.status(1)
     assert versions is not None
-    assert versions["store"]["version"] == FIRST_VERSION, "nothing newer was used"
+    assert get_store(versions)["version"] == FIRST_VERSION, "nothing newer was used"
 
 
 def restart(cluster: LocalCluster, node: NodeState, program: list[str]) -> None:
@@ -190,7 +195,8 @@ def check_inherited(node: NodeState, pages: list[str]) -> None:
 def count_live(cluster: LocalCluster, node: NodeState) -> int:
     """Return the number of live peers as this node sees it."""
     document = cluster.status(node.id)
-    return len(document["shared"]["nodes"]) if document and document["shared"]["epoch"] else 0
+    shared = document["shared"] if document else None
+    return len(shared["nodes"]) if shared and shared["epoch"] else 0
 
 
 def check_sharing(nodes: list[NodeState], path: str) -> None:
@@ -200,16 +206,21 @@ def check_sharing(nodes: list[NodeState], path: str) -> None:
     assert sum("detail=peer-" in status for status in told) == len(nodes) - 1, told
 
 
+def get_store(status: Status) -> Store:
+    assert status["store"] is not None
+    return status["store"]
+
+
 def find_alarms(cluster: LocalCluster) -> list[object]:
     """Return the alarms of all nodes."""
     documents = [cluster.status(node.id) for node in cluster.state.nodes]
-    return [alarm for found in documents if found for alarm in found["store"]["alarms"]]
+    return [alarm for found in documents if found for alarm in get_store(found)["alarms"]]
 
 
 def find_versions(cluster: LocalCluster) -> dict[int, int]:
     """Return each member's protocol version as the first node sees it."""
     document = cluster.status(1)
-    members = document["store"]["members"] if document else ()
+    members = get_store(document)["members"] if document else ()
     return {member["node"]: member["version"] for member in members}
 
 

@@ -25,6 +25,7 @@ from neuro._core.slab import Slab
 from neuro.engine.abi_constants import Control
 from neuro.engine.settings import ListenSettings
 from neuro.sites.host_routing import encode_sites
+from neuro.telemetry.stat_declarations import read_counter
 from neuro.util.units import Address
 from tests.support.waiting import DEADLINE_S
 
@@ -301,7 +302,7 @@ class EngineDriver:
     def wait_for_stat(self, name: str, value: int) -> None:
         """Wait until a counter reaches `value`."""
         deadline = time.monotonic() + WAIT_S
-        while (seen := self.engine.stats()[name]) != value:
+        while (seen := read_counter(self.engine.stats(), name)) != value:
             assert time.monotonic() < deadline, f"{name} is {seen}, not {value}"
             select.select([], [], [], 0.002)
 

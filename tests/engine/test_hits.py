@@ -318,8 +318,8 @@ def test_hits_are_counted_and_recorded(driver: EngineDriver) -> None:
     assert stats["hits_native"] == 4
     assert stats["hits_not_modified"] == 1
     assert stats["hits_partial"] == 1
-    assert stats["outcomes"]["prefetched"] == 1  # type: ignore[index]
-    assert sum(stats["hit_duration"]) == 4  # type: ignore[call-overload]
+    assert stats["outcomes"]["prefetched"] == 1
+    assert sum(stats["hit_duration"]) == 4
     records = driver.engine.poll_access()
     assert len(records) == 4 * 64
     lo, hi = driver.slab.hash(f"http://{HOST}/a".encode())

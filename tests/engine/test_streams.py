@@ -247,4 +247,4 @@ def test_bytes_are_right_while_objects_are_filled_evicted_and_deleted() -> None:
                 if not isinstance(event, ClosedEvent):
                     driver.engine.respond(event.request, 404, b"", length=0, outcome=1)
         assert failures == []
-        assert int(driver.engine.stats()["hits_native"]) > 100  # type: ignore[call-overload]
+        assert int(driver.engine.stats()["hits_native"]) > 100

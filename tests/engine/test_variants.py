@@ -188,7 +188,7 @@ def test_stale_hits_are_native_but_for_the_one_that_revalidates() -> None:
             assert response.get(b"Cache-Status") == status.encode()
         assert others == 7
         driver.assert_no_event()
-        assert driver.engine.stats()["outcomes"]["stale"] == 7  # type: ignore[index]
+        assert driver.engine.stats()["outcomes"]["stale"] == 7
         driver.respond_in_full(event.request)
 
 

@@ -30,6 +30,7 @@ from neuro.native import Slab
 from neuro.peers.service import PeerServiceParts
 from neuro.purge.log import LocalPurgeLog
 from neuro.server.edge_service import EdgeService
+from neuro.telemetry.stat_declarations import read_counter
 from neuro.util.clock import Clock, SystemClock
 from tests.engine.engine_driver import listen_settings
 from tests.support.scripted_origin import ScriptedOrigin
@@ -148,7 +149,7 @@ class Edge:
         """Return a counter, including everything that the engine has reported so far."""
         while self.service._bridge.poll_events():  # type: ignore[union-attr]
             pass
-        return int(self.service.stats()[name])
+        return read_counter(self.service.stats(), name)
 
     async def connect(self, **options: Any) -> Client:
         return Client(*await asyncio.open_connection("127.0.0.1", self.service.port, **options))

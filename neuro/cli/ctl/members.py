@@ -22,6 +22,7 @@ from neuro.util.units import parse_address
 
 if TYPE_CHECKING:
     from neuro.cluster.client.blocking import BlockingClient
+    from neuro.telemetry.schemas.member_status import MemberStatus
     from neuro.telemetry.schemas.status import Status
 
 MEMBER: Final = ("node", "role", "leader", "raft_address", "client_address", "version")
@@ -293,8 +294,9 @@ class _Replacement:
         needed: int | None = None
         while True:
             leader = self._get_leader_status()
-            peer = next((peer for peer in leader.get("peers", ()) if peer["node"] == node), None)
-            if peer is None:
+            peers = leader["peers"] if leader else []
+            peer = next((peer for peer in peers if peer["node"] == node), None)
+            if leader is None or peer is None:
                 progress = "no leader responds"
             elif needed is not None and peer["match_index"] >= needed:
                 return
@@ -315,12 +317,12 @@ class _Replacement:
                 )
             time.sleep(POLL_S)
 
-    def _get_leader_status(self) -> dict[str, Any]:
-        """Return the status that includes each member's progress; empty without a leader."""
+    def _get_leader_status(self) -> "MemberStatus | None":
+        """Return the status that includes each member's progress; None if the request fails."""
         try:
-            status = self.client.call("status")
+            status = self.client.read_status()
             if status["role"] != "leader" and status["leader_address"]:
-                status = self.client.at(parse_address(status["leader_address"])).call("status")
+                status = self.client.at(parse_address(status["leader_address"])).read_status()
         except ClientError:
-            return {}
+            return None
         return status

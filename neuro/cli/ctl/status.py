@@ -1,7 +1,7 @@
 """`neurocache ctl status` and `health`: the state of one node, or of each cluster member."""
 
 import os
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -145,14 +145,17 @@ def _connect_each(cluster: ClusterOptions, *, all_members: bool) -> list["Blocki
 
 
 def _print_member_status(clients: list["BlockingClient"], output: str) -> None:
-    rows, are_reachable = list[dict[str, Any]](), True
+    rows, are_reachable = list[dict[str, object]](), True
     for client in clients:
+        endpoint = str(client.endpoints[0])
         try:
-            status = client.call("status")
-            status["alarms"] = ",".join(f"{a['node']}:{a['kind']}" for a in status["alarms"])
+            status = client.read_status()
         except ClientError as error:
-            status, are_reachable = {"role": error.remote_code or error.code}, False
-        rows.append({"endpoint": str(client.endpoints[0]), **status})
+            rows.append({"endpoint": endpoint, "role": error.remote_code or error.code})
+            are_reachable = False
+        else:
+            alarms = ",".join(f"{alarm['node']}:{alarm['kind']}" for alarm in status["alarms"])
+            rows.append({"endpoint": endpoint, **status, "alarms": alarms})
     print_rows(output, MEMBER_STATUS, rows)
     if not are_reachable:
         raise typer.Exit(exit_codes.UNREACHABLE)

@@ -23,6 +23,8 @@ from neuro.util.units import parse_address
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from neuro.telemetry.schemas.member_status import MemberStatus, RaftStatus
+
 Message = dict[str, Any]
 Proposal = tuple[bytes, bool]
 """An encoded command, and whether it frees space."""
@@ -173,7 +175,7 @@ class RequestHandlers:
     async def _status(self, _message: Message, _timeout_ms: int) -> Message:
         status = self._replica.status()
         machine = self._machine
-        return {
+        response: MemberStatus = {
             **describe_status(status),
             "revision": machine.revision,
             "compacted_revision": machine.compacted_revision,
@@ -182,6 +184,7 @@ class RequestHandlers:
             "leases": machine.lease_count,
             "sessions": machine.session_count,
         }
+        return dict(response)
 
     async def _health(self, _message: Message, timeout_ms: int) -> Message:
         """Report healthy if a linearizable read succeeds; otherwise its error gives the cause."""
@@ -377,7 +380,7 @@ def _describe_members(status: ReplicaStatus, configuration: Configuration) -> li
     return describe_members(configuration, status.leader.node, status.versions)
 
 
-def describe_status(status: ReplicaStatus) -> Message:
+def describe_status(status: ReplicaStatus) -> RaftStatus:
     """Format a member's status and its view of the cluster for an API response."""
     return {
         "cluster_id": status.cluster_id,

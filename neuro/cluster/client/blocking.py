@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.protocol.errors import InvalidKey
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.client.connection import Message
     from neuro.cluster.protocol.errors import ClientError
+    from neuro.telemetry.schemas.member_status import MemberStatus
     from neuro.util.units import Address
 
 _CLOSE_TIMEOUT_S: Final = 1.0
@@ -50,6 +51,10 @@ class BlockingClient:
             response = runner.run(client.call(op, timeout_ms=self.timeout_ms, **arguments))
         result = {name: item for name, item in response.items() if name not in ("id", "ok")}
         return dict(make_json_ready(result))
+
+    def read_status(self) -> MemberStatus:
+        """Return the status of the first member that responds."""
+        return cast("MemberStatus", self.call("status"))
 
     def stream(self, op: str, *, silence_s: float) -> Iterator[Message]:
         """Yield the events of the streaming operation `op`, such as a snapshot download.

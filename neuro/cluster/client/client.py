@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from neuro.cluster.client.connection import ClientConnection, Message
 from neuro.cluster.client.retry import (
@@ -39,6 +39,8 @@ from neuro.util.units import Address, parse_address
 if TYPE_CHECKING:
     import ssl
     from types import TracebackType
+
+    from neuro.telemetry.schemas.member_status import MemberStatus
 
 WRITES_IN_FLIGHT_MAX: Final = 100
 """Concurrent writes per client. Below the number of results that a session retains."""
@@ -178,7 +180,8 @@ class Client:
                 connection = await self._connect(endpoint)
                 is_local = message["op"] in _WITHOUT_LEADER or message.get("local")
                 if self._fails_fast and not is_local:
-                    check_serves(endpoint, await connection.request({"op": "status"}))
+                    status = await connection.request({"op": "status"})
+                    check_serves(endpoint, cast("MemberStatus", status))
                 if not attempts.is_repeatable:
                     await connection.ping()
                     limit.reschedule(deadline_s)

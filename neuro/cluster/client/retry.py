@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.protocol.errors import (
     ClientError,
@@ -20,6 +20,9 @@ from neuro.cluster.protocol.errors import (
 )
 from neuro.errors import UnitError
 from neuro.util.units import Address, parse_address
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.member_status import MemberStatus
 
 TIMEOUT_MS: Final = 5_000
 """Default time limit for a request, including its retries."""
@@ -180,7 +183,7 @@ def _is_leaderless(error: ClientError) -> bool:
     return isinstance(error, NotLeader) and isinstance(leader, dict) and not leader.get("node")
 
 
-def check_serves(endpoint: Address, status: dict[str, Any]) -> None:
+def check_serves(endpoint: Address, status: MemberStatus) -> None:
     """Check from a `status` response that a member can serve requests that need a quorum.
 
     Raises:

@@ -12,7 +12,7 @@ import functools
 import secrets
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING
 
 from neuro.engine.http.headers import Headers
 from neuro.engine.storage.async_slab_io import Begin, Transfers
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from neuro.native import Fill, Object, Slab
+    from neuro.telemetry.schemas.counters import SlabStats
 
 DETACH_WAIT_S = 10.0
 _DETACH_POLL_S = 0.002
@@ -154,7 +155,7 @@ class ObjectStore:
     @property
     def arena_bytes(self) -> int:
         """Total size of the cache's arena in bytes."""
-        return cast("int", self.slab.stats()["arena_bytes"])
+        return self.slab.stats()["arena_bytes"]
 
     def set_eviction(self, policy: str, goal_percent: int) -> None:
         """Change the eviction policy, keeping the stored objects.
@@ -237,7 +238,7 @@ class ObjectStore:
 
     def restore_status(self) -> RestoreStatus:
         """Return the progress and results of restoring objects from the previous process."""
-        return RestoreStatus.from_mapping(self.slab.recovery())
+        return RestoreStatus(**self.slab.recovery())
 
     def scan(self) -> Iterator[StoredObject]:
         """Iterate over all live objects. Each is unpinned when the next is requested."""
@@ -249,7 +250,7 @@ class ObjectStore:
             with StoredObject(pinned) as stored:
                 yield stored
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> SlabStats:
         """Return the current slab counters. They are not read as one atomic snapshot."""
         return self.slab.stats()
 

@@ -6,10 +6,8 @@ itself.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from neuro.engine.storage.atomic_files import replace_file
 from neuro.errors import InvalidArgument
@@ -45,11 +43,6 @@ class RestoreStatus:
     duration_us: int
     previous: str
     is_scanning: bool
-
-    @classmethod
-    def from_mapping(cls, stats: Mapping[str, Any]) -> RestoreStatus:
-        """Build the restore status from the dictionary that `Slab.recovery` returns."""
-        return cls(**stats)
 
     @property
     def drop_reason(self) -> str | None:

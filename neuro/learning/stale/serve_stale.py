@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from neuro import native
@@ -124,9 +124,7 @@ class StaleRegistry:
         get_sites: Callable[[], SiteTable],
     ) -> None:
         self.staleness = StalenessState(agent.learner(DURATION))
-        self._retention = RetentionPolicy(
-            agent.learner(EVICT), cast("int", slab.stats()["arena_bytes"])
-        )
+        self._retention = RetentionPolicy(agent.learner(EVICT), slab.stats()["arena_bytes"])
         self.clock = clock
         self.pending_stale: OrderedDict[int, _PendingStale] = OrderedDict()
         self.sites: WeakKeyDictionary[Site, SiteStaleness] = WeakKeyDictionary()

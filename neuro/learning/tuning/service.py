@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.engine.settings import PrefetchParameters
 from neuro.learning.tuning.core.controller import NodeStats, PolicySettings, TuningController
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from neuro.learning.ppo.agent import Agent
     from neuro.learning.prefetch.scheduler import PrefetchScheduler
     from neuro.learning.stale.serve_stale import StaleRegistry
+    from neuro.telemetry.schemas.counters import EdgeStats, OriginStats
     from neuro.telemetry.schemas.tuning import Policy
     from neuro.util.clock import Clock
 
@@ -44,9 +45,9 @@ class TuningEdge(Protocol):
     @property
     def stale_budget(self) -> StaleRegistry: ...
 
-    def stats(self) -> dict[str, Any]: ...
+    def stats(self) -> EdgeStats: ...
 
-    def upstream_stats(self) -> dict[str, dict[str, Any]]: ...
+    def upstream_stats(self) -> dict[str, OriginStats]: ...
 
 
 class TuningService:

@@ -12,7 +12,7 @@ import logging
 import os
 from collections import deque
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.config.cache_sizing import (
     CapacityWarning,
@@ -24,13 +24,22 @@ from neuro.util.tasks import keep_running
 from neuro.util.units import format_size_rounded
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Sequence
 
     from neuro.config.sections.node import NodeConfig
     from neuro.engine.storage import ObjectStore
+    from neuro.telemetry.schemas.counters import SlabStats
     from neuro.telemetry.schemas.node_stats import Capacity, Restoring
 
-    Samples = Sequence[Mapping[str, Any]]
+    Samples = Sequence[SlabStats]
+    DiskCounter = Literal[
+        "disk_errors",
+        "disk_read_bytes",
+        "disk_read_us",
+        "disk_reads",
+        "reclaimed_bytes",
+        "sync_failures",
+    ]
 
 STEP_S: Final = 5.0
 STEPS: Final = 12
@@ -69,7 +78,7 @@ class CapacityMonitor:
 
     def __init__(self, node: NodeConfig, store: ObjectStore) -> None:
         self._directory, self._store = node.data_dir, store
-        self._samples: deque[Mapping[str, Any]] = deque(maxlen=STEPS + 1)
+        self._samples: deque[SlabStats] = deque(maxlen=STEPS + 1)
         self._task: asyncio.Task[None] | None = None
         size, memory = node.cache_size_bytes, store.stats()["memory_bytes_max"]
         self._lasting = [*check_memory_size(node.data_dir, size, node.memory_bytes, memory)]
@@ -168,5 +177,5 @@ def compute_read_mean_s(samples: Samples) -> float | None:
     return _increase(samples, "disk_read_us") / reads / _US_PER_S if reads >= READS_MIN else None
 
 
-def _increase(samples: Samples, name: str) -> int:
-    return int(samples[-1][name] - samples[0][name])
+def _increase(samples: Samples, name: DiskCounter) -> int:
+    return samples[-1][name] - samples[0][name]

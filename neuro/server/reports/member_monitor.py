@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.telemetry.schemas.member_health import MemberHealth, MemberRole
+    from neuro.telemetry.schemas.member_status import MemberStatus
     from neuro.util.clock import Clock
 
 POLL_S: Final = 0.5
@@ -234,7 +235,7 @@ class MemberMonitor:
             responding = []
             with contextlib.suppress(NeuroCacheError):
                 async with control.open_client(LEADER_POLL_MS, store.leader_address) as client:
-                    status = await client.call("status")
+                    status = cast("MemberStatus", await client.call("status"))
                 now_ms = self._clock.wall_ms()
                 peers = [peer for peer in status["peers"] if peer["match_index"]]
                 silent_ms = {peer["node"]: int(peer["silent_s"] * _MS_PER_S) for peer in peers}

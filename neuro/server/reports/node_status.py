@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import neuro
 from neuro.server.reports.alerts import evaluate_alerts
@@ -13,12 +13,11 @@ from neuro.telemetry.schemas.node_stats import EdgeCounters, SizeClass, SlabCoun
 from neuro.telemetry.stat_declarations import copy_stats
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from neuro.engine.storage import ObjectStore
     from neuro.server.reports.origin_health import OriginHealth
     from neuro.server.reports.services import NodeServices
     from neuro.telemetry.schemas.cache import SlabPages
+    from neuro.telemetry.schemas.counters import EngineStats, OriginStats, SlabStats
     from neuro.telemetry.schemas.node_stats import Cache, Origin
     from neuro.telemetry.schemas.stats import LiveEvent
     from neuro.telemetry.schemas.status import Status
@@ -108,7 +107,7 @@ def describe_slab_pages(store: ObjectStore, first: int, count: int) -> SlabPages
     }
 
 
-def _describe_origin(health: OriginHealth, origin: str, stats: Mapping[str, Any]) -> Origin:
+def _describe_origin(health: OriginHealth, origin: str, stats: OriginStats) -> Origin:
     responses = sum(stats["first_byte"])
     return {
         "url": origin,
@@ -126,7 +125,7 @@ def _describe_origin(health: OriginHealth, origin: str, stats: Mapping[str, Any]
     }
 
 
-def describe_cache(engine: Mapping[str, Any], slab: Mapping[str, Any]) -> Cache:
+def describe_cache(engine: EngineStats, slab: SlabStats) -> Cache:
     """Return the `cache` section of the status document: objects, bytes and hit ratio.
 
     A lookup is a request that the cache could have served. It is a hit if its body came from the

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.errors import (
     UpstreamClosed,
@@ -24,6 +24,7 @@ from neuro.errors import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
 
+    from neuro.telemetry.schemas.counters import OriginStats
     from neuro.telemetry.schemas.node_stats import RecentHealth
 
 WINDOW_SAMPLES: Final = 30
@@ -51,7 +52,7 @@ class _Counts(NamedTuple):
     """The failures that neither this node's limits nor a client caused."""
 
     @classmethod
-    def read(cls, stats: Mapping[str, Any]) -> _Counts:
+    def read(cls, stats: OriginStats) -> _Counts:
         classes, errors = stats["status_class"], stats["errors"]
         faults = sum(errors.get(code, 0) for code in _ORIGIN_FAULTS)
         return cls(sum(classes), classes[5], sum(errors.values()), faults)
@@ -109,7 +110,7 @@ class OriginHealth:
         known = (url for url in self.watched if url in self._origins and url not in self.down)
         return [url for url in known if self._origins[url].accepts_connections]
 
-    def sample(self, origins: Mapping[str, Mapping[str, Any]]) -> None:
+    def sample(self, origins: Mapping[str, OriginStats]) -> None:
         """Record the counters of all origins, by URL. Call once per second."""
         self._origins = {url: self._origins.get(url) or _Origin() for url in origins}
         for url, origin in self._origins.items():
@@ -152,7 +153,7 @@ class OriginHealth:
                 origin.probe_round = number
             await asyncio.gather(*(probe(url, origin) for url, origin in due))
 
-    def mark_unreachable(self, origins: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    def mark_unreachable(self, origins: dict[str, OriginStats]) -> dict[str, OriginStats]:
         """Change the `state` of origins that are in rotation but unreachable; return `origins`."""
         for url in self.down:
             if (
@@ -163,7 +164,7 @@ class OriginHealth:
                 origins[url]["state"] = "unreachable"
         return origins
 
-    def classify(self, url: str, stats: Mapping[str, Any]) -> RecentHealth:
+    def classify(self, url: str, stats: OriginStats) -> RecentHealth:
         """Return an origin's health over the last 30 s, given its current counters in `stats`.
 
         The result is `ok` (only successes), `failing` (only errors), `degraded` (both) or `idle`

@@ -1,4 +1,4 @@
-"""Types of the admin API's responses, shared by their producers, the API and the CLI.
+"""Types of status data and admin API responses, shared by their producers, the API and the CLI.
 
 The OpenAPI document, the API reference and the dashboard's TypeScript types are generated from
 these classes, so their names and docstrings are visible to users. A string in `Annotated` describes

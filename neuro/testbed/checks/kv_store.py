@@ -24,7 +24,10 @@ async def one_leader(run: Run) -> str:
     documents = {node: run.cluster.status(node) for node in run.node_ids}
     unresponsive = [node for node, document in documents.items() if document is None]
     require(not unresponsive, f"no response from {unresponsive}")
-    stores = [document["store"] for document in documents.values() if document]
+    stores = [
+        document["store"] for document in documents.values() if document and document["store"]
+    ]
+    require(len(stores) == len(documents), "a node has no KV store")
     leaders = {store["leader"] for store in stores}
     terms = {store["term"] for store in stores}
     require(

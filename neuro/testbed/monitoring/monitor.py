@@ -29,6 +29,7 @@ from neuro.testbed.port_reservation import reserve_port
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from neuro.telemetry.schemas.status import Status
     from neuro.testbed.cluster_state import ClusterLocation
 
 SAMPLES_BYTES_MAX: Final = 32 << 20
@@ -274,7 +275,7 @@ def describe_nodes(cluster: LocalCluster) -> list[dict[str, Any]]:
 
 
 def _describe(
-    cluster: LocalCluster, node_id: int, document: dict[str, Any] | None, newest: int
+    cluster: LocalCluster, node_id: int, document: Status | None, newest: int
 ) -> dict[str, Any]:
     node = cluster.state.find_node(node_id)
     faults = cluster.list_faults(node_id)
@@ -286,13 +287,13 @@ def _describe(
     if document is None:
         row["health"] = ", ".join(faults) or "no response"
         return row
-    store, cache = document["store"] or {}, document["cache"]
-    reasons = [*document["reasons"], *store.get("reasons", ())]
+    store, cache = document["store"], document["cache"]
+    reasons = [*document["reasons"], *(store["reasons"] if store else ())]
     row |= {
-        "role": store.get("role"),
-        "term": store.get("term"),
-        "commit": store.get("commit_index"),
-        "applied": store.get("applied_index"),
+        "role": store["role"] if store else None,
+        "term": store["term"] if store else None,
+        "commit": store["commit_index"] if store else None,
+        "applied": store["applied_index"] if store else None,
         "lag": max(0, newest - store["applied_index"]) if store else None,
         "objects": cache["objects"],
         "bytes": cache["bytes"],

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import random
-from typing import cast
 
 from neuro._core.slab import Slab
+from neuro.telemetry.stat_declarations import read_counter
 from tests.engine.engine_driver import HOST, EngineDriver
 from tests.engine.slab.slab_driver import MIB, put
 from tests.support.node_process import wait_until
@@ -38,7 +38,7 @@ def noise(name: str | bytes, length: int) -> bytes:
 
 
 def count(slab: Slab, name: str) -> int:
-    return cast("int", slab.stats()[name])
+    return read_counter(slab.stats(), name)
 
 
 def push_out(slab: Slab) -> None:

@@ -23,6 +23,7 @@ from neuro.server.reports.alerts import evaluate_alerts
 from neuro.server.reports.capacity_monitor import STEPS, CapacityMonitor, check_counters
 from neuro.server.reports.node_status import describe_status
 from neuro.server.startup_resources import RestoreLogger
+from neuro.telemetry.stat_declarations import add_stats
 from neuro.util.units import Address
 from tests.engine.slab.slab_driver import MIB
 from tests.operations.config.flags import make_flags
@@ -115,9 +116,9 @@ async def test_full_disk_warns_once_until_space_is_freed(
 
 def warning_codes(*steps: dict[str, int]) -> list[str]:
     """Return the warning codes of a cache with 1,000 MiB of memory after these counter increments."""
-    samples = [slab_stats(memory_bytes_max=1_000 * MIB)]
+    samples = [slab_stats(size_classes=[], memory_bytes_max=1_000 * MIB)]
     for step in steps:
-        samples.append(samples[-1] | {name: samples[-1][name] + by for name, by in step.items()})
+        samples.append(add_stats(samples[-1], slab_stats(size_classes=[], **step)))
     return [trouble.code for trouble in check_counters(samples[-STEPS - 1 :])]
 
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 from tests.support.edge import Edge
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.counters import PoolStats
 
 StartProxy = Callable[..., Awaitable[Edge]]
 
@@ -29,6 +32,6 @@ async def fetch_error(edge: Edge, method: bytes = b"GET") -> str:
     return (reply.get(b"proxy-status") or b"").decode().partition("error=")[2]
 
 
-def origin_stats(edge: Edge) -> dict[str, Any]:
+def origin_stats(edge: Edge) -> PoolStats:
     (pool,) = edge.service._pools.values()
     return pool.read_stats()

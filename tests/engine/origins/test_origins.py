@@ -9,7 +9,7 @@ import socket
 import struct
 import time
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 import pytest_asyncio
@@ -22,6 +22,9 @@ from neuro.origins.health_check import HealthState
 from tests.engine.origins.upstream_fixtures import OK
 from tests.support.edge import CALM, Edge, poll_until, run_edge
 from tests.support.scripted_origin import ScriptedOrigin
+
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.counters import PoolStats
 
 HOUR_MS = 3_600_000
 UNREACHABLE = "http://127.0.0.1:1"
@@ -52,7 +55,7 @@ class Site:
         error = reply.get(b"proxy-status")
         return reply.status, error.partition(b"error=")[2] if error else reply.body
 
-    def stats(self, index: int = 0) -> dict[str, Any]:
+    def stats(self, index: int = 0) -> PoolStats:
         self.edge.count("requests")  # Processes the engine's pending reports.
         return self.origins.members[index].pool.read_stats()
 

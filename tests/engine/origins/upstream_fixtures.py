@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from neuro import native
 from neuro.engine.settings import OriginSettings, UpstreamTimeouts
 from neuro.origins.pool import OriginPool, Upstreams
+from neuro.telemetry.stat_declarations import read_counter
 from tests.engine.engine_driver import listen_settings
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ def make_pool(origin: Any, **options: Any) -> OriginPool:
 
 def read_counts(pool: OriginPool, *names: str) -> tuple[int, ...]:
     stats = pool.read_stats()
-    return tuple(stats[name] for name in names)
+    return tuple(read_counter(stats, name) for name in names)
 
 
 async def fetch(pool: OriginPool) -> tuple[int, bytes]:

@@ -163,7 +163,7 @@ def test_rapid_reset_closes_the_connection(driver: EngineDriver, is_whole: bool)
     assert client.read_close() == EXCESSIVE_LOAD
     driver.wait_for_stat("connections_open", 0)
     refilled = 7 * (time.monotonic() - started_s)  # The budget grows with time.
-    assert 0 < driver.engine.stats()["requests"] <= 500 + refilled  # type: ignore[operator]
+    assert 0 < driver.engine.stats()["requests"] <= 500 + refilled
     assert connect(driver).get("/a").body == b"hello"
 
 

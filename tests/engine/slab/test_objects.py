@@ -90,7 +90,7 @@ def test_small_body_of_unknown_length_ends_in_one_contiguous_slot(slab: Slab) ->
     body = body_of(b"k", 1, 9000)
     stored = put(slab, b"k", body, is_length_known=False)
     assert bytes(stored.chunk(0)) == body
-    held = [row for row in slab.stats()["size_classes"] if row["slots_live"]]  # type: ignore[attr-defined]
+    held = [row for row in slab.stats()["size_classes"] if row["slots_live"]]
     assert [row["slots_live"] for row in held] == [1]
     assert held[0]["slot_bytes"] < 3 * len(body)
     stored.release()

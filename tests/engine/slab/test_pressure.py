@@ -70,7 +70,7 @@ def test_slab_matches_a_dictionary(seed: int, arena_mib: int) -> None:
     stats = slab.stats()
     assert (stats["objects_live"], stats["objects_retired"], stats["index_used"]) == (0, 0, 0)
     assert stats["body_bytes_live"] == 0
-    assert all(row["slots_live"] == row["bytes_requested"] == 0 for row in stats["size_classes"])  # type: ignore[attr-defined]
+    assert all(row["slots_live"] == row["bytes_requested"] == 0 for row in stats["size_classes"])
     slab.close()
 
 
@@ -79,8 +79,8 @@ def assert_stats_agree(slab: Slab, reference: dict[bytes, bytes]) -> None:
     present = [body for key, body in reference.items() if read(slab, key) is not None]
     assert stats["objects_live"] == stats["index_used"] == len(present)
     assert stats["body_bytes_live"] == sum(map(len, present))
-    owned = sum(row["page_count"] for row in stats["size_classes"])  # type: ignore[attr-defined]
-    assert owned + stats["pages_free"] <= stats["pages_total"]  # type: ignore[operator]
+    owned = sum(row["page_count"] for row in stats["size_classes"])
+    assert owned + stats["pages_free"] <= stats["pages_total"]
 
 
 def test_space_moves_between_small_and_large_objects() -> None:
@@ -94,7 +94,7 @@ def test_space_moves_between_small_and_large_objects() -> None:
             assert read(slab, b"l%d" % i) == body
     stats = slab.stats()
     assert stats["allocation_failures"] == 0
-    assert stats["pages_moved"] > 20  # type: ignore[operator]
+    assert stats["pages_moved"] > 20
     slab.close()
 
 
@@ -107,7 +107,7 @@ def test_fully_pinned_arena_reports_full_and_recovers() -> None:
     for length in (0, 1000, 500_000, 2_000_000):
         with pytest.raises(SlabFull):
             put(slab, b"other", b"x" * length)
-    assert slab.stats()["allocation_failures"] >= 4  # type: ignore[operator]
+    assert slab.stats()["allocation_failures"] >= 4
     for i, stored in enumerate(held):
         assert stored.read() == body_of(b"k%d" % i, i, 20_000)
         stored.release()
@@ -198,7 +198,7 @@ def test_each_policy_keeps_popular_objects(policy: str) -> None:
             found.release()
         else:
             put(slab, key, body_of(key, turn, 6000)).release()
-    assert slab.stats()["evictions"] > 1000  # type: ignore[operator]
+    assert slab.stats()["evictions"] > 1000
     assert hits / requested > 0.6
     slab.close()
 
@@ -245,7 +245,7 @@ def test_expired_objects_are_evicted_before_fresh_ones() -> None:
         fill.write(b"n" * 10_000)
         fill.publish().release()
     stats = slab.stats()
-    assert stats["expirations"] > 150  # type: ignore[operator]
+    assert stats["expirations"] > 150
     assert all(read(slab, b"old%d" % at) is None for at in range(0, 200, 7))
     slab.close()
 

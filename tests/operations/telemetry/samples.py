@@ -6,7 +6,7 @@ These are plain mappings with every key of `EdgeService.stats`, `Slab.stats` and
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import Any, cast
 
 from prometheus_client.metrics_core import Metric
 
@@ -24,25 +24,15 @@ from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, Purg
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import OUTCOMES, NodeMetrics
 from neuro.telemetry.metrics_docs_generator import render_metrics_reference
+from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, SlabStats
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
 from neuro.telemetry.site_rollups import SiteCounts
 from neuro.tls.metrics import CertificateCollector
 
 
-def engine_stats(**changes: Any) -> dict[str, Any]:
+def engine_stats(**changes: Any) -> EdgeStats:
     """All zero, save what is given."""
-    names = (
-        "connections_accepted connections_open connections_refused requests hits_native "
-        "hits_not_modified hits_partial slow_path shed bytes_received bytes_sent rejected_400 "
-        "rejected_408 rejected_414 rejected_431 rejected_501 rejected_505 timeouts_idle "
-        "timeouts_send timeouts_body access_recorded access_dropped text_dropped requests_in_flight "
-        "hit_duration_sum_us other_duration_sum_us handler_failures background_tasks "
-        "buffer_bytes buffer_bytes_max buffer_pressure buffer_drops requests_aborted "
-        "native_misses spill_bytes spill_errors "
-        "tunnels_open tunnels_joined tunnels_dropped overload_shed"
-    )
-    stats: dict[str, Any] = dict.fromkeys(names.split(), 0)
-    stats |= dict.fromkeys(("image_saved_bytes", "image_queue_bytes", "image_worker_starts"), 0)
+    stats: dict[str, Any] = dict.fromkeys(EdgeStats.__annotations__, 0)
     stats["image_results"] = {"converted": 0}
     stats |= {
         "outcomes": dict.fromkeys(OUTCOMES, 0),
@@ -50,19 +40,11 @@ def engine_stats(**changes: Any) -> dict[str, Any]:
         "hit_duration": [0] * 24,
         "other_duration": [0] * 24,
     }
-    return stats | changes
+    return cast("EdgeStats", stats | changes)
 
 
-def slab_stats(**changes: Any) -> dict[str, Any]:
+def slab_stats(**changes: Any) -> SlabStats:
     """All zero with one size class, save what is given."""
-    names = (
-        "arena_bytes pages_total pages_free objects_live objects_filling objects_retired "
-        "body_bytes_live lookups lookup_hits fills fills_aborted evictions evicted_bytes deletes "
-        "allocation_failures pages_moved expirations index_slots index_used objects_corrupt objects_verified "
-        "bytes_withheld bytes_scrubbed checkpoints objects_relocated relocated_bytes sync_failures objects_restored objects_torn "
-        "memory_bytes_max memory_bytes head_bytes disk_reads disk_read_bytes disk_read_us "
-        "disk_written_bytes disk_errors reclaimed_bytes disk_frozen disk_read_only"
-    )
     row = {
         "slot_bytes": 1024,
         "page_count": 2,
@@ -71,17 +53,13 @@ def slab_stats(**changes: Any) -> dict[str, Any]:
         "bytes_requested": 7000,
         "evictions": 3,
     }
-    return dict.fromkeys(names.split(), 0) | {"size_classes": [row]} | changes
+    stats = dict.fromkeys(SlabStats.__annotations__, 0) | {"size_classes": [row]}
+    return cast("SlabStats", stats | changes)
 
 
-def upstream_stats(**changes: Any) -> dict[str, Any]:
+def upstream_stats(**changes: Any) -> OriginStats:
     """Counters of one origin, all zero save what is given."""
-    names = (
-        "requests retries connects reused connections_open connections_idle unsolicited "
-        "taken_from_clients bytes_sent bytes_received first_byte_sum_us failovers retries_refused breaker_opens "
-        "probes probe_failures bucket_fallbacks bucket_rejections"
-    )
-    stats: dict[str, Any] = dict.fromkeys(names.split(), 0)
+    stats: dict[str, Any] = dict.fromkeys(OriginStats.__annotations__, 0)
     stats |= {
         "state": "up",
         "weight": 1,
@@ -89,7 +67,7 @@ def upstream_stats(**changes: Any) -> dict[str, Any]:
         "status_class": [0] * 6,
         "first_byte": [0] * 27,
     }
-    return stats | changes
+    return cast("OriginStats", stats | changes)
 
 
 def store_stats() -> Any:
@@ -194,9 +172,9 @@ class ClusterCertificates:
 
 
 def make_metrics(
-    engine: dict[str, Any] | None = None,
-    slab: dict[str, Any] | None = None,
-    origins: dict[str, dict[str, Any]] | None = None,
+    engine: EdgeStats | None = None,
+    slab: SlabStats | None = None,
+    origins: dict[str, OriginStats] | None = None,
     lag: LoopLag | None = None,
 ) -> NodeMetrics:
     """The metrics of a node with these stats; of one origin that failed once when none are given."""

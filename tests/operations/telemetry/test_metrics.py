@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -28,11 +28,14 @@ from tests.operations.telemetry.samples import (
 )
 from tests.support.repository import ROOT
 
+if TYPE_CHECKING:
+    from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, SlabStats
+
 
 def scrape(
-    engine: dict[str, Any] | None = None,
-    slab: dict[str, Any] | None = None,
-    origins: dict[str, dict[str, Any]] | None = None,
+    engine: EdgeStats | None = None,
+    slab: SlabStats | None = None,
+    origins: dict[str, OriginStats] | None = None,
     lag: LoopLag | None = None,
 ) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
     metrics = make_metrics(engine, slab, origins, lag)
