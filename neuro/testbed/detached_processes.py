@@ -57,6 +57,7 @@ class ProcessId:
         if self.is_running():
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, signal.SIGKILL)
+            self.signal(signal.SIGKILL)  # After `ctl restart`, a node does not lead its group.
             self.wait(STOP_DEADLINE_S)
 
     def stop(self) -> bool:

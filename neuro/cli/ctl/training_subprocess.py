@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.prediction import Pattern
 
 _HINTS: Final = {
-    "missing": "install the training dependencies, see docs/guides/prefetch/training-models.md",
+    "missing": "use the binary of `make full`; see docs/guides/prefetch/training-models.md",
     "too_little": "pass more access logs, or wait until the node has recorded more sessions",
 }
 SESSIONS_AT_ONCE: Final = 200

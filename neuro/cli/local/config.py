@@ -83,16 +83,22 @@ def init(
     file = Path(args.pop(0) if has_file else "neurocache.toml")
     if file.exists():
         fail(f"`{file}` already exists", f"neurocache config validate {file}", exit_codes.FAILED)
-    sites = render_sites(read_flags(args)[0])
-    if recipe is not None and sites:
+    if recipe is not None and render_sites(read_flags(args)[0]):
         fail("`--for` cannot be combined with `--site`", "use `--origin URL`, then edit `hosts`")
     try:
-        values = load_running(args)[0].values
+        running = load_running(args)
     except ConfigError as error:
         _fail_invalid(error)
+    sites = render_sites(running.flags)
+    if not running.is_complete or (recipe and sites):
+        print("warning: the file omits settings or sites of the running node", file=sys.stderr)
+    values = running.loaded.values
     chosen = {item.option.path: item.value for item in values if item.source.startswith("--")}
-    text = render_recipe(recipe, chosen) if recipe else render_file(chosen, wants_all=wants_all)
-    text += sites
+    text = (
+        render_recipe(recipe, chosen)
+        if recipe
+        else render_file(chosen, wants_all=wants_all) + sites
+    )
     if str(file) == "-":
         sys.stdout.write(text)
         return

@@ -9,25 +9,37 @@ from __future__ import annotations
 import json
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import typer
 
 from neuro.cli.admin_client import fetch
 from neuro.cli.serve import read_flags
 from neuro.config import OPTIONS, LoadedConfig, load_config
+from neuro.config.overrides import SITE_FLAG
 from neuro.errors import AdminError, ConfigError
 from neuro.util.local_node_discovery import find_local_node
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
 
 TIMEOUT_MS: Final = 3_000
 """Timeout for requests to a node on this host."""
 ACCEPT_SERVE_OPTIONS: Final = {"allow_extra_args": True, "ignore_unknown_options": True}
 """Context settings of a command that passes its remaining arguments to `read_flags`."""
+_INCOMPLETE: Final = "the running node has other settings or sites; pass its `--config FILE`"
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+
+
+class RunningConfig(NamedTuple):
+    """A configuration, a description of its source, and the flags that produce it."""
+
+    loaded: LoadedConfig
+    source: str
+    flags: Mapping[str, str]
+    is_complete: bool = True
+    """False if the running node has settings that flags cannot express."""
 
 
 def load(args: Sequence[str]) -> LoadedConfig:
@@ -40,7 +52,7 @@ def load(args: Sequence[str]) -> LoadedConfig:
     return load_config(flags, dict(os.environ), config_file=config_file, directory=Path.cwd())
 
 
-def load_running(args: Sequence[str]) -> tuple[LoadedConfig, str]:
+def load_running(args: Sequence[str]) -> RunningConfig:
     """Load the configuration and return it with a description of its source.
 
     Without a configuration file, this takes the settings of the node that is running locally, so
@@ -49,24 +61,40 @@ def load_running(args: Sequence[str]) -> tuple[LoadedConfig, str]:
     Raises:
         ConfigError: The configuration is invalid.
     """
-    loaded = load(args)
+    loaded, given = load(args), read_flags(args)[0]
     if loaded.file is not None:
-        return loaded, str(loaded.file)
+        return RunningConfig(loaded, str(loaded.file), given)
     # A remote server must not choose which local files and addresses are examined.
     if find_local_node(loaded.config.admin.bind) is None:
-        return loaded, "no file, all defaults"
+        return RunningConfig(loaded, "no file, all defaults", given)
     try:
         _, body = fetch(loaded.config.admin.bind, "/api/v1/config", timeout_ms=TIMEOUT_MS)
         running = json.loads(body)
-        given, _, _ = read_flags(args)
-        found, flags = loaded, dict[str, str]()
+        found, flags = loaded, _derive_site_flags(running)
         for _ in range(3):  # Defaults depend on other options, up to three levels deep.
             own = found.describe()
             differing = [one for one in OPTIONS if running[one.path] != own[one.path]]
             flags |= {option.flag or option.path: str(running[option.path]) for option in differing}
             found = load_config(flags | given, dict(os.environ), directory=Path.cwd())
-    except (AdminError, ConfigError, ValueError, KeyError, TypeError):
-        return loaded, "no file, all defaults"
+    except ConfigError:
+        return RunningConfig(loaded, _INCOMPLETE, given, is_complete=False)
+    except (AdminError, ValueError, KeyError, TypeError):
+        return RunningConfig(loaded, "no file, all defaults", given)
     if running.keys() - found.describe().keys():
-        return found, "the running node has other sites; pass its `--config FILE` or `--site`"
-    return found, "no file, using the settings of the running node"
+        return RunningConfig(found, _INCOMPLETE, flags | given, is_complete=False)
+    return RunningConfig(found, "no file, using the settings of the running node", flags | given)
+
+
+def _derive_site_flags(running: Mapping[str, str]) -> dict[str, str]:
+    """Return the `--site` flag for a node's own sites, if each has only hosts and one origin."""
+    paths = [path for path in running if path.startswith("site.")]
+    sites = [
+        f"{running[path].replace(' ', '')}={origin}"
+        for path in paths
+        if path.endswith(".hosts")
+        and (origin := running.get(path.removesuffix("hosts") + "origins"))
+        and "," not in origin
+    ]
+    if not sites or 2 * len(sites) != len(paths) or running["cluster.shared_config"] == "true":
+        return {}
+    return {SITE_FLAG: "\n".join(sites)}

@@ -109,7 +109,7 @@ def doctor(
 
 def _load_and_check(args: Sequence[str]) -> tuple[list[CheckResult], LoadedConfig | None]:
     try:
-        loaded, source = load_running(args)
+        loaded, source, *_ = load_running(args)
     except ConfigError as error:
         fix = "correct the setting, then run `neurocache config validate FILE`"
         return [

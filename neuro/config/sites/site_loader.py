@@ -196,7 +196,7 @@ def hide_credentials(path: str, text: str) -> str:
 def _describe(table: Any, path: str) -> Iterator[tuple[str, str]]:
     for key in keys_of(type(table)).values():
         value = getattr(table, key.attribute)
-        if value != key.default:
+        if key.is_required or value != key.default:
             yield f"{path}.{key.key}", key.format(value)
     for name, (_, is_array) in subtables_of(type(table)).items():
         value = getattr(table, name)

@@ -22,6 +22,7 @@ from neuro.cli.local.site_config_templates import RECIPES
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
 from tests.support.certificate_files import issue, write
+from tests.support.node_process import served
 from tests.support.ports import reserve_port
 from tests.support.repository import ROOT
 
@@ -253,6 +254,15 @@ def test_init_file_is_valid_commented_and_uncommented(tmp_path: Path) -> None:
     assert loaded.config.node.memory_bytes == loaded.config.node.cache_size_bytes, "all of it"
     differing.remove("node.memory")
     assert set(differing) <= {"origin.url", "log.access_file"}, "these have no default"
+
+
+def test_config_init_keeps_the_sites_of_the_running_node(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    with served(tmp_path, "--site", "a.test,b.test=http://127.0.0.1:9") as node:
+        assert run(capsys, "config", "init", "mine.toml", "--admin", str(node.admin))[0] == 0
+    sites = tomllib.loads(Path("mine.toml").read_text())["site"]
+    assert sites == [{"hosts": ["a.test", "b.test"], "origins": ["http://127.0.0.1:9"]}]
 
 
 def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:
