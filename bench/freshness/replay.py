@@ -17,7 +17,6 @@ import sys
 import tempfile
 import time
 from bisect import bisect
-from collections import defaultdict
 from math import inf
 from pathlib import Path
 from statistics import fmean
@@ -59,7 +58,7 @@ class LoggedSite:
         self.targets = [_encode_target(item.url) for item in scenario.traffic.objects]
         self._numbers = {target: number for number, target in enumerate(self.targets)}
         self.origin = ScriptedOrigin()
-        self.origin.paths = defaultdict(lambda: self._respond)
+        self.origin.default = self._respond
 
     @property
     def now_s(self) -> float:

@@ -26,7 +26,9 @@ TIMEOUT_S: Final = 30.0
 BROWSER: Final = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64)\r\nAccept: text/html,*/*;q=0.8\r\n"
 SCRIPT: Final = b"User-Agent: python-requests/2.32\r\nAccept: */*\r\n"
 CACHED: Final = ("/cached/", "/cached/style.css", "/cached/logo.png")
-_CONFIG: Final = '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:%d"]\nline.mode = "%s"\n'
+_CONFIG: Final = (
+    '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:%d"]\noverload.mode = "%s"\n'
+)
 
 
 class WeakOrigin:

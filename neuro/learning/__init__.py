@@ -5,5 +5,5 @@
 runs the predictors and fetches their candidates, `stale` enforces the staleness budget, and
 `tuning` adjusts both at run time. `train` simulates a cache for offline training and evaluation.
 
-A node never imports torch. Only `gpt` and `ppo.reference` do, in separate processes.
+A node never imports torch. Only `gpt`, `train` and `ppo.reference` do, in separate processes.
 """

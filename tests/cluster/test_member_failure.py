@@ -13,7 +13,7 @@ from neuro.cli import exit_codes
 from neuro.cli.main import main
 from neuro.cluster.driver_state import encode_version
 from neuro.cluster.transport.codec import encode_message
-from neuro.cluster.transport.frames import FrameWriter, Member
+from neuro.cluster.transport.frames import PROTOCOL_VERSION, FrameWriter, Member
 from neuro.raft import messages as m
 from tests.support.node_process import DEADLINE_S, ServedNode, wait_until
 from tests.support.ports import reserve_ports
@@ -107,7 +107,16 @@ def send_false_messages(cluster: Cluster) -> bool:
     sender = 2 if leader == 3 else 3
     store = cluster.read_store(sender)
     member = Member(store["cluster_id"], sender, store["incarnation"])
-    hello = [2, member.cluster_id, sender, member.incarnation, leader, "messages", "", ""]
+    hello = [
+        PROTOCOL_VERSION,
+        member.cluster_id,
+        sender,
+        member.incarnation,
+        leader,
+        "messages",
+        "",
+        "",
+    ]
     data = json.dumps({"hello": hello}).encode()
     messages = (
         m.AppendReply(sender, leader, store["term"], match_index=10**9, round=0),

@@ -10,7 +10,14 @@ import pytest
 
 from neuro.cluster.client.client import Client
 from neuro.cluster.transport.codec import encode_message
-from neuro.cluster.transport.frames import ChannelType, FrameWriter, Hello, Member, encode_hello
+from neuro.cluster.transport.frames import (
+    PROTOCOL_VERSION,
+    ChannelType,
+    FrameWriter,
+    Hello,
+    Member,
+    encode_hello,
+)
 from neuro.raft.messages import Heartbeat
 from tests.support.node_process import DEADLINE_S, served
 from tests.support.ports import reserve_ports
@@ -34,7 +41,9 @@ async def send_frames(to: int, port: int) -> None:
     """A hello as node 9, then a heartbeat of the highest term; returns when the node has both."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     foreign = Member("neurocache", 9, 1)
-    writer.write(encode_hello(Hello(2, foreign, to, ChannelType.MESSAGES, "127.0.0.1:9", "")))
+    writer.write(
+        encode_hello(Hello(PROTOCOL_VERSION, foreign, to, ChannelType.MESSAGES, "127.0.0.1:9", ""))
+    )
     assert await reader.read(1)
     writer.write(FrameWriter(foreign).messages([encode_message(Heartbeat(9, to, HIGHEST, 1, 1))]))
     writer.write_eof()

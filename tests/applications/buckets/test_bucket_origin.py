@@ -116,12 +116,9 @@ def test_stale_object_is_served_after_a_bucket_error(site: BucketSite, server: S
     assert (site.get("/stale.txt").body, server.errors) == (b"stale", [])
 
 
-@pytest.mark.parametrize("fast_path", ["true", "false"])
 @pytest.mark.slow
-def test_client_can_neither_open_the_breaker_nor_keep_it_closed(
-    tmp_path: Path, fast_path: str
-) -> None:
-    keys = f'name = "a"\n[site.breaker]\nfailures = 2\nopen = "1h"\n[edge]\nfast_path = {fast_path}'
+def test_client_can_neither_open_the_breaker_nor_keep_it_closed(tmp_path: Path) -> None:
+    keys = 'name = "a"\n[site.breaker]\nfailures = 2\nopen = "1h"'
     write_credentials(tmp_path / "credentials")
     with run_stand_in() as server:
         url = f"http://127.0.0.1:{server.server_port}"

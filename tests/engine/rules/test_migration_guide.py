@@ -65,7 +65,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     text = re.findall(r"```toml\n(# listen.*?)```", PAGE.read_text(), re.DOTALL)[0]
     with run_application("app") as app, run_application("api") as api:
         for written, local in {
-            '["0.0.0.0:80"]': "[]",
+            '":443"': '"127.0.0.1:0"',
             "/etc/letsencrypt/live/example.org": "auto",
             "/var/www/": "",
             "/etc/neurocache/": "",

@@ -20,7 +20,8 @@ import importlib, pathlib, neuro
 root = pathlib.Path(neuro.__path__[0])
 for file in root.rglob("*.py"):
     parts = file.relative_to(root.parent).with_suffix("").parts
-    if parts[-1] != "__main__" and (parts[1] != "train" or parts[-1] == "job"):
+    is_training = parts[1:3] == ("learning", "gpt") or parts[2:] == ("ppo", "reference")
+    if parts[-1] != "__main__" and (not is_training or parts[-1] == "job"):
         importlib.import_module(".".join(parts).removesuffix(".__init__"))
 """
 
