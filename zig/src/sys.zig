@@ -1,11 +1,34 @@
-//! Thin libc wrappers for the engine: sockets, epoll and clocks.
+//! Thin libc wrappers for the engine: memory, sockets, epoll and clocks.
 //!
 //! std.posix is avoided because its wrappers turn EAGAIN into error sets, which adds branches to
 //! the hit path.
 
 const std = @import("std");
 const c = @import("c");
+const root = @import("root");
 const linux = std.os.linux;
+
+/// Whether this is the deterministic simulation, whose root file replaces the kernel and the heap.
+pub const is_simulated = @hasDecl(root, "simulated_os");
+
+/// The libc functions for sockets, epoll, eventfds, clocks, sleeping and random bytes.
+pub const os = if (is_simulated) root.simulated_os else std.c;
+
+/// The source of all heap memory of the engine.
+pub const allocator: std.mem.Allocator =
+    if (is_simulated) root.simulated_allocator else std.heap.c_allocator;
+
+/// Allocate `count` bytes, at least one, with the alignment of malloc. Unlike `allocator.alloc` in
+/// a safe build, this does not fill them, which costs time and makes unused pages resident.
+pub fn allocateBytes(count: usize) ?[]align(16) u8 {
+    const start = allocator.rawAlloc(count, .@"16", @returnAddress()) orelse return null;
+    return @alignCast(start[0..count]);
+}
+
+/// Free a whole result of `allocateBytes`. An empty slice is ignored.
+pub fn freeBytes(bytes: []const u8) void {
+    if (bytes.len > 0) allocator.rawFree(@constCast(bytes), .@"16", @returnAddress());
+}
 
 /// The flags of every socket that the engine opens or accepts.
 pub const socket_flags = linux.SOCK.CLOEXEC | linux.SOCK.NONBLOCK;
@@ -14,7 +37,7 @@ pub const Vector = std.posix.iovec_const;
 
 /// Set a socket option to what `value` points to. Returns false and sets errno on failure.
 pub fn setOption(fd: c_int, level: i32, name: u32, value: anytype) bool {
-    return std.c.setsockopt(fd, level, name, value, @sizeOf(@TypeOf(value.*))) == 0;
+    return os.setsockopt(fd, level, name, value, @sizeOf(@TypeOf(value.*))) == 0;
 }
 
 /// Make an unbound IPv6 socket accept IPv4 too, even if `net.ipv6.bindv6only` is set.
@@ -27,19 +50,19 @@ pub fn enableDualStack(fd: c_int, address: *const Address) bool {
 /// Read a socket option into `out`. An older kernel may fill only the start of it.
 fn getOption(fd: c_int, level: i32, name: u32, out: anytype) bool {
     var length: linux.socklen_t = @sizeOf(@TypeOf(out.*));
-    return std.c.getsockopt(fd, level, name, out, &length) == 0;
+    return os.getsockopt(fd, level, name, out, &length) == 0;
 }
 
 /// Return the bytes in the socket's send queue that the peer has not acknowledged.
 pub fn unacknowledgedBytes(fd: c_int) u64 {
     var count: c_int = 0;
-    return if (std.c.ioctl(fd, linux.T.IOCOUTQ, &count) == 0) @intCast(@max(count, 0)) else 0;
+    return if (os.ioctl(fd, linux.T.IOCOUTQ, &count) == 0) @intCast(@max(count, 0)) else 0;
 }
 
 /// Return the bytes waiting in the socket's receive queue.
 pub fn unreadBytes(fd: c_int) u64 {
     var count: c_int = 0;
-    return if (std.c.ioctl(fd, linux.T.FIONREAD, &count) == 0) @intCast(@max(count, 0)) else 0;
+    return if (os.ioctl(fd, linux.T.FIONREAD, &count) == 0) @intCast(@max(count, 0)) else 0;
 }
 
 /// Kernel memory in the queues of a socket, including the overhead of each packet.
@@ -85,7 +108,7 @@ pub fn trimHeap() void {
 }
 
 pub fn fillRandom(out: []u8) bool {
-    return std.c.getrandom(out.ptr, out.len, 0) == out.len;
+    return os.getrandom(out.ptr, out.len, 0) == out.len;
 }
 
 /// Fill `to` with random bytes from the kernel, and retry after an error. Reads of up to 256 bytes
@@ -93,7 +116,7 @@ pub fn fillRandom(out: []u8) bool {
 pub fn fillRandomRetrying(to: []u8) void {
     var rest = to;
     while (rest.len > 0) {
-        const count = std.c.getrandom(rest.ptr, @min(rest.len, 256), 0);
+        const count = os.getrandom(rest.ptr, @min(rest.len, 256), 0);
         if (count > 0) rest = rest[@intCast(count)..];
     }
 }
@@ -112,7 +135,7 @@ pub fn isExhausted(code: i32) bool {
 
 fn readMicroseconds(clock: linux.clockid_t) u64 {
     var now: linux.timespec = undefined;
-    _ = std.c.clock_gettime(clock, &now);
+    _ = os.clock_gettime(clock, &now);
     const seconds: u64 = @intCast(now.sec);
     const nanoseconds: u64 = @intCast(now.nsec);
     return seconds * std.time.us_per_s + nanoseconds / std.time.ns_per_us;
@@ -134,27 +157,28 @@ pub fn bootMicroseconds() u64 {
 }
 
 pub fn createEpoll() c_int {
-    return std.c.epoll_create1(linux.EPOLL.CLOEXEC);
+    return os.epoll_create1(linux.EPOLL.CLOEXEC);
 }
 
 pub fn watch(epoll: c_int, fd: c_int, events: u32, tag: u64) bool {
     var event = linux.epoll_event{ .events = events, .data = .{ .u64 = tag } };
-    return std.c.epoll_ctl(epoll, linux.EPOLL.CTL_ADD, fd, &event) == 0;
+    return os.epoll_ctl(epoll, linux.EPOLL.CTL_ADD, fd, &event) == 0;
 }
 
 pub fn rewatch(epoll: c_int, fd: c_int, events: u32, tag: u64) void {
     var event = linux.epoll_event{ .events = events, .data = .{ .u64 = tag } };
-    _ = std.c.epoll_ctl(epoll, linux.EPOLL.CTL_MOD, fd, &event);
+    _ = os.epoll_ctl(epoll, linux.EPOLL.CTL_MOD, fd, &event);
 }
 
 pub fn unwatch(epoll: c_int, fd: c_int) void {
-    _ = std.c.epoll_ctl(epoll, linux.EPOLL.CTL_DEL, fd, null);
+    _ = os.epoll_ctl(epoll, linux.EPOLL.CTL_DEL, fd, null);
 }
 
 // These use raw system calls. In a threaded process the libc wrappers are cancellation points,
 // which cost two atomic operations per call.
 
 fn recv(fd: isize, to: [*]u8, count: usize, flags: isize) isize {
+    if (is_simulated) return os.recv(@intCast(fd), to[0..count], flags);
     return c.syscall(
         @backingInt(linux.SYS.recvfrom),
         fd,
@@ -202,6 +226,7 @@ pub fn hasBytes(fd: c_int) bool {
 }
 
 pub fn sendVectors(fd: c_int, vectors: []const Vector) isize {
+    if (is_simulated) return os.writev(fd, vectors);
     const flags = linux.MSG.DONTWAIT | linux.MSG.NOSIGNAL;
     if (vectors.len == 1) return send(fd, vectors[0].base, vectors[0].len, flags);
     const message = linux.msghdr_const{
@@ -228,7 +253,7 @@ pub fn trySend(fd: c_int, vectors: []const Vector) ?usize {
 
 pub fn waitReadable(fd: c_int, timeout_ms: c_int) bool {
     var entry = linux.pollfd{ .fd = fd, .events = linux.POLL.IN, .revents = 0 };
-    return std.c.poll((&entry)[0..1], 1, timeout_ms) == 1;
+    return os.poll((&entry)[0..1], 1, timeout_ms) == 1;
 }
 
 pub const Address = extern struct {
@@ -317,7 +342,7 @@ pub fn duplicate(fd: c_int) c_int {
 
 pub fn accept(listener: c_int, address: *Address) c_int {
     address.length = address.bytes.len;
-    return std.c.accept4(listener, @ptrCast(&address.bytes), &address.length, socket_flags);
+    return os.accept4(listener, @ptrCast(&address.bytes), &address.length, socket_flags);
 }
 
 /// Make close() discard unsent data and reset the connection.
@@ -333,11 +358,12 @@ pub fn sendWithoutDelay(fd: c_int) void {
 
 /// Open a nonblocking stream socket. Returns -1 and sets errno on failure.
 pub fn openStream(family: u16) c_int {
-    return std.c.socket(family, linux.SOCK.STREAM | socket_flags, 0);
+    return os.socket(family, linux.SOCK.STREAM | socket_flags, 0);
 }
 
 /// Call connect() with a raw socket address, and return the error number.
 pub fn tryConnect(fd: c_int, address: []const u8) linux.E {
+    if (is_simulated) return os.connect(fd, address);
     return linux.errno(linux.connect(fd, address.ptr, @intCast(address.len)));
 }
 
@@ -364,19 +390,19 @@ pub fn isRetransmitting(fd: c_int) bool {
 /// Open a listening socket and write the bound port to `address`. Returns -1 and sets errno on
 /// failure.
 pub fn listenOn(address: *Address) c_int {
-    const fd = std.c.socket(address.family(), linux.SOCK.STREAM | socket_flags, 0);
+    const fd = os.socket(address.family(), linux.SOCK.STREAM | socket_flags, 0);
     if (fd < 0) return -1;
     const on: c_int = 1;
     const backlog = 4096;
     const failed = !setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEADDR, &on) or
         !setOption(fd, linux.SOL.SOCKET, linux.SO.REUSEPORT, &on) or
         !enableDualStack(fd, address) or
-        std.c.bind(fd, @ptrCast(&address.bytes), address.length) != 0 or
-        std.c.listen(fd, backlog) != 0 or
-        std.c.getsockname(fd, @ptrCast(&address.bytes), &address.length) != 0;
+        os.bind(fd, @ptrCast(&address.bytes), address.length) != 0 or
+        os.listen(fd, backlog) != 0 or
+        os.getsockname(fd, @ptrCast(&address.bytes), &address.length) != 0;
     if (failed) {
         const code = errno();
-        _ = std.c.close(fd);
+        _ = os.close(fd);
         std.c._errno().* = code;
         return -1;
     }

@@ -5,12 +5,13 @@
 //! estimate because the libraries allocate lazily, after the parameters have been chosen.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Brotli = @import("brotli.zig").Brotli;
 const BufferBudget = @import("../shared/limits/buffer_budget.zig").BufferBudget;
 const Gzip = @import("gzip.zig").Gzip;
 const Zstd = @import("zstd.zig").Zstd;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// Free space that the output has before each call of a library.
 const output_bytes_min = 8 << 10;

@@ -5,7 +5,7 @@
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
-const RecordPool = @import("struct_pool.zig").RecordPool;
+const RecordPool = @import("../net/struct_pool.zig").RecordPool;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 
 /// Minimum time between scans, each of which visits every connection.

@@ -12,7 +12,7 @@ const teardown = @import("teardown.zig");
 const output = @import("output.zig");
 const stream_output = @import("stream_output.zig");
 const tunnel = @import("tunnel.zig");
-const std = @import("std");
+const sys = @import("../sys.zig");
 const peer_requests = @import("../proxy/peer_requests.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -53,7 +53,7 @@ pub fn execute(worker: *Worker, command: *Command) void {
 
 /// Free a command whose request has ended, along with its pin.
 pub fn discard(worker: *Worker, command: *Command) void {
-    if (command.kind == .listen_for_peers) _ = std.c.close(@intCast(command.count));
+    if (command.kind == .listen_for_peers) _ = sys.os.close(@intCast(command.count));
     if (command.object) |object| worker.loop.slab.unpin(object);
     command.destroy();
 }

@@ -11,6 +11,7 @@ const Link = @import("../net/transport_interface.zig").Link;
 const BaseSession = @import("multiplexed_session.zig").BaseSession;
 const Peer = @import("../net/remote_address.zig").Peer;
 const Usage = @import("../net/connection_memory_usage.zig").Usage;
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 
 /// Connection phases, in order. Any phase but `fresh` may be skipped.
 pub const Phase = enum(u8) {
@@ -42,6 +43,9 @@ pub const Inflow = enum(u8) {
 };
 
 pub const Socket = struct {
+    /// The position in the pool and the number of earlier uses, which form the epoll tag.
+    index: u32 = 0,
+    generation: u32 = 0,
     descriptor: Descriptor = .{},
     /// The registered epoll event mask.
     watched: u32 = 0,
@@ -67,7 +71,7 @@ pub const Socket = struct {
     }
 
     pub fn clear(self: *Socket) void {
-        self.* = .{};
+        self.* = .{ .index = self.index, .generation = self.generation +% 1 };
     }
 
     pub fn isOpen(self: *const Socket) bool {
@@ -106,6 +110,6 @@ pub const Socket = struct {
     pub fn watch(self: *Socket, epoll: i32, wanted: u32) void {
         if (wanted == self.watched) return;
         self.watched = wanted;
-        sys.rewatch(epoll, self.descriptor.fd, wanted, @intFromPtr(self));
+        sys.rewatch(epoll, self.descriptor.fd, wanted, EpollTag.of(.client, self));
     }
 };

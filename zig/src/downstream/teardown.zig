@@ -46,10 +46,9 @@ fn releaseExchange(worker: *Worker, exchange: *Exchange, status: i16) void {
 fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     const pipe = exchange.tunnel orelse return;
     for (&pipe.flows) |*flow| flow.pending.deinit();
-    sys.unwatch(worker.epoll, pipe.origin_fd); // See `releaseSocket`.
     UpgradedSocket.of(pipe).close();
     request_logging.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
-    std.c.free(pipe);
+    sys.allocator.destroy(pipe);
     request_events.endRequest(&worker.loop, exchange, 0);
 }
 
@@ -71,7 +70,7 @@ pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     releaseContents(worker, socket);
     if (worker.loop.is_draining or !hasLongSendQueue(socket)) return releaseSocket(worker, socket);
     socket.phase = .closing;
-    _ = std.c.shutdown(socket.descriptor.fd, linux.SHUT.WR);
+    _ = sys.os.shutdown(socket.descriptor.fd, linux.SHUT.WR);
     // Edge-triggered, because a socket that both ends have shut down reports EPOLLHUP until it is
     // closed.
     socket.watch(worker.epoll, linux.EPOLL.ET);
@@ -124,10 +123,7 @@ fn releaseContents(worker: *Worker, socket: *Socket) void {
 
 /// Close the descriptor and free the record of a socket that carries nothing any more.
 pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
-    // A child process shares the socket until it calls exec. Closing alone would leave it in the
-    // epoll set, and its events would reach the next client that gets this record.
-    sys.unwatch(worker.epoll, socket.descriptor.fd);
-    _ = std.c.close(socket.descriptor.fd);
+    _ = sys.os.close(socket.descriptor.fd);
     _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
     if (socket.peer.is_node) worker.loop.shared.cluster.count(.connections_closed, 1);
     abi_types.bump(&worker.loop.stats.connections_open, @as(u64, 0) -% 1);
@@ -140,7 +136,7 @@ pub fn linger(worker: *Worker, socket: *Socket) void {
     dropExchange(worker, socket);
     socket.phase = .lingering;
     if (socket.tls) |channel| channel.end();
-    _ = std.c.shutdown(socket.descriptor.fd, linux.SHUT.WR);
+    _ = sys.os.shutdown(socket.descriptor.fd, linux.SHUT.WR);
     if (socket.inflow == .ended) return closeSocket(worker, socket);
     worker.buffers.clear(&socket.link.input);
     socket.link.window_ms = worker.loop.now_ms + linger_total_ms;

@@ -3,7 +3,6 @@
 //! Each thread has its own copy of everything, so a cache hit touches no memory that another thread
 //! writes, except in the slab. The event loop is in engine/event_loop.zig.
 
-const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const request_parser = @import("../http/request_parser.zig");
@@ -20,7 +19,7 @@ const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
 const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;
-const RecordPool = @import("struct_pool.zig").RecordPool;
+const RecordPool = @import("../net/struct_pool.zig").RecordPool;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 
 const inbox_bytes = 65536;
@@ -88,8 +87,7 @@ pub const Worker = struct {
             inbox_bytes,
             self.limits.headBytesMax() + server_connection.receive_bytes,
         );
-        const raw = std.c.malloc(self.buffers.large_bytes) orelse return error.NoMemory;
-        self.inbox = @as([*]u8, @ptrCast(raw))[0..self.buffers.large_bytes];
+        self.inbox = sys.allocateBytes(self.buffers.large_bytes) orelse return error.NoMemory;
         try self.loop.makeRings();
     }
 
@@ -100,8 +98,8 @@ pub const Worker = struct {
         self.exchanges.deinit();
         self.buffers.deinit();
         self.blocks.deinit();
-        if (self.inbox.len > 0) std.c.free(self.inbox.ptr);
+        sys.freeBytes(self.inbox);
         self.loop.freeRings();
-        _ = std.c.close(self.epoll);
+        _ = sys.os.close(self.epoll);
     }
 };

@@ -20,11 +20,9 @@ const Socket = @import("socket.zig").Socket;
 const Stream = @import("multiplexed_session.zig").Stream;
 const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
 const Worker = @import("thread_state.zig").Worker;
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
 
-/// Tag bit in epoll data, set on an (aligned) exchange pointer to denote the tunnel's origin
-/// socket.
-pub const origin_mark: u64 = 4;
 /// Largest read from one side, and so the most that is buffered for the other.
 const piece_bytes_max = 16384;
 /// Upper bound on the idle timeout once one side has closed.
@@ -48,12 +46,12 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
     // A client that half-closed before the 101 cannot use a tunnel.
     const is_shut = if (Socket.of(link)) |socket| socket.inflow == .ended else false;
     const is_wanted = exchange.state == .dispatched and !is_shut;
-    const raw = if (is_wanted) std.c.malloc(@sizeOf(Pipe)) else null;
-    const tunnel: *Pipe = @ptrCast(@alignCast(raw orelse {
+    const created = if (is_wanted) sys.allocator.create(Pipe) catch null else null;
+    const tunnel = created orelse {
         upgrade.origin.close();
         teardown.close(worker, link);
         return false;
-    }));
+    };
     tunnel.* = .{
         .origin_fd = upgrade.origin.fd,
         .origin_tls = upgrade.origin.ssl,
@@ -254,7 +252,7 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
     if (client) |socket| {
         if (to_client.isEndDue() and !socket.hasPendingCiphertext()) {
             if (socket.tls) |channel| channel.end();
-            _ = std.c.shutdown(socket.descriptor.fd, linux.SHUT.WR);
+            _ = sys.os.shutdown(socket.descriptor.fd, linux.SHUT.WR);
             to_client.is_closed = true;
         }
     } else if (to_client.is_ended or to_client.pending.slice().len > 0) {
@@ -284,9 +282,9 @@ fn watch(worker: *Worker, exchange: *Exchange, side: Side, wanted: u32) void {
     if (side == .client and exchange.link.carrier == .stream) return;
     const tunnel = exchange.tunnel.?;
     const watched, const fd, const tag = if (socketOf(exchange, side)) |socket|
-        .{ &socket.watched, socket.descriptor.fd, @intFromPtr(socket) }
+        .{ &socket.watched, socket.descriptor.fd, EpollTag.of(.client, socket) }
     else
-        .{ &tunnel.origin_watched, tunnel.origin_fd, @intFromPtr(exchange) | origin_mark };
+        .{ &tunnel.origin_watched, tunnel.origin_fd, EpollTag.of(.tunnel, exchange) };
     if (watched.* == wanted) return;
     if (wanted == 0) {
         sys.unwatch(worker.epoll, fd);

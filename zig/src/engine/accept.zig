@@ -14,6 +14,7 @@ const Listeners = @import("listeners.zig").Listeners;
 const Fairness = @import("../downstream/fair_connection_eviction.zig").Fairness;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
 
 const accepts_per_iteration_max = 64;
@@ -95,15 +96,12 @@ fn isIdle(socket: *const Socket) bool {
 
 pub const Acceptor = struct {
     listeners: Listeners = .{},
-    /// Whether a listener is readable in this event loop iteration.
-    is_due: bool = false,
     /// When accepting resumes, or 0 if it is not paused.
     resumes_ms: u64 = 0,
     idle_candidates: IdleCandidates = .{},
     fairness: Fairness(Socket) = .{},
 
     pub fn acceptClients(self: *Acceptor, worker: *Worker) void {
-        self.is_due = false;
         for (0..accepts_per_iteration_max) |_| {
             if (!self.acceptOne(worker)) return;
         }
@@ -170,7 +168,8 @@ pub const Acceptor = struct {
 fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     const socket = worker.sockets.take() orelse return false;
     const exchange = worker.exchanges.take();
-    if (exchange == null or !sys.watch(worker.epoll, fd, linux.EPOLL.IN, @intFromPtr(socket))) {
+    const tag = EpollTag.of(.client, socket);
+    if (exchange == null or !sys.watch(worker.epoll, fd, linux.EPOLL.IN, tag)) {
         if (exchange) |taken| worker.exchanges.give(taken);
         worker.sockets.give(socket);
         return false;
@@ -179,6 +178,8 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
     const expects_proxy_header = worker.options.proxy_protocol != 0 and !peer.is_node and
         worker.loop.sites.trusted.contains(&peer.client.address);
     socket.* = .{
+        .index = socket.index,
+        .generation = socket.generation,
         .descriptor = .{ .fd = fd },
         .watched = linux.EPOLL.IN,
         .phase = if (expects_proxy_header) .proxy_header else .fresh,
@@ -198,8 +199,8 @@ fn shed(worker: *Worker, fd: i32) void {
     abi_types.bump(&worker.loop.stats.shed, 1);
     const text = synthetic.formatRejection(&worker.loop, 503, &worker.loop.out);
     _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .len = text.len }});
-    _ = std.c.shutdown(fd, linux.SHUT.WR);
+    _ = sys.os.shutdown(fd, linux.SHUT.WR);
     // Read pending input, or close() would send a reset and discard the response.
     _ = sys.receive(fd, worker.inbox);
-    _ = std.c.close(fd);
+    _ = sys.os.close(fd);
 }

@@ -27,7 +27,7 @@ const Socket = @import("../downstream/socket.zig").Socket;
 const Thread = @import("event_loop.zig").Thread;
 const Usage = @import("../net/connection_memory_usage.zig").Usage;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// The interval grows with the number of connections, so that measuring takes about 1% of a thread
 /// at most.

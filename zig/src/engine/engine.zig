@@ -61,8 +61,8 @@ pub const Engine = struct {
 
     pub fn create(slab: *Slab, options: *const abi_types.Options, errno: *i32) CreateError!*Engine {
         if (!areValid(options)) return error.Invalid;
-        const self = std.heap.c_allocator.create(Engine) catch return error.NoMemory;
-        errdefer std.heap.c_allocator.destroy(self);
+        const self = sys.allocator.create(Engine) catch return error.NoMemory;
+        errdefer sys.allocator.destroy(self);
         const rate_limits = std.c.calloc(1, @sizeOf(rate_limit.Buckets)) orelse {
             return error.NoMemory;
         };
@@ -97,12 +97,14 @@ pub const Engine = struct {
         errdefer self.credentials.deinit();
         self.cluster = .init(shared_cluster.Table.create("") catch return error.NoMemory);
         errdefer self.cluster.deinit();
+        try self.pools.init();
+        errdefer self.pools.deinit();
         if (!server_connection.prepare() or !http2_callbacks.prepare()) return error.NoMemory;
-        const threads = std.heap.c_allocator.alloc(*Thread, options.thread_count) catch {
+        const threads = sys.allocator.alloc(*Thread, options.thread_count) catch {
             return error.NoMemory;
         };
         self.threads = threads[0..0];
-        errdefer std.heap.c_allocator.free(threads);
+        errdefer sys.allocator.free(threads);
         errdefer for (self.threads) |thread| self.dropThread(thread);
         for (0..options.thread_count) |number| {
             threads[number] = self.makeThread(@intCast(number)) catch |err| {
@@ -117,8 +119,8 @@ pub const Engine = struct {
     fn makeThread(self: *Engine, number: u32) CreateError!*Thread {
         const reader = try self.slab.registerReader();
         errdefer self.slab.unregisterReader(reader);
-        const thread = std.heap.c_allocator.create(Thread) catch return error.NoMemory;
-        errdefer std.heap.c_allocator.destroy(thread);
+        const thread = sys.allocator.create(Thread) catch return error.NoMemory;
+        errdefer sys.allocator.destroy(thread);
         try thread.init(self, number, reader);
         return thread;
     }
@@ -126,7 +128,7 @@ pub const Engine = struct {
     fn dropThread(self: *Engine, thread: *Thread) void {
         thread.deinit();
         self.slab.unregisterReader(thread.reader);
-        std.heap.c_allocator.destroy(thread);
+        sys.allocator.destroy(thread);
     }
 
     fn areValid(options: *const abi_types.Options) bool {
@@ -182,7 +184,7 @@ pub const Engine = struct {
             for (0..port_attempts_max) |_| {
                 const fd = sys.listenOn(address);
                 if (fd < 0 or datagrams.probeAddress(address) == 0) return fd;
-                _ = std.c.close(fd);
+                _ = sys.os.close(fd);
                 address.* = wanted;
             }
         }
@@ -259,7 +261,7 @@ pub const Engine = struct {
         for (self.threads) |thread| thread.commands.wake();
         if (self.state != .running) return;
         for (self.threads) |thread| {
-            while (!thread.has_begun_drain.load(.acquire)) _ = std.c.nanosleep(&drain_poll, null);
+            while (!thread.has_begun_drain.load(.acquire)) _ = sys.os.nanosleep(&drain_poll, null);
         }
     }
 
@@ -284,7 +286,7 @@ pub const Engine = struct {
         const count = self.threads.len;
         for (self.threads) |thread| {
             thread.deinit();
-            std.heap.c_allocator.destroy(thread);
+            sys.allocator.destroy(thread);
         }
         while (self.shared.events.pop()) |node| {
             @as(*request_events.Blob, @fieldParentPtr("node", node)).destroy();
@@ -299,8 +301,8 @@ pub const Engine = struct {
         self.credentials.deinit();
         self.cluster.deinit();
         self.peer_credentials.deinit();
-        std.heap.c_allocator.free(self.threads.ptr[0..count]);
-        std.heap.c_allocator.destroy(self);
+        sys.allocator.free(self.threads.ptr[0..count]);
+        sys.allocator.destroy(self);
     }
 
     // ------------------------------------------------------------ events

@@ -19,10 +19,8 @@ const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const tunnel = @import("../downstream/tunnel.zig");
 const background = @import("../fetch/background.zig");
 const fetch_phases = @import("../fetch/phases.zig");
-const connection = @import("../upstream/connection.zig");
 const python_fetch = @import("../upstream/python_fetch.zig");
 const timeout_scan = @import("timeout_scan.zig");
-const listeners = @import("listeners.zig");
 const protocol_detect = @import("protocol_detect.zig");
 const Acceptor = @import("accept.zig").Acceptor;
 const BufferCensus = @import("buffer_budget_enforcement.zig").BufferCensus;
@@ -39,12 +37,9 @@ const PinLimit = @import("slow_reader_pin_limit.zig").PinLimit;
 const Session = @import("../http2/session.zig").Session;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Worker = @import("../downstream/thread_state.zig").Worker;
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
 
-const tag_commands = 1;
-const tag_datagrams = 2;
-const tag_alarm = 3;
-const tag_completions = 4;
 const event_count_max = 256;
 /// During a burst of fetches, an iteration with fewer events than this is followed by a short
 /// sleep, like interrupt coalescing. Waking for every response costs both ends about 20% more. The
@@ -86,52 +81,55 @@ pub const Thread = struct {
     pub fn run(self: *Thread) void {
         threads.begin("nc-edge");
         const worker = &self.worker;
-        const loop = &worker.loop;
         var ready: [event_count_max]linux.epoll_event = undefined;
         while (!self.engine.is_stopping.load(.acquire)) {
             if (self.engine.is_pausing.load(.acquire)) return;
-            const count = std.c.epoll_wait(worker.epoll, &ready, event_count_max, self.timeoutMs());
-            loop.readClocks();
-            worker.tls.hello_count = 0;
-            self.loadTables();
-            loop.slab.enter(self.reader);
-            for (ready[0..@intCast(@max(count, 0))]) |event| {
-                self.serve(event.events, event.data.u64);
-                self.census.runIfDue(self);
-            }
-            if (self.cluster_checked != self.cluster_seen.raw) {
-                peer_connections.recheck(worker, &self.fetches);
-            }
-            self.cluster_checked = self.cluster_seen.raw;
-            // Clients were served first to keep hits fast. Now do a bounded amount of origin work.
-            fetch_phases.processEvents(&self.misses);
-            self.fetches.work();
-            fetch_phases.runQueues(&self.misses);
-            // Accept last. An event of this iteration may still refer to a socket closed above, and
-            // must not reach a new client that reuses the record.
-            if (self.acceptor.is_due) self.acceptor.acceptClients(worker);
-            worker.followers.wake(worker, response_commands.proceed);
-            self.acceptor.resumeIfDue(worker);
-            if (loop.now_ms >= self.next_scan_ms) {
-                self.next_scan_ms = loop.now_ms + self.scan_interval_ms;
-                timeout_scan.scan(worker);
-                peers_serving.checkWaiting(&self.misses);
-                if (loop.is_draining) drainSockets(worker);
-            }
-            self.pin_limit.enforce(worker, self.engine.threads);
-            if (!loop.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
-            self.census.runIfDue(self);
-            self.flushSessions();
-            while (loop.local_events.first != null) {
-                fetch_phases.processEvents(&self.misses);
-                self.flushSessions();
-            }
-            loop.slab.leave(self.reader);
+            const count = sys.os.epoll_wait(worker.epoll, &ready, ready.len, self.timeoutMs());
+            self.iterate(ready[0..@intCast(@max(count, 0))]);
             if (count < event_count_few and self.fetches.isBurst()) {
-                _ = std.c.nanosleep(&coalescing_sleep, null);
+                _ = sys.os.nanosleep(&coalescing_sleep, null);
             }
         }
         self.shutDown();
+    }
+
+    /// Handle one batch of events, and then the queued work and the timers that are due.
+    pub fn iterate(self: *Thread, events: []const linux.epoll_event) void {
+        const worker = &self.worker;
+        const loop = &worker.loop;
+        loop.readClocks();
+        worker.tls.hello_count = 0;
+        self.loadTables();
+        loop.slab.enter(self.reader);
+        for (events) |event| {
+            self.serve(event.events, @bitCast(event.data.u64));
+            self.census.runIfDue(self);
+        }
+        if (self.cluster_checked != self.cluster_seen.raw) {
+            peer_connections.recheck(worker, &self.fetches);
+        }
+        self.cluster_checked = self.cluster_seen.raw;
+        // Clients were served first to keep hits fast. Now do a bounded amount of origin work.
+        fetch_phases.processEvents(&self.misses);
+        self.fetches.work();
+        fetch_phases.runQueues(&self.misses);
+        worker.followers.wake(worker, response_commands.proceed);
+        self.acceptor.resumeIfDue(worker);
+        if (loop.now_ms >= self.next_scan_ms) {
+            self.next_scan_ms = loop.now_ms + self.scan_interval_ms;
+            timeout_scan.scan(worker);
+            peers_serving.checkWaiting(&self.misses);
+            if (loop.is_draining) drainSockets(worker);
+        }
+        self.pin_limit.enforce(worker, self.engine.threads);
+        if (!loop.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
+        self.census.runIfDue(self);
+        self.flushSessions();
+        while (loop.local_events.first != null) {
+            fetch_phases.processEvents(&self.misses);
+            self.flushSessions();
+        }
+        loop.slab.leave(self.reader);
     }
 
     /// Flush all scheduled sessions. A flush may end a fill that other sessions read, which
@@ -150,13 +148,14 @@ pub const Thread = struct {
         loop.requires_certificate = tls.credentials.clients.mode == .required;
         if (self.quic.load(.acquire)) |endpoint| {
             if (!endpoint.is_watched) {
-                endpoint.watch(tag_datagrams, tag_alarm);
+                endpoint.watch(EpollTag.fixed(.datagrams), EpollTag.fixed(.alarm));
                 loop.alt_svc = endpoint.altSvc();
             }
         }
     }
 
-    fn timeoutMs(self: *Thread) c_int {
+    /// Return how long the thread may wait for events, or -1 for no limit.
+    pub fn timeoutMs(self: *Thread) c_int {
         const own: ?u64 = if (self.acceptor.resumes_ms != 0)
             scan_interval_ms_min
         else if (self.worker.loop.stats.connections_open == 0 and self.census.ownBytes() == 0)
@@ -170,18 +169,19 @@ pub const Thread = struct {
         return if (sleep_ms == never) -1 else sleep_ms;
     }
 
-    fn serve(self: *Thread, ready: u32, tag: u64) void {
-        switch (tag) {
-            listeners.tag => self.acceptor.is_due = true,
-            tag_commands => self.runCommands(),
-            tag_completions => self.worker.loop.completions.dispatch(),
-            tag_datagrams => self.quic.raw.?.receive(),
-            tag_alarm => self.quic.raw.?.expire(),
-            else => if (tag & tunnel.origin_mark != 0) {
-                tunnel.serve(&self.worker, @ptrFromInt(tag & ~tunnel.origin_mark), ready, .origin);
-            } else if (tag & connection.mark != 0) {
-                self.fetches.recordEvent(tag, ready);
-            } else serveSocket(&self.worker, @ptrFromInt(tag), ready),
+    fn serve(self: *Thread, ready: u32, tag: EpollTag) void {
+        const worker = &self.worker;
+        switch (tag.kind) {
+            .listener => self.acceptor.acceptClients(worker),
+            .commands => self.runCommands(),
+            .completions => worker.loop.completions.dispatch(),
+            .datagrams => self.quic.raw.?.receive(),
+            .alarm => self.quic.raw.?.expire(),
+            .client => serveSocket(worker, tag.resolve(&worker.sockets) orelse return, ready),
+            .tunnel => if (tag.resolve(&worker.exchanges)) |exchange| {
+                tunnel.serve(worker, exchange, ready, .origin);
+            },
+            .origin => self.fetches.recordEvent(tag, ready),
         }
     }
 
@@ -309,9 +309,7 @@ pub const Thread = struct {
         const completions = &self.worker.loop.completions.queue;
         try completions.init();
         errdefer completions.deinit();
-        if (!sys.watch(self.worker.epoll, completions.event_fd, linux.EPOLL.IN, tag_completions)) {
-            return error.System;
-        }
+        try self.watchQueue(completions, .completions);
         self.fetches = .{
             .loop = &self.worker.loop,
             .pool = .{
@@ -333,7 +331,12 @@ pub const Thread = struct {
             .nonce = random >> 2,
             .scratch_buffer = scratch,
         };
-        if (!sys.watch(self.worker.epoll, self.commands.event_fd, linux.EPOLL.IN, tag_commands)) {
+        try self.watchQueue(&self.commands, .commands);
+    }
+
+    fn watchQueue(self: *Thread, watched: *queue.Queue, kind: EpollTag.Kind) error{System}!void {
+        const tag = EpollTag.fixed(kind);
+        if (!sys.watch(self.worker.epoll, watched.event_fd, linux.EPOLL.IN, tag)) {
             return error.System;
         }
     }
@@ -373,7 +376,7 @@ fn closeIfIdle(worker: *Worker, socket: *Socket, idle_ms: u64) void {
 
 fn serveSocket(worker: *Worker, socket: *Socket, ready: u32) void {
     switch (socket.phase) {
-        .free => return, // Closed by an earlier event of this iteration.
+        .free => unreachable,
         .http2 => return Session.of(socket).serve(ready),
         .lingering => return teardown.discard(worker, socket),
         .closing => return teardown.releaseIfSent(worker, socket),

@@ -5,12 +5,13 @@
 const std = @import("std");
 const c = @import("c");
 const sys = @import("../sys.zig");
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
 
 /// Maximum number of additional listeners: plaintext and TLS on IPv4 and IPv6, twice over.
 pub const count_max = 8;
 /// The epoll tag shared by all listeners.
-pub const tag = 0;
+const tag = EpollTag.fixed(.listener);
 
 pub const Listeners = struct {
     /// The primary listener, or -1 if all are closed.
@@ -30,7 +31,7 @@ pub const Listeners = struct {
     /// Take ownership of a nonblocking listening socket, before the thread starts.
     pub fn add(self: *Listeners, epoll: i32, fd: i32) error{System}!void {
         if (!sys.watch(epoll, fd, linux.EPOLL.IN, tag)) {
-            _ = std.c.close(fd);
+            _ = sys.os.close(fd);
             return error.System;
         }
         if (self.first < 0) {
@@ -46,7 +47,7 @@ pub const Listeners = struct {
         if (self.first >= 0 and self.peer_port < 0 and sys.watch(epoll, fd, linux.EPOLL.IN, tag)) {
             self.peer_port = fd;
         } else {
-            _ = std.c.close(fd);
+            _ = sys.os.close(fd);
         }
     }
 
@@ -92,7 +93,7 @@ pub const Listeners = struct {
             if (fd < 0) continue;
             // close() alone leaves a socket in the epoll set while another process has it open.
             sys.unwatch(epoll, fd);
-            _ = std.c.close(fd);
+            _ = sys.os.close(fd);
         }
         self.* = .{};
     }

@@ -138,7 +138,7 @@ pub export fn nc_fetch_command(
 
 /// Record a purge that the slab does not enforce yet. Returns the sequence number before it.
 fn beginPurge(engine: *Engine, encoded: []const u8) !u64 {
-    var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
+    var arena = std.heap.ArenaAllocator.init(sys.allocator);
     defer arena.deinit();
     var reader = Reader{ .bytes = encoded };
     const selectors = try reader.value(PurgeSelectors, arena.allocator());

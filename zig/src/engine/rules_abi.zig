@@ -3,6 +3,7 @@
 //! Python evaluates rules with the same functions as the engine's threads, but counts nothing.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const binary_reader = @import("../shared/binary_reader.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const char_scan = @import("../http/char_scan.zig");
@@ -49,8 +50,8 @@ export fn nc_site_create(bytes: [*]const u8, length: u64, out: *?*Handle) abi_ty
 }
 
 fn create(bytes: []const u8) Error!*Handle {
-    const handle = try std.heap.c_allocator.create(Handle);
-    handle.arena = .init(std.heap.c_allocator);
+    const handle = try sys.allocator.create(Handle);
+    handle.arena = .init(sys.allocator);
     errdefer nc_site_destroy(handle);
     const memory = handle.arena.allocator();
     var reader = binary_reader.Reader{ .bytes = try memory.dupe(u8, bytes) };
@@ -61,7 +62,7 @@ fn create(bytes: []const u8) Error!*Handle {
 
 export fn nc_site_destroy(handle: *Handle) void {
     handle.arena.deinit();
-    std.heap.c_allocator.destroy(handle);
+    sys.allocator.destroy(handle);
 }
 
 export fn nc_site_query(
@@ -70,7 +71,7 @@ export fn nc_site_query(
     length: u64,
     out: *Bytes,
 ) abi_types.Status {
-    var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
+    var arena = std.heap.ArenaAllocator.init(sys.allocator);
     defer arena.deinit();
     const result = answer(&handle.site, bytes[0..@intCast(length)], arena.allocator()) catch |err| {
         return statusOf(err);

@@ -9,6 +9,7 @@
 
 const std = @import("std");
 const c = @import("c");
+const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -29,7 +30,7 @@ const BaseSession = multiplexed_session.BaseSession;
 /// The client connection preface (RFC 9113 section 3.4).
 pub const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 const streams_max = 128;
 /// The connection receive window. It limits bytes in flight; stream windows limit buffered bytes.
 const window_bytes = 1 << 20;
@@ -89,8 +90,7 @@ pub const Session = struct {
     /// Switch a socket to HTTP/2. Returns false if out of memory, and the caller must then close
     /// it.
     pub fn begin(worker: *Worker, socket: *Socket) bool {
-        const raw = std.c.malloc(@sizeOf(Session)) orelse return false;
-        const self: *Session = @ptrCast(@alignCast(raw));
+        const self = memory.create(Session) catch return false;
         self.* = .{
             .parent = .{ .operations = &operations, .worker = worker, .peer = socket.peer },
             .socket = socket,
@@ -106,7 +106,7 @@ pub const Session = struct {
             self.library_memory.functions(c.nghttp2_mem),
         );
         if (status != 0) {
-            std.c.free(raw);
+            memory.destroy(self);
             return false;
         }
         self.library = library.?;
@@ -141,7 +141,7 @@ pub const Session = struct {
         c.nghttp2_session_del(self.library);
         self.resets_due.deinit(memory);
         self.socket.session = null;
-        std.c.free(self);
+        memory.destroy(self);
     }
 
     /// Grow the header buffer if `count` more bytes do not fit. Most requests need only the small

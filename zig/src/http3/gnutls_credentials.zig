@@ -5,11 +5,12 @@
 
 const std = @import("std");
 const c = @import("c");
+const sys = @import("../sys.zig");
 const early_data = @import("early_data.zig");
 const certificate_table = @import("../tls/certificate_table.zig");
 const ClientAuth = @import("../tls/client_auth.zig").ClientAuth;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 /// RFC 9001 section 4.2 requires TLS 1.3. Hardware-accelerated ciphers come first.
 const priorities_text = "NORMAL:-VERS-ALL:+VERS-TLS1.3:-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM:" ++
     "+CHACHA20-POLY1305:" ++

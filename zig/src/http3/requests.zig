@@ -9,6 +9,7 @@
 
 const std = @import("std");
 const c = @import("c");
+const sys = @import("../sys.zig");
 const stream_input = @import("../downstream/stream_input.zig");
 const teardown = @import("../downstream/teardown.zig");
 const send_buffer = @import("send_buffer.zig");
@@ -19,7 +20,7 @@ const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Session = http3_session.Session;
 const Stream = @import("../downstream/multiplexed_session.zig").Stream;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 const Any = ?*anyopaque;
 /// Limit on a session's partially received headers, as a multiple of the largest request head.
 const partial_heads_max = 2;

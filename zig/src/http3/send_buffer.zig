@@ -4,6 +4,7 @@
 //! Each stream has a queue of fixed-size chunks, and each thread keeps a small free list.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 
 pub const Chunk = struct {
     /// Makes a chunk exactly 16 KiB, enough for a typical HTML document or about a dozen datagrams.
@@ -23,7 +24,7 @@ pub const Pool = struct {
 
     pub fn take(self: *Pool) ?*Chunk {
         const chunk = self.free orelse {
-            return @ptrCast(@alignCast(std.c.malloc(@sizeOf(Chunk)) orelse return null));
+            return @ptrCast((sys.allocateBytes(@sizeOf(Chunk)) orelse return null).ptr);
         };
         self.free = chunk.next;
         self.free_count -= 1;
@@ -31,7 +32,7 @@ pub const Pool = struct {
     }
 
     pub fn give(self: *Pool, chunk: *Chunk) void {
-        if (self.free_count == kept_max) return std.c.free(chunk);
+        if (self.free_count == kept_max) return sys.freeBytes(std.mem.asBytes(chunk));
         chunk.next = self.free;
         self.free = chunk;
         self.free_count += 1;
@@ -40,7 +41,7 @@ pub const Pool = struct {
     pub fn deinit(self: *Pool) void {
         while (self.free) |chunk| {
             self.free = chunk.next;
-            std.c.free(chunk);
+            sys.freeBytes(std.mem.asBytes(chunk));
         }
         self.free_count = 0;
     }

@@ -26,7 +26,7 @@ const Usage = @import("../net/connection_memory_usage.zig").Usage;
 const packet_batch = @import("packet_batch.zig");
 const Id = c.ngtcp2_cid;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 /// Concurrent requests per connection, the minimum that RFC 9114 section 6.1 recommends.
 pub const streams_max = 100;
 /// Each side opens a control stream and two QPACK streams (RFC 9114 section 6.2). Some clients add

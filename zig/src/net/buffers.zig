@@ -2,7 +2,7 @@
 //!
 //! An idle connection holds no buffer.
 
-const std = @import("std");
+const sys = @import("../sys.zig");
 
 /// Received bytes that have not been consumed. They start in the thread's shared inbox, and any
 /// leftover is moved to a dedicated buffer (`is_owned`).
@@ -35,7 +35,7 @@ pub const Pending = struct {
     }
 
     pub fn deinit(self: *Pending) void {
-        if (self.buffer.len > 0) std.c.free(self.buffer.ptr);
+        sys.freeBytes(self.buffer);
         self.* = .{};
     }
 
@@ -49,8 +49,7 @@ pub const Pending = struct {
     pub fn append(self: *Pending, more: []const u8) bool {
         if (more.len == 0) return true;
         const rest = self.slice();
-        const raw = std.c.malloc(rest.len + more.len) orelse return false;
-        const joined = @as([*]u8, @ptrCast(raw))[0 .. rest.len + more.len];
+        const joined = sys.allocateBytes(rest.len + more.len) orelse return false;
         @memcpy(joined[0..rest.len], rest);
         @memcpy(joined[rest.len..], more);
         self.deinit();
@@ -71,24 +70,20 @@ pub const Buffers = struct {
     /// Return a buffer of at least `wanted` bytes, or null if out of memory. Sizes above
     /// `large_bytes` are not pooled.
     pub fn take(self: *Buffers, wanted: usize) ?[]u8 {
-        if (wanted > self.large_bytes) {
-            const own = std.c.malloc(wanted) orelse return null;
-            return @as([*]u8, @ptrCast(own))[0..wanted];
-        }
+        if (wanted > self.large_bytes) return sys.allocateBytes(wanted);
         const class: usize = if (wanted <= small_bytes) 0 else 1;
         const size = if (class == 0) small_bytes else self.large_bytes;
         if (self.kept_count[class] > 0) {
             self.kept_count[class] -= 1;
             return self.kept[class][self.kept_count[class]][0..size];
         }
-        const raw = std.c.malloc(size) orelse return null;
-        return @as([*]u8, @ptrCast(raw))[0..size];
+        return sys.allocateBytes(size);
     }
 
     pub fn give(self: *Buffers, buffer: []u8) void {
         const class: usize = if (buffer.len == small_bytes) 0 else 1;
-        if (buffer.len > self.large_bytes) return std.c.free(buffer.ptr);
-        if (self.kept_count[class] == kept_max) return std.c.free(buffer.ptr);
+        if (buffer.len > self.large_bytes) return sys.freeBytes(buffer);
+        if (self.kept_count[class] == kept_max) return sys.freeBytes(buffer);
         self.kept[class][self.kept_count[class]] = buffer.ptr;
         self.kept_count[class] += 1;
     }
@@ -114,8 +109,8 @@ pub const Buffers = struct {
     }
 
     pub fn deinit(self: *Buffers) void {
-        for (0..2) |class| {
-            for (self.kept[class][0..self.kept_count[class]]) |pointer| std.c.free(pointer);
+        for ([_]usize{ small_bytes, self.large_bytes }, 0..) |size, class| {
+            for (self.kept[class][0..self.kept_count[class]]) |start| sys.freeBytes(start[0..size]);
             self.kept_count[class] = 0;
         }
     }

@@ -5,6 +5,7 @@
 //! needs. Its slow path was 1/16 of the cost of an HTTP/3 hit.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 
 const step_bytes = 64;
 const class_count = 64;
@@ -54,7 +55,7 @@ pub const Blocks = struct {
         for (&self.free) |*first| {
             while (first.*) |head| {
                 first.* = head.next;
-                std.c.free(head);
+                freeBlock(head);
             }
         }
         self.kept_bytes = 0;
@@ -73,6 +74,10 @@ fn blockOf(head: *Head) *anyopaque {
     return @ptrFromInt(@intFromPtr(head) + @sizeOf(Head));
 }
 
+fn freeBlock(head: *Head) void {
+    sys.freeBytes(@as([*]u8, @ptrCast(head))[0 .. @sizeOf(Head) + head.size_bytes]);
+}
+
 fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaque {
     const self = memory.blocks;
     const size_bytes = if (wanted_bytes > pooled_bytes_max)
@@ -88,7 +93,7 @@ fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaqu
         }
     }
     const total_bytes = std.math.add(usize, size_bytes, @sizeOf(Head)) catch return null;
-    const head: *Head = @ptrCast(@alignCast(std.c.malloc(total_bytes) orelse return null));
+    const head: *Head = @ptrCast((sys.allocateBytes(total_bytes) orelse return null).ptr);
     head.* = .{ .size_bytes = size_bytes };
     memory.used_bytes += size_bytes;
     return blockOf(head);
@@ -99,7 +104,7 @@ fn release(block: ?*anyopaque, memory: *SessionMemory) callconv(.c) void {
     const head = headOf(block orelse return);
     memory.used_bytes -= head.size_bytes;
     if (head.size_bytes > pooled_bytes_max or self.kept_bytes + head.size_bytes > kept_bytes_max) {
-        return std.c.free(head);
+        return freeBlock(head);
     }
     self.kept_bytes += head.size_bytes;
     head.next = self.free[classOf(head.size_bytes)];

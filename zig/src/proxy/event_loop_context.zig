@@ -181,15 +181,14 @@ pub const LoopContext = struct {
         self.site_rows = try site_response_counters.create();
         if (options.access_text_bytes > 0) {
             const count = shareOf(options.access_text_bytes, options);
-            const bytes = std.c.malloc(count) orelse return error.NoMemory;
-            self.text_ring.bytes = @as([*]u8, @ptrCast(bytes))[0..count];
+            self.text_ring.bytes = sys.allocateBytes(count) orelse return error.NoMemory;
         }
         if (options.access_ring_count == 0) return;
         const count = shareOf(options.access_ring_count, options);
-        const slots = std.c.malloc(@as(usize, count) * @sizeOf(abi_types.Access)) orelse {
+        const slots = sys.allocateBytes(@as(usize, count) * @sizeOf(abi_types.Access)) orelse {
             return error.NoMemory;
         };
-        self.access_ring.slots = @as([*]abi_types.Access, @ptrCast(@alignCast(slots)))[0..count];
+        self.access_ring.slots = std.mem.bytesAsSlice(abi_types.Access, slots);
     }
 
     fn shareOf(amount: u32, options: *const abi_types.Options) u32 {
@@ -198,7 +197,7 @@ pub const LoopContext = struct {
 
     pub fn freeRings(self: *LoopContext) void {
         if (self.site_rows.len > 0) std.c.free(self.site_rows.ptr);
-        if (self.access_ring.slots.len > 0) std.c.free(self.access_ring.slots.ptr);
-        if (self.text_ring.bytes.len > 0) std.c.free(self.text_ring.bytes.ptr);
+        sys.freeBytes(std.mem.sliceAsBytes(self.access_ring.slots));
+        sys.freeBytes(self.text_ring.bytes);
     }
 };

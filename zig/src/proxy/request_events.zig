@@ -32,6 +32,8 @@ pub const Snapshot = struct {
 
 pub const Blob = struct {
     node: Node = .{},
+    /// The size of the allocation.
+    size_bytes: usize,
     event: abi_types.Event,
     /// Null if the event belongs to no request, or no longer counts toward its exchange.
     exchange: ?*Exchange,
@@ -45,9 +47,9 @@ pub const Blob = struct {
         if (self.snapshot) |snapshot| {
             snapshot.decision.destroyCopy();
             snapshot.table.release();
-            std.heap.c_allocator.destroy(snapshot);
+            sys.allocator.destroy(snapshot);
         }
-        std.c.free(self);
+        sys.freeBytes(@as([*]u8, @ptrCast(self))[0..self.size_bytes]);
     }
 
     /// Attach the current request and its decision to its REQUEST event.
@@ -71,7 +73,7 @@ pub const Blob = struct {
     fn attachCopyOf(self: *Blob, source: Snapshot) error{OutOfMemory}!void {
         const decision = try source.decision.createCopy();
         errdefer decision.destroyCopy();
-        const snapshot = try std.heap.c_allocator.create(Snapshot);
+        const snapshot = try sys.allocator.create(Snapshot);
         snapshot.* = source;
         snapshot.table, snapshot.decision = .{ source.table.retain(), decision };
         rebaseRequest(&snapshot.request, &self.event);
@@ -115,9 +117,10 @@ pub const Blob = struct {
     }
 
     fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
-        const raw = std.c.malloc(@sizeOf(Blob) + extra) orelse return null;
-        const self: *Blob = @ptrCast(@alignCast(raw));
+        const bytes = sys.allocateBytes(@sizeOf(Blob) + extra) orelse return null;
+        const self: *Blob = @ptrCast(bytes.ptr);
         self.* = .{
+            .size_bytes = bytes.len,
             .event = .{ .kind = kind, .request = if (exchange) |one| one.request else 0 },
             .exchange = exchange,
         };
@@ -270,7 +273,7 @@ pub const BodyBuilder = struct {
     }
 
     pub fn drop(self: *BodyBuilder) void {
-        std.c.free(self.blob);
+        self.blob.destroy();
     }
 
     pub fn push(self: *BodyBuilder, loop: *LoopContext, is_last: bool) void {

@@ -6,7 +6,7 @@
 //! response then continues as a miss, which fetches the missing bytes of the same version
 //! (fetch/slices/transfer.zig).
 
-const std = @import("std");
+const sys = @import("../sys.zig");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const body_disk_reads = @import("../slab/body_disk_reads.zig");
 const purge = @import("../slab/purge.zig");
@@ -61,7 +61,7 @@ pub fn open(
     ) orelse return null;
     defer if (part.walk == null) event.destroy();
     event.attachSnapshot(loop, request, site, settings) catch return null;
-    const walk: *Walk = @ptrCast(@alignCast(std.c.malloc(@sizeOf(Walk)) orelse return null));
+    const walk = sys.allocator.create(Walk) catch return null;
     exchange.has_local_events = true;
     exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
@@ -156,7 +156,7 @@ pub const Walk = struct {
     pub fn destroy(self: *Walk, slab: *Slab) void {
         if (self.event) |event| event.destroy();
         slab.unpin(self.cursor.manifest);
-        std.c.free(self);
+        sys.allocator.destroy(self);
     }
 
     /// Start a miss for the rest of the body, unless that has been done. Returns false if the

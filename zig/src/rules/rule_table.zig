@@ -6,6 +6,7 @@
 //! same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const rules_action = @import("action.zig");
 const condition = @import("condition.zig");
 const rules_path = @import("path.zig");
@@ -130,11 +131,8 @@ pub const Decision = struct {
     /// Copy what a later fetch and response need into one allocation. It still points into the
     /// table.
     pub fn createCopy(self: *const Decision) error{OutOfMemory}!*const Decision {
-        const size = @sizeOf(Decision) + self.matches.len * @sizeOf(Match) +
-            self.allowed_origin.len + self.rewritten.len;
-        var block = std.heap.FixedBufferAllocator.init(
-            @as([*]u8, @ptrCast(std.c.malloc(size) orelse return error.OutOfMemory))[0..size],
-        );
+        const bytes = sys.allocateBytes(self.copyBytes()) orelse return error.OutOfMemory;
+        var block = std.heap.FixedBufferAllocator.init(bytes);
         const memory = block.allocator();
         const copy = try memory.create(Decision);
         copy.* = self.*;
@@ -146,7 +144,12 @@ pub const Decision = struct {
     }
 
     pub fn destroyCopy(self: *const Decision) void {
-        std.c.free(@constCast(self));
+        sys.freeBytes(@as([*]const u8, @ptrCast(self))[0..self.copyBytes()]);
+    }
+
+    fn copyBytes(self: *const Decision) usize {
+        return @sizeOf(Decision) + self.matches.len * @sizeOf(Match) +
+            self.allowed_origin.len + self.rewritten.len;
     }
 };
 

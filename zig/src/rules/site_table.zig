@@ -3,6 +3,7 @@
 //! neuro/sites/host_routing.py encodes the table, and engine/config_publish.zig publishes it.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const binary_reader = @import("../shared/binary_reader.zig");
 const implicit_vary = @import("implicit_vary.zig");
 const rule_table = @import("rule_table.zig");
@@ -128,9 +129,9 @@ pub const Table = struct {
     const unknown = Site{ .flags = Flag.python };
 
     pub fn create(bytes: []const u8) binary_reader.Error!*Table {
-        const self = try std.heap.c_allocator.create(Table);
-        errdefer std.heap.c_allocator.destroy(self);
-        self.* = .{ .arena = .init(std.heap.c_allocator) };
+        const self = try sys.allocator.create(Table);
+        errdefer sys.allocator.destroy(self);
+        self.* = .{ .arena = .init(sys.allocator) };
         errdefer self.arena.deinit();
         if (bytes.len > 0) try self.read(try self.arena.allocator().dupe(u8, bytes));
         return self;
@@ -147,7 +148,7 @@ pub const Table = struct {
     pub fn release(self: *Table) void {
         if (self.references.fetchSub(1, .acq_rel) > 1) return;
         self.arena.deinit();
-        std.heap.c_allocator.destroy(self);
+        sys.allocator.destroy(self);
     }
 
     /// Drop the publisher's reference (shared/rcu.zig).

@@ -5,9 +5,10 @@
 //! expire.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Mutex = @import("../threads.zig").Mutex;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// Approximate memory use of a table entry.
 const overhead_bytes = 128;

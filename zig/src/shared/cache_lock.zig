@@ -5,11 +5,12 @@
 //! fetch that it waited for. The limits on requests in flight bound the number of locks.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Atomic = std.atomic.Value;
 const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 const Mutex = @import("../threads.zig").Mutex;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 const bucket_count = 2048;
 const slot_count = 16384;

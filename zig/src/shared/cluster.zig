@@ -2,6 +2,7 @@
 //! and the state that all threads update.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Atomic = std.atomic.Value;
 const binary_reader = @import("binary_reader.zig");
 const WriteHistory = @import("write_history.zig").WriteHistory;
@@ -102,8 +103,8 @@ pub const Table = struct {
 
     /// Deserialize a table. Empty `bytes` describe a standalone node.
     pub fn create(bytes: []const u8) binary_reader.Error!*Table {
-        const self = try std.heap.c_allocator.create(Table);
-        self.* = .{ .arena = .init(std.heap.c_allocator) };
+        const self = try sys.allocator.create(Table);
+        self.* = .{ .arena = .init(sys.allocator) };
         errdefer self.destroy();
         var reader = binary_reader.Reader{ .bytes = bytes };
         if (bytes.len > 0) self.view = try reader.value(View, self.arena.allocator());
@@ -112,7 +113,7 @@ pub const Table = struct {
 
     pub fn destroy(self: *Table) void {
         self.arena.deinit();
-        std.heap.c_allocator.destroy(self);
+        sys.allocator.destroy(self);
     }
 };
 

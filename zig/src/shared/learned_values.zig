@@ -3,10 +3,11 @@
 //! neuro/engine/learned_values.py sets and removes the entries. Fetches work without them.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Hash = @import("../arena/object_layout.zig").Hash;
 const Mutex = @import("../threads.zig").Mutex;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// A table that has reached this size ignores new entries.
 const table_bytes_max = 8 << 20;

@@ -1,9 +1,10 @@
-//! Commands from Python to an engine thread, one malloc'd queue node per call.
+//! Commands from Python to an engine thread, one allocated queue node per call.
 //!
 //! A node holds a copy of its data, with space for chunk framing on both sides.
 //! downstream/response_commands.zig executes commands.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const abi_types = @import("abi_types.zig");
 const Node = @import("queue.zig").Node;
 const Object = @import("../slab/slab.zig").Object;
@@ -35,6 +36,8 @@ const suffix_bytes = 2;
 
 pub const Command = struct {
     node: Node = .{},
+    /// The size of the allocation.
+    size_bytes: usize = 0,
     kind: Kind,
     request: u64,
     /// For `read`: bytes granted.
@@ -60,9 +63,8 @@ pub const Command = struct {
 
     pub fn create(kind: Kind, request: u64, bytes: []const u8) ?*Command {
         const size = @sizeOf(Command) + prefix_bytes + bytes.len + suffix_bytes;
-        const raw = std.c.malloc(size) orelse return null;
-        const self: *Command = @ptrCast(@alignCast(raw));
-        self.* = .{ .kind = kind, .request = request, .length = bytes.len };
+        const self: *Command = @ptrCast((sys.allocateBytes(size) orelse return null).ptr);
+        self.* = .{ .kind = kind, .request = request, .length = bytes.len, .size_bytes = size };
         @memcpy(self.area()[prefix_bytes..][0..bytes.len], bytes);
         return self;
     }
@@ -76,7 +78,7 @@ pub const Command = struct {
     }
 
     pub fn destroy(self: *Command) void {
-        std.c.free(self);
+        sys.freeBytes(@as([*]u8, @ptrCast(self))[0..self.size_bytes]);
     }
 
     fn area(self: *Command) []u8 {

@@ -26,7 +26,7 @@ pub const Queue = struct {
 
     /// Initialize in place. The queue points to itself, so it must not move afterwards.
     pub fn init(self: *Queue) error{System}!void {
-        const fd = std.c.eventfd(0, linux.EFD.CLOEXEC | linux.EFD.NONBLOCK);
+        const fd = sys.os.eventfd(0, linux.EFD.CLOEXEC | linux.EFD.NONBLOCK);
         if (fd < 0) return error.System;
         self.idle = .{};
         self.first = &self.idle;
@@ -36,7 +36,7 @@ pub const Queue = struct {
     }
 
     pub fn deinit(self: *Queue) void {
-        _ = std.c.close(self.event_fd);
+        _ = sys.os.close(self.event_fd);
     }
 
     /// Append a node and wake the consumer. Thread-safe.
@@ -60,7 +60,7 @@ pub const Queue = struct {
     pub fn wake(self: *Queue) void {
         if (self.signalled.swap(1, .seq_cst) == 0) {
             const one: u64 = 1;
-            _ = std.c.write(self.event_fd, @ptrCast(&one), 8);
+            _ = sys.os.write(self.event_fd, @ptrCast(&one), 8);
         }
     }
 
@@ -95,7 +95,7 @@ pub const Queue = struct {
     /// late write causes one spurious wake-up, which the unconditional read clears.
     pub fn unsignal(self: *Queue) void {
         var count: u64 = 0;
-        _ = std.c.read(self.event_fd, @ptrCast(&count), 8);
+        _ = sys.os.read(self.event_fd, @ptrCast(&count), 8);
         _ = self.signalled.swap(0, .seq_cst);
     }
 };

@@ -11,6 +11,7 @@
 
 const std = @import("std");
 const c = @import("c");
+const sys = @import("../sys.zig");
 const ssl_operations = @import("ssl_operations.zig");
 const callbacks = @import("callbacks.zig");
 const ClientAuth = @import("client_auth.zig").ClientAuth;
@@ -156,8 +157,8 @@ pub const Table = struct {
     /// Deserialize a table; empty `bytes` disable TLS. Contexts are reused from `former`, the
     /// active table, if given.
     pub fn create(bytes: []const u8, former: ?*const Table) error{ Invalid, OutOfMemory }!*Table {
-        const self = try std.heap.c_allocator.create(Table);
-        self.* = .{ .arena = .init(std.heap.c_allocator) };
+        const self = try sys.allocator.create(Table);
+        self.* = .{ .arena = .init(sys.allocator) };
         errdefer self.destroy();
         if (bytes.len > 0) try self.read(try self.arena.allocator().dupe(u8, bytes), former);
         return self;
@@ -169,7 +170,7 @@ pub const Table = struct {
         self.challenges.deinit();
         self.clients.deinit();
         self.arena.deinit();
-        std.heap.c_allocator.destroy(self);
+        sys.allocator.destroy(self);
     }
 
     /// Return the context that a handshake uses until the server name is known, or null if TLS is

@@ -74,11 +74,10 @@ pub const Channel = struct {
 
     /// Create a channel for a socket, and take ownership of `ssl`. Returns null if out of memory.
     pub fn create(thread_state: *ThreadState, descriptor: *Descriptor, ssl: *c.SSL) ?*Channel {
-        const raw = std.c.malloc(@sizeOf(Channel)) orelse {
+        const self = sys.allocator.create(Channel) catch {
             c.SSL_free(ssl);
             return null;
         };
-        const self: *Channel = @ptrCast(@alignCast(raw));
         self.* = .{ .ssl = ssl, .thread_state = thread_state, .descriptor = descriptor };
         return self;
     }
@@ -127,7 +126,7 @@ pub const Channel = struct {
         if (!self.is_failed and self.is_established and !self.hasPendingCiphertext()) self.end();
         self.pending.deinit();
         c.SSL_free(self.ssl);
-        std.c.free(self);
+        sys.allocator.destroy(self);
     }
 
     /// Send close_notify, so that the client can distinguish a normal close from truncation.

@@ -26,7 +26,7 @@ pub const UpgradedSocket = struct {
         c.SSL_set_read_ahead(ssl, 0);
         var record: [record_bytes_max]u8 = undefined;
         while (c.SSL_has_pending(ssl) != 0) switch (self.receive(&record)) {
-            .bytes => |count| try out.appendSlice(std.heap.c_allocator, record[0..count]),
+            .bytes => |count| try out.appendSlice(sys.allocator, record[0..count]),
             else => return,
         };
     }
@@ -52,11 +52,11 @@ pub const UpgradedSocket = struct {
     /// Send EOF. The socket can still be read.
     pub fn shutDown(self: UpgradedSocket) void {
         if (self.ssl) |ssl| _ = c.SSL_shutdown(ssl);
-        _ = std.c.shutdown(self.fd, linux.SHUT.WR);
+        _ = sys.os.shutdown(self.fd, linux.SHUT.WR);
     }
 
     pub fn close(self: UpgradedSocket) void {
         if (self.ssl) |ssl| c.SSL_free(ssl);
-        _ = std.c.close(self.fd);
+        _ = sys.os.close(self.fd);
     }
 };

@@ -7,6 +7,7 @@
 //! code for buckets.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const http_headers = @import("../http/headers.zig");
 const validation = @import("../http/caching/validation.zig");
@@ -16,7 +17,7 @@ const Headers = http_headers.Headers;
 const Mutex = @import("../threads.zig").Mutex;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 const Error = error{OutOfMemory};
 
 /// An error response is read to its end, so that its connection can be reused, or up to this size.

@@ -10,28 +10,45 @@ const sys = @import("../sys.zig");
 const ssl_operations = @import("../tls/ssl_operations.zig");
 const Origin = @import("origin_state.zig").Origin;
 const UpgradedSocket = @import("../tls/upgraded_socket.zig").UpgradedSocket;
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
 
-/// Tag bit in epoll data, set on an (aligned) pointer to denote an origin connection.
-pub const mark: u64 = 2;
 pub const watched = linux.EPOLL.IN | linux.EPOLL.OUT | linux.EPOLL.RDHUP | linux.EPOLL.ET;
 
 const short_read_bytes = 8192;
 
-/// The thread that owns a connection. A previous owner may still have an event for it, and must
-/// check this first.
-pub const Holder = packed struct(u32) {
-    state: enum(u8) { none, idle, used } = .none,
-    thread: u24 = 0,
+/// The state of a connection and the epoll registration that it belongs to. A thread that owned the
+/// connection earlier may still have an event for it, so both are read in one atomic operation.
+pub const Holder = packed struct(u64) {
+    state: State = .none,
+    generation: u32 = 0,
+
+    pub const State = enum(u32) { none, idle, used };
 };
 
 pub const Connection = struct {
-    holder: Atomic(Holder) align(8) = .init(.{}),
+    holder: Atomic(Holder) = .init(.{}),
+    /// The position in the pool and the number of epoll registrations, which form the epoll tag.
+    index: u32 = 0,
+    generation: u32 = 0,
     transport: Transport = undefined,
-    /// List nodes for the origin's and the thread's idle lists. The first is also used for the free
-    /// list.
+    /// List nodes for the origin's and the thread's idle lists.
     in_origin: std.DoublyLinkedList.Node = .{},
     in_pool: std.DoublyLinkedList.Node = .{},
+    next: ?*Connection = null,
+
+    pub fn clear(self: *Connection) void {
+        self.setState(.none);
+    }
+
+    pub fn setState(self: *Connection, state: Holder.State) void {
+        self.holder.store(.{ .state = state, .generation = self.generation }, .release);
+    }
+
+    /// Whether the connection is in `state`, and still registered with `tag`. Thread-safe.
+    pub fn isHeld(self: *const Connection, state: Holder.State, tag: EpollTag) bool {
+        return self.holder.load(.acquire) == Holder{ .state = state, .generation = tag.generation };
+    }
 };
 
 pub const Transport = struct {
@@ -148,6 +165,6 @@ pub const Transport = struct {
 
     pub fn close(self: *Transport) void {
         if (self.ssl) |ssl| c.SSL_free(ssl);
-        if (self.fd >= 0) _ = std.c.close(self.fd);
+        if (self.fd >= 0) _ = sys.os.close(self.fd);
     }
 };

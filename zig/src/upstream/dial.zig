@@ -191,7 +191,7 @@ pub const Dial = struct {
         const fetches = self.fetch.fetches;
         const fd = sys.openStream(std.mem.readInt(u16, address[0..2], .native));
         if (fd < 0) return self.fail(attempt, sys.errno());
-        errdefer _ = std.c.close(fd);
+        errdefer _ = sys.os.close(fd);
         const connection = fetches.pool.all.create(.{
             .fd = fd,
             .ssl = null,

@@ -26,7 +26,7 @@ const Stats = @import("origin_state.zig").Stats;
 const linux = std.os.linux;
 pub const Fetches = @import("scheduler.zig").Fetches;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 pub const never = std.math.maxInt(u64);
 
 /// Minimum wait for the TCP acknowledgment of a request: enough for two retransmissions.

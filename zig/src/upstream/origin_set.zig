@@ -5,6 +5,7 @@
 //! (neuro/origins/origin_set.py).
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const request_events = @import("../proxy/request_events.zig");
 const load_balancer = @import("load_balancer.zig");
 const CircuitBreaker = @import("circuit_breaker.zig").CircuitBreaker;
@@ -141,7 +142,7 @@ pub const OriginSet = struct {
         member_options: []const MemberOptions,
     ) error{OutOfMemory}!*OriginSet {
         std.debug.assert(member_options.len <= members_max);
-        var arena = std.heap.ArenaAllocator.init(std.heap.c_allocator);
+        var arena = std.heap.ArenaAllocator.init(sys.allocator);
         errdefer arena.deinit();
         const memory = arena.allocator();
         const self = try memory.create(OriginSet);

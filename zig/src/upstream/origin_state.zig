@@ -4,6 +4,7 @@
 //! name and runs the health checks (neuro/origins).
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Atomic = std.atomic.Value;
 const abi_types = @import("../shared/abi_types.zig");
 const Addresses = @import("dial.zig").Addresses;
@@ -95,11 +96,11 @@ pub const Origin = struct {
     shared_stats: Stats = .{},
 
     pub fn create(options: *const Options, thread_count: usize) error{OutOfMemory}!*Origin {
-        const self = try std.heap.c_allocator.create(Origin);
-        errdefer std.heap.c_allocator.destroy(self);
+        const self = try sys.allocator.create(Origin);
+        errdefer sys.allocator.destroy(self);
         self.* = .{
             .options = options.*,
-            .per_thread = try std.heap.c_allocator.alloc(ThreadState, thread_count),
+            .per_thread = try sys.allocator.alloc(ThreadState, thread_count),
         };
         @memset(self.per_thread, .{});
         return self;
@@ -108,8 +109,8 @@ pub const Origin = struct {
     pub fn destroy(self: *Origin) void {
         self.tls.deinit();
         self.bucket.deinit();
-        std.heap.c_allocator.free(self.per_thread);
-        std.heap.c_allocator.destroy(self);
+        sys.allocator.free(self.per_thread);
+        sys.allocator.destroy(self);
     }
 
     pub fn countInFlight(self: *const Origin) u32 {

@@ -12,28 +12,32 @@ const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const upstream_connection = @import("connection.zig");
 const Connection = upstream_connection.Connection;
-const Holder = upstream_connection.Holder;
 const Mutex = @import("../threads.zig").Mutex;
 const Origin = @import("origin_state.zig").Origin;
 const OriginSet = @import("origin_set.zig").OriginSet;
+const RecordPool = @import("../net/struct_pool.zig").RecordPool;
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 const linux = std.os.linux;
 
 pub const sweep_interval_ms = 1000;
+/// Twice Linux's default ceiling on the descriptors of a process (`fs.nr_open`).
+const connections_max = 1 << 21;
 
-/// The pools of all threads. Connection records are recycled but not freed while threads run, since
-/// a late epoll event may refer to one.
+/// The pools of all threads.
 pub const Pools = struct {
     each: [abi_types.thread_count_max]*Pool = undefined,
     mutex: Mutex = .{},
-    free: std.DoublyLinkedList = .{},
+    records: RecordPool(Connection) = .{},
     /// All origins and origin sets, as linked lists. Used only by Python's thread.
     origins: ?*Origin = null,
     sets: ?*OriginSet = null,
 
+    pub fn init(self: *Pools) error{NoMemory}!void {
+        try self.records.init(connections_max);
+    }
+
     pub fn deinit(self: *Pools) void {
-        while (self.free.pop()) |node| {
-            std.heap.c_allocator.destroy(@as(*Connection, @fieldParentPtr("in_origin", node)));
-        }
+        self.records.deinit();
         while (self.sets) |set| {
             self.sets = set.next;
             set.destroy();
@@ -47,16 +51,8 @@ pub const Pools = struct {
     /// Allocate a connection record, which owns `transport` on success. Thread-safe.
     pub fn create(self: *Pools, transport: upstream_connection.Transport) ?*Connection {
         self.mutex.lock();
-        const node = self.free.pop();
-        self.mutex.unlock();
-        const connection: *Connection = if (node) |one| @fieldParentPtr(
-            "in_origin",
-            one,
-        ) else made: {
-            const made = std.heap.c_allocator.create(Connection) catch return null;
-            made.* = .{};
-            break :made made;
-        };
+        defer self.mutex.unlock();
+        const connection = self.records.take() orelse return null;
         connection.transport = transport;
         _ = transport.origin.open_count.fetchAdd(1, .monotonic);
         return connection;
@@ -64,12 +60,11 @@ pub const Pools = struct {
 
     /// Close a connection that is not in an idle list, and recycle its record. Thread-safe.
     pub fn destroy(self: *Pools, connection: *Connection) void {
-        connection.holder.store(.{}, .release);
         connection.transport.close();
         _ = connection.transport.origin.open_count.fetchSub(1, .monotonic);
         self.mutex.lock();
         defer self.mutex.unlock();
-        self.free.append(&connection.in_origin);
+        self.records.give(connection);
     }
 
     /// Close an origin's idle connections and stop pooling new ones. Thread-safe.
@@ -102,7 +97,7 @@ pub const Pool = struct {
             while (origin.per_thread[other.number].idle_count.load(.monotonic) > 0) {
                 const connection = other.takeNewest(origin, since_ms) orelse break;
                 if (other == self) {
-                    connection.holder.store(self.holder(.used), .release);
+                    connection.setState(.used);
                     return connection;
                 }
                 sys.unwatch(other.epoll, connection.transport.fd);
@@ -116,12 +111,13 @@ pub const Pool = struct {
     /// Register an unwatched connection with this thread's epoll. On false, the caller must destroy
     /// it.
     pub fn adopt(self: *Pool, connection: *Connection) bool {
-        connection.holder.store(self.holder(.used), .release);
+        connection.generation +%= 1;
+        connection.setState(.used);
         return sys.watch(
             self.epoll,
             connection.transport.fd,
             upstream_connection.watched,
-            @intFromPtr(connection) | upstream_connection.mark,
+            EpollTag.of(.origin, connection),
         );
     }
 
@@ -145,13 +141,12 @@ pub const Pool = struct {
 
     /// Return the connection for an epoll event if this thread is using it. An idle one is instead
     /// probed, and closed if it has data or EOF.
-    pub fn findUsed(self: *Pool, tag: u64, ready: u32) ?*Connection {
-        const connection: *Connection = @ptrFromInt(tag & ~upstream_connection.mark);
-        if (connection.holder.load(.acquire) == self.holder(.used)) return connection;
+    pub fn findUsed(self: *Pool, tag: EpollTag, ready: u32) ?*Connection {
+        const connection = self.all.records.at(tag.index);
+        if (connection.isHeld(.used, tag)) return connection;
         if (ready == linux.EPOLL.OUT) return null;
         self.mutex.lock();
-        const is_unusable = connection.holder.load(.acquire) == self.holder(.idle) and
-            !self.isSilent(connection);
+        const is_unusable = connection.isHeld(.idle, tag) and !self.isSilent(connection);
         if (is_unusable) self.unlink(connection);
         self.mutex.unlock();
         if (is_unusable) self.all.destroy(connection);
@@ -180,10 +175,6 @@ pub const Pool = struct {
             self.all.destroy(connection);
         }
         return self.idle.first != null;
-    }
-
-    fn holder(self: *const Pool, state: @FieldType(Holder, "state")) Holder {
-        return .{ .state = state, .thread = self.number };
     }
 
     fn isSilent(self: *const Pool, connection: *Connection) bool {
@@ -215,12 +206,12 @@ pub const Pool = struct {
         self.idle.append(&connection.in_pool);
         _ = origin.per_thread[self.number].idle_count.fetchAdd(1, .monotonic);
         _ = origin.idle_count.fetchAdd(1, .monotonic);
-        connection.holder.store(self.holder(.idle), .release);
+        connection.setState(.idle);
     }
 
     fn unlink(self: *Pool, connection: *Connection) void {
         const origin = connection.transport.origin;
-        connection.holder.store(.{}, .release);
+        connection.setState(.none);
         origin.per_thread[self.number].idle.remove(&connection.in_origin);
         self.idle.remove(&connection.in_pool);
         _ = origin.per_thread[self.number].idle_count.fetchSub(1, .monotonic);

@@ -5,6 +5,7 @@
 //! commands for it are dropped.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
 const upstream_fetch = @import("fetch.zig");
@@ -102,5 +103,5 @@ fn emitResponse(fetch: *Fetch) error{OutOfMemory}!void {
     if (fetch.phase == .done) event.flags |= Flag.last;
     try request_events.pushFetchEvent(fetch.fetches.loop, event);
     if (event.data.len > 0) fetch.unforwarded_bytes += @max(event.data.len, event_bytes_min);
-    reading.body.clearAndFree(std.heap.c_allocator);
+    reading.body.clearAndFree(sys.allocator);
 }

@@ -5,11 +5,12 @@
 //! 6.3 and 9.3). The result does not depend on how the input was split.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const response_parser = @import("../http/response_parser.zig");
 const Decoder = @import("../http/body_decoder.zig").Decoder;
 const Options = @import("origin_state.zig").Options;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 
 /// Limit on 1xx responses, against an origin that sends them forever.
 const interim_count_max = 16;

@@ -8,8 +8,9 @@ const Connection = @import("connection.zig").Connection;
 const Fetch = upstream_fetch.Fetch;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Origin = @import("origin_state.zig").Origin;
+const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 const never = upstream_fetch.never;
 
 /// Fetch steps per event loop iteration, which bounds the delay to cache hits.
@@ -84,7 +85,7 @@ pub const Fetches = struct {
 
     /// Record an epoll event and schedule its fetch. The work is deferred so that clients are
     /// served first.
-    pub fn recordEvent(self: *Fetches, tag: u64, ready: u32) void {
+    pub fn recordEvent(self: *Fetches, tag: EpollTag, ready: u32) void {
         const transport = &(self.pool.findUsed(tag, ready) orelse return).transport;
         transport.recordEvent(ready);
         @as(*Fetch, @ptrCast(@alignCast(transport.user.?))).queue();

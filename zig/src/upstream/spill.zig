@@ -12,12 +12,13 @@
 
 const std = @import("std");
 const c = @import("c");
+const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const spill_space = @import("../shared/limits/spill_space.zig");
 const Job = @import("../shared/thread_pool.zig").Job;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 
-const memory = std.heap.c_allocator;
+const memory = sys.allocator;
 const block_bytes = spill_space.block_bytes;
 
 /// The size of a read, and the size at which the tail is full and is written.

@@ -3,9 +3,10 @@
 //! A miss adds at most 3 entries, so the limit on requests in flight bounds the table.
 
 const std = @import("std");
+const sys = @import("../../sys.zig");
 const Mutex = @import("../../threads.zig").Mutex;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// The keyed hash of a site and a client or network, with its limit.
 pub const Share = struct { key: u64, limit: u64 };

@@ -8,11 +8,12 @@
 //! An IPv4 address or an IPv6 /64 is one client. A /56 counts as at most 4 and a /48 as at most 16.
 
 const std = @import("std");
+const sys = @import("../../sys.zig");
 const Address = @import("../../net/remote_address.zig").Address;
 const List = std.DoublyLinkedList;
 const Mutex = @import("../../threads.zig").Mutex;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// A client, a network or a site. It counts as at most `size` clients.
 const Holder = struct { id: u64, family: u8 = 0, size: u8 = 1 };

@@ -9,6 +9,7 @@
 //! thread that may block.
 
 const std = @import("std");
+const sys = @import("../../sys.zig");
 const size_class = @import("../../size_class.zig");
 const slot_allocator = @import("../../arena/slot_allocator.zig");
 const object_registration = @import("../object_registration.zig");
@@ -235,7 +236,7 @@ fn pause(waits: u32) void {
         _ = std.c.sched_yield();
     } else {
         const nap: std.c.timespec = .{ .sec = 0, .nsec = nap_ns };
-        _ = std.c.nanosleep(&nap, null);
+        _ = sys.os.nanosleep(&nap, null);
     }
 }
 

@@ -98,7 +98,7 @@ fn run(slab: *Slab) void {
         if (slab.arena.probe.peek() == .writable) scrub(slab, now_us, now_us - self.last_us);
         self.last_us = now_us;
         const nap: std.c.timespec = .{ .sec = 0, .nsec = tick_ns };
-        _ = std.c.nanosleep(&nap, null);
+        _ = sys.os.nanosleep(&nap, null);
     }
 }
 

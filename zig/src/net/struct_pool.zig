@@ -1,9 +1,10 @@
-//! Per-thread object pool for sockets, streams or exchanges.
+//! Object pool for sockets, streams, exchanges or origin connections.
 //!
-//! Records live in chunks that never move, so Python's thread can safely inspect an exchange and a
-//! late epoll event can safely refer to a socket.
+//! Records live in chunks that never move, so any thread can find one by the index in a request
+//! handle or an epoll tag.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 
 const Atomic = std.atomic.Value;
 
@@ -22,17 +23,16 @@ pub fn RecordPool(comptime Record: type) type {
 
         pub fn init(self: *Self, capacity: u32) error{NoMemory}!void {
             const chunk_count = capacity / chunk_length + 1;
-            const raw = std.c.malloc(chunk_count * @sizeOf(Atomic(?*Chunk))) orelse {
+            const chunks = sys.allocator.alloc(Atomic(?*Chunk), chunk_count) catch {
                 return error.NoMemory;
             };
-            const chunks: [*]Atomic(?*Chunk) = @ptrCast(@alignCast(raw));
-            self.* = .{ .chunks = chunks[0..chunk_count], .capacity = capacity };
+            self.* = .{ .chunks = chunks, .capacity = capacity };
             for (self.chunks) |*chunk| chunk.* = .init(null);
         }
 
         pub fn deinit(self: *Self) void {
-            for (self.chunks) |*chunk| std.c.free(chunk.load(.monotonic));
-            if (self.chunks.len > 0) std.c.free(self.chunks.ptr);
+            for (self.chunks) |*chunk| sys.allocator.destroy(chunk.load(.monotonic) orelse break);
+            sys.allocator.free(self.chunks);
             self.* = .{};
         }
 
@@ -57,8 +57,7 @@ pub fn RecordPool(comptime Record: type) type {
             if (self.used == self.capacity) return null;
             const slot = &self.chunks[self.used / chunk_length];
             if (slot.load(.monotonic) == null) {
-                const raw = std.c.malloc(@sizeOf(Chunk)) orelse return null;
-                const chunk: *Chunk = @ptrCast(@alignCast(raw));
+                const chunk = sys.allocator.create(Chunk) catch return null;
                 for (chunk) |*record| record.* = .{};
                 slot.store(chunk, .release);
             }
