@@ -17,11 +17,11 @@ from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
 import pytest
-import uvloop
 from hypothesis import settings
 
 from neuro.util import config_paths
 from tests.support import seeds
+from tests.support.closable_loop import ClosableLoop
 from tests.support.programs import find_program, is_extended
 from tests.support.steady_loop import SteadyLoop
 
@@ -33,11 +33,13 @@ pytest_plugins = (
     "tests.support.edge",
     "tests.support.attack_target",
     "tests.support.child_processes",
+    "tests.support.teardown",
 )
 STARTS_PROCESSES = (
     r"import subprocess|tests\.soak|tests\.support\.(admin_node|attack_target|balancer|etcd_server"
     r"|cluster_processes|nginx|node_process|pebble|program|(peer|revision|sharing)_cluster)\b"
 )
+IMPORTS_EDGE = r"tests\.(support\.(edge|peer_cluster)|engine\.\w+\.(invariants|overloaded_edge))"
 TECHNIQUES = ("rfc", "paper", "differential", "fuzz", "attacks")
 """Markers that are applied if the file name contains them."""
 
@@ -127,14 +129,14 @@ def pytest_asyncio_loop_factories(
 ) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Run edge tests on uvloop, as in production. Its sockets differ from asyncio's."""
     if has_edge(item):
-        return {"uvloop": uvloop.new_event_loop}
+        return {"uvloop": ClosableLoop}
     return {"asyncio": SteadyLoop}
 
 
 def has_edge(item: pytest.Item) -> bool:
     """Whether an edge runs in the test's own process."""
     fixtures = getattr(item, "fixturenames", ())
-    is_imported = source_matches(item.path, r"tests\.support\.(edge|peer_cluster|scripted_origin)")
+    is_imported = source_matches(item.path, IMPORTS_EDGE)
     return "edge" in fixtures or "start_edge" in fixtures or is_imported
 
 

@@ -35,6 +35,8 @@ async def _measure(address: str) -> float | None:
             _, writer = await asyncio.open_connection(*parse_address(address))
     except (OSError, ValueError):
         return None
+    if writer.is_closing():  # The peer has reset the connection, and uvloop has closed the socket.
+        return None
     try:
         info = writer.get_extra_info("socket").getsockopt(
             socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_RTT_US.size

@@ -11,7 +11,6 @@ A failure prints the command that reproduces it.
 from __future__ import annotations
 
 import os
-import random
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -30,6 +29,7 @@ from tests.engine.reference_parsers import (
 from tests.engine.request_grammar import Grammar
 from tests.support.node_process import served
 from tests.support.recording_origin import RecordingOrigin
+from tests.support.seeds import choose_seed
 
 CASE_COUNT = 1000
 
@@ -72,7 +72,7 @@ def _as_forwarded(theirs: ParsedRequest, mine: ParsedRequest) -> ParsedRequest:
 @pytest.mark.needs("nginx")
 def test_accepted_requests_mean_the_same_to_h11_and_nginx(tmp_path: Path) -> None:
     """Attack 12."""
-    seed = int(os.environ.get("NEUROCACHE_TEST_SEED", random.randrange(1 << 32)))
+    seed = int(os.environ.get("NEUROCACHE_TEST_SEED", choose_seed(1)))
     case_count = int(os.environ.get("NEUROCACHE_FUZZ_CASES", CASE_COUNT))
     counts: Counter[str] = Counter()
     grammar = Grammar(seed)

@@ -10,7 +10,8 @@ sim) # run the simulation with thousands of seeds
     ;;
 seeds) # run every randomized test with new seeds; the test suite uses fixed seeds
     NEUROCACHE_NEW_SEEDS=1 pytest -n 2 -m hypothesis tests
-    NEUROCACHE_NEW_SEEDS=1 pytest tests/bench/test_restart.py
+    NEUROCACHE_NEW_SEEDS=1 pytest tests/bench/test_restart.py tests/engine/test_requests_fuzz.py \
+        tests/engine/proxy/test_chaos.py
     ;;
 kv) # run a real cluster with random faults for SOAK_MINUTES (60) and check every history for linearizability
     $python -m tests.soak --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}

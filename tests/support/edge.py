@@ -128,6 +128,8 @@ class Client:
 
     def close(self) -> None:
         """Reset the connection. A normal close could be mistaken for a half-close."""
+        if self.writer.is_closing():
+            return
         known = self.writer.get_extra_info("socket")
         known.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.writer.transport.abort()

@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.seeds import choose_seed
+
 MIB = 1 << 20
 ROUND_COUNT = 60
 CLIENT_COUNT = 24
@@ -117,7 +119,7 @@ async def object_once(edge: Any, rng: random.Random) -> None:
 
 @pytest.mark.slow
 async def test_random_clients_and_a_failing_origin(start_edge: Any, origin: Any) -> None:
-    seed = int(os.environ.get("NEUROCACHE_TEST_SEED", random.randrange(1 << 32)))
+    seed = int(os.environ.get("NEUROCACHE_TEST_SEED", choose_seed(1)))
     print(f"repeat with NEUROCACHE_TEST_SEED={seed}")
     program(origin, random.Random(seed))
     cut_count = 0
