@@ -130,6 +130,7 @@ _FORWARD: Final = (
     Rule("uri-miss", "RFC 9111 section 4", "no response is cached for this key"),
     Rule("vary-miss", "RFC 9111 section 4.1", "no cached variant matches the request headers"),
     Rule("partial", "RFC 9111 section 3.3", "the first slice of the response is not cached"),
+    Rule("no-slices", "RFC 9111 section 3.3", "the range could not be cached, and was forwarded"),
     Rule(
         "bypass",
         "RFC 9111 section 3.5",

@@ -24,7 +24,7 @@ LAYERS = (
     ({"engine"},),
     ({"http3"},),
     ({"http2"},),
-    ({"fetch", "fetch/learning", "fetch/peers", "fetch/slices", "fetch/storing"},),
+    ({"fetch", "fetch/learning", "fetch/peers", "fetch/slices", "fetch/state", "fetch/storing"},),
     ({"downstream"},),
     ({"upstream"},),
     ({"proxy"}, {"tls"}, {"compression"}),

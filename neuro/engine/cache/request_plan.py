@@ -63,7 +63,7 @@ def plan_request(
         (request.message, request.is_image, packed, has_marker, policy.rules_digest, now_s),
         policy.native,
     )
-    return Plan(Action(action), forward, reason.decode("ascii"), may_collapse)
+    return Plan(Action(action), forward, reason, may_collapse)
 
 
 def list_validators(stored: StoredResponse, now_s: int, policy: SharedCachePolicy) -> Headers:

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import re
-
 from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.engine.http.caching.freshness import CLOCKS_APART_S
 from neuro.engine.http.dates import format_date
-from neuro.explain.cache_status_docs import OTHER_DETAILS
+from neuro.explain.cache_status_docs import ORIGIN_ERRORS, OTHER_DETAILS
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.reason_codes import REASONS, get_rule
 from neuro.native import call_caching_rule
 from tests.engine.cache.decisions import NOW_S, POLICY, store
-from tests.support.repository import ROOT
 
 
 @given(
@@ -66,17 +63,11 @@ def test_breakdown_agrees_with_the_rfc_modules(
 # -- Every reason that an RFC module returns is in the catalog and cites its source.
 
 
-def test_every_literal_reason_of_the_engine_is_in_the_catalog() -> None:
-    paths = [*(ROOT / "zig/src/fetch").rglob("*.zig"), *(ROOT / "zig/src/http").rglob("*.zig")]
-    source = "".join(path.read_text(encoding="utf-8") for path in paths)
-    found = set(re.findall(r'(?:reason = |refusal = |\bpass\([^"\n]*)"([a-z-]+)"', source))
-    assert {"only-if-cached", "unkeyed-header"} <= found, "the pattern no longer finds the reasons"
-    assert found - {*REASONS, *OTHER_DETAILS} == set()
-
-
-def test_every_reason_of_the_caching_rules_is_in_the_catalog() -> None:
-    codes = set(call_caching_rule("reason_codes"))
-    assert codes <= set(REASONS), sorted(codes - set(REASONS))
+def test_every_reason_of_the_engine_is_in_the_catalog() -> None:
+    documented = {code.replace("_", "-") for code in (*REASONS, *OTHER_DETAILS, *ORIGIN_ERRORS)}
+    # The first is sent as `peer-N`. Only background fetches, which have no client, have the others.
+    never_sent = {"peer", "origin-error", "background-fetch-rejected"}
+    assert set(call_caching_rule("reason_codes")) - documented == never_sent
     assert get_rule("no-store").source == "RFC 9111 section 5.2.2.5"
 
 

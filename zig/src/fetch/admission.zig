@@ -18,8 +18,10 @@ const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
 const peers_serving = @import("peers/serving.zig");
 const Error = @import("miss.zig").Error;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Origin = @import("../upstream/origin_state.zig").Origin;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SlotKind = @import("../upstream/connection_slots.zig").Kind;
 
@@ -30,9 +32,6 @@ const stalled_ms = 2000;
 
 const shed_text = "This site is temporarily overloaded. Please try again in a few seconds.";
 
-/// Starts the fetch once the miss has a slot.
-const Start = *const fn (miss: *Miss) Error!void;
-
 pub const Admission = struct {
     /// Whether the client already has part of the response, so that it cannot get the waiting page.
     is_continuation: bool = false,
@@ -42,10 +41,7 @@ pub const Admission = struct {
 
     // The rest describes the latest attempt.
     origin: *Origin = undefined,
-    start: Start = undefined,
     slot: ?SlotKind = null,
-    waiting_since_ms: u64 = 0,
-    query_id: u64 = 0,
     /// Whether Python has received a request and awaits its release.
     has_claim: bool = false,
     /// Whether Python has granted the slot. It then measures the latency itself.
@@ -62,19 +58,18 @@ const ShedResponse = struct {
 };
 const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse, busy };
 
-/// Call `start` with a slot at the origin, now or in a later step. Without one, respond and finish.
-pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin, start: Start) Error!void {
-    release(miss);
+/// Start the fetch with a slot at the origin, now or later. Without one, respond and finish.
+pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin) Error!void {
     const self = &miss.admission;
+    std.debug.assert(self.slot == null and !self.has_claim);
     self.origin = origin;
-    self.start = start;
     self.is_granted = false;
     self.is_head_reported = false;
-    if ((origin.slots.hasQuota() or isPythonStalled(miss, origin)) and tryTakeSlot(miss)) {
-        return start(miss);
+    if ((origin.slots.hasQuota() or isPythonStalled(&miss.input, origin)) and tryTakeSlot(miss)) {
+        return origin_request.startFetch(miss);
     }
-    self.waiting_since_ms = miss.loop().now_ms;
-    self.query_id = miss.context.nextId();
+    const query_id = miss.input.context.nextId();
+    miss.enter(.{ .queued = .{ .since_ms = miss.loop().now_ms, .query_id = query_id } });
     try wait(miss, scratch);
 }
 
@@ -85,10 +80,10 @@ pub fn release(miss: *Miss) void {
         self.slot = null;
         self.origin.slots.release(kind);
         if (kind == .direct and self.origin.is_scarce.load(.seq_cst)) {
-            requestSynchronization(miss, self.origin);
+            requestSynchronization(&miss.input, self.origin);
         }
     }
-    if (self.has_claim) control_plane.notifyAlways(miss, "slot-release", "");
+    if (self.has_claim) control_plane.notifyAlways(&miss.input, "slot-release", "");
     self.has_claim = false;
 }
 
@@ -100,7 +95,7 @@ pub fn recordHead(miss: *Miss) void {
     if (!self.has_claim or self.is_head_reported or !fetch.hasHead()) return;
     self.is_head_reported = true;
     control_plane.notifyAlways(
-        miss,
+        &miss.input,
         "slot-response",
         &std.mem.toBytes(std.mem.nativeToLittle(u16, fetch.reading.head.status)),
     );
@@ -119,24 +114,25 @@ pub fn describeDelay(
 
 /// Let the queued fetch that this miss waits for inherit its priority.
 pub fn donatePriority(miss: *const Miss) void {
-    if (miss.is_background or miss.admission.is_from_peer) return;
-    const set: *const origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
+    if (miss.input.is_background or miss.admission.is_from_peer) return;
+    const set: *const origin_set.OriginSet =
+        @ptrFromInt(origin_request.routeOf(&miss.input).origin_set);
     for (set.members) |*member| {
         if (member.origin.slots.load.load(.monotonic) != .normal) {
-            return control_plane.notify(miss, "slot-donate", "");
+            return control_plane.notify(&miss.input, "slot-donate", "");
         }
     }
 }
 
 /// Return the origins at which overload protection would queue a request.
-pub fn findFullMembers(miss: *const Miss, set: *const origin_set.OriginSet) origin_set.Mask {
+pub fn findFullMembers(input: *const Input, set: *const origin_set.OriginSet) origin_set.Mask {
     var full: origin_set.Mask = 0;
     if (set.members.len > 1) {
         for (set.members, 0..) |*member, index| {
             if (member.origin.slots.load.load(.monotonic) != .full) continue;
             full |= @as(origin_set.Mask, 1) << @intCast(index);
             // Nothing else updates the state of an origin that gets no requests.
-            requestSynchronization(miss, member.origin);
+            requestSynchronization(input, member.origin);
         }
     }
     return full;
@@ -144,6 +140,7 @@ pub fn findFullMembers(miss: *const Miss, set: *const origin_set.OriginSet) orig
 
 fn tryTakeSlot(miss: *Miss) bool {
     const self = &miss.admission;
+    std.debug.assert(self.slot == null);
     const kind: SlotKind = if (self.is_granted) .granted else .direct;
     if (!self.origin.slots.tryAcquire(kind, self.origin.options.connections_max)) return false;
     if (kind == .direct) release(miss);
@@ -153,24 +150,30 @@ fn tryTakeSlot(miss: *Miss) bool {
 
 fn wait(miss: *Miss, scratch: *Scratch) Error!void {
     const self = &miss.admission;
-    if (!self.has_claim and control_plane.isResponsive(miss)) {
-        self.has_claim = sendRequest(miss, try failure.mayServeStale(miss, scratch));
+    if (!self.has_claim and control_plane.isResponsive(&miss.input)) {
+        self.has_claim =
+            sendRequest(miss, try failure.mayServeStale(&miss.input, &miss.cache, scratch));
     }
-    try control_plane.awaitReply(miss, self.query_id, poll_interval_ms, onReply);
+    try control_plane.awaitReply(miss, miss.stage.queued.query_id, poll_interval_ms, onReply);
 }
 
 fn sendRequest(miss: *Miss, has_stale_fallback: bool) bool {
     const self = &miss.admission;
     var numbers = [_]u64{
         @intFromPtr(self.origin),
-        @intFromBool(miss.is_background),
+        @intFromBool(miss.input.is_background),
         @intFromBool(self.is_from_peer),
         @intFromBool(self.is_continuation),
-        @intFromBool(miss.has_lock),
+        @intFromBool(miss.cache.lock != null),
         @intFromBool(has_stale_fallback),
     };
     for (&numbers) |*number| number.* = std.mem.nativeToLittle(u64, number.*);
-    return control_plane.send(miss, "slot-acquire", self.query_id, &.{std.mem.asBytes(&numbers)});
+    return control_plane.send(
+        &miss.input,
+        "slot-acquire",
+        miss.stage.queued.query_id,
+        &.{std.mem.asBytes(&numbers)},
+    );
 }
 
 fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
@@ -187,15 +190,15 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
             .busy => return failure.respond(miss, scratch, .busy),
         }
     } else {
-        requestSynchronization(miss, self.origin);
+        requestSynchronization(&miss.input, self.origin);
     }
 
     // Even a granted slot may be unavailable, if other misses took slots during a stall.
-    const may_start = self.is_granted or isPythonStalled(miss, self.origin);
-    if (may_start and tryTakeSlot(miss)) return self.start(miss);
+    const may_start = self.is_granted or isPythonStalled(&miss.input, self.origin);
+    if (may_start and tryTakeSlot(miss)) return origin_request.startFetch(miss);
     const is_timed_by_python = self.has_claim and !may_start;
     if (!is_timed_by_python and
-        miss.loop().now_ms - self.waiting_since_ms >= self.origin.options.first_byte_ms)
+        miss.loop().now_ms - miss.stage.queued.since_ms >= self.origin.options.first_byte_ms)
     {
         return failure.respond(miss, scratch, .busy);
     }
@@ -205,17 +208,18 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
 /// Serve stale or send a 503. Collapsed requests do not fail with this one, since each has its own
 /// priority.
 fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!void {
-    report.recordFailure(miss, response.reason, 0);
+    const reason = Reason.parse(response.reason) orelse .overload_shed;
+    report.recordFailure(miss, reason, 0);
     // A peer has a queue of its own, in which its client may rank higher.
     if (!miss.admission.is_from_peer and try failure.tryServeStale(miss, scratch)) return;
     var headers = http_headers.Headers{ .lines = response.headers };
     var synthetic = failure.Synthetic{
         .status = 503,
-        .reason = response.reason,
+        .reason = reason,
         .text = shed_text,
         .proxy_error = failure.Cause.busy.proxy_error,
     };
-    var custom_pages = miss.snapshot.decision.actions(.error_page, .{
+    var custom_pages = miss.input.snapshot.decision.actions(.error_page, .{
         .status = synthetic.status,
         .content_type = "text/plain",
     });
@@ -233,15 +237,15 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
 }
 
 /// Make Python read the origin's slot counts. At most one such event per origin is pending.
-fn requestSynchronization(miss: *const Miss, origin: *Origin) void {
-    const now_ms = miss.loop().now_ms;
+fn requestSynchronization(input: *const Input, origin: *Origin) void {
+    const now_ms = input.loop().now_ms;
     if (origin.slots.requested_ms.cmpxchgStrong(0, now_ms, .seq_cst, .seq_cst) != null) {
         return;
     }
-    miss.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
+    input.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
 }
 
-fn isPythonStalled(miss: *const Miss, origin: *const Origin) bool {
+fn isPythonStalled(input: *const Input, origin: *const Origin) bool {
     const requested_ms = origin.slots.requested_ms.load(.monotonic);
-    return requested_ms != 0 and miss.loop().now_ms -| requested_ms >= stalled_ms;
+    return requested_ms != 0 and input.loop().now_ms -| requested_ms >= stalled_ms;
 }

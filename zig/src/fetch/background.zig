@@ -21,17 +21,14 @@ const request_rules = @import("../rules/origin/request_rules.zig");
 const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
 const report = @import("report.zig");
-const collapsing = @import("collapsing.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Context = @import("miss.zig").Context;
+const Input = @import("state/input.zig").Input;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
-
-/// The reason code of a response that is not accepted.
-pub const rejected_reason = "background_fetch_rejected";
 
 pub const Kind = enum {
     /// Revalidate a stale response that a client has been served.
@@ -77,7 +74,7 @@ pub const State = struct {
 
 /// Create a background GET from the request of another miss. It first runs in a later step, so the
 /// caller may adjust it, and must release its own cache lock. Returns null if out of memory.
-pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
+pub fn start(parent: *const Input, kind: Kind) ?*Miss {
     return create(parent.context, parent.event.copyWithSnapshot() orelse return null, kind);
 }
 
@@ -160,7 +157,7 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
     };
     const miss = create(context, event, command.kind) orelse return error.OutOfMemory;
     miss.background.command_id = id;
-    miss.background.key = miss.arena.allocator().dupe(u8, command.key) catch "";
+    miss.background.key = miss.input.arena.allocator().dupe(u8, command.key) catch "";
 }
 
 fn anonymousAddress() Address {
@@ -186,17 +183,17 @@ pub fn isNeeded(miss: *const Miss, found: ?*Object) bool {
     };
 }
 
-/// Remove what identifies the client from `miss.request`, except the headers that select the
+/// Remove what identifies the client from `input.request`, except the headers that select the
 /// variant.
 pub fn anonymize(
     miss: *Miss,
     scratch: *Scratch,
     selecting_names: []const []const u8,
 ) Scratch.Error!void {
-    miss.request = try request_rules.anonymize(scratch, miss.request, selecting_names);
+    miss.input.request = try request_rules.anonymize(scratch, miss.input.request, selecting_names);
     if (!miss.background.isPrefetch()) return;
     // Sec-Purpose could make the origin respond differently.
-    const headers = &miss.request.message.headers;
+    const headers = &miss.input.request.message.headers;
     headers.* = try headers.extend(
         scratch,
         &.{.{ .name = "NeuroCache-Purpose", .value = "prefetch" }},
@@ -208,7 +205,7 @@ pub fn anonymize(
 pub fn tryAcquireSlot(miss: *Miss) bool {
     if (miss.background.has_slot) return true;
     miss.background.has_slot = true;
-    if (miss.snapshot.settings.background_slots.fetchSub(1, .monotonic) <= 0) return false;
+    if (miss.input.snapshot.settings.background_slots.fetchSub(1, .monotonic) <= 0) return false;
     miss.background.result.outcome = .failed;
     return true;
 }
@@ -216,23 +213,23 @@ pub fn tryAcquireSlot(miss: *Miss) bool {
 // ---------------------------------------------------------------- the response
 
 /// Whether this is a background request of this node or of a peer.
-pub fn isAnonymous(miss: *const Miss) bool {
-    const event = &miss.event.event;
+pub fn isAnonymous(input: *const Input) bool {
+    const event = &input.event.event;
     const address = anonymousAddress();
-    return miss.is_background or
+    return input.is_background or
         (event.client_family == address.family and
             std.mem.eql(u8, &event.client_address, &address.bytes));
 }
 
 /// Whether a response with this status may change the cache.
 pub fn acceptsStatus(miss: *const Miss, status: u16) bool {
-    const stored = if (miss.stale) |stale| stale.status() else 200;
+    const stored = if (miss.cache.stale) |stale| stale.status() else 200;
     const expected_status = if (stored == 206) 200 else stored;
-    if (status == expected_status or status == 304 or !isAnonymous(miss)) {
+    if (status == expected_status or status == 304 or !isAnonymous(&miss.input)) {
         return true;
     }
     return status == 206 and
-        response_parser.Lines.find(miss.origin_request.headers, "range") != null;
+        response_parser.Lines.find(miss.origin.head.headers, "range") != null;
 }
 
 /// Whether a status describes the URL, as opposed to a busy or failing origin.
@@ -243,18 +240,18 @@ pub fn isSpecificToUrl(status: u16) bool {
 /// Discard a response that is not accepted, and finish. The stored response stays in the cache.
 pub fn reject(miss: *Miss) void {
     const status = miss.fetch.?.reading.head.status;
-    report.recordFailure(miss, if (status < 500) rejected_reason else "origin_error", 0);
+    report.recordFailure(miss, if (status < 500) .background_fetch_rejected else .origin_error, 0);
     // The page may be gone or private now, so the next client must wait for the origin.
     const ends_stale_window = miss.background.kind == .revalidation and
         isSpecificToUrl(status) and
-        miss.store_refusal == null;
+        miss.cache.store_refusal == null;
     if (ends_stale_window) {
-        if (miss.stale) |stale| {
+        if (miss.cache.stale) |stale| {
             if (stale.expires() <= miss.loop().wall_s) {
                 _ = object_registration.refreshUnless(
                     miss.loop().slab,
                     stale,
-                    cache_fill.noPurgeOfStale(miss),
+                    cache_fill.noPurgeOfStale(&miss.input, &miss.cache),
                     stale.born(),
                     stale.expires(),
                     0,
@@ -275,15 +272,15 @@ pub fn recordStored(miss: *Miss, object: *Object) void {
     if (loop.slab.arena.probe.isWritable() and SliceLayout.of(object) == null) {
         object.setPrefetched();
     }
-    state.key = miss.arena.allocator().dupe(u8, object.key()) catch return;
+    state.key = miss.input.arena.allocator().dupe(u8, object.key()) catch return;
     state.result.outcome = .stored;
-    state.result.was_awaited = collapsing.hasWaiters(miss);
+    state.result.was_awaited = miss.cache.hasWaiters();
 }
 
 /// Release the slot and send the result. Call while the miss has its fetch. Idempotent.
 pub fn finish(miss: *Miss) void {
     const state = &miss.background;
-    if (state.has_slot) _ = miss.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
+    if (state.has_slot) _ = miss.input.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
     state.has_slot = false;
     if (state.command_id != 0) sendResult(miss.loop(), state.command_id, completeResult(miss));
     state.command_id = 0;
@@ -308,7 +305,7 @@ fn completeResult(miss: *const Miss) Result {
     result.handle = slab.handleOf(object);
     if (result.status == 304) {
         result.outcome = .revalidated;
-    } else if (object != miss.stale) {
+    } else if (object != miss.cache.stale) {
         result.outcome = .stored;
         result.body_bytes = if (SliceLayout.of(object)) |layout|
             layout.slice_bytes

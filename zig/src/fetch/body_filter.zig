@@ -5,6 +5,9 @@
 //! delays cache hits for long.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
+const Fetch = @import("../upstream/fetch.zig").Fetch;
+const Input = @import("state/input.zig").Input;
 const Mode = @import("../compression/encoder.zig").Mode;
 const caching_digest = @import("../http/caching/digest.zig");
 const peers_response = @import("peers/response.zig");
@@ -13,7 +16,7 @@ const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Transformed = @import("../rules/origin/response_rules.zig").Transformed;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// Input of one compression step, which takes up to about 1 ms.
 const step_bytes_max = 32 << 10;
@@ -79,16 +82,9 @@ pub const BodyFilter = struct {
 
     /// Set `verifier` if the origin states a digest. Call between `open` and `read`.
     pub fn verifyDigest(self: *BodyFilter, miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-        const reading = &miss.fetch.?.reading;
-        var digest = try caching_digest.find(
-            scratch,
-            reading.head.status,
-            try .parse(scratch, reading.head.lines),
-        ) orelse return;
-        digest.value = try miss.keep(digest.value);
-        self.verifier = try miss.arena.allocator().create(caching_digest.Verifier);
-        self.verifier.?.* = .init(digest);
-        if (self.complete != null) self.verifier.?.update(reading.body.items);
+        const verifier = try createVerifier(&miss.input, miss.fetch.?, scratch) orelse return;
+        if (self.complete != null) verifier.update(miss.fetch.?.reading.body.items);
+        self.verifier = verifier;
     }
 
     /// Append the bytes that are ready to `output`, and update `state`.
@@ -96,7 +92,7 @@ pub const BodyFilter = struct {
         if (self.state != .open) return;
         const fetch = miss.fetch.?;
         const input = &fetch.reading.body;
-        if (!peers_response.verify(miss)) {
+        if (!peers_response.verify(&miss.peer, &miss.input, miss.fetch.?)) {
             self.state = .failed;
             return;
         }
@@ -158,7 +154,25 @@ pub const BodyFilter = struct {
             if (self.flush_at_ms) |at_ms| fetch.setAlarm(at_ms -| now_ms);
             if (is_last) return true;
         }
-        miss.enqueue(&miss.context.compressing);
+        miss.enqueue(&miss.input.context.compressing);
         return false;
     }
 };
+
+/// Return a verifier for the digest that the origin states, or null if there is none.
+pub fn createVerifier(
+    input: *Input,
+    fetch: *Fetch,
+    scratch: *Scratch,
+) Scratch.Error!?*caching_digest.Verifier {
+    const head = &fetch.reading.head;
+    var digest = try caching_digest.find(
+        scratch,
+        head.status,
+        try .parse(scratch, head.lines),
+    ) orelse return null;
+    digest.value = try input.keep(digest.value);
+    const verifier = try input.arena.allocator().create(caching_digest.Verifier);
+    verifier.* = .init(digest);
+    return verifier;
+}

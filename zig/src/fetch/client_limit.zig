@@ -15,16 +15,18 @@ pub const Shares = []const Share;
 /// Count a request that needs an origin, or return false if its client is at the limit. Idempotent.
 pub fn tryEnter(miss: *Miss) error{OutOfMemory}!bool {
     // A peer's request was counted by the node that its client is connected to.
-    if (miss.client_shares.len > 0 or miss.is_background or miss.isForPeer()) return true;
-    const snapshot = miss.snapshot;
+    if (miss.client_shares.len > 0 or miss.input.is_background or miss.input.isForPeer()) {
+        return true;
+    }
+    const snapshot = miss.input.snapshot;
     var rules = snapshot.decision.actions(.in_flight_limit, null);
     const rule = rules.next() orelse return true;
 
-    const event = &miss.event.event;
+    const event = &miss.input.event.event;
     const site_id = snapshot.table.findHost(snapshot.request.authority.slice()).siteId();
     const name = std.mem.toBytes(site_id) ++ event.client_address;
     const scopes = rate_limit.clientScopes(event.client_family);
-    const shares = try miss.arena.allocator().alloc(Share, scopes.len);
+    const shares = try miss.input.arena.allocator().alloc(Share, scopes.len);
     for (scopes, shares) |scope, *share| share.* = .{
         .key = miss.loop().slab.hashKey(name[0 .. @sizeOf(u64) + scope.prefix_bytes]).lo,
         .limit = rule.count_max *| scope.client_count,

@@ -17,11 +17,14 @@ const report = @import("report.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const slices = @import("slices/slices.zig");
 const peers_serving = @import("peers/serving.zig");
+const slices_serving = @import("slices/serving.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("miss.zig").Error;
 const Headers = http_headers.Headers;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Object = object_layout.Object;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 const SliceLayout = @import("../slab/slice_layout.zig").Layout;
@@ -62,7 +65,7 @@ pub fn head(
         scratch,
         &.{.{ .name = "Cache-Status", .value = cache_status }},
     );
-    if (miss.snapshot.site.flags & SiteFlag.x_cache != 0) {
+    if (miss.input.snapshot.site.flags & SiteFlag.x_cache != 0) {
         all = try all.replace(scratch, .{ .name = "X-Cache", .value = @tagName(outcome) });
     }
     const lines = try all.serialize(scratch);
@@ -79,12 +82,14 @@ pub fn head(
 
 fn describeSource(miss: *const Miss, scratch: *Scratch, outcome: Outcome) Scratch.Error![]const u8 {
     if (outcome == .HIT or outcome == .PREFETCHED or outcome == .STALE) return "; hit";
-    const has_status = miss.fetch != null and miss.fetch.?.hasHead();
-    const origin_status = if (has_status)
-        try scratch.print("; fwd-status={d}", .{miss.fetch.?.reading.head.status})
-    else
-        "";
-    return scratch.concat(&.{ "; fwd=", @tagName(miss.forward), origin_status });
+    const forward = @tagName(miss.cache.forward);
+    if (miss.fetch) |fetch| {
+        const status = fetch.reading.head.status;
+        if (fetch.hasHead()) {
+            return scratch.print("; fwd={s}; fwd-status={d}", .{ forward, status });
+        }
+    }
+    return scratch.concat(&.{ "; fwd=", forward });
 }
 
 /// Create the command for a response that is about to be stored. `headers` may have lines that are
@@ -122,7 +127,7 @@ pub fn conditionalHead(
     stored: caching_reply.Stored,
     parameter: []const u8,
 ) Error!*Command {
-    const request = &miss.request;
+    const request = &miss.input.request;
     var random: [boundary_bytes]u8 = @splat(0);
     const has_ranges =
         std.mem.indexOfScalar(u8, request.message.headers.first("range") orelse "", ',') != null;
@@ -135,8 +140,8 @@ pub fn conditionalHead(
         miss.loop().wall_s,
         &std.fmt.bytesToHex(random, .lower),
     );
-    const parts = try miss.arena.allocator().dupe(caching_reply.Part, reply.parts);
-    for (parts) |*part| part.framing = try miss.keep(part.framing);
+    const parts = try miss.input.arena.allocator().dupe(caching_reply.Part, reply.parts);
+    for (parts) |*part| part.framing = try miss.input.keep(part.framing);
     miss.multipart = parts;
     if (outcome == .MISS or outcome == .REVALIDATED) {
         try peers_serving.keepPrivateHeaders(miss, scratch, stored.headers);
@@ -152,22 +157,22 @@ fn knownLength(length: u64) ?u64 {
 }
 
 /// Send the response from the object that this miss has stored or is filling, and wake the waiters.
-pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: []const u8) void {
+pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: Reason) void {
     const loop = miss.loop();
-    attachBody(miss, command, object);
+    attachBody(&miss.input, command, object);
     report.recordResponse(miss, command, reason);
     background.recordStored(miss, object);
-    staleness_budget.recordStored(miss, object);
+    staleness_budget.recordStored(&miss.staleness, &miss.input, object);
     const is_fresh = object.expires() > loop.wall_s;
-    if (is_fresh) loop.shared.cache_locks.forgetUncacheable(miss.lock_key, loop.now_ms);
+    if (is_fresh) loop.shared.cache_locks.forgetUncacheable(miss.cache.key, loop.now_ms);
     miss.releaseLock(if (is_fresh) .retry_lookup else .fetch_separately);
     sendWithBody(miss, command);
 }
 
 pub const CachedOptions = struct {
     outcome: Outcome,
-    /// The reason code. For a hit, any other than "fresh" is also the detail in Cache-Status.
-    reason: []const u8 = "fresh",
+    /// For a hit, any reason other than `fresh` is also the detail in Cache-Status.
+    reason: Reason = .fresh,
 };
 
 /// Serve a stored object or a fill in progress, and finish. The caller need not pin the object.
@@ -181,14 +186,14 @@ pub fn sendCached(
     const loop = miss.loop();
     const length = knownLength(slices.completeLength(object));
     var command = try headOfCached(miss, scratch, object, length, options);
-    if (options.outcome == .HIT and slices.lacksFirstSlice(miss, object, command)) {
+    if (options.outcome == .HIT and slices_serving.lacksFirstSlice(miss, object, command)) {
         command.destroy();
-        miss.forward = .partial;
+        miss.cache.forward = .partial;
         command = try headOfCached(miss, scratch, object, length, .{ .outcome = .MISS });
     } else {
-        abi_types.bump(&loop.stats.hits_native, @intFromBool(!miss.isForPeer()));
+        abi_types.bump(&loop.stats.hits_native, @intFromBool(!miss.input.isForPeer()));
     }
-    attachBody(miss, command, object);
+    attachBody(&miss.input, command, object);
     if (object.state() == .live) loop.slab.touch(object);
     report.recordLocalResponse(miss, command, options.reason);
     sendWithBody(miss, command);
@@ -208,22 +213,22 @@ pub fn headOfCached(
         miss.loop().slab.takePrefetched(object);
     const is_purged = options.outcome == .STALE and
         object.flags() & object_layout.flag_soft_purged != 0;
-    const detail = if (is_prefetched)
-        "prefetched"
+    const detail: Reason = if (is_prefetched)
+        .prefetched
     else if (is_purged)
-        "soft-purged"
+        .soft_purged
     else
         options.reason;
     const parameter = switch (options.outcome) {
         .HIT, .PREFETCHED, .STALE => try scratch.print("; ttl={d}{s}", .{
             @as(i64, object.expires()) - @as(i64, @intCast(miss.loop().wall_s)),
-            if (std.mem.eql(u8, detail, "fresh"))
+            if (detail == .fresh)
                 ""
             else
-                try scratch.concat(&.{ "; detail=", detail }),
+                try scratch.concat(&.{ "; detail=", detail.code() }),
         }),
         .COLLAPSED => "; collapsed",
-        else => if (miss.forward == .partial) "; stored; detail=slice" else "; stored",
+        else => if (miss.cache.forward == .partial) "; stored; detail=slice" else "; stored",
     };
     const stored = caching_reply.Stored{
         .status = object.status(),
@@ -235,8 +240,8 @@ pub fn headOfCached(
     return conditionalHead(miss, scratch, outcome, stored, parameter);
 }
 
-fn attachBody(miss: *const Miss, command: *Command, object: *Object) void {
-    const slab = miss.loop().slab;
+fn attachBody(input: *const Input, command: *Command, object: *Object) void {
+    const slab = input.loop().slab;
     slab.pin(object);
     command.object = object;
     command.response.object = slab.handleOf(object);
@@ -244,15 +249,14 @@ fn attachBody(miss: *const Miss, command: *Command, object: *Object) void {
 
 /// Execute a command from `conditionalHead` that has its object.
 fn sendWithBody(miss: *Miss, command: *Command) void {
-    if (SliceLayout.of(command.object.?) != null) return slices.respond(miss, command);
-    if (miss.multipart.len == 0) return miss.execute(command);
     const object = command.object.?;
+    if (SliceLayout.of(object) != null) return slices_serving.respond(miss, command);
+    if (miss.multipart.len == 0) return miss.execute(command);
     defer miss.loop().slab.unpin(object);
     command.object = null;
     command.response.flags |= abi_types.ResponseFlag.more;
     miss.execute(command);
-    sendParts(miss, object) catch
-        miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+    sendParts(miss, object) catch miss.abortResponse();
 }
 
 fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
@@ -279,7 +283,7 @@ pub fn sendInterim(miss: *Miss, scratch: *Scratch) Error!void {
     const reading = &miss.fetch.?.reading;
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const interim = &reading.interims.items[0];
-        if (interim.status == 100 or miss.isForPeer()) continue;
+        if (interim.status == 100 or miss.input.isForPeer()) continue;
         if (interim.lines.len > head_bytes_max) continue;
         const headers = try forwarding.withoutOriginHop(
             scratch,

@@ -9,7 +9,9 @@ const abi_types = @import("../shared/abi_types.zig");
 const cache_lock = @import("../shared/cache_lock.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const admission = @import("admission.zig");
+const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Context = @import("miss.zig").Context;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -19,26 +21,24 @@ const waits_max = 2;
 const poll_interval_ms = 250;
 
 pub const State = struct {
-    /// The lock that the miss holds or waits for.
-    lock: ?*cache_lock.Lock = null,
-    deadline_ms: u64 = 0,
+    wait_count: u8 = 0,
     /// How the latest wait ended.
     result: cache_lock.Result = .retry_lookup,
     /// Whether the fetch continues although its client has left.
     is_orphaned: bool = false,
 };
 
-/// Set `miss.lock_key`, and clear `miss.may_collapse` if the key is known to be uncacheable.
-pub fn setKey(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-    const loop = miss.loop();
-    const url_hash = miss.event.event.hash[0];
-    const key = try request_rules.collapseKey(scratch, miss.request);
-    miss.lock_key = .{
+/// Set `cache.key`, and clear `cache.may_collapse` if the key is known to be uncacheable.
+pub fn setKey(input: *const Input, cache: *CacheUse, scratch: *Scratch) Scratch.Error!void {
+    const loop = input.loop();
+    const url_hash = input.event.event.hash[0];
+    const key = try request_rules.collapseKey(scratch, input.request);
+    cache.setKey(.{
         .url = url_hash,
-        .collapse = if (key.len == miss.primaryKey().len) url_hash else loop.slab.hashKey(key).lo,
-    };
-    if (loop.shared.cache_locks.uncacheableForMs(miss.lock_key, loop.now_ms) > 0) {
-        miss.may_collapse = false;
+        .collapse = if (key.len == input.primaryKey().len) url_hash else loop.slab.hashKey(key).lo,
+    });
+    if (loop.shared.cache_locks.uncacheableForMs(cache.key, loop.now_ms) > 0) {
+        cache.may_collapse = false;
     }
 }
 
@@ -47,65 +47,53 @@ pub fn setKey(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
 pub fn lockOrWait(miss: *Miss, is_cold: bool) error{OutOfMemory}!bool {
     const self = &miss.collapsing;
     const loop = miss.loop();
-    if (miss.has_lock or self.result == .fetch_separately) return false;
-    while (true) {
-        self.lock, miss.has_lock = try loop.shared.cache_locks.join(
-            miss.lock_key,
-            miss.purge_sequence,
+    if (miss.cache.lock != null or self.result == .fetch_separately) return false;
+    const lock = while (true) {
+        const lock, const is_holder = try loop.shared.cache_locks.join(
+            miss.cache.key,
+            miss.cache.purge_sequence,
             if (is_cold) loop.now_ms else null,
         );
-        if (miss.has_lock) return false;
-        if (!breakIfPurged(miss)) break;
-        stopWaiting(miss);
+        if (is_holder) {
+            miss.cache.holdLock(lock);
+            return false;
+        }
+        if (!breakIfPurged(&miss.input, lock)) break lock;
+        lock.leave();
         // This miss may have begun before the purge too.
-        if (isPurgedSince(miss, miss.purge_sequence)) return false;
-    }
-    if (miss.is_background or miss.wait_count == waits_max) {
-        stopWaiting(miss);
+        if (isPurgedSince(&miss.input, miss.cache.purge_sequence)) return false;
+    };
+    if (miss.input.is_background or self.wait_count == waits_max) {
+        lock.leave();
         return false;
     }
-    miss.wait_count += 1;
-    self.deadline_ms = loop.now_ms + miss.snapshot.settings.collapse_wait_ms;
-    miss.enqueue(&miss.context.waiting);
-    miss.setTimer(@min(self.deadline_ms, self.lock.?.nextPromotionMs()) -| loop.now_ms);
+    self.wait_count += 1;
+    const deadline_ms = loop.now_ms + miss.input.snapshot.settings.collapse_wait_ms;
+    miss.enter(.{ .waiting = .{ .lock = lock, .deadline_ms = deadline_ms } });
+    miss.enqueue(&miss.input.context.waiting);
+    miss.setTimer(@min(deadline_ms, lock.nextPromotionMs()) -| loop.now_ms);
     admission.donatePriority(miss);
     return true;
 }
 
-/// Return true if the miss must continue to wait. Otherwise, end its wait if it has one.
+/// Return true if the miss must continue to wait. Otherwise, end its wait.
 pub fn keepsWaiting(miss: *Miss) bool {
     const self = &miss.collapsing;
     const now_ms = miss.loop().now_ms;
-    if (miss.has_lock) return false;
-    const lock = self.lock orelse return false;
+    const wait = miss.stage.waiting;
+    const lock = wait.lock;
     if (lock.isReleased()) {
         self.result = lock.result;
-    } else if (now_ms >= self.deadline_ms) {
+    } else if (now_ms >= wait.deadline_ms) {
         self.result = .fetch_separately;
     } else if (lock.tryPromote(now_ms)) {
-        miss.has_lock = true;
+        miss.cache.holdLock(lock);
     } else {
-        miss.setTimer(@min(self.deadline_ms, lock.nextPromotionMs()) -| now_ms);
+        miss.setTimer(@min(wait.deadline_ms, lock.nextPromotionMs()) -| now_ms);
         return true;
     }
-    miss.dequeue();
-    miss.cancelTimer();
-    stopWaiting(miss);
+    miss.enter(.looking_up);
     return false;
-}
-
-pub fn stopWaiting(miss: *Miss) void {
-    if (miss.has_lock) return;
-    (miss.collapsing.lock orelse return).leave();
-    miss.collapsing.lock = null;
-}
-
-/// Release the lock if the miss holds it, and wake the requests that wait for it.
-pub fn release(miss: *Miss, result: cache_lock.Result) void {
-    if (!miss.has_lock) return;
-    const lock = miss.collapsing.lock.?;
-    miss.has_lock, miss.collapsing.lock = .{ false, null };
-    if (lock.release(result)) miss.loop().shared.wakeLockWaiters();
 }
 
 /// Schedule the waiting misses whose lock has been released. Call once per iteration.
@@ -118,31 +106,27 @@ pub fn wakeWaiters(context: *Context) void {
     while (next) |node| {
         next = node.next;
         const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
-        if (!miss.collapsing.lock.?.isReleased() and !breakIfPurged(miss)) continue;
+        const lock = miss.stage.waiting.lock;
+        if (!lock.isReleased() and !breakIfPurged(&miss.input, lock)) continue;
         miss.dequeue();
         miss.setTimer(0);
     }
 }
 
 /// Break the awaited lock if its key has been purged, because that response will not be stored.
-fn breakIfPurged(miss: *const Miss) bool {
-    const lock = miss.collapsing.lock.?;
-    if (!isPurgedSince(miss, lock.purge_sequence)) return false;
+fn breakIfPurged(input: *const Input, lock: *cache_lock.Lock) bool {
+    if (!isPurgedSince(input, lock.purge_sequence)) return false;
     lock.forceRelease();
-    miss.loop().shared.wakeLockWaiters();
+    input.loop().shared.wakeLockWaiters();
     return true;
 }
 
-fn isPurgedSince(miss: *const Miss, sequence: u64) bool {
-    return miss.loop().shared.purge_history.matchesKey(
-        miss.loop().slab,
-        miss.primaryKey(),
+fn isPurgedSince(input: *const Input, sequence: u64) bool {
+    return input.loop().shared.purge_history.matchesKey(
+        input.loop().slab,
+        input.primaryKey(),
         sequence,
     );
-}
-
-pub fn hasWaiters(miss: *const Miss) bool {
-    return miss.has_lock and miss.collapsing.lock.?.hasWaiters();
 }
 
 // ---------------------------------------------------------------- fetches whose client has left
@@ -157,7 +141,7 @@ pub fn orphan(miss: *Miss) void {
 
 /// Whether the client has left and no other request waits for the response.
 pub fn isAbandoned(miss: *const Miss) bool {
-    return miss.collapsing.is_orphaned and !hasWaiters(miss);
+    return miss.collapsing.is_orphaned and !miss.cache.hasWaiters();
 }
 
 /// End an orphaned miss that stores nothing, or whose connection is needed. Call after each step.
@@ -166,7 +150,7 @@ pub fn checkOrphan(miss: *Miss) void {
     if (miss.stage == .passing) return miss.finish();
     const fetch = miss.fetch orelse return;
     if (miss.stage != .fetching or fetch.hasHead()) return;
-    if (hasWaiters(miss) or !fetch.origin.isScarce()) return miss.setTimer(poll_interval_ms);
+    if (miss.cache.hasWaiters() or !fetch.origin.isScarce()) return miss.setTimer(poll_interval_ms);
     abi_types.bump(&fetch.stats().connections_preempted, 1);
     miss.finish();
 }

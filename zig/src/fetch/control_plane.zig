@@ -4,15 +4,16 @@
 //! suspends the miss until Python replies or a deadline passes, so a stalled event loop can delay a
 //! request but never block it.
 
-const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
+const sys = @import("../sys.zig");
 const Error = @import("miss.zig").Error;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Text = @import("../proxy/head_writer.zig").Text;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// Limit on the messages that Python has not read yet, in case it stalls.
 const unread_messages_max = 4096;
@@ -39,8 +40,8 @@ pub fn query(
     on_reply: OnReply,
 ) error{OutOfMemory}!void {
     _ = takeQuery(miss);
-    const id = miss.context.nextId();
-    const is_sent = isResponsive(miss) and send(miss, topic, id, &.{payload});
+    const id = miss.input.context.nextId();
+    const is_sent = isResponsive(&miss.input) and send(&miss.input, topic, id, &.{payload});
     try awaitReply(miss, id, if (is_sent) timeout_ms else 0, on_reply);
 }
 
@@ -52,8 +53,8 @@ pub fn awaitReply(
     timeout_ms: u64,
     on_reply: OnReply,
 ) error{OutOfMemory}!void {
-    try miss.context.queries.put(allocator, query_id, miss);
-    if (!miss.is_background and !miss.counted.query) {
+    try miss.input.context.queries.put(allocator, query_id, miss);
+    if (!miss.input.is_background and !miss.counted.query) {
         abi_types.bump(&miss.loop().stats.slow_path, 1);
     }
     miss.counted.query = true;
@@ -62,25 +63,25 @@ pub fn awaitReply(
 }
 
 /// Send a notification. It is dropped if Python is far behind.
-pub fn notify(miss: *const Miss, topic: []const u8, payload: []const u8) void {
-    if (isResponsive(miss)) _ = send(miss, topic, 0, &.{payload});
+pub fn notify(input: *const Input, topic: []const u8, payload: []const u8) void {
+    if (isResponsive(input)) _ = send(input, topic, 0, &.{payload});
 }
 
 /// Send a notification even if Python is far behind. The caller must bound their number, for
 /// example to one per query that Python has received.
-pub fn notifyAlways(miss: *const Miss, topic: []const u8, payload: []const u8) void {
-    _ = send(miss, topic, 0, &.{payload});
+pub fn notifyAlways(input: *const Input, topic: []const u8, payload: []const u8) void {
+    _ = send(input, topic, 0, &.{payload});
 }
 
 /// Whether Python keeps up with the messages.
-pub fn isResponsive(miss: *const Miss) bool {
-    return miss.loop().shared.unread_events.load(.monotonic) < unread_messages_max;
+pub fn isResponsive(input: *const Input) bool {
+    return input.loop().shared.unread_events.load(.monotonic) < unread_messages_max;
 }
 
 /// Stop waiting for the pending query, if there is one. A later reply is ignored.
 pub fn takeQuery(miss: *Miss) ?Query {
     const pending = miss.query orelse return null;
-    _ = miss.context.queries.swapRemove(pending.id);
+    _ = miss.input.context.queries.swapRemove(pending.id);
     miss.query = null;
     miss.cancelTimer();
     return pending;
@@ -88,16 +89,21 @@ pub fn takeQuery(miss: *Miss) ?Query {
 
 /// Send a message with a payload in parts, or return false if out of memory. The `query_id` of a
 /// notification is 0.
-pub fn send(miss: *const Miss, topic: []const u8, query_id: u64, payload: []const []const u8) bool {
+pub fn send(
+    input: *const Input,
+    topic: []const u8,
+    query_id: u64,
+    payload: []const []const u8,
+) bool {
     var length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len;
     for (payload) |part| length += part.len;
-    const message, const buffer = miss.event.copyRequest(abi_types.EventKind.report, length) orelse
+    const message, const buffer = input.event.copyRequest(abi_types.EventKind.report, length) orelse
         return false;
     var text = Text{ .out = buffer };
-    for ([_]u64{ miss.id, query_id }) |id| text.putWide(id) catch unreachable;
+    for ([_]u64{ input.id, query_id }) |id| text.putWide(id) catch unreachable;
     text.putText(topic) catch unreachable;
     for (payload) |part| text.put(part) catch unreachable;
-    _ = miss.loop().shared.unread_events.fetchAdd(1, .monotonic);
-    request_events.sendToPython(miss.loop(), message);
+    _ = input.loop().shared.unread_events.fetchAdd(1, .monotonic);
+    request_events.sendToPython(input.loop(), message);
     return true;
 }

@@ -15,34 +15,37 @@ const passthrough = @import("passthrough.zig");
 const report = @import("report.zig");
 const origin_request = @import("origin_request.zig");
 const peers_serving = @import("peers/serving.zig");
+const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Error = @import("miss.zig").Error;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
 const OriginSet = @import("../upstream/origin_set.zig").OriginSet;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const SiteFlag = @import("../rules/site_table.zig").Flag;
 
 pub const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 
-/// Serve `miss.stale` if that is allowed, or else the error, and finish. The requests that wait for
-/// this one fail with it, because together they would overwhelm a weak origin.
+/// Serve `cache.stale` if that is allowed, or else the error, and finish. The requests that wait
+/// for this one fail with it, because together they would overwhelm a weak origin.
 pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
-    report.recordFailure(miss, cause.code, 0);
-    const fallback = try findFallback(miss, scratch, miss.stale, null);
+    report.recordFailure(miss, cause.reason, 0);
+    const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, null);
     share(miss, cause);
     if (fallback == .serve) return serve(miss, scratch, fallback.serve);
     if (!cause.isUnreachable() and cause.status != 503) peers_serving.setResult(miss, .failed);
-    const reason = if (cause.status == 504) "origin-timeout" else "origin-failed";
+    const reason: Reason = if (cause.status == 504) .origin_timeout else .origin_failed;
     try send(miss, scratch, .{
         .status = if (fallback == .must_revalidate and cause.status != 503) 504 else cause.status,
         .reason = if (fallback == .must_revalidate)
-            "must-revalidate"
-        else if (miss.uses_cache)
+            .must_revalidate
+        else if (miss.cache.is_used)
             reason
         else
-            cause.code,
+            cause.reason,
         .text = cause.text,
-        .cache_status = try scratch.concat(&.{ "fwd=miss; detail=", cause.code }),
+        .cache_status = try scratch.concat(&.{ "fwd=miss; detail=", cause.reason.code() }),
         .proxy_error = cause.proxy_error,
         .lines = if (cause.status == 503) retry_soon else "",
     });
@@ -50,8 +53,8 @@ pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
 
 fn share(miss: *Miss, cause: Cause) void {
     // An origin may fail only background requests, so one of the waiting clients tries again.
-    if (background.isAnonymous(miss)) return;
-    if (miss.stale) |stale| revalidation_rounds.markRevalidated(miss.loop().slab, stale);
+    if (background.isAnonymous(&miss.input)) return;
+    if (miss.cache.stale) |stale| revalidation_rounds.markRevalidated(miss.loop().slab, stale);
     miss.releaseLock(.{ .failed = cause });
 }
 
@@ -61,49 +64,50 @@ const Fallback = union(enum) { none, must_revalidate, serve: client_response.Cac
 
 /// Decide whether a stored object may replace a response with this status, or a missing response.
 fn findFallback(
-    miss: *const Miss,
+    input: *const Input,
+    cache: *const CacheUse,
     scratch: *Scratch,
     object: ?*Object,
     status: ?u16,
 ) Error!Fallback {
     const stale = object orelse return .none;
-    const loop = miss.loop();
+    const loop = input.loop();
     const meta = try lookup.readMetadata(scratch, stale);
     // The origin allows this response without revalidation, even with `must-revalidate`.
     const is_usable = loop.wall_s < @as(u64, stale.expires()) + stale.staleWhileRevalidate() and
         !meta.must_validate;
     if (is_usable and
-        (loop.slab.needsRevalidation(stale) or std.mem.eql(u8, miss.reason, "purge-lag")))
+        (loop.slab.needsRevalidation(stale) or cache.reason == .purge_lag))
     {
-        return .{ .serve = .{ .outcome = .STALE, .reason = "purge-lag" } };
+        return .{ .serve = .{ .outcome = .STALE, .reason = .purge_lag } };
     }
     const decision = reuse.decideOnFailure(
         lookup.freshnessOf(stale, &meta),
         status,
         @intCast(loop.wall_s),
-        &miss.snapshot.settings.policy,
+        &input.snapshot.settings.policy,
     );
     if (!decision.is_allowed) {
         return if (decision.reason == .must_revalidate) .must_revalidate else .none;
     }
     return .{ .serve = .{
         .outcome = if (decision.reason == .origin_failed) .HIT else .STALE,
-        .reason = decision.reason.code(),
+        .reason = decision.reason,
     } };
 }
 
 fn serve(miss: *Miss, scratch: *Scratch, options: client_response.CachedOptions) Error!void {
-    try client_response.sendCached(miss, scratch, miss.stale.?, options);
+    try client_response.sendCached(miss, scratch, miss.cache.stale.?, options);
 }
 
 /// Whether the client would get a stale response if the origin did not respond.
-pub fn mayServeStale(miss: *const Miss, scratch: *Scratch) Error!bool {
-    return try findFallback(miss, scratch, miss.stale, null) == .serve;
+pub fn mayServeStale(input: *const Input, cache: *const CacheUse, scratch: *Scratch) Error!bool {
+    return try findFallback(input, cache, scratch, cache.stale, null) == .serve;
 }
 
 /// Serve that stale response, without failing other requests. Returns false if there is none.
 pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Error!bool {
-    const fallback = try findFallback(miss, scratch, miss.stale, null);
+    const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, null);
     if (fallback == .serve) try serve(miss, scratch, fallback.serve);
     return fallback == .serve;
 }
@@ -112,17 +116,17 @@ pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Error!bool {
 /// background. Returns false if the client must wait for the origin.
 pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!bool {
     const loop = miss.loop();
-    const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
-    if (miss.is_background or
-        miss.forward != .stale or
-        !miss.may_collapse or
+    const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(&miss.input).origin_set);
+    if (miss.input.is_background or
+        miss.cache.forward != .stale or
+        !miss.cache.may_collapse or
         !origins.isUnresponsive(loop.now_ms))
     {
         return false;
     }
-    const fallback = try findFallback(miss, scratch, stale, null);
+    const fallback = try findFallback(&miss.input, &miss.cache, scratch, stale, null);
     if (fallback != .serve) return false;
-    _ = background.start(miss, .revalidation);
+    _ = background.start(&miss.input, .revalidation);
     try client_response.sendCached(miss, scratch, stale, fallback.serve);
     return true;
 }
@@ -131,8 +135,10 @@ pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!
 /// allowed.
 pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
     const status = miss.fetch.?.reading.head.status;
-    if (!classification.isServerFailure(status) or background.isAnonymous(miss)) return false;
-    const fallback = try findFallback(miss, scratch, miss.stale, status);
+    if (!classification.isServerFailure(status) or background.isAnonymous(&miss.input)) {
+        return false;
+    }
+    const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, status);
     if (fallback != .serve) return false;
     report.recordFailure(miss, fallback.serve.reason, status);
     share(miss, .invalid);
@@ -143,20 +149,11 @@ pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
 // ---------------------------------------------------------------- synthetic responses
 
 const retry_soon = "Retry-After: 1\r\n";
-const rejection_texts = std.StaticStringMap([]const u8).initComptime(.{
-    .{
-        "only-if-cached",
-        "The request has `Cache-Control: only-if-cached`, and no cached response can be used",
-    },
-    .{ "rate-limited", "Too many requests; try again later" },
-    .{ "tunnels-full", "Too many WebSocket connections; try again later" },
-    .{ "headers-too-large", "The request headers are too large to process" },
-});
 
 pub const Synthetic = struct {
     status: u16,
     /// The reason code for the access log.
-    reason: []const u8,
+    reason: Reason,
     /// The body without its final newline, unless the site has an error page for the status.
     text: []const u8,
     media_type: []const u8 = "text/plain; charset=utf-8",
@@ -168,9 +165,17 @@ pub const Synthetic = struct {
 };
 
 /// Send an error for a request that the node does not forward, and finish.
-pub fn reject(miss: *Miss, scratch: *Scratch, status: u16, reason: []const u8) Error!void {
-    const text = rejection_texts.get(reason) orelse
-        try scratch.concat(&.{ "Request rejected: ", reason });
+pub fn reject(miss: *Miss, scratch: *Scratch, comptime reason: Reason) Error!void {
+    const status, const text = switch (reason) {
+        .only_if_cached => .{
+            504,
+            "The request has `Cache-Control: only-if-cached`, and no cached response can be used",
+        },
+        .rate_limited => .{ 429, "Too many requests; try again later" },
+        .tunnels_full => .{ 503, "Too many WebSocket connections; try again later" },
+        .headers_too_large => .{ 431, "The request headers are too large to process" },
+        else => @compileError("not a reason to reject a request"),
+    };
     try send(miss, scratch, .{
         .status = status,
         .reason = reason,
@@ -184,12 +189,12 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     if (miss.slices.transfer) |transfer| {
         if (transfer.onFailure(response.reason)) return;
     }
-    if (!miss.hasClient()) return miss.finish();
-    if (miss.exchange.?.state != .dispatched) return passthrough.abort(miss);
+    const exchange = miss.client() orelse return miss.finish();
+    if (exchange.state != .dispatched) return passthrough.abort(miss);
     if (miss.fetch) |fetch| {
         if (fetch.sent > 0 and !fetch.flags.is_repeatable) peers_serving.setResult(miss, .failed);
     }
-    var pages = miss.snapshot.decision.actions(.error_page, .{
+    var pages = miss.input.snapshot.decision.actions(.error_page, .{
         .status = response.status,
         .content_type = "text/plain",
     });
@@ -211,7 +216,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
         else
             "",
         "Cache-Control: no-store\r\nCache-Status: " ++ head_writer.cache_name ++ "; ",
-        response.cache_status orelse try scratch.concat(&.{ "detail=", response.reason }),
+        response.cache_status orelse try scratch.concat(&.{ "detail=", response.reason.code() }),
         "\r\n",
         if (response.proxy_error) |name|
             try scratch.concat(&.{
@@ -222,7 +227,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
         else
             "",
         response.lines,
-        if (miss.snapshot.site.flags & SiteFlag.x_cache == 0)
+        if (miss.input.snapshot.site.flags & SiteFlag.x_cache == 0)
             ""
         else if (is_error)
             "X-Cache: ERROR\r\n"
@@ -231,7 +236,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     });
     const head = try miss.command(.respond, lines);
     errdefer head.destroy();
-    const rest = if (has_content and body.len > 0 and !miss.exchange.?.is_head_method)
+    const rest = if (has_content and body.len > 0 and !exchange.is_head_method)
         try miss.command(.write, body)
     else
         null;
@@ -249,11 +254,11 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
 /// End a miss whose step has failed, usually because the headers do not fit into the working
 /// memory.
 pub fn abort(miss: *Miss) void {
-    control_plane.notify(miss, "step-failed", "");
-    var scratch = miss.context.scratch();
+    control_plane.notify(&miss.input, "step-failed", "");
+    var scratch = miss.input.context.scratch();
     const result = if (miss.fetch != null)
         respond(miss, &scratch, .head_too_large)
     else
-        reject(miss, &scratch, 431, "headers-too-large");
+        reject(miss, &scratch, .headers_too_large);
     result catch passthrough.abort(miss);
 }

@@ -37,13 +37,13 @@ pub const Lease = struct {
 /// Whether this is a WebSocket handshake that would get no slot, so that the origin need not see
 /// it.
 pub fn exceedsTunnelLimit(miss: *const Miss) bool {
-    if (!miss.snapshot.request.is_upgrade) return false;
+    if (!miss.input.snapshot.request.is_upgrade) return false;
     var slot = slotFor(miss);
-    return !miss.loop().shared.tunnels.isAvailable(&slot, miss.snapshot.settings.tunnels_max);
+    return !miss.loop().shared.tunnels.isAvailable(&slot, miss.input.snapshot.settings.tunnels_max);
 }
 
 pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Error!void {
-    try failure.reject(miss, scratch, 503, "tunnels-full");
+    try failure.reject(miss, scratch, .tunnels_full);
 }
 
 /// Forward the origin's 101 response with these headers, and join the two connections.
@@ -53,7 +53,7 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers)
     // Forwarding an interim response may have closed the client.
     if (!miss.hasClient()) return miss.finish();
     const connection = fetch.connection orelse return failure.respond(miss, scratch, fetch.cause());
-    const settings = miss.snapshot.settings;
+    const settings = miss.input.snapshot.settings;
     const lines = try (try headers.extend(scratch, &upgrade_headers)).serialize(scratch);
     const has_revoked = acquire(miss, &loop.shared.tunnels, settings.tunnels_max) catch {
         return rejectTunnel(miss, scratch);
@@ -70,17 +70,17 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers)
                 .outcome = abi_types.Outcome.bypass,
             }),
         },
-        miss.reason,
+        miss.cache.reason,
     );
     const origin = try connection.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
-    response_commands.beginTunnel(miss.context.worker, miss.exchange.?, .{
+    response_commands.beginTunnel(miss.input.context.worker, miss.exchange.?, .{
         .origin = origin,
         .headers = lines,
         .early_bytes = fetch.reading.body.items,
         .idle_ms = settings.tunnel_idle_ms,
     });
     miss.endFetch();
-    miss.stage = .tunneling;
+    miss.enter(.tunneling);
 }
 
 /// Move a live stream to the origin's limit for streams. Returns false if that is reached.
@@ -105,7 +105,7 @@ fn acquire(
     pool: *fair_slots.FairSlots,
     count_max: u32,
 ) error{ Full, OutOfMemory }!bool {
-    const lease = try miss.arena.allocator().create(Lease);
+    const lease = try miss.input.arena.allocator().create(Lease);
     lease.* = .{ .pool = pool, .slot = slotFor(miss) };
     const victim = try pool.acquire(&lease.slot, count_max);
     miss.lease = lease;

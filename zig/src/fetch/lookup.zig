@@ -25,10 +25,12 @@ const slices = @import("slices/slices.zig");
 const peers_serving = @import("peers/serving.zig");
 const peers_writes = @import("peers/writes.zig");
 const Error = @import("miss.zig").Error;
+const Input = @import("state/input.zig").Input;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
 const Metadata = metadata.Metadata;
 const Miss = @import("miss.zig").Miss;
 const Object = object_layout.Object;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -47,8 +49,11 @@ pub const Plan = enum {
 
 /// Decide what to do with a request, and record in `miss` what a fetch needs.
 pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
-    miss.purge_sequence, miss.enforced_purge_sequence = miss.loop().shared.purge_history.position();
-    if (bypassesCache(miss)) {
+    miss.cache.purge_sequence, miss.cache.enforced_purge_sequence =
+        miss.loop().shared.purge_history.position();
+    if (findBypassReason(&miss.input)) |reason| {
+        miss.cache.reason = reason;
+        miss.cache.forward = if (reason == .method) .method else .bypass;
         return if (try peers_serving.declineIfCacheOnly(miss)) .handled else .fetch;
     }
     for (0..attempts_max) |_| {
@@ -57,7 +62,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
             return result;
         }
         miss.releaseLock(.retry_lookup);
-        miss.stopUsingCache();
+        miss.cache.end(miss.loop());
     }
     miss.setTimer(0);
     return .handled;
@@ -65,12 +70,13 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
 
 /// Returns null if the object has changed in the meantime.
 fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
-    const found, const decision = try findAndDecide(miss, scratch);
-    if (peers_writes.isOutdated(miss, &found)) {
+    const found, const decision = try findAndDecide(&miss.input, scratch);
+    if (peers_writes.isOutdated(&miss.input, &found)) {
         if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
-        peers_writes.adopt(miss);
+        peers_writes.adopt(&miss.input);
         const shared = miss.loop().shared;
-        miss.purge_sequence, miss.enforced_purge_sequence = shared.purge_history.position();
+        miss.cache.purge_sequence, miss.cache.enforced_purge_sequence =
+            shared.purge_history.position();
         return null;
     }
     // Serving a sliced file may need the origin.
@@ -79,18 +85,18 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     if (stale) |object| {
         if (try verification.mustWait(miss, object)) return .handled;
     }
-    if (miss.is_background) {
+    if (miss.input.is_background) {
         if (found.isFilling() or !background.isNeeded(miss, stale)) return .skip;
         const selecting_names = if (stale != null)
             found.meta.vary_names
         else
-            miss.snapshot.site.key.selecting_names;
+            miss.input.snapshot.site.key.selecting_names;
         try background.anonymize(miss, scratch, selecting_names);
     } else if (decision.action.serves()) {
         try serve(miss, scratch, &found, decision);
         return .handled;
     } else if (decision.action == .reject) {
-        try failure.reject(miss, scratch, 504, decision.reason);
+        try failure.reject(miss, scratch, .only_if_cached);
         return .handled;
     }
 
@@ -98,12 +104,12 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
         return .handled;
     }
     if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
-    miss.forward = if (miss.is_background and decision.forward == .request)
+    miss.cache.forward = if (miss.input.is_background and decision.forward == .request)
         .stale
     else
         decision.forward;
-    miss.reason = decision.reason;
-    miss.may_collapse = decision.may_collapse or miss.is_background;
+    miss.cache.reason = decision.reason;
+    miss.cache.may_collapse = decision.may_collapse or miss.input.is_background;
     if (stale) |object| {
         if (try failure.tryAvoidHungOrigin(miss, scratch, object)) return .handled;
     }
@@ -113,23 +119,24 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
 /// Take the cache lock, or wait for the request that has it.
 fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object) Error!?Plan {
     const loop = miss.loop();
-    const locks = &loop.shared.cache_locks;
-    try collapsing.setKey(miss, scratch);
-    try slices.plan(miss, scratch, stale, found.meta.vary_names);
+    try collapsing.setKey(&miss.input, &miss.cache, scratch);
+    try slices.plan(&miss.slices, &miss.input, &miss.cache, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed)
         miss.collapsing.result.failed
     else
         null;
-    if (miss.may_collapse and shared_failure == null) {
-        const is_cold = found.object == null and found.marker == null and !miss.is_background;
+    if (miss.cache.may_collapse and shared_failure == null) {
+        const is_cold = found.object == null and found.marker == null and !miss.input.is_background;
         if (try collapsing.lockOrWait(miss, is_cold)) return .wait;
     }
-    if (miss.is_background and !(miss.has_lock and background.tryAcquireSlot(miss))) return .skip;
-    locks.beginFetch(miss.lock_key);
-    miss.uses_cache = true;
-    if (try hasChanged(miss, scratch, found)) return null;
-    if (stale) |object| loop.slab.pin(object);
-    miss.stale = stale;
+    if (miss.input.is_background and
+        !(miss.cache.lock != null and background.tryAcquireSlot(miss)))
+    {
+        return .skip;
+    }
+    miss.cache.begin(loop);
+    if (try hasChanged(&miss.input, scratch, found)) return null;
+    if (stale) |object| miss.cache.pinStale(loop, object);
     try failure.respond(miss, scratch, shared_failure orelse return .fetch);
     return .handled;
 }
@@ -138,35 +145,28 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
 /// link or fail a signature. If the response is cacheable, a background GET stores it for the next
 /// client.
 fn planHead(miss: *Miss) void {
-    if (!miss.may_collapse or miss.stale != null or !std.mem.eql(u8, miss.request.method, "HEAD")) {
+    if (!miss.cache.may_collapse or miss.cache.stale != null or
+        !std.mem.eql(u8, miss.input.request.method, "HEAD"))
+    {
         return;
     }
     // Only the body yields the type and length of a converted image.
-    if (miss.image.is_requested and !miss.request.message.isPersonal()) return;
+    if (miss.input.is_image and !miss.input.request.message.isPersonal()) return;
     miss.releaseLock(.retry_lookup);
-    miss.may_collapse = false;
-    miss.wants_fill = true;
+    miss.cache.may_collapse = false;
+    miss.cache.wants_fill = true;
 }
 
-fn bypassesCache(miss: *Miss) bool {
-    const snapshot = miss.snapshot;
-    const reason = reuse.findBypassReason(
-        miss.request.method,
-        miss.request.message.headers,
+/// Return why the request cannot use the cache, or null if it can.
+pub fn findBypassReason(input: *const Input) ?Reason {
+    const snapshot = input.snapshot;
+    if (snapshot.request.is_upgrade) return .upgrade;
+    if (snapshot.decision.bypasses_cache) return .rule;
+    return reuse.findBypassReason(
+        input.request.method,
+        input.request.message.headers,
         snapshot.request.hasBody(),
-    );
-    miss.reason = if (snapshot.request.is_upgrade)
-        "upgrade"
-    else if (snapshot.decision.bypasses_cache)
-        "rule"
-    else if (reason) |found|
-        found.code()
-    else if (miss.from_peer.lags_on_purges)
-        "purge-lag"
-    else
-        return false;
-    miss.forward = if (std.mem.eql(u8, miss.reason, "method")) .method else .bypass;
-    return true;
+    ) orelse if (input.from_peer.lags_on_purges) .purge_lag else null;
 }
 
 fn serve(
@@ -178,11 +178,11 @@ fn serve(
     if (decision.action == .serve_and_revalidate and
         miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms))
     {
-        _ = background.start(miss, .revalidation);
+        _ = background.start(&miss.input, .revalidation);
     }
     // Variants are unreachable without their marker.
     if (found.marker) |marker| miss.loop().slab.touch(marker);
-    const is_collapsed = miss.wait_count > 0 or found.isFilling();
+    const is_collapsed = miss.collapsing.wait_count > 0 or found.isFilling();
     const outcome: client_response.Outcome = if (is_collapsed)
         .COLLAPSED
     else if (decision.action == .serve_fresh)
@@ -200,57 +200,57 @@ fn serve(
 fn serveByBudget(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const verdict = try staleness_budget.decide(miss, scratch, found.object.?);
     if (verdict != .serve) return verdict == .query;
-    _ = background.start(miss, .revalidation);
+    _ = background.start(&miss.input, .revalidation);
     if (found.marker) |marker| miss.loop().slab.touch(marker);
     try client_response.sendCached(miss, scratch, found.object.?, .{
         .outcome = .STALE,
-        .reason = staleness_budget.reason,
+        .reason = .stale_by_budget,
     });
     return true;
 }
 
 /// Find the response for the request, and decide what to do with it.
-fn findAndDecide(
-    miss: *const Miss,
+pub fn findAndDecide(
+    input: *const Input,
     scratch: *Scratch,
 ) Scratch.Error!struct { Found, request_plan.Plan } {
-    const snapshot = miss.snapshot;
-    const message = miss.request.message;
+    const snapshot = input.snapshot;
+    const message = input.request.message;
     // The variant keys of a long URL are large, so a discarded lookup returns its memory.
     const unused = scratch.*;
     // A browser prefetch may use the response for normal requests; see proxy/browser_prefetch.zig.
     if (message.has_implicit_vary and
-        !miss.is_background and
-        !miss.isForPeer() and
+        !input.is_background and
+        !input.isForPeer() and
         implicit_vary.isBrowserPrefetch(&snapshot.request, snapshot.site.flags))
     {
         var normal = message;
         normal.uri.len -= implicit_vary.key_suffix.len;
         normal.has_implicit_vary = false;
-        const found = try find(miss, scratch, normal, .with_fills);
-        const decision = try decide(miss, scratch, normal, &found);
+        const found = try find(input, scratch, normal, .with_fills);
+        const decision = try decide(input, scratch, normal, &found);
         if (decision.action == .serve_fresh) return .{ found, decision };
         scratch.* = unused;
     }
-    const newest = try find(miss, scratch, message, .with_fills);
-    const decision = try decide(miss, scratch, message, &newest);
+    const newest = try find(input, scratch, message, .with_fills);
+    const decision = try decide(input, scratch, message, &newest);
     if (decision.action.serves() or !newest.isFilling()) return .{ newest, decision };
     // Only a complete object can be revalidated.
     scratch.* = unused;
-    const stored = try find(miss, scratch, message, .stored_only);
-    return .{ stored, try decide(miss, scratch, message, &stored) };
+    const stored = try find(input, scratch, message, .stored_only);
+    return .{ stored, try decide(input, scratch, message, &stored) };
 }
 
 fn decide(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     request: Request,
     found: *const Found,
 ) Scratch.Error!request_plan.Plan {
-    const snapshot = miss.snapshot;
+    const snapshot = input.snapshot;
     var message = request;
     // The directives of the client that has caused a background request do not apply to it.
-    if (miss.is_background) {
+    if (input.is_background) {
         message.headers = try message.headers.without(
             scratch,
             .{http_headers.staticNames(&.{ "cache-control", "pragma" })},
@@ -258,17 +258,18 @@ fn decide(
     }
     return request_plan.decide(scratch, &.{
         .request = message,
-        .is_image = miss.image.is_requested,
+        .is_image = input.is_image,
         .stored = if (found.object) |object| .{
             .head = object.headers(),
             .meta = found.meta,
             .freshness = freshnessOf(object, &found.meta),
             .audience = credentialed_request_check.audienceOf(object),
-            .needs_revalidation = !found.isFilling() and miss.loop().slab.needsRevalidation(object),
+            .needs_revalidation = !found.isFilling() and
+                input.loop().slab.needsRevalidation(object),
         } else null,
         .has_marker = found.marker != null,
         .rules_digest = snapshot.settings.rules_digest,
-        .now_s = @intCast(miss.loop().wall_s),
+        .now_s = @intCast(input.loop().wall_s),
     }, &snapshot.settings.policy);
 }
 
@@ -311,33 +312,33 @@ pub const Found = struct {
 
 /// Return the response that a request selects (RFC 9111 section 4.1).
 pub fn find(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     request: Request,
     scope: Scope,
 ) Scratch.Error!Found {
-    const primary = try findKey(miss, scratch, request.uri, scope);
+    const primary = try findKey(input, scratch, request.uri, scope);
     const marker = primary.asMarker() orelse return primary;
-    var found = try findVariant(miss, scratch, request, marker, scope);
+    var found = try findVariant(input, scratch, request, marker, scope);
     found.marker = primary.object;
     return found;
 }
 
 /// Whether another thread has stored or removed the request's response since the lookup.
-pub fn hasChanged(miss: *const Miss, scratch: *Scratch, found: *const Found) Scratch.Error!bool {
+pub fn hasChanged(input: *const Input, scratch: *Scratch, found: *const Found) Scratch.Error!bool {
     var temporary = scratch.*;
-    return (try find(miss, &temporary, miss.request.message, found.scope)).object != found.object;
+    return (try find(input, &temporary, input.request.message, found.scope)).object != found.object;
 }
 
 fn findVariant(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     request: Request,
     marker: Marker,
     scope: Scope,
 ) Scratch.Error!Found {
     for (try marker.acceptableKeys(scratch, request.uri, request.headers)) |key| {
-        const found = try findKey(miss, scratch, key, scope);
+        const found = try findKey(input, scratch, key, scope);
         if (found.object != null) return found;
     }
     // A variant that was stored for another Accept-Language may be in the preferred language.
@@ -347,7 +348,7 @@ fn findVariant(
     const unused = scratch.*;
     for (marker.variants[0..@min(marker.variants.len, language_candidates_max)]) |suffix| {
         const found = try findKey(
-            miss,
+            input,
             scratch,
             try marker.keyOf(scratch, request.uri, suffix),
             .stored_only,
@@ -376,23 +377,23 @@ fn isInLanguage(
 /// Return the fill or else the object with exactly this key. One with unreadable metadata is
 /// removed.
 pub fn findKey(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     key: []const u8,
     scope: Scope,
 ) Scratch.Error!Found {
-    const object = findObject(miss, key, scope) orelse return .{ .scope = scope };
-    if (!slices.isUsable(miss, object)) return .{ .scope = scope };
+    const object = findObject(input, key, scope) orelse return .{ .scope = scope };
+    if (!slices.isUsable(input, object)) return .{ .scope = scope };
     if (object.meta().len == 0) return .{ .scope = scope, .object = object };
     if (try metadata.decode(scratch, object.meta())) |meta| {
         return .{ .scope = scope, .object = object, .meta = meta };
     }
-    object_registration.delete(miss.loop().slab, key) catch {};
+    object_registration.delete(input.loop().slab, key) catch {};
     return .{ .scope = scope };
 }
 
-pub fn findObject(miss: *const Miss, key: []const u8, scope: Scope) ?*Object {
-    const loop = miss.loop();
+pub fn findObject(input: *const Input, key: []const u8, scope: Scope) ?*Object {
+    const loop = input.loop();
     const slab = loop.slab;
     const hash = slab.hashKey(key);
     const fill = if (scope == .with_fills)

@@ -8,9 +8,9 @@
 
 const std = @import("std");
 const anonymous_mappings = @import("../anonymous_mappings.zig");
+const cache_lock = @import("../shared/cache_lock.zig");
 const request_events = @import("../proxy/request_events.zig");
 const response_commands = @import("../downstream/response_commands.zig");
-const origin_set = @import("../upstream/origin_set.zig");
 const background = @import("background.zig");
 const fetch_admission = @import("admission.zig");
 const client_limit = @import("client_limit.zig");
@@ -20,33 +20,32 @@ const storing_image = @import("storing/image.zig");
 const collapsing = @import("collapsing.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const slices_module = @import("slices/slices.zig");
-const routing = @import("routing.zig");
 const tracing = @import("tracing.zig");
 const peers_request = @import("peers/request.zig");
 const peers_serving = @import("peers/serving.zig");
-const PeerState = @import("../proxy/peer_requests.zig").State;
+const teardown = @import("../downstream/teardown.zig");
+const sys = @import("../sys.zig");
+const CacheUse = @import("state/cache_use.zig").CacheUse;
+const Input = @import("state/input.zig").Input;
+const OriginRequest = @import("origin_request.zig").OriginRequest;
 const BodyFilter = @import("body_filter.zig").BodyFilter;
-const CacheFill = @import("storing/cache_fill.zig").CacheFill;
-const CacheRequest = @import("../rules/origin/request_rules.zig").CacheRequest;
 const Command = @import("../shared/python_command.zig").Command;
 const CommandKind = @import("../shared/python_command.zig").Kind;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
-const Forward = @import("../http/caching/request_plan.zig").Forward;
 const Lease = @import("long_lived.zig").Lease;
-const Invalidation = @import("storing/invalidation.zig").State;
 const List = std.DoublyLinkedList;
-const LockKey = @import("../shared/cache_lock.zig").Key;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
-const Object = @import("../arena/object_layout.zig").Object;
 const Part = @import("../http/caching/reply.zig").Part;
 const Scratch = @import("../http/scratch.zig").Scratch;
-const Verification = @import("storing/verification.zig").Verification;
+const Stage = @import("state/stage.zig").Stage;
 const Upload = @import("upload.zig").Upload;
 const Worker = @import("../downstream/thread_state.zig").Worker;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
+
+const assert = std.debug.assert;
 
 /// A step fails only if it runs out of working memory or heap; see `failure.abort`.
 pub const Error = error{OutOfMemory};
@@ -101,32 +100,10 @@ pub const Context = struct {
     }
 };
 
-pub const Stage = enum {
-    /// Buffering the request body, or waiting for another request's fetch.
-    preparing,
-    /// Waiting for a peer's response.
-    peering,
-    /// Waiting for the response headers.
-    fetching,
-    /// Waiting briefly for the rest of a small cacheable body.
-    buffering,
-    /// Writing the response to the cache.
-    filling,
-    /// Streaming a response that is not stored.
-    passing,
-    /// Counting toward the limits while downstream/tunnel.zig relays a WebSocket connection.
-    tunneling,
-    /// Sending a sliced file. Each request for missing slices returns to `fetching`.
-    slicing,
-    finished,
-};
-
 pub const Miss = struct {
-    context: *Context,
-    id: u64,
-    /// Memory that lives as long as the miss.
-    arena: std.heap.ArenaAllocator = .init(allocator),
-    stage: Stage = .preparing,
+    input: Input,
+    /// Only `enter` changes the stage.
+    stage: Stage = .{ .routing = .{} },
     in_all: List.Node = .{},
     /// One of the context's queues, and when the miss entered it.
     queue: ?*List = null,
@@ -139,81 +116,44 @@ pub const Miss = struct {
     /// The client's exchange, until its CLOSED event has been consumed.
     exchange: ?*Exchange,
     request_id: u64,
-    is_background: bool,
-    /// The request event.
-    event: *request_events.Blob,
-    /// Both point into `event`.
-    snapshot: *request_events.Snapshot,
-    request: CacheRequest = undefined,
-    upload: Upload = .{},
-    /// The slot of a WebSocket connection or a live stream.
-    lease: ?*Lease = null,
-    /// What the metrics already include for this request.
-    counted: struct { response: bool = false, query: bool = false } = .{},
-    routing: routing.State = .{},
-    trace: ?*tracing.Trace = null,
-    background: background.State = .{},
-    staleness: staleness_budget.State = .{},
-
-    forward: Forward = .@"uri-miss",
-    /// The reason code for going to the origin.
-    reason: []const u8 = "",
-    /// Whether the response may be cached. If so, the miss counts among the fetches of its URL.
-    uses_cache: bool = false,
-    /// Sequence number of the newest purge before the cache lookup.
-    purge_sequence: u64 = 0,
-    /// The same for the purges that the slab enforced by then. Later ones may match `stale`.
-    enforced_purge_sequence: u64 = 0,
-    /// Whether a cacheable response to this HEAD starts a background GET.
-    wants_fill: bool = false,
-    verification: Verification = .none,
-    lock_key: LockKey = undefined,
-    may_collapse: bool = false,
-    has_lock: bool = false,
-    wait_count: u8 = 0,
-    collapsing: collapsing.State = .{},
-    /// The pinned response that is being revalidated or replaced.
-    stale: ?*Object = null,
-    /// Whether the origin request has the validators of `stale`.
-    is_conditional: bool = false,
     /// The layout of the response body, if the client gets several ranges.
     multipart: []const Part = &.{},
-
-    /// The origin request without its Host header, which depends on the origin.
-    origin_request: struct {
-        method: []const u8,
-        line: []const u8,
-        headers: []const u8,
-        authenticates_connection: bool = false,
-    } = undefined,
-    attempts: ?origin_set.Attempts = null,
-    member: *const origin_set.Member = undefined,
-    admission: fetch_admission.Admission = .{},
-    image: storing_image.Image = .{},
+    /// The slot of a WebSocket connection or a live stream.
+    lease: ?*Lease = null,
     client_shares: client_limit.Shares = &.{},
-    /// The requests that this miss sends to peers, and the request of a peer that it serves.
-    peer: peers_request.State = .{},
-    from_peer: PeerState = .{},
+    /// What the metrics already include for this request.
+    counted: struct { response: bool = false, query: bool = false } = .{},
+
+    cache: CacheUse = .{},
+    origin: OriginRequest = .{},
+    /// The request in flight to an origin or a peer. `Stage.allowsResources` says when it exists.
     fetch: ?*Fetch = null,
     body: BodyFilter = .{},
-    fill: ?*CacheFill = null,
+
+    // The state of the features that span several stages.
+    upload: Upload = .{},
+    collapsing: collapsing.State = .{},
+    admission: fetch_admission.Admission = .{},
+    background: background.State = .{},
+    staleness: staleness_budget.State = .{},
+    image: storing_image.Image = .{},
+    peer: peers_request.State = .{},
     slices: slices_module.State = .{},
-    /// The reason code if a cacheable response could not be stored, and the number of failed
-    /// attempts.
-    store_refusal: ?[]const u8 = null,
-    store_attempts: u8 = 0,
-    invalidation: Invalidation = .{},
+    trace: ?*tracing.Trace = null,
 
     pub fn create(context: *Context, event: *request_events.Blob) ?*Miss {
         const self = allocator.create(Miss) catch return null;
         self.* = .{
-            .context = context,
-            .id = context.nextId(),
+            .input = .{
+                .context = context,
+                .id = context.nextId(),
+                .arena = .init(allocator),
+                .event = event,
+                .snapshot = event.snapshot.?,
+                .is_background = event.exchange == null,
+            },
             .exchange = event.exchange,
             .request_id = event.event.request,
-            .is_background = event.exchange == null,
-            .event = event,
-            .snapshot = event.snapshot.?,
         };
         if (event.exchange) |exchange| exchange.miss = self;
         peers_serving.init(self);
@@ -224,63 +164,90 @@ pub const Miss = struct {
     /// Free the miss if it has finished and no event can refer to it any more.
     pub fn destroyIfDone(self: *Miss) void {
         if (self.stage != .finished or self.exchange != null) return;
-        if (self.is_background) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
+        if (self.input.is_background) _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         if (self.collapsing.is_orphaned) {
             _ = self.loop().shared.background_count.fetchSub(1, .seq_cst);
         }
+        assert(Stage.allowsResources(.finished, self.resources()));
+        assert(self.queue == null and self.deadline_ms == null and self.query == null);
+        assert(!self.cache.is_used and self.client_shares.len == 0 and self.slices.lock == null);
         tracing.end(self);
-        self.context.all.remove(&self.in_all);
-        self.event.destroy();
+        self.input.context.all.remove(&self.in_all);
+        self.input.event.destroy();
         if (self.lease) |lease| lease.release();
-        self.arena.deinit();
+        self.input.arena.deinit();
         allocator.destroy(self);
+    }
+
+    /// Go to another stage, and release what only the previous one owns.
+    pub fn enter(self: *Miss, next: Stage) void {
+        const previous = self.stage;
+        if (!Stage.allowsTransition(previous, next)) {
+            std.debug.panic("invalid transition of a miss from {t} to {t}", .{ previous, next });
+        }
+        assert(!self.isInThreadPool());
+        self.stage = next;
+        switch (previous) {
+            .verifying => |task| task.miss = null,
+            .invalidating => |flush| flush.miss = null,
+            .filling => |fill| fill.deinit(),
+            .waiting => |wait| {
+                // A promotion has already turned the waiter into a holder.
+                if (self.cache.lock != wait.lock) wait.lock.leave();
+                self.dequeue();
+                self.cancelTimer();
+            },
+            else => {},
+        }
+        if (next == .finished) self.releaseAll();
+        assert(Stage.allowsResources(next, self.resources()));
+    }
+
+    fn resources(self: *const Miss) Stage.Resources {
+        return .{
+            .fetch = self.fetch != null,
+            .origin_slot = self.admission.slot != null,
+            .cache_lock = self.cache.lock != null,
+            .stale_pin = self.cache.stale != null,
+            .transfer = self.slices.transfer != null,
+        };
     }
 
     /// Release all locks, pins and slots, and abort the fetch and the fill. Idempotent.
     pub fn finish(self: *Miss) void {
-        self.stage = .finished;
+        self.enter(.finished);
+    }
+
+    fn releaseAll(self: *Miss) void {
         self.dequeue();
         self.cancelTimer();
         _ = control_plane.takeQuery(self);
         staleness_budget.finish(self);
         background.finish(self);
-        self.endFill();
         self.slices.reset();
-        self.invalidation.detach();
         self.releaseLock(.cancelled);
-        collapsing.stopWaiting(self);
         self.endFetch();
         client_limit.leave(self);
-        storing_image.release(self);
+        self.image.reset(self.loop());
         self.body.deinit();
         self.upload.deinit();
-        self.verification.cancel();
-        if (self.attempts) |*attempts| attempts.cancel();
-        self.stopUsingCache();
+        if (self.origin.attempts) |*attempts| attempts.cancel();
+        self.cache.end(self.loop());
+    }
+
+    /// Whether a job in the thread pool uses the miss. Nothing may change it until the job ends.
+    pub fn isInThreadPool(self: *const Miss) bool {
+        return self.queue == &self.input.context.writing;
     }
 
     /// Finish after a complete object has been sent, unless it was a manifest whose slices follow.
     pub fn finishUnlessSliced(self: *Miss) void {
-        if (self.stage == .slicing) self.endFill() else self.finish();
+        if (self.stage != .slicing) self.finish();
     }
 
     /// Whether other requests may be reading what this miss writes, so that it outlives its client.
     pub fn isStoring(self: *const Miss) bool {
         return self.stage == .filling or self.stage == .slicing;
-    }
-
-    /// Record that this miss will neither read nor write the cache any more.
-    pub fn stopUsingCache(self: *Miss) void {
-        if (self.stale) |object| self.loop().slab.unpin(object);
-        self.stale = null;
-        if (self.uses_cache) self.loop().shared.cache_locks.endFetch(self.lock_key);
-        self.uses_cache = false;
-    }
-
-    pub fn endFill(self: *Miss) void {
-        tracing.endStore(self, true);
-        if (self.fill) |fill| fill.deinit();
-        self.fill = null;
     }
 
     /// Destroy the fetch and release its slot at the origin.
@@ -296,20 +263,24 @@ pub const Miss = struct {
         fetch_admission.release(self);
     }
 
-    pub const releaseLock = collapsing.release;
+    pub fn releaseLock(self: *Miss, result: cache_lock.Result) void {
+        self.cache.releaseLock(self.loop(), result);
+    }
 
     /// Run the current phase again after this time. Replaces the previous timer.
     pub fn setTimer(self: *Miss, after_ms: u64) void {
         self.cancelTimer();
         self.deadline_ms = self.loop().now_ms +| after_ms;
-        var entry = self.context.timers.getEntryFor(@as(u128, self.deadline_ms.?) << 64 | self.id);
+        var entry = self.input.context.timers.getEntryFor(
+            @as(u128, self.deadline_ms.?) << 64 | self.input.id,
+        );
         entry.set(&self.timer);
     }
 
     pub fn cancelTimer(self: *Miss) void {
         if (self.deadline_ms == null) return;
         self.deadline_ms = null;
-        var entry = self.context.timers.getEntryForExisting(&self.timer);
+        var entry = self.input.context.timers.getEntryForExisting(&self.timer);
         entry.set(null);
     }
 
@@ -332,35 +303,17 @@ pub const Miss = struct {
     }
 
     pub fn loop(self: *const Miss) *LoopContext {
-        return &self.context.worker.loop;
+        return &self.input.context.worker.loop;
     }
 
-    /// Whether a client is waiting for the response or receiving it.
+    /// Return the exchange of the client that is waiting for the response or receiving it.
+    pub fn client(self: *const Miss) ?*Exchange {
+        const exchange = self.exchange orelse return null;
+        return if (exchange.request == self.request_id) exchange else null;
+    }
+
     pub fn hasClient(self: *const Miss) bool {
-        return (self.exchange orelse return false).request == self.request_id;
-    }
-
-    /// Whether the client is another node.
-    pub fn isForPeer(self: *const Miss) bool {
-        return self.from_peer.operation != null;
-    }
-
-    pub fn primaryKey(self: *const Miss) []const u8 {
-        const event = &self.event.event;
-        return event.data.?[event.key_offset..][0..event.key_length];
-    }
-
-    /// Return `bytes` in memory that outlives the current step.
-    pub fn keep(self: *Miss, bytes: []const u8) error{OutOfMemory}![]const u8 {
-        const is_in_scratch =
-            @intFromPtr(bytes.ptr) -% @intFromPtr(self.context.scratch_buffer.ptr) < scratch_bytes;
-        return if (is_in_scratch) try self.arena.allocator().dupe(u8, bytes) else bytes;
-    }
-
-    pub fn keepAll(self: *Miss, texts: []const []const u8) error{OutOfMemory}![]const []const u8 {
-        const kept = try self.arena.allocator().alloc([]const u8, texts.len);
-        for (texts, kept) |text, *copy| copy.* = try self.keep(text);
-        return kept;
+        return self.client() != null;
     }
 
     pub fn command(
@@ -371,15 +324,19 @@ pub const Miss = struct {
         return Command.create(kind, self.request_id, bytes) orelse error.OutOfMemory;
     }
 
+    /// Abort the response, so that the client does not mistake a partial body for a complete one.
+    pub fn abortResponse(self: *Miss) void {
+        const exchange = self.client() orelse return;
+        client_limit.leaveIfFetched(self);
+        if (exchange.isOpen()) teardown.close(self.input.context.worker, exchange.link);
+    }
+
     /// Execute a response command, or discard it if there is no client.
     pub fn execute(self: *Miss, made: *Command) void {
         client_limit.leaveIfFetched(self);
-        if (self.exchange == null) return response_commands.discard(self.context.worker, made);
-        response_commands.execute(self.context.worker, made);
-    }
-
-    pub fn notifyPython(self: *const Miss, fetch_event: request_events.FetchEvent) void {
-        request_events.pushFetchEvent(self.loop(), fetch_event) catch
-            @panic("out of memory queuing an event for Python");
+        if (self.exchange == null) {
+            return response_commands.discard(self.input.context.worker, made);
+        }
+        response_commands.execute(self.input.context.worker, made);
     }
 };

@@ -22,6 +22,7 @@ const phases = @import("phases.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = @import("miss.zig").Error;
 const Headers = http_headers.Headers;
+const Input = @import("state/input.zig").Input;
 const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
 const Route = @import("../rules/fetch_settings.zig").Route;
@@ -32,23 +33,37 @@ const idempotent_methods = [_][]const u8{ "GET", "HEAD", "OPTIONS", "TRACE", "PU
 pub const client_conditionals =
     http_headers.staticNames(&.{ "if-none-match", "if-modified-since", "if-range", "range" });
 
-/// Set `miss.request` to the client's request as the cache and the origin see it.
-pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
-    const snapshot = miss.snapshot;
+/// The request of a miss to its origins, over all attempts. `send` sets it.
+pub const OriginRequest = struct {
+    /// Has no Host header, which depends on the origin.
+    head: struct {
+        method: []const u8 = "",
+        line: []const u8 = "",
+        headers: []const u8 = "",
+        authenticates_connection: bool = false,
+    } = .{},
+    attempts: ?origin_set.Attempts = null,
+    /// The origin of the latest attempt.
+    member: *const origin_set.Member = undefined,
+};
+
+/// Set `input.request` to the client's request as the cache and the origin see it.
+pub fn prepare(input: *Input, scratch: *Scratch) Error!void {
+    const snapshot = input.snapshot;
     const request = &snapshot.request;
     const head = &request.head;
-    const headers = try clientHeaders(miss, scratch);
-    const is_relayed = miss.event.event.flags & abi_types.EventFlag.relayed != 0;
-    miss.request = try request_rules.prepare(
+    const headers = try clientHeaders(input, scratch);
+    const is_relayed = input.event.event.flags & abi_types.EventFlag.relayed != 0;
+    input.request = try request_rules.prepare(
         scratch,
         snapshot.site,
         snapshot.decision,
         head.method,
-        miss.primaryKey(),
+        input.primaryKey(),
         headers,
         .{
             .cdn_id = snapshot.settings.cdn_id,
-            .client_address = try clientAddress(miss, scratch),
+            .client_address = try clientAddress(input, scratch),
             .scheme = @tagName(request.scheme),
             .authority = request.authority.slice(),
             .minor_version = head.minor_version,
@@ -57,11 +72,11 @@ pub fn prepare(miss: *Miss, scratch: *Scratch) Error!void {
             .is_uncached = request.is_upgrade or request.hasBody(),
         },
     );
-    try image.prepareRequest(miss, scratch);
+    try image.prepareRequest(input, scratch);
 }
 
-pub fn clientHeaders(miss: *const Miss, scratch: *Scratch) Scratch.Error!Headers {
-    const head = &miss.snapshot.request.head;
+pub fn clientHeaders(input: *const Input, scratch: *Scratch) Scratch.Error!Headers {
+    const head = &input.snapshot.request.head;
     const lines = try scratch.alloc(http_headers.Header, head.headers.len);
     for (head.headers, lines) |header, *line| {
         line.* = .{ .name = header.name(head.bytes), .value = header.value(head.bytes) };
@@ -71,32 +86,31 @@ pub fn clientHeaders(miss: *const Miss, scratch: *Scratch) Scratch.Error!Headers
 
 /// Start the fetch that lookup.zig has planned.
 pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
-    const snapshot = miss.snapshot;
+    const snapshot = miss.input.snapshot;
     const now_ms = miss.loop().now_ms;
-    const set: *origin_set.OriginSet = @ptrFromInt(routeOf(miss).origin_set);
+    const set: *origin_set.OriginSet = @ptrFromInt(routeOf(&miss.input).origin_set);
     if (miss.background.kind == .peer_copy) return miss.finish();
     try serialize(miss, scratch, try planHeaders(miss, scratch));
-    try keepRequest(miss);
-    const method = miss.origin_request.method;
-    miss.attempts = .{
+    try keepRequest(&miss.input);
+    const method = miss.origin.head.method;
+    miss.origin.attempts = .{
         .set = set,
-        .avoided = slices.avoidedOrigins(miss, set),
-        .full = admission.findFullMembers(miss, set),
-        .key = miss.primaryKey(),
-        .is_retryable = isRetryable(miss, method),
+        .avoided = slices.avoidedOrigins(&miss.slices, &miss.cache, set),
+        .full = admission.findFullMembers(&miss.input, set),
+        .key = miss.input.primaryKey(),
+        .is_retryable = isRetryable(&miss.input, method),
         .has_passed_nodes = snapshot.request.hasNamed("cdn-loop"),
     };
-    const member = miss.attempts.?.first(now_ms) orelse {
+    const member = miss.origin.attempts.?.first(now_ms) orelse {
         return failure.respond(miss, scratch, .unavailable);
     };
     try sendTo(miss, scratch, member);
 }
 
 /// Whether the origin gave no response, or one whose status counts as a failure.
-pub fn hasFailed(miss: *const Miss) bool {
-    const fetch = miss.fetch.?;
+pub fn hasFailed(origin: *const OriginRequest, fetch: *const Fetch) bool {
     if (fetch.hasHead()) {
-        return miss.attempts.?.is_open and miss.attempts.?.isFailure(fetch.reading.head.status);
+        return origin.attempts.?.is_open and origin.attempts.?.isFailure(fetch.reading.head.status);
     }
     return fetch.phase == .failed;
 }
@@ -104,7 +118,7 @@ pub fn hasFailed(miss: *const Miss) bool {
 /// Send a failed request to the next origin. Without one, the failure or the error status stands.
 pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
-    const member = miss.attempts.?.retry(fetch, miss.loop().now_ms) orelse
+    const member = miss.origin.attempts.?.retry(fetch, miss.loop().now_ms) orelse
         return if (fetch.hasHead())
             miss.setTimer(0)
         else
@@ -113,25 +127,26 @@ pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
     try sendTo(miss, scratch, member);
 }
 
-pub fn routeOf(miss: *const Miss) Route {
-    return miss.snapshot.settings.routes[request_rules.routeIndex(miss.snapshot.decision)];
+pub fn routeOf(input: *const Input) Route {
+    return input.snapshot.settings.routes[request_rules.routeIndex(input.snapshot.decision)];
 }
 
 fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Error!void {
-    miss.member = member;
-    try admission.acquire(miss, scratch, member.origin, startFetch);
+    miss.origin.member = member;
+    try admission.acquire(miss, scratch, member.origin);
 }
 
-fn startFetch(miss: *Miss) Error!void {
-    const member = miss.member;
-    const fetch = try miss.context.fetches.create(member.origin, phases.onFetchProgress);
+/// Start the attempt for which the miss has a slot.
+pub fn startFetch(miss: *Miss) Error!void {
+    const member = miss.origin.member;
+    const fetch = try miss.input.context.fetches.create(member.origin, phases.onFetchProgress);
     errdefer fetch.destroy();
-    const request = &miss.origin_request;
+    const request = &miss.origin.head;
     // An HTTP/1.0 request may have no Host.
-    const authority = miss.snapshot.request.authority.slice();
+    const authority = miss.input.snapshot.request.authority.slice();
     const host = if (member.host.len > 0 or authority.len == 0) member.authority else authority;
     const trace_header = try tracing.beginAttempt(miss);
-    const request_bytes = try std.mem.concat(std.heap.c_allocator, u8, &.{
+    const request_bytes = try std.mem.concat(sys.allocator, u8, &.{
         request.line,
         "Host: ",
         host,
@@ -145,51 +160,58 @@ fn startFetch(miss: *Miss) Error!void {
     start(miss, fetch, request.method, request.authenticates_connection);
 }
 
-fn isRetryable(miss: *const Miss, method: []const u8) bool {
-    return !miss.snapshot.request.hasBody() and
+fn isRetryable(input: *const Input, method: []const u8) bool {
+    return !input.snapshot.request.hasBody() and
         http_headers.indexOf(&idempotent_methods, method) != null;
 }
 
 /// Start a fetch that has its request, at an origin or a peer, and give it to the miss.
 pub fn start(miss: *Miss, fetch: *Fetch, method: []const u8, authenticates_connection: bool) void {
+    std.debug.assert(miss.fetch == null);
     fetch.context = miss;
-    if (miss.hasClient()) fetch.client_hash = miss.exchange.?.client.hash;
+    if (miss.client()) |exchange| fetch.client_hash = exchange.client.hash;
     fetch.start(.{
         .is_head_method = std.mem.eql(u8, method, "HEAD"),
-        .is_repeatable = isRetryable(miss, method),
-        .has_body = miss.snapshot.request.hasBody(),
+        .is_repeatable = isRetryable(&miss.input, method),
+        .has_body = miss.input.snapshot.request.hasBody(),
         .has_more_body = miss.upload.inlineBody() == null,
-        .may_upgrade = miss.snapshot.request.is_upgrade,
+        .may_upgrade = miss.input.snapshot.request.is_upgrade,
         .authenticates_connection = authenticates_connection,
         .has_content = upload.hasContent(method),
-        .is_withdrawn = miss.from_peer.is_withdrawn,
+        .is_withdrawn = miss.input.from_peer.is_withdrawn,
     });
     miss.fetch = fetch;
-    miss.stage = .fetching;
+    miss.enter(if (miss.peer.source == null) .fetching else .peering);
     abi_types.bump(&fetch.stats().miss_requests, 1);
 }
 
 /// Return the request headers with the cache's preconditions in place of the client's, if the cache
 /// needs the complete response or revalidates one (RFC 9111 section 4.3.1).
 fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
-    var headers = miss.request.message.headers;
+    var headers = miss.input.request.message.headers;
     var validators = Headers{};
-    if (miss.stale) |stale| {
+    if (miss.cache.stale) |stale| {
         const meta = try lookup.readMetadata(scratch, stale);
-        if (request_plan.maySendValidators(&meta, miss.snapshot.settings.rules_digest)) {
+        if (request_plan.maySendValidators(&meta, miss.input.snapshot.settings.rules_digest)) {
             validators = try validation.preconditions(
                 scratch,
                 try .parse(scratch, stale.headers()),
                 @intCast(miss.loop().wall_s),
             );
         }
-        miss.is_conditional = validators.lines.len > 0;
+        miss.cache.is_conditional = validators.lines.len > 0;
         headers = try withStoredCoding(scratch, headers, &meta);
     }
-    if (miss.may_collapse or miss.is_conditional) {
+    if (miss.cache.may_collapse or miss.cache.is_conditional) {
         headers = try headers.without(scratch, .{client_conditionals});
     }
-    return slices.addRange(miss, scratch, try headers.extend(scratch, validators.lines));
+    return slices.addRange(
+        &miss.slices,
+        &miss.input,
+        &miss.cache,
+        scratch,
+        try headers.extend(scratch, validators.lines),
+    );
 }
 
 /// Request the content coding of a stored response, or the origin would select another
@@ -209,30 +231,30 @@ pub fn withStoredCoding(
 }
 
 fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
-    const snapshot = miss.snapshot;
+    const snapshot = miss.input.snapshot;
     // A HEAD revalidates with a GET, so that a changed response is stored.
-    const method = if (miss.may_collapse) "GET" else miss.request.method;
+    const method = if (miss.cache.may_collapse) "GET" else miss.input.request.method;
     // If-Match refers to a cached response, so the origin must see the request that produced it.
-    const is_cached = miss.uses_cache or
+    const is_cached = miss.cache.is_used or
         miss.slices.transfer != null or
-        std.mem.eql(u8, miss.reason, "origin-precondition");
+        miss.cache.reason == .origin_precondition;
     var headers = try request_rules.headers(
         scratch,
         snapshot.site,
         snapshot.decision,
-        try image.requestHeaders(miss, scratch, planned),
+        try image.requestHeaders(&miss.input, scratch, planned),
         .{
-            .key = miss.primaryKey(),
-            .client_address = if (miss.is_background)
+            .key = miss.input.primaryKey(),
+            .client_address = if (miss.input.is_background)
                 request_rules.anonymous_address
             else
-                try clientAddress(miss, scratch),
+                try clientAddress(&miss.input, scratch),
             .is_cached = is_cached,
             .is_behind_proxies = snapshot.settings.is_behind_proxies,
         },
     );
     headers = try headers.without(scratch, .{http_headers.staticNames(&.{"host"})});
-    headers = try upload.addFraming(miss, scratch, method, headers);
+    headers = try upload.addFraming(&miss.input, scratch, method, headers);
     if (snapshot.request.is_upgrade) {
         headers = try headers.extend(scratch, &long_lived.upgrade_headers);
     }
@@ -244,40 +266,40 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
         snapshot.site,
         snapshot.decision,
         snapshot.request.target,
-        miss.primaryKey(),
+        miss.input.primaryKey(),
         snapshot.request.authority.slice(),
         is_cached,
     );
     const authorization = headers.first("authorization") orelse "";
-    miss.origin_request = .{
+    miss.origin.head = .{
         .method = method,
         // NTLM and Negotiate authenticate the whole connection (RFC 4559 section 6).
         .authenticates_connection = http_headers.startsWithAny(
             authorization,
             &.{ "ntlm", "negotiate" },
         ),
-        .line = try miss.keep(try scratch.concat(&.{ method, " ", target, " HTTP/1.1\r\n" })),
-        .headers = try miss.keep(try headers.serialize(scratch)),
+        .line = try miss.input.keep(try scratch.concat(&.{ method, " ", target, " HTTP/1.1\r\n" })),
+        .headers = try miss.input.keep(try headers.serialize(scratch)),
     };
 }
 
-/// Move `miss.request` out of the working memory, because the response is evaluated in a later
+/// Move `input.request` out of the working memory, because the response is evaluated in a later
 /// step.
-pub fn keepRequest(miss: *Miss) error{OutOfMemory}!void {
-    const request = &miss.request;
-    const lines = try miss.arena.allocator().dupe(
+pub fn keepRequest(input: *Input) error{OutOfMemory}!void {
+    const request = &input.request;
+    const lines = try input.arena.allocator().dupe(
         http_headers.Header,
         request.message.headers.lines,
     );
     for (lines) |*line| {
-        line.* = .{ .name = try miss.keep(line.name), .value = try miss.keep(line.value) };
+        line.* = .{ .name = try input.keep(line.name), .value = try input.keep(line.value) };
     }
     request.message.headers.lines = lines;
-    request.unkeyed = try miss.keepAll(request.unkeyed);
+    request.unkeyed = try input.keepAll(request.unkeyed);
 }
 
-pub fn clientAddress(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
-    const event = &miss.event.event;
+pub fn clientAddress(input: *const Input, scratch: *Scratch) Scratch.Error![]const u8 {
+    const event = &input.event.event;
     return sys.writeAddress(
         event.client_family,
         &event.client_address,

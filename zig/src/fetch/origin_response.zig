@@ -18,6 +18,7 @@ const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const cache_fill = @import("storing/cache_fill.zig");
 const client_response = @import("client_response.zig");
+const failure = @import("failure.zig");
 const hints = @import("learning/hints.zig");
 const long_lived = @import("long_lived.zig");
 const image = @import("storing/image.zig");
@@ -26,11 +27,17 @@ const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
 const slices = @import("slices/slices.zig");
+const slices_serving = @import("slices/serving.zig");
+const control_plane = @import("control_plane.zig");
+const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("miss.zig").Error;
 const Headers = http_headers.Headers;
+const Fetch = @import("../upstream/fetch.zig").Fetch;
+const Input = @import("state/input.zig").Input;
 const Lines = @import("../http/response_parser.zig").Lines;
 const Miss = @import("miss.zig").Miss;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Transformed = response_rules.Transformed;
 
@@ -49,7 +56,6 @@ const set_cookie = http_headers.staticNames(&.{"set-cookie"});
 /// Whether enough of the response has arrived for `storeOrPass`.
 pub fn isReady(miss: *const Miss) bool {
     const fetch = miss.fetch.?;
-    if (miss.invalidation.pending != null) return false;
     if (miss.stage == .fetching) return fetch.hasHead();
     return fetch.phase == .done or fetch.phase == .failed or fetch.isHeld() or !fetch.hasAlarm();
 }
@@ -59,64 +65,76 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     const head = &fetch.reading.head;
     const received = try Headers.parse(scratch, head.lines);
     if (head.status == 101) {
-        return long_lived.openTunnel(miss, scratch, try endToEndHeaders(miss, scratch, received));
+        return long_lived.openTunnel(
+            miss,
+            scratch,
+            try endToEndHeaders(miss, fetch, scratch, received),
+        );
     }
-    slices.correctStatus(miss, received);
-    const stored: ?Headers = if (miss.stale) |stale|
+    slices.correctStatus(&miss.origin, fetch, received);
+    const stored: ?Headers = if (miss.cache.stale) |stale|
         try cache_entry.readHeaders(scratch, stale)
     else
         null;
-    var response = try applySiteRules(miss, scratch, received, stored);
+    var response = try applySiteRules(miss, fetch, scratch, received, stored);
     if (miss.slices.transfer) |transfer| return transfer.onResponse(scratch, response.evaluated);
-    try image.adaptResponse(miss, scratch, &response, stored);
-    if (!miss.uses_cache or miss.forward == .method) {
-        return invalidateAndPass(miss, scratch, &response);
+    try image.adaptResponse(&miss.input, fetch, scratch, &response, stored);
+    if (!miss.cache.is_used or miss.cache.forward == .method) {
+        return invalidateAndPass(miss, fetch, scratch, &response);
     }
     if (!background.acceptsStatus(miss, head.status)) {
-        return pass(miss, scratch, &response, background.rejected_reason, false);
+        return pass(miss, scratch, &response, .background_fetch_rejected, false);
     }
-    if (head.status == 304 and miss.is_conditional) {
-        return applyNotModified(miss, scratch, &response, stored.?);
+    if (head.status == 304 and miss.cache.is_conditional) {
+        return applyNotModified(miss, fetch, scratch, &response, stored.?);
     }
-    if (try isForOneClient(miss, scratch, response.evaluated, &.{})) {
-        return pass(miss, scratch, &response, "unkeyed-header", true);
+    if (try isForOneClient(&miss.input, scratch, response.evaluated, &.{})) {
+        return pass(miss, scratch, &response, .unkeyed_header, true);
     }
-    if (head.status == 304) return pass(miss, scratch, &response, "client-precondition", false);
-    if (std.mem.eql(u8, miss.origin_request.method, "HEAD")) {
-        return applyHead(miss, scratch, &response, stored);
+    if (head.status == 304) return pass(miss, scratch, &response, .client_precondition, false);
+    if (std.mem.eql(u8, miss.origin.head.method, "HEAD")) {
+        return applyHead(miss, fetch, scratch, &response, stored);
     }
 
-    try slices.interpret(miss, scratch, &response);
-    var outcome = try evaluate(miss, scratch, &response);
+    try slices.interpret(
+        &miss.slices,
+        &miss.input,
+        &miss.cache,
+        &miss.origin,
+        fetch,
+        scratch,
+        &response,
+    );
+    var outcome = try evaluate(miss, fetch, scratch, &response);
     // Set-Cookie stays stripped only if other clients can be served from the response.
     if (response.unstripped != null and
         outcome == .store and
-        !isReusable(miss, &outcome.store.entry))
+        !isReusable(&miss.input, &outcome.store.entry))
     {
         response = try response.withCookies(scratch);
-        outcome = try evaluate(miss, scratch, &response);
+        outcome = try evaluate(miss, fetch, scratch, &response);
     }
     switch (outcome) {
         .store => |*decided| {
-            if (try image.convert(miss, scratch, &response, &decided.entry) and
-                !startBuffering(miss))
+            if (try convertImage(miss, fetch, scratch, &response, &decided.entry) and
+                !startBuffering(miss, fetch))
             {
-                try store(miss, scratch, &response, &decided.entry, decided.reason);
+                try store(miss, fetch, scratch, &response, &decided.entry, decided.reason);
             }
         },
-        .pass => |reason| try passUncacheable(miss, scratch, &response, reason.code()),
+        .pass => |reason| try passUncacheable(miss, fetch, scratch, &response, reason),
     }
 }
 
 /// Return the headers without those of the origin's hop, and with Via, Date and the site's own
 /// URLs.
-fn endToEndHeaders(miss: *Miss, scratch: *Scratch, received: Headers) Error!Headers {
-    const snapshot = miss.snapshot;
-    const origin_host = origin_request.routeOf(miss).origin_host;
+fn endToEndHeaders(miss: *Miss, fetch: *Fetch, scratch: *Scratch, received: Headers) Error!Headers {
+    const snapshot = miss.input.snapshot;
+    const origin_host = origin_request.routeOf(&miss.input).origin_host;
     return response_rules.receive(scratch, snapshot.site, snapshot.decision, received, .{
         .cdn_id = snapshot.settings.cdn_id,
-        .minor_version = miss.fetch.?.reading.head.minor_version,
-        .origin_url = miss.member.url,
+        .minor_version = fetch.reading.head.minor_version,
+        .origin_url = miss.origin.member.url,
         .origin_host = if (origin_host.len > 0) origin_host else null,
         .scheme = @tagName(snapshot.request.scheme),
         .authority = snapshot.request.authority.slice(),
@@ -126,32 +144,37 @@ fn endToEndHeaders(miss: *Miss, scratch: *Scratch, received: Headers) Error!Head
 
 fn applySiteRules(
     miss: *Miss,
+    fetch: *Fetch,
     scratch: *Scratch,
     received: Headers,
     stored: ?Headers,
 ) Error!Transformed {
-    const snapshot = miss.snapshot;
-    const head = &miss.fetch.?.reading.head;
+    const snapshot = miss.input.snapshot;
+    const head = &fetch.reading.head;
     const now_s: i64 = @intCast(miss.loop().wall_s);
-    const headers = try endToEndHeaders(miss, scratch, received);
-    return response_rules.transform(scratch, snapshot.site, snapshot.decision, miss.request, .{
-        .method = miss.origin_request.method,
+    const headers = try endToEndHeaders(miss, fetch, scratch, received);
+    const request = miss.input.request;
+    return response_rules.transform(scratch, snapshot.site, snapshot.decision, request, .{
+        .method = miss.origin.head.method,
         .path = std.mem.sliceTo(snapshot.request.target, '?'),
         .status = head.status,
         .headers = headers,
         .body_length = if (head.status == 204 or head.status == 304) 0 else head.content_length,
         .now_s = now_s,
         .stored = if (stored) |lines|
-            .{ .status = miss.stale.?.status(), .headers = lines }
+            .{ .status = miss.cache.stale.?.status(), .headers = lines }
         else
             null,
     });
 }
 
 /// Return the response as the caching rules take it.
-fn describe(miss: *const Miss, response: *const Transformed) caching_types.Response {
+fn describe(
+    miss: *const Miss,
+    fetch: *const Fetch,
+    response: *const Transformed,
+) caching_types.Response {
     const loop = miss.loop();
-    const fetch = miss.fetch.?;
     // Use whole elapsed seconds. Two readings of a seconds clock would add one across each tick.
     const elapsed_s = (loop.now_us -| fetch.started_us) / std.time.us_per_s;
     return .{
@@ -164,43 +187,72 @@ fn describe(miss: *const Miss, response: *const Transformed) caching_types.Respo
 
 fn evaluate(
     miss: *const Miss,
+    fetch: *const Fetch,
     scratch: *Scratch,
     response: *const Transformed,
 ) Error!evaluation.Outcome {
     return evaluation.evaluate(
         scratch,
-        miss.request.message,
-        describe(miss, response),
-        &miss.snapshot.settings.policy,
+        miss.input.request.message,
+        describe(miss, fetch, response),
+        &miss.input.snapshot.settings.policy,
     );
 }
 
-fn isReusable(miss: *const Miss, entry: *const evaluation.Entry) bool {
+fn isReusable(input: *const Input, entry: *const evaluation.Entry) bool {
     const usable_until_s = entry.freshness.expiresS() + entry.freshness.stale_while_revalidate_s;
-    return usable_until_s > miss.loop().wall_s;
+    return usable_until_s > input.loop().wall_s;
 }
 
 /// Whether the request has a header that may have affected the response, but does not select it.
 fn isForOneClient(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     response: Headers,
     stored_names: vary.Names,
 ) Error!bool {
-    if (miss.request.unkeyed.len == 0) return false;
+    if (input.request.unkeyed.len == 0) return false;
     const names = try vary.selectingNames(
         scratch,
         response,
-        miss.request.message.has_implicit_vary,
-        &miss.snapshot.settings.policy,
+        input.request.message.has_implicit_vary,
+        &input.snapshot.settings.policy,
     );
     const selecting = try http_headers.NameSet.init(scratch, &.{ names, stored_names });
-    return !http_headers.containsAll(selecting.names, miss.request.unkeyed);
+    return !http_headers.containsAll(selecting.names, input.request.unkeyed);
+}
+
+/// Turn a response that is about to be stored into the requested image variant. Returns false if
+/// that takes time. `storeOrPass` then runs again.
+fn convertImage(
+    miss: *Miss,
+    fetch: *Fetch,
+    scratch: *Scratch,
+    response: *Transformed,
+    entry: *evaluation.Entry,
+) Error!bool {
+    switch (try miss.image.convert(&miss.input, fetch, scratch, response, entry)) {
+        .done => return true,
+        .broken => try failure.respond(miss, scratch, fetch.cause()),
+        .receiving => miss.enter(.buffering),
+        .submitted => |query| {
+            miss.releaseOriginSlot();
+            try control_plane.awaitReply(miss, query.id, query.timeout_ms, onImageConverted);
+            miss.enter(.converting);
+        },
+    }
+    if (miss.cache.lock) |lock| lock.stopPromotions();
+    return false;
+}
+
+fn onImageConverted(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
+    miss.enter(.buffering);
+    try miss.image.takeReply(miss.input.arena.allocator(), reply);
+    try storeOrPass(miss, scratch);
 }
 
 /// Wait briefly for the rest of a small body. Returns false if there is no reason to.
-fn startBuffering(miss: *Miss) bool {
-    const fetch = miss.fetch.?;
+fn startBuffering(miss: *Miss, fetch: *Fetch) bool {
     if (miss.stage == .buffering or
         fetch.phase == .done or
         fetch.phase == .failed or
@@ -211,7 +263,7 @@ fn startBuffering(miss: *Miss) bool {
     if (miss.slices.layout != null or miss.loop().shared.buffer_budget.isUnderPressure()) {
         return false;
     }
-    miss.stage = .buffering;
+    miss.enter(.buffering);
     fetch.window = buffered_bytes_max + 1;
     fetch.setAlarm(buffer_timeout_ms);
     fetch.wake();
@@ -224,13 +276,13 @@ fn pass(
     miss: *Miss,
     scratch: *Scratch,
     response: *const Transformed,
-    reason: []const u8,
+    reason: Reason,
     is_hit_for_miss: bool,
 ) Error!void {
-    if (miss.is_background) return background.reject(miss);
-    if (try slices.tryRefetch(miss, scratch, response.headers)) return;
+    if (miss.input.is_background) return background.reject(miss);
+    if (try slices_serving.tryRefetch(miss, scratch, response.headers)) return;
     if (is_hit_for_miss) {
-        miss.loop().shared.cache_locks.rememberUncacheable(miss.lock_key, miss.loop().now_ms);
+        miss.loop().shared.cache_locks.rememberUncacheable(miss.cache.key, miss.loop().now_ms);
     }
     try passthrough.begin(miss, scratch, response, reason);
 }
@@ -238,63 +290,71 @@ fn pass(
 /// Forward a response that must not be stored, and delete the stored one if it supersedes that.
 fn passUncacheable(
     miss: *Miss,
+    fetch: *Fetch,
     scratch: *Scratch,
     response: *const Transformed,
-    reason: []const u8,
+    reason: Reason,
 ) Error!void {
-    const request = miss.request.message;
-    const is_particular = background.isAnonymous(miss) or request.headers.has("authorization") or
-        Lines.find(miss.origin_request.headers, "range") != null or
-        std.mem.eql(u8, reason, caching_types.Reason.request_no_store.code());
+    const request = miss.input.request.message;
+    const is_particular = background.isAnonymous(&miss.input) or
+        request.headers.has("authorization") or
+        Lines.find(miss.origin.head.headers, "range") != null or
+        reason == .request_no_store;
     const is_definite = !is_particular and
-        evaluation.describesResource(miss.fetch.?.reading.head.status, miss.forward == .request);
-    miss.from_peer.is_uncacheable = background.isAnonymous(miss);
-    if (is_definite and !request.isPersonal()) deleteStale(miss);
+        evaluation.describesResource(
+            fetch.reading.head.status,
+            miss.cache.forward == .request,
+        );
+    miss.input.from_peer.is_uncacheable = background.isAnonymous(&miss.input);
+    if (is_definite and !request.isPersonal()) deleteStale(&miss.input, &miss.cache);
     try pass(miss, scratch, response, reason, is_definite);
 }
 
-fn deleteStale(miss: *const Miss) void {
-    if (miss.stale) |stale| object_registration.delete(miss.loop().slab, stale.key()) catch {};
+fn deleteStale(input: *const Input, cache: *const CacheUse) void {
+    if (cache.stale) |stale| object_registration.delete(input.loop().slab, stale.key()) catch {};
 }
 
 fn store(
     miss: *Miss,
+    fetch: *Fetch,
     scratch: *Scratch,
     response: *const Transformed,
     entry: *const evaluation.Entry,
-    reason: caching_types.Reason,
+    reason: Reason,
 ) Error!void {
-    if (miss.store_refusal) |refusal| {
-        return pass(miss, scratch, response, refusal, std.mem.eql(u8, refusal, "too-large"));
+    if (miss.cache.store_refusal) |refusal| {
+        return pass(miss, scratch, response, refusal, refusal == .too_large);
     }
-    if (miss.fetch.?.phase == .failed) {
+    if (fetch.phase == .failed) {
         // The response was cacheable, so the waiting requests collapse again.
         miss.releaseLock(.retry_lookup);
-        if (miss.is_background) return miss.finish();
-        return pass(miss, scratch, response, "incomplete", false);
+        if (miss.input.is_background) return miss.finish();
+        return pass(miss, scratch, response, .incomplete, false);
     }
     const hint_lines = try hints.pageHeaders(
-        miss,
+        &miss.input,
         scratch,
-        miss.fetch.?.reading.head.status,
+        fetch.reading.head.status,
         entry,
     );
     var hinted = entry.*;
     hinted.headers = try entry.headers.extend(scratch, hint_lines);
-    var objects = try cache_entry.create(miss, scratch, describe(miss, response), &hinted);
-    if (objects.rejection) |rejection| return passUncacheable(miss, scratch, response, rejection);
+    var objects = try cache_entry.create(miss, scratch, describe(miss, fetch, response), &hinted);
+    if (objects.rejection) |rejection| {
+        return passUncacheable(miss, fetch, scratch, response, rejection);
+    }
     const is_sliced = miss.slices.layout != null;
     try miss.body.open(miss, if (is_sliced) .{ .replaced = "" } else response.body);
     if (response.body != .replaced and miss.slices.layout == null) {
         try miss.body.verifyDigest(miss, scratch);
     }
     objects.response.body_length = miss.body.length orelse abi_types.length_unknown;
-    if ((miss.body.length orelse 0) > miss.snapshot.settings.policy.object_bytes_max) {
-        return passUncacheable(miss, scratch, response, "too-large");
+    if ((miss.body.length orelse 0) > miss.input.snapshot.settings.policy.object_bytes_max) {
+        return passUncacheable(miss, fetch, scratch, response, .too_large);
     }
     const client_headers = try response.forClient(scratch);
     const hinted_headers = try client_headers.extend(scratch, hint_lines);
-    const file_headers = try slices.ofCompleteFile(miss, scratch, hinted_headers);
+    const file_headers = try slices.ofCompleteFile(&miss.slices, scratch, hinted_headers);
     const head = try client_response.headOfStored(
         miss,
         scratch,
@@ -302,7 +362,7 @@ fn store(
         file_headers,
         &objects.response,
     );
-    try cache_fill.begin(miss, &objects, null, head, reason.code());
+    try cache_fill.begin(miss, &objects, null, head, reason);
 }
 
 // ---------------------------------------------------------------- updates of a stored response
@@ -310,59 +370,68 @@ fn store(
 /// Serve the stale response after a 304 to its validators (RFC 9111 section 4.3.4).
 fn applyNotModified(
     miss: *Miss,
+    fetch: *Fetch,
     scratch: *Scratch,
     response: *const Transformed,
     stored: Headers,
 ) Error!void {
     const now_s: i64 = @intCast(miss.loop().wall_s);
-    const meta = try lookup.readMetadata(scratch, miss.stale.?);
+    const meta = try lookup.readMetadata(scratch, miss.cache.stale.?);
     const match = validation.mayUpdate(.of(stored, now_s), .of(response.evaluated, now_s));
-    const is_for_one = try isForOneClient(miss, scratch, response.evaluated, meta.vary_names);
-    if (!is_for_one and (match.is_allowed or miss.snapshot.settings.revalidates_on_other_etag)) {
-        return update(miss, scratch, response, stored, match.reason.code());
+    const is_for_one =
+        try isForOneClient(&miss.input, scratch, response.evaluated, meta.vary_names);
+    if (!is_for_one and
+        (match.is_allowed or miss.input.snapshot.settings.revalidates_on_other_etag))
+    {
+        return update(miss, fetch, scratch, response, stored, match.reason);
     }
     // The origin has confirmed the validators for this request, but its headers describe another
     // response.
-    if (miss.is_background) return background.reject(miss);
+    if (miss.input.is_background) return background.reject(miss);
     const own = try response.withCookies(scratch);
-    const head = try headOfRevalidated(miss, scratch, &own, stored, miss.stale.?.born(), false);
-    sendRevalidated(miss, head, if (is_for_one) "unkeyed-header" else match.reason.code());
+    const head =
+        try headOfRevalidated(miss, scratch, &own, stored, miss.cache.stale.?.born(), false);
+    sendRevalidated(miss, head, if (is_for_one) .unkeyed_header else match.reason);
 }
 
 /// Update or delete the stored response after a HEAD (RFC 9111 section 4.3.5). If there is none and
 /// the response is cacheable, a background GET stores it for the next client.
 fn applyHead(
     miss: *Miss,
+    fetch: *Fetch,
     scratch: *Scratch,
     response: *const Transformed,
     stored: ?Headers,
 ) Error!void {
-    const is_ok = miss.fetch.?.reading.head.status == 200;
-    const stale = miss.stale orelse {
-        const outcome = try evaluate(miss, scratch, response);
-        if (outcome == .store and is_ok and miss.wants_fill) _ = background.start(miss, .fill);
-        const reason = if (outcome == .store) "head-miss" else outcome.pass.code();
+    const is_ok = fetch.reading.head.status == 200;
+    const stale = miss.cache.stale orelse {
+        const outcome = try evaluate(miss, fetch, scratch, response);
+        if (outcome == .store and is_ok and miss.cache.wants_fill) {
+            _ = background.start(&miss.input, .fill);
+        }
+        const reason: Reason = if (outcome == .store) .head_miss else outcome.pass;
         return pass(miss, scratch, response, reason, false);
     };
-    if (!is_ok or stale.status() != 200) return pass(miss, scratch, response, "method", false);
+    if (!is_ok or stale.status() != 200) return pass(miss, scratch, response, .method, false);
     if (validation.matchesHead(stored.?, slices.completeLength(stale), response.evaluated)) {
-        return update(miss, scratch, response, stored.?, "head");
+        return update(miss, fetch, scratch, response, stored.?, .head);
     }
-    if (!miss.request.message.isPersonal()) deleteStale(miss);
-    try pass(miss, scratch, response, "head-mismatch", false);
+    if (!miss.input.request.message.isPersonal()) deleteStale(&miss.input, &miss.cache);
+    try pass(miss, scratch, response, .head_mismatch, false);
 }
 
 /// Update the headers and the lifetime of the stale response, and serve it (RFC 9111 section 3.2).
 fn update(
     miss: *Miss,
+    fetch: *Fetch,
     scratch: *Scratch,
     response: *const Transformed,
     stored: Headers,
-    reason: []const u8,
+    reason: Reason,
 ) Error!void {
-    const stale = miss.stale.?;
+    const stale = miss.cache.stale.?;
     const slab = miss.loop().slab;
-    const described = describe(miss, response);
+    const described = describe(miss, fetch, response);
     const meta = try lookup.readMetadata(scratch, stale);
     const previous = evaluation.Stored{
         .status = stale.status(),
@@ -372,16 +441,18 @@ fn update(
     };
     const updated = try evaluation.evaluateUpdate(
         scratch,
-        miss.request.message,
+        miss.input.request.message,
         previous,
         described,
-        &miss.snapshot.settings.policy,
+        &miss.input.snapshot.settings.policy,
     );
     const is_storable = updated.storability.is_allowed;
-    if (response.unstripped != null and !(is_storable and isReusable(miss, &updated.entry))) {
-        return update(miss, scratch, &try response.withCookies(scratch), stored, reason);
+    if (response.unstripped != null and
+        !(is_storable and isReusable(&miss.input, &updated.entry)))
+    {
+        return update(miss, fetch, scratch, &try response.withCookies(scratch), stored, reason);
     }
-    if (!is_storable and miss.is_background) return background.reject(miss);
+    if (!is_storable and miss.input.is_background) return background.reject(miss);
     // An update describes the stored response itself, whichever client it is sent to. With a new
     // name in Vary, the response moves to another key.
     const is_superseded = if (is_storable)
@@ -390,13 +461,14 @@ fn update(
         .request_no_store, .cookie_without_freshness => false,
         // Only if the origin has withdrawn its permission to share the response.
         .authorization => !updated.entry.audience.allows_authorized and
-            !background.isAnonymous(miss),
-        else => !background.isAnonymous(miss),
+            !background.isAnonymous(&miss.input),
+        else => !background.isAnonymous(&miss.input),
     };
-    if (is_superseded and miss.store_attempts == 0) deleteStale(miss);
+    if (is_superseded and miss.cache.store_attempts == 0) deleteStale(&miss.input, &miss.cache);
 
     const objects, const is_head_changed = try cache_entry.update(
-        miss,
+        &miss.input,
+        &miss.cache,
         scratch,
         described,
         &updated.entry,
@@ -406,8 +478,8 @@ fn update(
     const spec = &objects.response;
     const headers = updated.entry.headers;
     const head = try headOfRevalidated(miss, scratch, response, headers, spec.born, is_storable);
-    if (!is_storable) return sendRevalidated(miss, head, updated.storability.reason.code());
-    const condition = cache_fill.noPurgeOfStale(miss);
+    if (!is_storable) return sendRevalidated(miss, head, updated.storability.reason);
+    const condition = cache_fill.noPurgeOfStale(&miss.input, &miss.cache);
     if (!is_head_changed) {
         _ = object_registration.refreshUnless(
             slab,
@@ -418,10 +490,10 @@ fn update(
             spec.stale_while_revalidate,
             spec.stale_if_error,
         );
-    } else if (miss.store_refusal == null and condition.holds(slab, stale)) {
+    } else if (miss.cache.store_refusal == null and condition.holds(slab, stale)) {
         return cache_fill.begin(miss, &objects, stale, head, reason);
     }
-    sendRevalidated(miss, head, miss.store_refusal orelse reason);
+    sendRevalidated(miss, head, miss.cache.store_refusal orelse reason);
 }
 
 /// Create the head for the body of the stale response. Only this client gets the cookies that the
@@ -434,7 +506,7 @@ fn headOfRevalidated(
     born_s: u32,
     is_stored: bool,
 ) Error!*Command {
-    const stale = miss.stale.?;
+    const stale = miss.cache.stale.?;
     const cookies = (try response.headers.only(scratch, .{set_cookie})).lines;
     const headers = if (cookies.len == 0)
         stored
@@ -448,9 +520,9 @@ fn headOfRevalidated(
     }, if (is_stored) "; stored" else "");
 }
 
-fn sendRevalidated(miss: *Miss, head: *Command, reason: []const u8) void {
-    miss.loop().slab.markRevalidated(miss.stale.?);
-    client_response.sendStored(miss, head, miss.stale.?, reason);
+fn sendRevalidated(miss: *Miss, head: *Command, reason: Reason) void {
+    miss.loop().slab.markRevalidated(miss.cache.stale.?);
+    client_response.sendStored(miss, head, miss.cache.stale.?, reason);
     miss.finishUnlessSliced();
 }
 
@@ -458,47 +530,52 @@ fn sendRevalidated(miss: *Miss, head: *Command, reason: []const u8) void {
 
 /// Forward the response once what it invalidates is gone. The response to a POST may also be
 /// stored.
-fn invalidateAndPass(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!void {
-    const outcome = try evaluatePost(miss, scratch, response);
-    if (!miss.invalidation.has_started) {
+fn invalidateAndPass(
+    miss: *Miss,
+    fetch: *Fetch,
+    scratch: *Scratch,
+    response: *const Transformed,
+) Error!void {
+    const outcome = try evaluatePost(miss, fetch, scratch, response);
+    if (!miss.cache.has_invalidated) {
         const loop = miss.loop();
         const history = &loop.shared.purge_history;
         try invalidation.start(miss, scratch, response.evaluated);
         if (outcome == .store and
-            !history.matchesKey(loop.slab, miss.primaryKey(), miss.purge_sequence))
+            !history.matchesKey(loop.slab, miss.input.primaryKey(), miss.cache.purge_sequence))
         {
-            const hash = loop.slab.hashKey(miss.primaryKey()).lo;
-            miss.lock_key = .{ .url = hash, .collapse = hash };
-            loop.shared.cache_locks.beginFetch(miss.lock_key);
-            miss.uses_cache = true;
+            const hash = loop.slab.hashKey(miss.input.primaryKey()).lo;
+            miss.cache.setKey(.{ .url = hash, .collapse = hash });
+            miss.cache.begin(loop);
         }
     }
-    if (miss.invalidation.pending != null) return;
-    if (miss.uses_cache and outcome == .store) {
-        return store(miss, scratch, response, &outcome.store.entry, outcome.store.reason);
+    if (miss.stage == .invalidating) return;
+    if (miss.cache.is_used and outcome == .store) {
+        return store(miss, fetch, scratch, response, &outcome.store.entry, outcome.store.reason);
     }
-    try passthrough.begin(miss, scratch, response, miss.reason);
+    try passthrough.begin(miss, scratch, response, miss.cache.reason);
 }
 
 /// Decide whether the response to a POST is stored as if it were the response to a GET.
 fn evaluatePost(
     miss: *Miss,
+    fetch: *Fetch,
     scratch: *Scratch,
     response: *const Transformed,
 ) Error!evaluation.Outcome {
     const passed = evaluation.Outcome{ .pass = .method };
-    const status = miss.fetch.?.reading.head.status;
-    if (miss.forward != .method) return passed;
+    const status = fetch.reading.head.status;
+    if (miss.cache.forward != .method) return passed;
     const represents_target = try caching_invalidation.representsTarget(
         scratch,
-        miss.request.method,
-        miss.primaryKey(),
+        miss.input.request.method,
+        miss.input.primaryKey(),
         status,
         response.evaluated,
     );
     if (!represents_target) return passed;
     // A GET with these headers would have another key, or would not send them to the origin.
-    const request = &miss.snapshot.request;
+    const request = &miss.input.snapshot.request;
     if (request.hasNamed("x-requested-with") or
         implicit_vary.hasImplicitVary(request, implicit_vary.SiteFlag.any_type))
     {
@@ -507,8 +584,8 @@ fn evaluatePost(
     for (request.head.headers) |header| {
         if (header_classes.isKeptIfUncached(header.name(request.head.bytes))) return passed;
     }
-    if (try isForOneClient(miss, scratch, response.evaluated, &.{})) return passed;
-    const outcome = try evaluate(miss, scratch, response);
+    if (try isForOneClient(&miss.input, scratch, response.evaluated, &.{})) return passed;
+    const outcome = try evaluate(miss, fetch, scratch, response);
     if (outcome == .pass or !outcome.store.entry.freshness.is_explicit) return passed;
     for (outcome.store.entry.vary_names) |name| {
         if (content_headers.has(name)) return passed;

@@ -10,6 +10,7 @@ const long_lived = @import("long_lived.zig");
 const report = @import("report.zig");
 const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Transformed = @import("../rules/origin/response_rules.zig").Transformed;
@@ -26,7 +27,7 @@ pub fn begin(
     miss: *Miss,
     scratch: *Scratch,
     transformed: *const Transformed,
-    reason: []const u8,
+    reason: Reason,
 ) Error!void {
     const fetch = miss.fetch.?;
     const origin_head = &fetch.reading.head;
@@ -35,8 +36,8 @@ pub fn begin(
     else
         transformed.*;
     // A collapsed fetch omits the client's preconditions, so its entity tags are compared here.
-    const request = miss.request.message.headers;
-    const is_not_modified = miss.may_collapse and
+    const request = miss.input.request.message.headers;
+    const is_not_modified = miss.cache.may_collapse and
         origin_head.status == 200 and
         request.has("if-none-match") and
         validation.isNotModified(request, .of(response.headers, 0), 0);
@@ -44,18 +45,18 @@ pub fn begin(
     var headers = try response.forClient(scratch);
     if (is_not_modified) headers = try validation.notModifiedHeaders(scratch, headers);
     const has_content = status != 204 and status != 304;
-    const has_body = has_content and miss.snapshot.request.method != .head;
+    const has_body = has_content and miss.input.snapshot.request.method != .head;
     const is_live = has_body and
         fetch.phase == .exchanging and
         miss.hasClient() and
         content_type.isLiveStream(response.headers);
     if (is_live and !long_lived.admitStream(miss)) return failure.respond(miss, scratch, .busy);
     if (has_body) try miss.body.open(miss, response.body);
-    const detail = if (miss.forward == .method)
+    const detail = if (miss.cache.forward == .method)
         ""
     else
-        try scratch.concat(&.{ "; detail=", reason });
-    const outcome: client_response.Outcome = if (miss.uses_cache) .MISS else .BYPASS;
+        try scratch.concat(&.{ "; detail=", report.codeOf(miss, reason) });
+    const outcome: client_response.Outcome = if (miss.cache.is_used) .MISS else .BYPASS;
     const command = try client_response.head(miss, scratch, outcome, status, headers, detail);
     const length: ?u64 = switch (response.body) {
         .unchanged => origin_head.content_length,
@@ -65,7 +66,7 @@ pub fn begin(
     if (has_content) command.response.length = length orelse abi_types.length_unknown;
     report.recordResponse(miss, command, reason);
     miss.releaseLock(.fetch_separately);
-    miss.stopUsingCache();
+    miss.cache.end(miss.loop());
 
     const complete = if (has_body) miss.body.complete else "";
     if (complete) |body| {
@@ -79,7 +80,7 @@ pub fn begin(
         miss.execute(command);
         return if (!is_inline) write(miss, body, true);
     }
-    miss.stage = .passing;
+    miss.enter(.passing);
     if (is_live) miss.releaseOriginSlot();
     fetch.openWindow();
     fetch.alarm_ms = upstream_fetch.never;
@@ -92,18 +93,18 @@ pub fn begin(
 
 /// Whether a complete body can be sent in the same command as its head.
 fn fitsInline(miss: *Miss, body: []const u8) bool {
-    return miss.hasClient() and
-        body.len <= inline_bytes_max and
-        Socket.of(miss.exchange.?.link) != null;
+    const exchange = miss.client() orelse return false;
+    return body.len <= inline_bytes_max and
+        Socket.of(exchange.link) != null;
 }
 
 /// Continue after more body bytes, the end of the body or a timer.
 pub fn advance(miss: *Miss) void {
-    if (!miss.hasClient()) return;
+    const exchange = miss.client() orelse return;
     const fetch = miss.fetch.?;
     const body = &miss.body;
     // After an aborted fill, the client first gets the bytes that were stored.
-    if (miss.exchange.?.source.kind != .object) {
+    if (exchange.source.kind != .object) {
         body.read(miss);
         fetch.unforwarded_bytes += body.output.items.len;
         if (body.output.items.len > 0 or body.state == .ended) {
@@ -147,7 +148,7 @@ pub fn onWritable(miss: *Miss) void {
 
 fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
     const command = miss.command(if (bytes.len > 0) .write else .finish, bytes) catch {
-        return closeClient(miss);
+        return miss.abortResponse();
     };
     command.is_last = is_last;
     miss.execute(command);
@@ -156,10 +157,5 @@ fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
 /// Finish the miss, and abort its response.
 pub fn abort(miss: *Miss) void {
     miss.finish();
-    closeClient(miss);
-}
-
-/// Abort the response, so that the client does not mistake a partial body for a complete one.
-fn closeClient(miss: *Miss) void {
-    miss.execute(miss.command(.abort, "") catch @panic("out of memory aborting a response"));
+    miss.abortResponse();
 }

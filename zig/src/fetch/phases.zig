@@ -3,7 +3,6 @@
 //! This directory contains no caching rules and no site rules. It calls those in http/caching and
 //! rules/origin.
 
-const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
 const adaptive_ttl = @import("learning/adaptive_ttl.zig");
@@ -22,11 +21,12 @@ const failure = @import("failure.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
-const slices = @import("slices/slices.zig");
 const routing = @import("routing.zig");
 const peers_request = @import("peers/request.zig");
 const peers_serving = @import("peers/serving.zig");
 const Context = fetch_miss.Context;
+const slices_serving = @import("slices/serving.zig");
+const sys = @import("../sys.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = fetch_miss.Error;
 const Miss = fetch_miss.Miss;
@@ -38,36 +38,38 @@ const timers_per_iteration_max = 64;
 
 /// Do as much as the miss can without waiting.
 fn runPhase(miss: *Miss) Error!void {
-    var scratch = miss.context.scratch();
+    var scratch = miss.input.context.scratch();
     try upload.send(miss, &scratch);
     switch (miss.stage) {
-        .preparing => try checkRequest(miss, &scratch),
+        .routing => if (try routing.route(miss, &scratch)) try checkRequest(miss, &scratch),
+        .waiting => if (!collapsing.keepsWaiting(miss)) try checkRequest(miss, &scratch),
+        .looking_up => try checkRequest(miss, &scratch),
         .peering => try peers_request.advance(miss, &scratch),
         .fetching, .buffering => try receiveResponse(miss, &scratch),
-        .filling => try miss.fill.?.advance(),
+        .filling => |fill| try fill.advance(),
         .passing => passthrough.advance(miss),
         .slicing => try miss.slices.transfer.?.advance(),
+        // The end of a job or a reply from Python continues these.
+        .verifying, .invalidating, .queued, .converting => {},
         .tunneling, .finished => {},
     }
 }
 
 /// Reject or suspend a request that cannot proceed, or else look it up. Runs again after each wait.
 fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
-    if (!try routing.route(miss, scratch)) return;
-    if (peers_serving.disagrees(miss)) return peers_serving.decline(miss);
+    if (peers_serving.disagrees(&miss.input)) return peers_serving.decline(miss);
     if (!try upload.buffer(miss)) return;
     if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, scratch);
-    if (collapsing.keepsWaiting(miss)) return;
     try lookUpCache(miss, scratch);
 }
 
 /// Serve a stored response, wait for the fetch of another request, or start a fetch.
 fn lookUpCache(miss: *Miss, scratch: *Scratch) Error!void {
-    try origin_request.prepare(miss, scratch);
-    if (slices.tryResumeHit(miss)) return;
+    try origin_request.prepare(&miss.input, scratch);
+    if (slices_serving.tryResumeHit(miss)) return;
     const plan = try lookup.plan(miss, scratch);
     if (plan != .handled and !try client_limit.tryEnter(miss)) {
-        return failure.reject(miss, scratch, 429, "rate-limited");
+        return failure.reject(miss, scratch, .rate_limited);
     }
     switch (plan) {
         .handled, .wait => {},
@@ -78,8 +80,9 @@ fn lookUpCache(miss: *Miss, scratch: *Scratch) Error!void {
 
 /// Send the request to a peer, or to the origin if no peer is suitable.
 fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
-    miss.request.message.requests_per_s = try adaptive_ttl.findRequestRate(miss, scratch);
-    try staleness_budget.beginFetch(miss, scratch);
+    miss.input.request.message.requests_per_s =
+        try adaptive_ttl.findRequestRate(&miss.input, &miss.cache, scratch);
+    try staleness_budget.beginFetch(&miss.staleness, &miss.input, &miss.cache, scratch);
     try hints.sendEarlyHints(miss, scratch);
     try peers_request.begin(miss, scratch);
 }
@@ -93,14 +96,14 @@ fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
     admission.recordHead(miss);
     if (miss.slices.transfer) |transfer| _ = try transfer.send();
     try client_response.sendInterim(miss, scratch);
-    if (origin_request.hasFailed(miss)) return origin_request.retry(miss, scratch);
-    if (miss.fetch.?.hasHead() and try failure.tryReplaceError(miss, scratch)) return;
+    if (origin_request.hasFailed(&miss.origin, fetch)) return origin_request.retry(miss, scratch);
+    if (fetch.hasHead() and try failure.tryReplaceError(miss, scratch)) return;
     if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, scratch);
 }
 
 /// Run the current phase. The miss may be freed.
 pub fn advance(miss: *Miss) void {
-    if (isClosing(miss)) return;
+    if (isClosing(miss) or miss.isInThreadPool()) return;
     if (miss.query) |*query| {
         query.has_deferred_work = true;
         return;
@@ -173,7 +176,7 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
             if (!miss.isStoring()) {
-                if (miss.has_lock) collapsing.orphan(miss) else miss.finish();
+                if (miss.cache.lock != null) collapsing.orphan(miss) else miss.finish();
             }
             miss.exchange = null;
             if (miss.stage == .slicing) advance(miss) else miss.destroyIfDone();
@@ -188,7 +191,7 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
 /// Resume waiting requests and do a bounded amount of compression. Call once per iteration.
 pub fn runQueues(context: *Context) void {
     collapsing.wakeWaiters(context);
-    slices.resumeWaiting(context);
+    slices_serving.resumeWaiting(context);
     runTimers(context);
     for (0..compression_steps_max) |_| {
         const miss = Miss.firstIn(&context.compressing) orelse break;
@@ -215,7 +218,7 @@ pub fn sleepMs(context: *const Context) ?u64 {
 
 /// Abort the misses without a client. All clients are closed, and the thread pool is idle.
 pub fn closeAll(context: *Context) void {
-    defer context.queries.clearAndFree(std.heap.c_allocator);
+    defer context.queries.clearAndFree(sys.allocator);
     processEvents(context);
     while (context.all.first) |node| {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));

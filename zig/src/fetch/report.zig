@@ -8,11 +8,14 @@ const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const control_plane = @import("control_plane.zig");
 const tracing = @import("tracing.zig");
+const sys = @import("../sys.zig");
 const Command = @import("../shared/python_command.zig").Command;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Text = @import("../proxy/head_writer.zig").Text;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 /// A thread sends one report per interval, with bursts of `burst_count`.
 pub const Rate = struct {
@@ -55,61 +58,66 @@ pub const Samplers = struct {
 };
 
 /// Record that `command` is about to be sent, with a cached, a synthetic or a peer's response.
-pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
-    if (miss.isForPeer() or miss.is_background) return;
-    tracing.recordResponse(miss, &command.response, reason);
-    const weight = miss.context.samplers.local_responses.sample(miss.loop().now_ms);
-    if (weight > 0 or isLogged(miss)) {
+pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason) void {
+    if (miss.input.isForPeer() or miss.input.is_background) return;
+    tracing.recordResponse(miss, &command.response, codeOf(miss, reason));
+    const weight = miss.input.context.samplers.local_responses.sample(miss.loop().now_ms);
+    if (weight > 0 or isLogged(&miss.input)) {
         send(
-            miss,
+            &miss.input,
             "response",
             &.{ weight, command.response.status, command.response.outcome },
-            &.{reason},
+            &.{codeOf(miss, reason)},
         );
     }
 }
 
 /// Record that there is no usable response. `status` is that of an error that a stale response
 /// replaces, or 0. upstream/origin_set.zig counts the failed attempts.
-pub fn recordFailure(miss: *Miss, reason: []const u8, status: u16) void {
+pub fn recordFailure(miss: *Miss, reason: Reason, status: u16) void {
     // A request that has only waited for another one has no failure of its own.
-    if (miss.attempts == null) return;
+    const attempts = &(miss.origin.attempts orelse return);
     if (miss.fetch) |fetch| {
-        if (fetch.hasHead() and !fetch.isRefused()) miss.attempts.?.succeed(miss.loop().now_ms);
+        if (fetch.hasHead() and !fetch.isRefused()) attempts.succeed(miss.loop().now_ms);
     }
-    const weight = miss.context.samplers.failures.sample(miss.loop().now_ms);
+    const weight = miss.input.context.samplers.failures.sample(miss.loop().now_ms);
     if (weight > 0) {
         send(
-            miss,
+            &miss.input,
             "fetch-failed",
-            &.{ weight, @intFromPtr(miss.attempts.?.set), miss.attempts.?.index, status },
-            &.{reason},
+            &.{ weight, @intFromPtr(attempts.set), attempts.index, status },
+            &.{reason.code()},
         );
     }
 }
 
 /// Record that the origin has responded. Idempotent.
 pub fn endAttempt(miss: *Miss) void {
-    const attempts = &(miss.attempts orelse return);
+    const attempts = &(miss.origin.attempts orelse return);
     if (miss.fetch.?.isRefused()) attempts.cancel() else attempts.succeed(miss.loop().now_ms);
     countClientResponse(miss);
 }
 
 /// Count a client request once, however many fetches it needs.
 pub fn countClientResponse(miss: *Miss) void {
-    if (miss.is_background or miss.isForPeer() or miss.counted.response) return;
+    if (miss.input.is_background or miss.input.isForPeer() or miss.counted.response) return;
     miss.counted.response = true;
     abi_types.bump(&miss.fetch.?.stats().client_responses, 1);
 }
 
+/// Return the text of a reason for Cache-Status and the access log. It lives as long as the miss.
+pub fn codeOf(miss: *const Miss, reason: Reason) []const u8 {
+    return if (reason == .peer) miss.peer.name else reason.code();
+}
+
 /// Whether the access log needs the request's reason code.
-fn isLogged(miss: *const Miss) bool {
-    return miss.event.event.serial != abi_types.serial_unlogged;
+fn isLogged(input: *const Input) bool {
+    return input.event.event.serial != abi_types.serial_unlogged;
 }
 
 /// Send a notification that Python reads with a `PackedReader`.
 pub fn send(
-    miss: *const Miss,
+    input: *const Input,
     topic: []const u8,
     numbers: []const u64,
     texts: []const []const u8,
@@ -120,21 +128,21 @@ pub fn send(
     defer allocator.free(payload.out);
     for (numbers) |number| payload.putWide(number) catch unreachable;
     for (texts) |text| payload.putText(text) catch unreachable;
-    control_plane.notify(miss, topic, payload.out);
+    control_plane.notify(input, topic, payload.out);
 }
 
 /// Record that the origin has responded and `command` is about to be sent. `reason` says why the
 /// response is or is not stored.
-pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) void {
+pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void {
     if (miss.peer.source != null) return recordLocalResponse(miss, command, reason);
     endAttempt(miss);
-    const traced_reason = if (command.object != null) miss.reason else reason;
-    tracing.recordResponse(miss, &command.response, traced_reason);
-    const weight = miss.context.samplers.fetches.sample(miss.loop().now_ms);
-    if (weight == 0 and !isLogged(miss)) return;
+    const traced_reason = if (command.object != null) miss.cache.reason else reason;
+    tracing.recordResponse(miss, &command.response, traced_reason.code());
+    const weight = miss.input.context.samplers.fetches.sample(miss.loop().now_ms);
+    if (weight == 0 and !isLogged(&miss.input)) return;
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
-    send(miss, "fetch", &.{
+    send(&miss.input, "fetch", &.{
         @intFromPtr(fetch.origin),
         weight,
         fetch.first_byte_us,
@@ -142,10 +150,10 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: []const u8) 
         command.response.status,
         command.response.outcome,
         @intFromBool(command.object != null),
-        @intFromBool(miss.is_background),
+        @intFromBool(miss.input.is_background),
         @intFromBool(miss.admission.is_granted),
         @intFromBool(miss.admission.was_queued),
-    }, &.{ miss.reason, reason, head.lines });
+    }, &.{ miss.cache.reason.code(), reason.code(), head.lines });
 }
 
 /// Record that a body has failed after its response had started, or that the fill for `primary_key`
@@ -154,8 +162,8 @@ pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
     tracing.endStore(miss, false);
     const fetch = miss.fetch.?;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
-    if (control_plane.isResponsive(miss)) {
-        miss.notifyPython(.{
+    if (control_plane.isResponsive(&miss.input)) {
+        miss.input.notifyPython(.{
             .fetch_event = .body_aborted,
             .payload = primary_key,
             .data = failure,

@@ -10,6 +10,7 @@ const origin_request = @import("origin_request.zig");
 const tracing = @import("tracing.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Error = @import("miss.zig").Error;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -18,38 +19,36 @@ const open_timeout_ms = 60_000;
 const open_queries_max = 8;
 const allow = "Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n";
 
-pub const State = struct { is_done: bool = false, open_query_count: u8 = 0 };
-
 /// Return whether the miss may go on. If not, it has finished or continues in a later step.
 pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
-    if (miss.routing.is_done or miss.is_background) return true;
-    if (!miss.snapshot.has_settings) {
-        miss.routing.open_query_count += 1;
+    if (!miss.input.snapshot.has_settings) {
+        miss.stage.routing.query_count += 1;
         try control_plane.query(miss, "open-site", "", open_timeout_ms, onSiteOpened);
         return false;
     }
-    miss.routing.is_done = true;
-    const request = &miss.snapshot.request;
+    miss.enter(.looking_up);
+    if (miss.input.is_background) return true;
+    const request = &miss.input.snapshot.request;
     const method = request.head.method;
-    const headers = try origin_request.clientHeaders(miss, scratch);
+    const headers = try origin_request.clientHeaders(&miss.input, scratch);
     try tracing.begin(miss, headers);
-    warnOfUntrustedProxy(miss);
+    warnOfUntrustedProxy(&miss.input);
 
     if (std.mem.eql(u8, method, "CONNECT") or std.mem.eql(u8, method, "TRACE")) {
         // CONNECT would make this an open proxy, and TRACE would reveal internal headers.
         try failure.send(miss, scratch, .{
             .status = 405,
-            .reason = "method",
+            .reason = .method,
             .text = "Method not allowed",
             .proxy_error = "http_request_denied",
             .lines = allow,
         });
-    } else if (forwarding.isLoop(headers, miss.snapshot.settings.cdn_id)) {
+    } else if (forwarding.isLoop(headers, miss.input.snapshot.settings.cdn_id)) {
         const text =
             "Forwarding loop detected; check that the origin does not point back to this node";
         try failure.send(miss, scratch, .{
             .status = 508,
-            .reason = "loop",
+            .reason = .loop,
             .text = text,
             .proxy_error = "proxy_loop_detected",
         });
@@ -57,7 +56,7 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
         // The request is addressed to this node (RFC 9110 section 7.6.2).
         try failure.send(miss, scratch, .{
             .status = 204,
-            .reason = "method",
+            .reason = .method,
             .text = "",
             .lines = allow,
         });
@@ -68,40 +67,40 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
 }
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.
-fn warnOfUntrustedProxy(miss: *const Miss) void {
+fn warnOfUntrustedProxy(input: *const Input) void {
     const kept_flags = abi_types.EventFlag.peer_loopback | abi_types.EventFlag.relayed;
-    const flags = miss.event.event.flags & kept_flags;
+    const flags = input.event.event.flags & kept_flags;
     if (flags != abi_types.EventFlag.peer_loopback or
-        miss.context.has_warned_of_proxy or
-        !miss.snapshot.request.hasNamed("x-forwarded-proto"))
+        input.context.has_warned_of_proxy or
+        !input.snapshot.request.hasNamed("x-forwarded-proto"))
     {
         return;
     }
-    miss.context.has_warned_of_proxy = true;
-    control_plane.notifyAlways(miss, "untrusted-proxy", "");
+    input.context.has_warned_of_proxy = true;
+    control_plane.notifyAlways(input, "untrusted-proxy", "");
 }
 
 // ---------------------------------------------------------------- sites that are not open yet
 
 fn onSiteOpened(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
-    if (!tryAdoptSettings(miss)) {
-        const is_usable = try moveToCurrentTable(miss);
-        const may_retry = reply != null and miss.routing.open_query_count < open_queries_max;
-        if (!is_usable or !(tryAdoptSettings(miss) or may_retry)) {
+    if (!tryAdoptSettings(&miss.input)) {
+        const is_usable = try moveToCurrentTable(&miss.input);
+        const may_retry = reply != null and miss.stage.routing.query_count < open_queries_max;
+        if (!is_usable or !(tryAdoptSettings(&miss.input) or may_retry)) {
             return failure.send(miss, scratch, .{
                 .status = 503,
-                .reason = "site-unavailable",
+                .reason = .site_unavailable,
                 .text = "The configuration of this site is being loaded; try again later",
                 .lines = "Retry-After: 1\r\n",
             });
         }
     }
     // The thread loads the newest table in its next iteration.
-    miss.setTimer(if (miss.snapshot.has_settings) 0 else 1);
+    miss.setTimer(if (miss.input.snapshot.has_settings) 0 else 1);
 }
 
-fn tryAdoptSettings(miss: *Miss) bool {
-    const snapshot = miss.snapshot;
+fn tryAdoptSettings(input: *const Input) bool {
+    const snapshot = input.snapshot;
     const routed_site = snapshot.table.findHost(snapshot.request.authority.slice());
     snapshot.settings = routed_site.fetch_settings.load(.acquire) orelse return false;
     snapshot.has_settings = true;
@@ -110,18 +109,18 @@ fn tryAdoptSettings(miss: *Miss) bool {
 
 /// Apply the current rules, because a table that a reload has replaced gets no more settings.
 /// Returns false if they reject the request or give it another cache key.
-fn moveToCurrentTable(miss: *Miss) error{OutOfMemory}!bool {
-    const loop = miss.loop();
-    const snapshot = miss.snapshot;
+fn moveToCurrentTable(input: *const Input) error{OutOfMemory}!bool {
+    const loop = input.loop();
+    const snapshot = input.snapshot;
     const request = &snapshot.request;
     if (snapshot.table == loop.sites) return true;
     const site = loop.sites.find(request.authority.slice());
     request.has_session_cookie = request.has(.cookie) and !site.cookies.areAllOf(request);
-    const key = miss.primaryKey();
+    const key = input.primaryKey();
     if (!std.mem.eql(u8, key, site.writeKey(request, &loop.key) orelse return false)) return false;
     const address = Address{
-        .family = miss.event.event.client_family,
-        .bytes = miss.event.event.client_address,
+        .family = input.event.event.client_family,
+        .bytes = input.event.event.client_address,
     };
     loop.evaluation.evaluate(
         site.rules,
@@ -131,7 +130,7 @@ fn moveToCurrentTable(miss: *Miss) error{OutOfMemory}!bool {
             .address = &address,
             .limiter = null,
             .now_s = loop.wall_s,
-            .skipped_tags = miss.from_peer.skippedTags(),
+            .skipped_tags = input.from_peer.skippedTags(),
         },
         &loop.rule_scratch,
     ) catch return false;

@@ -33,7 +33,7 @@ pub const Trace = struct {
 
 /// Start to trace the request if its `traceparent` says so, or else by random sampling.
 pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
-    const every = miss.snapshot.settings.trace_every orelse return;
+    const every = miss.input.snapshot.settings.trace_every orelse return;
     const parent = trace_context.findParent(headers);
     const is_skipped = if (parent) |span| !span.is_sampled else every == 0;
     if (is_skipped) return;
@@ -43,7 +43,7 @@ pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
     {
         return;
     }
-    const trace = try miss.arena.allocator().create(Trace);
+    const trace = try miss.input.arena.allocator().create(Trace);
     trace.* = .{
         .id = if (parent) |span| span.trace_id[0..32].* else std.fmt.bytesToHex(random.id, .lower),
         .parent_id = if (parent) |span| span.span_id else "",
@@ -58,7 +58,7 @@ pub fn begin(miss: *Miss, headers: Headers) error{OutOfMemory}!void {
 pub fn beginAttempt(miss: *Miss) error{OutOfMemory}![]const u8 {
     const trace = miss.trace orelse return "";
     trace.attempt = trace.startSpan(miss);
-    return std.mem.concat(miss.arena.allocator(), u8, &.{
+    return std.mem.concat(miss.input.arena.allocator(), u8, &.{
         "traceparent: 00-",
         &trace.id,
         "-",
@@ -84,15 +84,15 @@ pub fn endAttempt(miss: *const Miss) void {
             "",
         );
     }
-    const error_code = if (fetch.phase == .failed) fetch.cause().code else "cancelled";
+    const error_code = if (fetch.phase == .failed) fetch.cause().reason.code() else "cancelled";
     send(miss, "upstream", span, null, .{ origin, 0 }, error_code);
 }
 
-pub fn recordResponse(miss: *Miss, response: *const abi_types.Response, reason: []const u8) void {
+pub fn recordResponse(miss: *Miss, response: *const abi_types.Response, code: []const u8) void {
     const trace = miss.trace orelse return;
     trace.status, trace.outcome = .{ response.status, response.outcome };
-    trace.reason = miss.arena.allocator().dupe(u8, reason) catch "";
-    if (miss.fill != null) trace.store = trace.startSpan(miss);
+    trace.reason = code;
+    if (miss.stage == .filling) trace.store = trace.startSpan(miss);
 }
 
 pub fn endStore(miss: *const Miss, is_stored: bool) void {
@@ -120,7 +120,7 @@ fn send(
     else
         &trace.request.id;
     report.send(
-        miss,
+        &miss.input,
         "span",
         &.{ span.started_us, ended_us orelse miss.loop().wallUs(), numbers[0], numbers[1] },
         &.{ kind, &trace.id, parent_id, &span.id, text },

@@ -17,15 +17,17 @@ const proxy_exchange = @import("../proxy/exchange.zig");
 const failure = @import("failure.zig");
 const passthrough = @import("passthrough.zig");
 const phases = @import("phases.zig");
+const sys = @import("../sys.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = @import("miss.zig").Error;
+const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Request = @import("../http/request_semantics.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Spill = @import("../upstream/spill.zig").Spill;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 const window_bytes = proxy_exchange.upload_window_bytes;
 
 /// Buffered bytes beyond these go to disk. Nearly every form and API call is smaller.
@@ -94,12 +96,12 @@ pub fn hasContent(method: []const u8) bool {
 
 /// Add the headers that frame the body of the origin request.
 pub fn addFraming(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     method: []const u8,
     headers: http_headers.Headers,
 ) Scratch.Error!http_headers.Headers {
-    const request = &miss.snapshot.request;
+    const request = &input.snapshot.request;
     if (!request.hasBody() and !hasContent(method)) return headers;
     var all = try headers.extend(scratch, &.{if (request.is_chunked)
         .{ .name = "Transfer-Encoding", .value = "chunked" }
@@ -112,17 +114,17 @@ pub fn addFraming(
     if (!hasContent(method)) {
         all = try all.extend(scratch, &.{.{ .name = "Connection", .value = "close" }});
     }
-    if (forwardsExpect(miss)) {
+    if (forwardsExpect(input)) {
         return all.extend(scratch, &.{.{ .name = "Expect", .value = "100-continue" }});
     }
     return all;
 }
 
-fn forwardsExpect(miss: *const Miss) bool {
-    const request = &miss.snapshot.request;
+fn forwardsExpect(input: *const Input) bool {
+    const request = &input.snapshot.request;
     return request.hasBody() and
         request.expects_continue and
-        miss.snapshot.settings.request_buffering != .always;
+        input.snapshot.settings.request_buffering != .always;
 }
 
 // ---------------------------------------------------------------- receiving
@@ -148,7 +150,7 @@ pub fn receive(miss: *Miss, blob: *const Blob) void {
 
 fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, WrongLength }!void {
     const self = &miss.upload;
-    const request = &miss.snapshot.request;
+    const request = &miss.input.snapshot.request;
     const total = self.received_bytes + bytes.len;
     // In HTTP/2 and HTTP/3 the end of the stream delimits the body, but the origin relies on the
     // header.
@@ -192,7 +194,7 @@ fn onSpillProgress(owner: *anyopaque) void {
 /// Buffer the body as far as the settings allow. Returns whether the origin may be contacted.
 pub fn buffer(miss: *Miss) error{OutOfMemory}!bool {
     const self = &miss.upload;
-    const request = &miss.snapshot.request;
+    const request = &miss.input.snapshot.request;
     if (!request.hasBody()) self.state = .done;
     if (self.state != .buffering) return true;
     miss.cancelTimer();
@@ -207,9 +209,9 @@ pub fn buffer(miss: *Miss) error{OutOfMemory}!bool {
 
 fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
     const self = &miss.upload;
-    const request = &miss.snapshot.request;
-    const mode = miss.snapshot.settings.request_buffering;
-    if (self.is_complete or mode == .off or forwardsExpect(miss)) return false;
+    const request = &miss.input.snapshot.request;
+    const mode = miss.input.snapshot.settings.request_buffering;
+    if (self.is_complete or mode == .off or forwardsExpect(&miss.input)) return false;
     // A body of unknown length may be an endless stream, so only its first bytes are awaited.
     const is_stream = mode == .auto and request.is_chunked;
     if (is_stream and self.received_bytes > 0) return false;
@@ -265,7 +267,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     if (fetch.phase != .exchanging or !fetch.isSent()) return;
     if (fetch.is_send_aborted or !miss.hasClient()) return end(miss, .incomplete);
     if (self.state == .connecting) {
-        self.state = if (forwardsExpect(miss)) .expecting else .sending;
+        self.state = if (forwardsExpect(&miss.input)) .expecting else .sending;
     }
     if (self.state == .expecting) {
         if (!fetch.reading.has_continue) {
@@ -276,7 +278,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
         self.state = .sending;
         self.waiting_since_ms = null;
     }
-    const is_chunked = miss.snapshot.request.is_chunked;
+    const is_chunked = miss.input.snapshot.request.is_chunked;
     writeBuffered(self, fetch, is_chunked) catch return fail(miss, scratch, 400);
     if (self.spill != null) return;
     if (self.is_complete) {
@@ -334,7 +336,7 @@ fn fail(miss: *Miss, scratch: *Scratch, status: u16) Error!void {
         .filling => if (miss.fetch) |fetch| fetch.fail(.closed),
         else => try failure.send(miss, scratch, .{
             .status = status,
-            .reason = "upload_broken",
+            .reason = .upload_broken,
             .text = "The request body was incomplete or arrived too slowly",
             .cache_status = "fwd=miss; detail=upload_broken",
             .proxy_error = "http_request_error",

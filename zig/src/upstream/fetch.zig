@@ -186,9 +186,9 @@ pub const Fetch = struct {
             .head_timeout => .head_timeout,
             .body_timeout => .timeout("connection_read_timeout", "reading the response body"),
             .total_timeout => .timeout("http_response_timeout", "total time limit"),
-            .closed => .{ .code = "upstream_closed", .proxy_error = "connection_terminated" },
-            .protocol => .{ .code = "upstream_protocol" },
-            .bucket => .{ .code = "upstream_bucket" },
+            .closed => .{ .reason = .upstream_closed, .proxy_error = "connection_terminated" },
+            .protocol => .{ .reason = .upstream_protocol },
+            .bucket => .{ .reason = .upstream_bucket },
         };
     }
 

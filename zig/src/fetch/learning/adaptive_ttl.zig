@@ -3,21 +3,26 @@
 const std = @import("std");
 const metadata = @import("../../http/caching/metadata.zig");
 const reuse = @import("../../http/caching/reuse.zig");
-const Miss = @import("../miss.zig").Miss;
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
+const Input = @import("../state/input.zig").Input;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Python publishes this shortly before an object expires. `expires_s` identifies the lifetime.
 const HitCount = extern struct { expires_s: u64, hits: u64, since_ms: u64 };
 
 /// Return the requests per second for the response that the miss replaces, or 0 if that is unknown.
-pub fn findRequestRate(miss: *const Miss, scratch: *Scratch) Scratch.Error!f64 {
-    const stale = miss.stale orelse return 0;
-    if (!miss.snapshot.settings.has_adaptive_ttl or
+pub fn findRequestRate(
+    input: *const Input,
+    cache: *const CacheUse,
+    scratch: *Scratch,
+) Scratch.Error!f64 {
+    const stale = cache.stale orelse return 0;
+    if (!input.snapshot.settings.has_adaptive_ttl or
         !reuse.isHeuristic(metadata.readFreshnessSource(stale.meta()) catch ""))
     {
         return 0;
     }
-    const loop = miss.loop();
+    const loop = input.loop();
     const value = try loop.shared.learned.hit_counts.get(
         loop.slab.hashKey(stale.key()),
         scratch.fixed.allocator(),

@@ -8,6 +8,7 @@ const http_headers = @import("../../http/headers.zig");
 const sensitive_urls = @import("../../rules/sensitive_urls.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Headers = http_headers.Headers;
+const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SiteFlag = @import("../../rules/site_table.zig").Flag;
@@ -17,15 +18,15 @@ const rules_path = "/.neurocache/next/";
 
 /// Let a browser load a page's styles and scripts while the origin generates the page.
 pub fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-    if (!miss.snapshot.settings.has_early_hints or
-        !miss.uses_cache or
+    if (!miss.input.snapshot.settings.has_early_hints or
+        !miss.cache.is_used or
         !miss.hasClient() or
-        miss.isForPeer())
+        miss.input.isForPeer())
     {
         return;
     }
-    if (!miss.request.message.headers.hasMember("sec-fetch-mode", "navigate")) return;
-    const links = try findLinks(miss, scratch);
+    if (!miss.input.request.message.headers.hasMember("sec-fetch-mode", "navigate")) return;
+    const links = try findLinks(&miss.input, scratch);
     if (links.len == 0) return;
     const command = try miss.command(.inform, links);
     command.status = 103;
@@ -36,27 +37,28 @@ pub fn sendEarlyHints(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
 /// Return the headers to add to a response that is about to be stored. Those of the origin take
 /// precedence.
 pub fn pageHeaders(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     status: u16,
     entry: *const Entry,
 ) Scratch.Error![]const http_headers.Header {
-    const settings = miss.snapshot.settings;
-    const has_speculation_rules = miss.snapshot.site.flags & SiteFlag.speculation_rules != 0;
+    const settings = input.snapshot.settings;
+    const has_speculation_rules = input.snapshot.site.flags & SiteFlag.speculation_rules != 0;
     if (!settings.has_early_hints and !has_speculation_rules) return &.{};
     const is_page = status == 200 and
         http_headers.startsWithAny(entry.headers.first("content-type") orelse "", &.{"text/html"});
     if (!is_page or
-        entry.freshness.expiresS() <= miss.loop().wall_s or
-        miss.request.message.has_implicit_vary)
+        entry.freshness.expiresS() <= input.loop().wall_s or
+        input.request.message.has_implicit_vary)
     {
         return &.{};
     }
-    const url = miss.primaryKey();
+    const url = input.primaryKey();
     if (try sensitive_urls.find(scratch, url) != null) return &.{};
 
     const wants_links = settings.has_early_hints and !entry.headers.has("link");
-    const links = try Headers.parse(scratch, if (wants_links) try findLinks(miss, scratch) else "");
+    const links =
+        try Headers.parse(scratch, if (wants_links) try findLinks(input, scratch) else "");
     if (!has_speculation_rules or entry.headers.has("speculation-rules")) return links.lines;
     const target = url[std.mem.indexOfScalarPos(u8, url, "https://".len, '/') orelse url.len ..];
     const value = try scratch.print(
@@ -66,10 +68,10 @@ pub fn pageHeaders(
     return (try links.extend(scratch, &.{.{ .name = "Speculation-Rules", .value = value }})).lines;
 }
 
-fn findLinks(miss: *const Miss, scratch: *Scratch) Scratch.Error![]const u8 {
-    const loop = miss.loop();
+fn findLinks(input: *const Input, scratch: *Scratch) Scratch.Error![]const u8 {
+    const loop = input.loop();
     return loop.shared.learned.preload_links.get(
-        loop.slab.hashKey(miss.primaryKey()),
+        loop.slab.hashKey(input.primaryKey()),
         scratch.fixed.allocator(),
     );
 }

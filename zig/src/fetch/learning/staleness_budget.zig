@@ -18,12 +18,12 @@ const background = @import("../background.zig");
 const collapsing = @import("../collapsing.zig");
 const control_plane = @import("../control_plane.zig");
 const report = @import("../report.zig");
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Headers = @import("../../http/headers.zig").Headers;
+const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
 const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-
-pub const reason = "stale-by-budget";
 
 /// Python normally replies within 1 ms.
 const reply_timeout_ms = 250;
@@ -116,7 +116,7 @@ pub fn coversRequest(scratch: *Scratch, request: caching_types.Request) Scratch.
         (try cache_control.ofRequest(scratch, request.headers)).is_empty;
 }
 
-fn coversObject(miss: *const Miss, scratch: *Scratch, object: *const Object) Scratch.Error!bool {
+fn coversObject(input: *const Input, scratch: *Scratch, object: *const Object) Scratch.Error!bool {
     const stored = Stored{
         .status = object.status(),
         .flags = object.flags(),
@@ -125,14 +125,14 @@ fn coversObject(miss: *const Miss, scratch: *Scratch, object: *const Object) Scr
         .header_lines = object.headers(),
         .meta = object.meta(),
     };
-    return coversResponse(scratch, stored, miss.snapshot.settings.rules_digest);
+    return coversResponse(scratch, stored, input.snapshot.settings.rules_digest);
 }
 
 /// Peers have their own budgets.
-fn coversClient(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
-    return !miss.is_background and
-        !miss.isForPeer() and
-        try coversRequest(scratch, miss.request.message);
+fn coversClient(input: *const Input, scratch: *Scratch) Scratch.Error!bool {
+    return !input.is_background and
+        !input.isForPeer() and
+        try coversRequest(scratch, input.request.message);
 }
 
 // ---------------------------------------------------------------- serving stale
@@ -144,11 +144,13 @@ pub fn decide(
     scratch: *Scratch,
     object: *Object,
 ) Scratch.Error!enum { revalidate, query, serve } {
-    const settings = miss.snapshot.settings;
+    const settings = miss.input.snapshot.settings;
     const state = &miss.staleness;
     const slab = miss.loop().slab;
     if (!settings.has_staleness_budget or slab.needsRevalidation(object)) return .revalidate;
-    if (!try coversClient(miss, scratch) or !try coversObject(miss, scratch, object)) {
+    if (!try coversClient(&miss.input, scratch) or
+        !try coversObject(&miss.input, scratch, object))
+    {
         return .revalidate;
     }
     if (state.queried) |queried| {
@@ -160,16 +162,20 @@ pub fn decide(
         }
         return .revalidate;
     }
-    if (!try canRevalidateInBackground(miss, scratch)) return .revalidate;
+    if (!try canRevalidateInBackground(&miss.input, &miss.cache, scratch)) return .revalidate;
     state.queried = .{ .handle = slab.handleOf(object), .born_s = object.born() };
     try control_plane.query(miss, "serve-stale", object.key(), reply_timeout_ms, onReply);
     return .query;
 }
 
-fn canRevalidateInBackground(miss: *Miss, scratch: *Scratch) Scratch.Error!bool {
-    miss.may_collapse = true;
-    try collapsing.setKey(miss, scratch);
-    return miss.may_collapse and miss.snapshot.settings.background_slots.load(.monotonic) > 0;
+fn canRevalidateInBackground(
+    input: *const Input,
+    cache: *CacheUse,
+    scratch: *Scratch,
+) Scratch.Error!bool {
+    cache.may_collapse = true;
+    try collapsing.setKey(input, cache, scratch);
+    return cache.may_collapse and input.snapshot.settings.background_slots.load(.monotonic) > 0;
 }
 
 fn onReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
@@ -181,27 +187,31 @@ fn onReply(miss: *Miss, _: *Scratch, reply: ?[]const u8) error{}!void {
 
 /// Decide whether a fetch that is about to start is reported, and remember the response that it
 /// replaces.
-pub fn beginFetch(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-    if (!miss.uses_cache) return;
-    const loop = miss.loop();
-    const state = &miss.staleness;
+pub fn beginFetch(
+    state: *State,
+    input: *Input,
+    cache: *const CacheUse,
+    scratch: *Scratch,
+) Scratch.Error!void {
+    if (!cache.is_used) return;
+    const loop = input.loop();
     const interval_ms = sample_interval_ms * loop.shared.options.thread_count;
     const rate = report.Rate{
         .interval_ms = interval_ms,
         .interval_ms_max = interval_ms,
         .burst_count = sample_burst,
     };
-    state.weight = if (miss.snapshot.settings.has_staleness_budget)
+    state.weight = if (input.snapshot.settings.has_staleness_budget)
         1
     else
-        miss.context.samplers.staleness.sampleAt(rate, loop.now_ms);
-    state.is_personal = miss.request.message.isPersonal();
+        input.context.samplers.staleness.sampleAt(rate, loop.now_ms);
+    state.is_personal = input.request.message.isPersonal();
     state.previous = null;
-    const stale = miss.stale orelse return;
-    if (state.weight == 0 or !try coversObject(miss, scratch, stale)) return;
-    state.has_waited = try coversClient(miss, scratch);
-    state.has_unkeyed_headers = miss.request.unkeyed.len > 0;
-    const memory = miss.arena.allocator();
+    const stale = cache.stale orelse return;
+    if (state.weight == 0 or !try coversObject(input, scratch, stale)) return;
+    state.has_waited = try coversClient(input, scratch);
+    state.has_unkeyed_headers = input.request.unkeyed.len > 0;
+    const memory = input.arena.allocator();
     state.previous = .{
         .key = try memory.dupe(u8, stale.key()),
         .content_type = if (response_parser.Lines.find(stale.headers(), "content-type")) |line|
@@ -217,9 +227,9 @@ pub fn beginFetch(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
 }
 
 /// Record that the response is stored in `object`, or is being stored.
-pub fn recordStored(miss: *Miss, object: *const Object) void {
-    if (miss.staleness.weight > 0) {
-        miss.staleness.stored_key = miss.arena.allocator().dupe(u8, object.key()) catch null;
+pub fn recordStored(state: *State, input: *Input, object: *const Object) void {
+    if (state.weight > 0) {
+        state.stored_key = input.arena.allocator().dupe(u8, object.key()) catch null;
     }
 }
 
@@ -251,7 +261,7 @@ fn sendReport(miss: *Miss) void {
         previous.expires_s,
         previous.body_bytes,
     };
-    report.send(miss, "staleness", &numbers, &.{ previous.key, previous.content_type });
+    report.send(&miss.input, "staleness", &numbers, &.{ previous.key, previous.content_type });
 }
 
 fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding {
@@ -259,7 +269,7 @@ fn compare(miss: *const Miss, response_status: ?u16, current: ?*Object) Finding 
     const previous = state.previous orelse return .unknown;
     const status = response_status orelse return .unknown;
     if (state.stored_key == null) {
-        if (miss.store_refusal != null or miss.fetch.?.phase == .failed) return .unknown;
+        if (miss.cache.store_refusal != null or miss.fetch.?.phase == .failed) return .unknown;
         const is_gone_or_private = background.isSpecificToUrl(status) and
             status != 206 and
             status != 304;

@@ -29,7 +29,10 @@ const response = @import("response.zig");
 const peers_sources = @import("sources.zig");
 const tracing = @import("../tracing.zig");
 const writes = @import("writes.zig");
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Error = @import("../miss.zig").Error;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
@@ -57,6 +60,8 @@ pub const State = struct {
 
     /// The peer to which `miss.fetch` goes. The remaining members describe that fetch.
     source: ?peers_sources.Source = null,
+    /// The code for `Reason.peer`, which includes the node ID.
+    name: []const u8 = "",
     attempt: origin_set.Attempts = undefined,
     is_body_streamed: bool = false,
     progress: response.Progress = .{},
@@ -64,15 +69,19 @@ pub const State = struct {
 
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
 pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
-    if (!mayUsePeers(miss)) return origin_request.send(miss, scratch);
-    try origin_request.keepRequest(miss);
+    if (!mayUsePeers(&miss.input)) return origin_request.send(miss, scratch);
+    try origin_request.keepRequest(&miss.input);
     // Peers revalidate against the owner, so no holder has a newer copy.
-    if (!isShareable(miss) or miss.stale != null or !mayBeListed(miss)) {
+    if (!isShareable(&miss.peer, &miss.input, &miss.cache) or miss.cache.stale != null or
+        !mayBeListed(&miss.input))
+    {
         return chooseSources(miss, scratch, null);
     }
     const rules = &miss.loop().cluster.rules;
-    const timeout_ms =
-        if (miss.is_background) background_directory_timeout_ms else rules.directory_timeout_ms;
+    const timeout_ms = if (miss.input.is_background)
+        background_directory_timeout_ms
+    else
+        rules.directory_timeout_ms;
     try control_plane.query(miss, "directory", "", timeout_ms, chooseSources);
 }
 
@@ -84,57 +93,58 @@ pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void
         fetch.flags.is_repeatable or fetch.sent == 0
     else
         true;
-    if (!cause.isUnreachable() or !may_resend or self.has_used_fallbacks or miss.isForPeer() or
-        miss.slices.transfer != null or !mayUsePeers(miss))
+    if (!cause.isUnreachable() or !may_resend or self.has_used_fallbacks or
+        miss.input.isForPeer() or
+        miss.slices.transfer != null or !mayUsePeers(&miss.input))
     {
         return failure.respond(miss, scratch, cause);
     }
     miss.endFetch();
     self.origin_failure = cause;
     self.sources = .{};
-    addFallbacks(miss);
+    addFallbacks(&miss.peer, &miss.input, &miss.cache);
     try sendToNext(miss, scratch);
 }
 
-pub fn routeOf(miss: *const Miss) *const cluster.Route {
-    return miss.loop().cluster.findRoute(
-        origin_request.routeOf(miss).origin_set,
-        miss.snapshot.settings.is_cluster_wide,
+pub fn routeOf(input: *const Input) *const cluster.Route {
+    return input.loop().cluster.findRoute(
+        origin_request.routeOf(input).origin_set,
+        input.snapshot.settings.is_cluster_wide,
     );
 }
 
 /// Whether there are peers, and this node knows of all purges. A peer may have missed the same
 /// ones.
-fn mayUsePeers(miss: *const Miss) bool {
-    const loop = miss.loop();
+fn mayUsePeers(input: *const Input) bool {
+    const loop = input.loop();
     if (loop.cluster.peers.len == 0 or loop.slab.revalidation.isActive()) return false;
     return loop.shared.cluster.known_position.load(.seq_cst) != cluster.position_unknown;
 }
 
 /// Whether a peer's cached response could serve this request and be stored.
-fn isShareable(miss: *const Miss) bool {
-    if (!miss.uses_cache or miss.request.message.headers.has("authorization")) return false;
-    const stale = miss.stale orelse {
-        if (miss.may_collapse) return true;
-        if (!isForRange(miss)) return false;
-        const loop = miss.loop();
-        return loop.shared.cache_locks.uncacheableForMs(miss.lock_key, loop.now_ms) == 0;
+fn isShareable(self: *const State, input: *const Input, cache: *const CacheUse) bool {
+    if (!cache.is_used or input.request.message.headers.has("authorization")) return false;
+    const stale = cache.stale orelse {
+        if (cache.may_collapse) return true;
+        if (!isForRange(input)) return false;
+        const loop = input.loop();
+        return loop.shared.cache_locks.uncacheableForMs(cache.key, loop.now_ms) == 0;
     };
-    const is_without_origin = miss.peer.origin_failure != null or
-        routeOf(miss).is_origin_unreachable;
-    return miss.may_collapse and
+    const is_without_origin = self.origin_failure != null or
+        routeOf(input).is_origin_unreachable;
+    return cache.may_collapse and
         SliceLayout.of(stale) == null and
         (stale.bodyLength() <= revalidation_bytes_max or is_without_origin);
 }
 
-pub fn isForRange(miss: *const Miss) bool {
-    return miss.request.message.headers.has("range");
+pub fn isForRange(input: *const Input) bool {
+    return input.request.message.headers.has("range");
 }
 
 /// Whether the object directory may have the key. This has few false positives.
-fn mayBeListed(miss: *const Miss) bool {
-    const counts = miss.loop().shared.directory_counters.load(.acquire) orelse return false;
-    const key_digest = change_feed.digestOf(miss.primaryKey());
+fn mayBeListed(input: *const Input) bool {
+    const counts = input.loop().shared.directory_counters.load(.acquire) orelse return false;
+    const key_digest = change_feed.digestOf(input.primaryKey());
     const hash = std.mem.readInt(u32, key_digest[4..8], .little);
     const index = hash % abi_types.directory_counter_count;
     return @atomicLoad(u8, &counts[index], .monotonic) != 0;
@@ -143,40 +153,47 @@ fn mayBeListed(miss: *const Miss) bool {
 fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!void {
     const self = &miss.peer;
     const loop = miss.loop();
-    const route = routeOf(miss);
+    const route = routeOf(&miss.input);
     const is_warming = miss.background.kind == .peer_copy;
     var reader = binary_reader.Reader{
-        .bytes = try miss.arena.allocator().dupe(u8, listing orelse ""),
+        .bytes = try miss.input.arena.allocator().dupe(u8, listing orelse ""),
     };
-    self.listing = reader.value(peers_sources.Listing, miss.arena.allocator()) catch .{};
-    self.sources = if (!isShareable(miss)) .{} else .choose(&.{
-        .key = miss.primaryKey(),
+    self.listing = reader.value(peers_sources.Listing, miss.input.arena.allocator()) catch .{};
+    self.sources = if (!isShareable(&miss.peer, &miss.input, &miss.cache)) .{} else .choose(&.{
+        .key = miss.input.primaryKey(),
         .own = loop.cluster.own,
         .route = route,
         .holders = self.listing.holders,
-        .requester = miss.from_peer.node,
+        .requester = miss.input.from_peer.node,
         // A range may be part of a huge file, which this node fetches in slices.
-        .may_fetch = !is_warming and !isForRange(miss),
-        .is_new = miss.stale == null and
+        .may_fetch = !is_warming and !isForRange(&miss.input),
+        .is_new = miss.cache.stale == null and
             loop.shared.cluster.previous_owners.areQueried(loop.now_ms),
         .accepts_slow = is_warming,
     });
-    const origins: *origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
+    const origins: *origin_set.OriginSet =
+        @ptrFromInt(origin_request.routeOf(&miss.input).origin_set);
     // A streamed upload could not go to the origin after a peer has failed.
     const prefers_peers = route.is_origin_unreachable or
         (miss.upload.inlineBody() != null and origins.isCutOff(loop.now_ms));
-    if (prefers_peers and !is_warming and !miss.isForPeer()) addFallbacks(miss);
+    if (prefers_peers and !is_warming and !miss.input.isForPeer()) {
+        addFallbacks(&miss.peer, &miss.input, &miss.cache);
+    }
     try sendToNext(miss, scratch);
 }
 
-fn addFallbacks(miss: *Miss) void {
-    miss.peer.has_used_fallbacks = true;
-    const operation: peer_protocol.Operation = if (isShareable(miss) and !isForRange(miss))
+fn addFallbacks(self: *State, input: *const Input, cache: *const CacheUse) void {
+    self.has_used_fallbacks = true;
+    const operation: peer_protocol.Operation = if (isShareable(
+        self,
+        input,
+        cache,
+    ) and !isForRange(input))
         .fallback
     else
         .relay;
-    if (operation == .fallback or !miss.is_background) {
-        miss.peer.sources.addFallbacks(routeOf(miss), operation);
+    if (operation == .fallback or !input.is_background) {
+        self.sources.addFallbacks(routeOf(input), operation);
     }
 }
 
@@ -193,7 +210,6 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
         state.previous_owners.record(false);
     }
     if (self.origin_failure) |cause| return failure.respond(miss, scratch, cause);
-    miss.stage = .preparing;
     try origin_request.send(miss, scratch);
 }
 
@@ -208,16 +224,16 @@ fn trySend(miss: *Miss, scratch: *Scratch, source: peers_sources.Source) Error!b
     self.attempt = .{ .set = set, .key = "", .is_retryable = false, .has_passed_nodes = false };
     _ = self.attempt.first(loop.now_ms) orelse return false;
     self.source, self.progress = .{ source, .{} };
+    self.name = try miss.input.keep(try scratch.print("peer-{d}", .{source.node}));
     self.is_body_streamed = miss.upload.inlineBody() == null;
 
-    const method = if (source.operation == .relay) miss.request.method else "GET";
-    const fetch = try miss.context.fetches.create(origin, phases.onFetchProgress);
+    const method = if (source.operation == .relay) miss.input.request.method else "GET";
+    const fetch = try miss.input.context.fetches.create(origin, phases.onFetchProgress);
     errdefer fetch.destroy();
     try fetch.write(try serialize(miss, scratch, method, source.operation));
     try fetch.write(miss.upload.inlineBody() orelse "");
     origin_request.start(miss, fetch, method, false);
-    miss.stage = .peering;
-    fetch.setAlarm(findDeadlineMs(miss) -| loop.now_ms);
+    fetch.setAlarm(findDeadlineMs(miss, fetch) -| loop.now_ms);
     return true;
 }
 
@@ -227,36 +243,36 @@ fn serialize(
     method: []const u8,
     operation: peer_protocol.Operation,
 ) Error![]const u8 {
-    const request = &miss.snapshot.request;
-    const settings = miss.snapshot.settings;
+    const request = &miss.input.snapshot.request;
+    const settings = miss.input.snapshot.settings;
     const loop = miss.loop();
     var value = std.Io.Writer.fixed(try scratch.alloc(u8, peer_header_bytes_max));
     var header = peer_protocol.Request{
         .operation = operation,
         .node = loop.cluster.own,
         .purge_position = loop.shared.cluster.known_position.load(.seq_cst),
-        .digest = peer_protocol.digest(settings.rules_digest, miss.primaryKey()),
+        .digest = peer_protocol.digest(settings.rules_digest, miss.input.primaryKey()),
         .scheme = request.scheme,
-        .is_relayed = !miss.is_background and
-            miss.event.event.flags & abi_types.EventFlag.relayed != 0,
-        .client_address = if (miss.is_background)
+        .is_relayed = !miss.input.is_background and
+            miss.input.event.event.flags & abi_types.EventFlag.relayed != 0,
+        .client_address = if (miss.input.is_background)
             request_rules.anonymous_address
         else
-            try origin_request.clientAddress(miss, scratch),
+            try origin_request.clientAddress(&miss.input, scratch),
     };
-    writes.describe(miss, &header);
+    writes.describe(&miss.peer.writes, &miss.input, &header);
     peer_protocol.write(header, &value) catch unreachable;
 
-    var headers = if (miss.is_background)
-        miss.request.message.headers
+    var headers = if (miss.input.is_background)
+        miss.input.request.message.headers
     else
-        try hop_by_hop.remove(scratch, try origin_request.clientHeaders(miss, scratch));
+        try hop_by_hop.remove(scratch, try origin_request.clientHeaders(&miss.input, scratch));
     headers = try headers.without(scratch, .{replaced_headers});
     if (operation != .relay) {
         headers = try headers.without(scratch, .{origin_request.client_conditionals});
     }
     // The peer's origin may be this node, as its shield.
-    if (!miss.is_background) {
+    if (!miss.input.is_background) {
         headers = try headers.extend(
             scratch,
             &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }},
@@ -266,7 +282,7 @@ fn serialize(
     if (miss.trace != null) {
         headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     }
-    headers = try upload.addFraming(miss, scratch, method, headers);
+    headers = try upload.addFraming(&miss.input, scratch, method, headers);
     return scratch.print(
         "{s} {s} HTTP/1.1\r\nHost: {s}\r\n" ++ peer_protocol.header_name ++ ":{s}\r\n{s}{s}\r\n",
         .{
@@ -291,14 +307,13 @@ pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     }
     fetch.alarm_ms = upstream_fetch.never;
     if (fetch.hasHead() and try response.handle(miss, scratch)) return;
-    const left_ms = findDeadlineMs(miss) -| miss.loop().now_ms;
+    const left_ms = findDeadlineMs(miss, fetch) -| miss.loop().now_ms;
     if (left_ms > 0) fetch.setAlarm(left_ms) else try fail(miss, scratch, "timeout");
 }
 
 /// Return when the peer counts as dead unless it sends something.
-fn findDeadlineMs(miss: *const Miss) u64 {
+fn findDeadlineMs(miss: *const Miss, fetch: *const Fetch) u64 {
     const rules = &miss.loop().cluster.rules;
-    const fetch = miss.fetch.?;
     const started_ms = fetch.started_us / std.time.us_per_ms;
     const is_lookup = miss.peer.source.?.operation == .lookup;
     if (is_lookup and !fetch.hasHead() and miss.background.kind != .peer_copy) {
@@ -306,20 +321,21 @@ fn findDeadlineMs(miss: *const Miss) u64 {
     }
     if (fetch.received_bytes == 0) return started_ms + rules.silent_timeout_ms;
     // A request that cannot go to another source gains nothing from an early failure.
-    const site_ms = if (fetch.flags.is_repeatable) 0 else findSiteTimeoutMs(miss, "first_byte_ms");
+    const site_ms =
+        if (fetch.flags.is_repeatable) 0 else findSiteTimeoutMs(&miss.input, "first_byte_ms");
     return fetch.moved_ms + @max(rules.silent_timeout_ms, site_ms);
 }
 
 /// Return the longest timeout of this name among the origins that the peer may use.
-pub fn findSiteTimeoutMs(miss: *const Miss, comptime name: []const u8) u64 {
-    const set: *const origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(miss).origin_set);
+pub fn findSiteTimeoutMs(input: *const Input, comptime name: []const u8) u64 {
+    const set: *const origin_set.OriginSet = @ptrFromInt(origin_request.routeOf(input).origin_set);
     var longest_ms: u64 = 0;
     for (set.members) |*member| longest_ms = @max(longest_ms, @field(member.origin.options, name));
     return longest_ms;
 }
 
 /// Record that the peer has failed, and try the next source if the request may be sent again.
-pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Error!void {
+pub fn fail(miss: *Miss, scratch: *Scratch, detail: []const u8) Error!void {
     const self = &miss.peer;
     const fetch = miss.fetch.?;
     // After a heartbeat or the headers, the origin or the client is the more likely cause.
@@ -327,7 +343,7 @@ pub fn fail(miss: *Miss, scratch: *Scratch, reason: []const u8) Error!void {
         self.attempt.fail(miss.loop().now_ms);
     }
     miss.loop().shared.cluster.count(.sent_failed, 1);
-    report.send(miss, "peer-failed", &.{self.source.?.node}, &.{reason});
+    report.send(&miss.input, "peer-failed", &.{self.source.?.node}, &.{detail});
     if (fetch.flags.is_repeatable or fetch.sent == 0) return tryNext(miss, scratch);
     try failure.respond(miss, scratch, .invalid);
 }

@@ -21,7 +21,6 @@ const background = @import("../background.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
 const client_response = @import("../client_response.zig");
-const collapsing = @import("../collapsing.zig");
 const failure = @import("../failure.zig");
 const invalidation = @import("../storing/invalidation.zig");
 const long_lived = @import("../long_lived.zig");
@@ -34,6 +33,8 @@ const Audience = @import("../../http/caching/sharing.zig").Audience;
 const Counter = @import("../../shared/cluster.zig").Counter;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
@@ -106,8 +107,8 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
             fetch.window = small_bytes_max + 1;
             return false;
         }
-        if (try readCopy(miss, scratch, entry, headers)) |*copy| {
-            try useCopy(miss, scratch, copy);
+        if (try readCopy(&miss.input, fetch, scratch, entry, headers)) |*copy| {
+            try useCopy(miss, fetch, scratch, copy);
         } else {
             try discard(miss, scratch, .sent_wrong);
         }
@@ -118,7 +119,7 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
         const is_timeout = fetch.reading.head.status == 504;
         miss.endFetch();
         try failure.respond(miss, scratch, if (is_timeout) .head_timeout else .invalid);
-    } else if (miss.is_background) {
+    } else if (miss.input.is_background) {
         // A cacheable response is plain if it is sliced, and must then come from the origin.
         if (result == .plain and background.acceptsStatus(miss, fetch.reading.head.status)) {
             try discard(miss, scratch, .sent_plain);
@@ -127,13 +128,13 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
             background.reject(miss);
         }
     } else {
-        try passPlain(miss, scratch, headers, result == .uncacheable);
+        try passPlain(miss, fetch, scratch, headers, result == .uncacheable);
     }
     return true;
 }
 
 fn restart(miss: *Miss, scratch: *Scratch) Error!void {
-    miss.stage = .peering;
+    miss.enter(.peering);
     try request.advance(miss, scratch);
 }
 
@@ -150,29 +151,24 @@ fn discard(miss: *Miss, scratch: *Scratch, counter: Counter) Error!void {
     try request.tryNext(miss, scratch);
 }
 
-/// Commit to this response. `peer_now_s` is 0 unless it is an entry; otherwise `reason` says why
+/// Commit to this response. `peer_now_s` is 0 unless it is an entry; otherwise `detail` says why
 /// not.
-fn accept(miss: *Miss, peer_now_s: u32, reason: []const u8) void {
+fn accept(miss: *Miss, fetch: *Fetch, peer_now_s: u32, detail: []const u8) void {
     const loop = miss.loop();
-    const fetch = miss.fetch.?;
     miss.peer.progress.is_accepted = true;
     loop.shared.cluster.count(if (peer_now_s != 0) .sent_entry else .sent_plain, 1);
     report.countClientResponse(miss);
     // A body that the peer is still fetching may pause for as long as the origin is allowed to.
     if (miss.peer.progress.expected_checksum == null) {
-        fetch.body_timeout_ms = request.findSiteTimeoutMs(miss, "between_bytes_ms");
+        fetch.body_timeout_ms = request.findSiteTimeoutMs(&miss.input, "between_bytes_ms");
     }
-    if (miss.context.samplers.peer_responses.sample(loop.now_ms) == 0) return;
+    if (miss.input.context.samplers.peer_responses.sample(loop.now_ms) == 0) return;
     report.send(
-        miss,
+        &miss.input,
         "peer-response",
         &.{ miss.peer.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
-        &.{reason},
+        &.{detail},
     );
-}
-
-fn reasonOf(miss: *Miss, scratch: *Scratch) Scratch.Error![]const u8 {
-    return miss.keep(try scratch.print("peer-{d}", .{miss.peer.source.?.node}));
 }
 
 fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
@@ -180,16 +176,22 @@ fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
         miss,
         scratch,
         &.{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged },
-        try reasonOf(miss, scratch),
+        .peer,
     );
 }
 
 // ---------------------------------------------------------------- responses for one client
 
-fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: bool) Error!void {
+fn passPlain(
+    miss: *Miss,
+    fetch: *Fetch,
+    scratch: *Scratch,
+    received: Headers,
+    is_uncacheable: bool,
+) Error!void {
     const loop = miss.loop();
     var headers = received;
-    var reason: []const u8 = "";
+    var detail: []const u8 = "";
     // The cluster appears as one cache.
     if (findLast(received, "cache-status")) |index| {
         headers = try Headers.extend(
@@ -200,21 +202,21 @@ fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: 
         const value = received.lines[index].value;
         if (std.mem.indexOf(u8, value, "; fwd-status=") != null) {
             if (std.mem.cut(u8, value, "; detail=")) |parts| {
-                if (!std.mem.startsWith(u8, parts[1], "overload-")) reason = parts[1];
+                if (!std.mem.startsWith(u8, parts[1], "overload-")) detail = parts[1];
             }
         }
     }
-    if (!miss.peer.progress.is_accepted) accept(miss, 0, reason);
-    if (miss.fetch.?.reading.head.status == 101) {
+    if (!miss.peer.progress.is_accepted) accept(miss, fetch, 0, detail);
+    if (fetch.reading.head.status == 101) {
         return long_lived.openTunnel(miss, scratch, headers);
     }
     if (try failure.tryReplaceError(miss, scratch)) return;
-    if (!miss.uses_cache and !miss.invalidation.has_started) {
+    if (!miss.cache.is_used and !miss.cache.has_invalidated) {
         try invalidation.start(miss, scratch, headers);
     }
-    if (miss.invalidation.pending != null) return;
-    if (is_uncacheable and miss.uses_cache) {
-        loop.shared.cache_locks.rememberUncacheable(miss.lock_key, loop.now_ms);
+    if (miss.stage == .invalidating) return;
+    if (is_uncacheable and miss.cache.is_used) {
+        loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
     }
     try pass(miss, scratch, headers);
 }
@@ -224,7 +226,8 @@ fn passPlain(miss: *Miss, scratch: *Scratch, received: Headers, is_uncacheable: 
 /// Returns null if the entry is malformed, or is not a complete response that may serve this
 /// request.
 fn readCopy(
-    miss: *const Miss,
+    input: *const Input,
+    fetch: *const Fetch,
     scratch: *Scratch,
     parsed: ?peer_protocol.Entry,
     headers: Headers,
@@ -234,7 +237,7 @@ fn readCopy(
     const decoded_length = base64.calcSizeForSlice(entry.metadata) catch return null;
     const encoded = try scratch.alloc(u8, decoded_length);
     base64.decode(encoded, entry.metadata) catch return null;
-    const skew_s = @as(i64, @intCast(miss.loop().wall_s)) - entry.now_s;
+    const skew_s = @as(i64, @intCast(input.loop().wall_s)) - entry.now_s;
     var copy = Copy{
         .entry = entry,
         .meta = try metadata.decode(scratch, encoded) orelse return null,
@@ -248,11 +251,11 @@ fn readCopy(
     };
     // A slow transfer looks like skew, and must not make the copy appear newer than a write.
     if (copy.skew_s != 0) {
-        meta.request_time_s -|= (miss.loop().now_us -| miss.fetch.?.started_us) / std.time.us_per_s;
+        meta.request_time_s -|= (input.loop().now_us -| fetch.started_us) / std.time.us_per_s;
     }
 
-    const status = miss.fetch.?.reading.head.status;
-    const message = &miss.request.message;
+    const status = fetch.reading.head.status;
+    const message = &input.request.message;
     if (status == 206 or
         status == 304 or
         meta.is_marker or
@@ -281,38 +284,44 @@ fn readCopy(
     return null;
 }
 
-fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
+fn useCopy(miss: *Miss, fetch: *Fetch, scratch: *Scratch, copy: *const Copy) Error!void {
     const self = &miss.peer;
     const loop = miss.loop();
-    const fetch = miss.fetch.?;
     if (!self.progress.is_accepted) {
         // Only the node that has contacted the origin can decide that a stale response will do.
         const is_stale_lookup = self.source.?.operation == .lookup and
             copy.entry.expires_s <= copy.entry.now_s;
         if (is_stale_lookup or
-            !std.mem.eql(u8, copy.meta.rules_digest, miss.snapshot.settings.rules_digest))
+            !std.mem.eql(u8, copy.meta.rules_digest, miss.input.snapshot.settings.rules_digest))
         {
             return discard(miss, scratch, .sent_miss);
         }
-        if (try writes.detectInvalidatedGroup(miss, scratch, &copy.meta)) {
+        if (try writes.detectInvalidatedGroup(
+            &miss.peer.writes,
+            &miss.input,
+            scratch,
+            &copy.meta,
+        )) {
             self.sources.repeat();
             return discard(miss, scratch, .sent_miss);
         }
-        try beginVerification(miss, copy);
+        try beginVerification(&miss.peer, &miss.input, fetch, copy);
     }
     // The body may also have ended while a fill was waiting for the disk.
-    if (fetch.phase == .done and !verify(miss)) return request.tryNext(miss, scratch);
+    if (fetch.phase == .done and !verify(&miss.peer, &miss.input, fetch)) {
+        return request.tryNext(miss, scratch);
+    }
     if (!self.progress.is_accepted) {
-        self.progress.should_store = shouldStore(miss);
-        accept(miss, copy.entry.now_s, "");
+        self.progress.should_store = shouldStore(miss, fetch);
+        accept(miss, fetch, copy.entry.now_s, "");
         loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
         if (self.sources.are_previous_owners) loop.shared.cluster.previous_owners.record(true);
     }
-    if (self.progress.should_store and miss.store_refusal == null) {
-        return store(miss, scratch, copy);
+    if (self.progress.should_store and miss.cache.store_refusal == null) {
+        return store(miss, fetch, scratch, copy);
     }
     if (!miss.hasClient()) return miss.finish();
-    if (request.isForRange(miss)) return request.tryNext(miss, scratch);
+    if (request.isForRange(&miss.input)) return request.tryNext(miss, scratch);
     miss.releaseLock(.retry_lookup);
     const age_s = loop.wall_s -| copy.shift(copy.entry.born_s);
     const age = try scratch.print("{d}", .{age_s});
@@ -321,40 +330,40 @@ fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
 }
 
 /// Count the request, and decide whether a copy is worth its space.
-fn shouldStore(miss: *const Miss) bool {
+fn shouldStore(miss: *const Miss, fetch: *const Fetch) bool {
     const loop = miss.loop();
-    const fetch = miss.fetch.?;
-    const count = loop.shared.cluster.popularity.increment(miss.event.event.hash[0]);
+    const count = loop.shared.cluster.popularity.increment(miss.input.event.event.hash[0]);
     const size_bytes = if (fetch.phase == .done)
         fetch.reading.body.items.len
     else
         fetch.reading.head.content_length;
-    if (size_bytes orelse 0 > miss.snapshot.settings.policy.object_bytes_max or
-        (size_bytes == null and request.isForRange(miss)))
+    if (size_bytes orelse 0 > miss.input.snapshot.settings.policy.object_bytes_max or
+        (size_bytes == null and request.isForRange(&miss.input)))
     {
         return false;
     }
-    const is_repeated = miss.stale != null or
-        collapsing.hasWaiters(miss) or
-        miss.request.message.headers.has("if-modified-since");
+    const is_repeated = miss.cache.stale != null or
+        miss.cache.hasWaiters() or
+        miss.input.request.message.headers.has("if-modified-since");
     return loop.cluster.rules.shouldCopy(.{
         .size_bytes = size_bytes,
         .request_count = count,
-        .is_predicted = miss.is_background,
+        .is_predicted = miss.input.is_background,
         .is_needed = is_repeated or
             miss.peer.sources.is_owner or
-            request.isForRange(miss) or
-            writes.isWithinMargin(miss),
-        .is_far = sources.contains(request.routeOf(miss).far, miss.peer.source.?.node),
+            request.isForRange(&miss.input) or
+            writes.isWithinMargin(&miss.peer.writes, &miss.input),
+        .is_far = sources.contains(request.routeOf(&miss.input).far, miss.peer.source.?.node),
     });
 }
 
-fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
-    const status = miss.fetch.?.reading.head.status;
+fn store(miss: *Miss, fetch: *Fetch, scratch: *Scratch, copy: *const Copy) Error!void {
+    const status = fetch.reading.head.status;
     var meta = copy.meta;
-    var objects = try cache_entry.place(miss, scratch, &meta, copy.headers);
+    var objects = try cache_entry.place(&miss.input, scratch, &meta, copy.headers);
     try cache_entry.describeHead(
-        miss,
+        &miss.input,
+        &miss.cache,
         scratch,
         &objects,
         status,
@@ -376,8 +385,7 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
         copy.entry.stale_while_revalidate_s,
         copy.entry.stale_if_error_s,
     };
-    const reason = try reasonOf(miss, scratch);
-    const parameters = try scratch.concat(&.{ "; stored; detail=", reason });
+    const parameters = try scratch.concat(&.{ "; stored; detail=", miss.peer.name });
     const head = try client_response.conditionalHead(
         miss,
         scratch,
@@ -390,40 +398,43 @@ fn store(miss: *Miss, scratch: *Scratch, copy: *const Copy) Error!void {
         },
         parameters,
     );
-    try cache_fill.begin(miss, &objects, null, head, reason);
+    try cache_fill.begin(miss, &objects, null, head, .peer);
 }
 
 // ---------------------------------------------------------------- verification
 
-fn beginVerification(miss: *Miss, copy: *const Copy) error{OutOfMemory}!void {
-    const self = &miss.peer;
+fn beginVerification(
+    self: *request.State,
+    input: *Input,
+    fetch: *const Fetch,
+    copy: *const Copy,
+) error{OutOfMemory}!void {
     const listing = &self.listing;
     self.progress.expected_checksum = copy.entry.checksum;
     // The directory may describe an older response, or another node's.
     const is_listed = sources.contains(listing.holders, self.source.?.node) and
         copy.meta.vary_names.len == 0 and
-        listing.size_bytes == miss.fetch.?.reading.head.content_length and
+        listing.size_bytes == fetch.reading.head.content_length and
         listing.expires_s == copy.entry.expires_s;
     if (!is_listed or listing.sha256.len == 0) return;
-    self.progress.hasher = try miss.arena.allocator().create(Sha256);
+    self.progress.hasher = try input.arena.allocator().create(Sha256);
     self.progress.hasher.?.* = .init();
 }
 
 /// Add the buffered bytes to the checks of a peer's body; the caller must then consume them.
 /// Returns false if they complete a wrong body.
-pub fn verify(miss: *Miss) bool {
-    const progress = &miss.peer.progress;
-    const fetch = miss.fetch.?;
+pub fn verify(self: *request.State, input: *const Input, fetch: *const Fetch) bool {
+    const progress = &self.progress;
     const expected = progress.expected_checksum orelse return true;
     progress.checksum = crc32c.extend(progress.checksum, fetch.reading.body.items);
     if (progress.hasher) |hasher| hasher.update(fetch.reading.body.items);
     if (fetch.phase != .done) return true;
     progress.expected_checksum = null;
     const has_right_hash = if (progress.hasher) |hasher|
-        std.mem.eql(u8, &hasher.peek(), miss.peer.listing.sha256)
+        std.mem.eql(u8, &hasher.peek(), self.listing.sha256)
     else
         true;
     if (has_right_hash and progress.checksum == expected) return true;
-    miss.loop().shared.cluster.count(.sent_wrong, 1);
+    input.loop().shared.cluster.count(.sent_wrong, 1);
     return false;
 }

@@ -8,10 +8,10 @@ const cache_control = @import("../../http/caching/cache_control.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
 const peer_requests = @import("../../proxy/peer_requests.zig");
 const background = @import("../background.zig");
-const collapsing = @import("../collapsing.zig");
 const request = @import("request.zig");
 const Context = @import("../miss.zig").Context;
 const Headers = @import("../../http/headers.zig").Headers;
+const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 
@@ -21,22 +21,22 @@ const heartbeat_after_us = 200 * std.time.us_per_ms;
 
 /// Set up a new miss for the request of its exchange.
 pub fn init(miss: *Miss) void {
-    miss.from_peer = (miss.exchange orelse return).from_peer;
-    const operation = miss.from_peer.operation orelse return;
+    miss.input.from_peer = (miss.exchange orelse return).from_peer;
+    const operation = miss.input.from_peer.operation orelse return;
     // A sender that can reach the origin has a queue of its own. Any other one queues here.
     miss.admission.is_from_peer = operation == .fetch;
     if (operation != .fetch) miss.collapsing.result = .fetch_separately;
 }
 
 /// Whether the sender has other rules for the site, or has derived another cache key.
-pub fn disagrees(miss: *const Miss) bool {
-    return !miss.from_peer.mayHit(miss.snapshot.settings, miss.primaryKey());
+pub fn disagrees(input: *const Input) bool {
+    return !input.from_peer.mayHit(input.snapshot.settings, input.primaryKey());
 }
 
 /// Decline the request if this node must not fetch what its cache lacks, and return whether it did.
 pub fn declineIfCacheOnly(miss: *Miss) error{OutOfMemory}!bool {
-    const is_cache_only = (miss.from_peer.operation orelse return false) == .lookup or
-        request.routeOf(miss).is_origin_unreachable;
+    const is_cache_only = (miss.input.from_peer.operation orelse return false) == .lookup or
+        request.routeOf(&miss.input).is_origin_unreachable;
     if (is_cache_only) try decline(miss);
     return is_cache_only;
 }
@@ -59,15 +59,19 @@ fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
 
 /// Set the result that the response will state, if it goes to a peer.
 pub fn setResult(miss: *const Miss, result: peer_protocol.Result) void {
-    if (miss.isForPeer() and miss.hasClient()) miss.exchange.?.from_peer.result = result;
+    const exchange = miss.client() orelse return;
+    if (miss.input.isForPeer()) exchange.from_peer.result = result;
 }
 
 /// Record that the response comes from the origin or from the cache.
 pub fn recordResponse(miss: *const Miss) void {
-    if (!miss.isForPeer()) return;
-    const is_uncacheable = miss.uses_cache and
-        miss.loop().shared.cache_locks.uncacheableForMs(miss.lock_key, miss.loop().now_ms) > 0;
-    setResult(miss, if (is_uncacheable or miss.from_peer.is_uncacheable) .uncacheable else .plain);
+    if (!miss.input.isForPeer()) return;
+    const is_uncacheable = miss.cache.is_used and
+        miss.loop().shared.cache_locks.uncacheableForMs(miss.cache.key, miss.loop().now_ms) > 0;
+    setResult(
+        miss,
+        if (is_uncacheable or miss.input.from_peer.is_uncacheable) .uncacheable else .plain,
+    );
 }
 
 /// Send a plain response instead of an entry if the origin has addressed any of `headers` to this
@@ -77,13 +81,14 @@ pub fn keepPrivateHeaders(
     scratch: *Scratch,
     headers: Headers,
 ) Scratch.Error!void {
-    if (!miss.isForPeer() or !miss.hasClient() or background.isAnonymous(miss)) return;
+    const exchange = miss.client() orelse return;
+    if (!miss.input.isForPeer() or background.isAnonymous(&miss.input)) return;
     const directives = try cache_control.ofResponse(
         scratch,
         headers,
-        miss.snapshot.settings.policy.targets,
+        miss.input.snapshot.settings.policy.targets,
     );
-    miss.exchange.?.from_peer.has_own_headers = headers.has("set-cookie") or
+    exchange.from_peer.has_own_headers = headers.has("set-cookie") or
         headers.hasAny(try directives.unstorableNames(scratch));
 }
 
@@ -94,15 +99,14 @@ pub fn checkWaiting(context: *Context) void {
     var next = if (loop.cluster.own != 0) context.all.first else null;
     while (next) |node| : (next = node.next) {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
-        if (!miss.isForPeer() or !miss.hasClient() or miss.exchange.?.state != .dispatched) {
-            continue;
-        }
-        if (miss.from_peer.operation != .relay and isStuckConnecting(miss)) {
+        const exchange = miss.client() orelse continue;
+        if (!miss.input.isForPeer() or exchange.state != .dispatched) continue;
+        if (miss.input.from_peer.operation != .relay and isStuckConnecting(miss)) {
             // The peer now sends the request itself, so only other requests can need this one.
-            miss.from_peer.is_withdrawn = !collapsing.hasWaiters(miss);
-            miss.fetch.?.flags.is_withdrawn = miss.from_peer.is_withdrawn;
+            miss.input.from_peer.is_withdrawn = !miss.cache.hasWaiters();
+            miss.fetch.?.flags.is_withdrawn = miss.input.from_peer.is_withdrawn;
             sendDeclined(miss) catch {};
-        } else if (loop.now_us >= miss.exchange.?.account.started_us + heartbeat_after_us) {
+        } else if (loop.now_us >= exchange.account.started_us + heartbeat_after_us) {
             const command = miss.command(.inform, "") catch continue;
             command.status = 102;
             miss.execute(command);

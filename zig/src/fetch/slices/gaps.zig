@@ -121,13 +121,16 @@ test "slices: a gap that can no longer be stored is not sent before the response
     };
     var exchange = @import("../../proxy/exchange.zig").Exchange{ .request = 1 };
     var miss = Miss{
-        .context = &context,
-        .id = 1,
+        .input = .{
+            .context = &context,
+            .id = 1,
+            .arena = undefined,
+            .event = undefined,
+            .snapshot = undefined,
+            .is_background = false,
+        },
         .exchange = &exchange,
         .request_id = 1,
-        .is_background = false,
-        .event = undefined,
-        .snapshot = undefined,
     };
     var received = "abcd".*;
     miss.body.output = .fromOwnedSlice(&received);

@@ -7,13 +7,14 @@ const abi_types = @import("../../shared/abi_types.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const fill = @import("../../slab/fill.zig");
+const sys = @import("../../sys.zig");
 const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
 const File = @import("file.zig").File;
 const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Slot = @import("../../shared/active_fills.zig").Slot;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
 pub const WriteError = fill.BeginError || fill.BufferError;
 

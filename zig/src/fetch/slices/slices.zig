@@ -5,34 +5,28 @@
 //! and purged like any other. slab/slice_layout.zig has the format.
 //!
 //! This file decides what to request and whether the response becomes a manifest. A miss that
-//! serves a manifest continues in transfer.zig. See docs/development/decisions/0097-slices.md.
+//! serves a manifest continues in serving.zig. See docs/development/decisions/0097-slices.md.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
 const range = @import("../../http/caching/range.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const char_scan = @import("../../http/char_scan.zig");
-const object_registration = @import("../../slab/object_registration.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
-const background = @import("../background.zig");
-const failure = @import("../failure.zig");
-const image = @import("../storing/image.zig");
 const origin_request = @import("../origin_request.zig");
-const origin_response = @import("../origin_response.zig");
-const report = @import("../report.zig");
 const slices_file = @import("file.zig");
 const range_fetch = @import("range_fetch.zig");
-const Command = @import("../../shared/python_command.zig").Command;
 const Content = range_fetch.Content;
-const Context = @import("../miss.zig").Context;
 const File = slices_file.File;
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const Input = @import("../state/input.zig").Input;
 const Layout = @import("../../slab/slice_layout.zig").Layout;
 const Mark = @import("../../shared/slice_locks.zig").Mark;
-const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
-const Part = @import("../../http/caching/reply.zig").Part;
+const OriginRequest = @import("../origin_request.zig").OriginRequest;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Transfer = @import("transfer.zig").Transfer;
@@ -40,7 +34,7 @@ const Transformed = @import("../../rules/origin/response_rules.zig").Transformed
 const Version = range_fetch.Version;
 
 /// A request that has found this many versions gone is forwarded without slicing.
-const restarts_max = 2;
+pub const restarts_max = 2;
 /// Limit on the slices of a file whose origin returns less than the configured slice size.
 const short_slices_max = 16;
 /// These describe one message, not the responses that are later built from its bytes.
@@ -56,7 +50,6 @@ pub const State = struct {
     is_allowed: bool = false,
     /// The Range that the origin gets in place of the client's.
     range: ?[]const u8 = null,
-    restart_count: u8 = 0,
     /// Set if the response is stored as a 200, although it is a 206 or too large for one object.
     content: ?Content = null,
     /// Set if it is stored as a manifest.
@@ -68,8 +61,7 @@ pub const State = struct {
     pub fn reset(self: *State) void {
         if (self.transfer) |transfer| transfer.deinit();
         self.setLock(null);
-        const restart_count = self.restart_count;
-        self.* = .{ .restart_count = restart_count };
+        self.* = .{};
     }
 
     /// Release the slice lock, and try to take another one.
@@ -81,9 +73,14 @@ pub const State = struct {
 };
 
 /// Stop serving a version whose missing slices cannot be fetched.
-pub fn retire(miss: *Miss, file: File, cause: range_fetch.Check) void {
-    const loop = miss.loop();
-    const url = miss.lock_key.url;
+pub fn retire(
+    input: *const Input,
+    cache: *const CacheUse,
+    file: File,
+    cause: range_fetch.Check,
+) void {
+    const loop = input.loop();
+    const url = cache.key.url;
     const was_current = file.remove();
     if (cause == .unsupported or
         (was_current and Mark.changed.isSet(loop.shared, url, loop.now_ms)))
@@ -96,34 +93,35 @@ pub fn retire(miss: *Miss, file: File, cause: range_fetch.Check) void {
 // ---------------------------------------------------------------- the request
 
 /// Whether a lookup may return this object. A 206 is never a complete response.
-pub fn isUsable(miss: *const Miss, object: *const Object) bool {
+pub fn isUsable(input: *const Input, object: *const Object) bool {
     return object.status() != 206 and
-        (miss.slices.restart_count < restarts_max or Layout.of(object) == null);
+        (input.restart_count < restarts_max or Layout.of(object) == null);
 }
 
 /// Decide whether the fetch may lead to slices, and which range it requests. Call once
-/// `miss.may_collapse` and `miss.lock_key` are set. A range that is forwarded unchanged does not
+/// `cache.may_collapse` and `cache.key` are set. A range that is forwarded unchanged does not
 /// collapse.
 pub fn plan(
-    miss: *Miss,
+    self: *State,
+    input: *Input,
+    cache: *CacheUse,
     scratch: *Scratch,
     stale: ?*Object,
     vary_names: []const []const u8,
 ) Error!void {
-    const self = &miss.slices;
-    const loop = miss.loop();
-    const snapshot = miss.snapshot;
+    const loop = input.loop();
+    const snapshot = input.snapshot;
     self.reset();
     // An image is converted as a whole.
-    if (miss.image.is_requested) return;
-    const headers = miss.request.message.headers;
+    if (input.is_image) return;
+    const headers = input.request.message.headers;
     const slice_bytes = snapshot.settings.slice_bytes;
     const selecting_names = if (stale != null) vary_names else snapshot.site.key.selecting_names;
-    self.is_allowed = slice_bytes > 0 and miss.may_collapse and miss.forward != .bypass and
-        self.restart_count < restarts_max and
-        http_headers.containsAll(selecting_names, miss.request.unkeyed) and
-        !Mark.unsliceable.isSet(loop.shared, miss.lock_key.url, loop.now_ms) and
-        !Mark.unsliceable.isSet(loop.shared, miss.lock_key.collapse, loop.now_ms);
+    self.is_allowed = slice_bytes > 0 and cache.may_collapse and cache.forward != .bypass and
+        input.restart_count < restarts_max and
+        http_headers.containsAll(selecting_names, input.request.unkeyed) and
+        !Mark.unsliceable.isSet(loop.shared, cache.key.url, loop.now_ms) and
+        !Mark.unsliceable.isSet(loop.shared, cache.key.collapse, loop.now_ms);
     const layout = if (stale) |object| Layout.of(object) else null;
     // A complete object is revalidated as a whole.
     if (stale != null and
@@ -132,15 +130,15 @@ pub fn plan(
     {
         return;
     }
-    const needs_body = !miss.is_background and snapshot.request.method == .get;
+    const needs_body = !input.is_background and snapshot.request.method == .get;
     const is_unaffected = if (needs_body) !headers.has("range") else layout == null;
     if (is_unaffected) return;
     const wanted =
         range.firstSpec(if (needs_body) headers.single("range") orelse "" else "bytes=0-0");
     if (self.is_allowed and wanted != null) {
-        self.range = try miss.keep(try alignRange(scratch, wanted.?, slice_bytes));
+        self.range = try input.keep(try alignRange(scratch, wanted.?, slice_bytes));
     } else if (needs_body) {
-        miss.may_collapse = false;
+        cache.may_collapse = false;
     }
 }
 
@@ -155,94 +153,119 @@ fn alignRange(scratch: *Scratch, wanted: range.Spec, slice_bytes: u64) Scratch.E
 }
 
 /// Add the cache's own Range to the headers of an origin request.
-pub fn addRange(miss: *const Miss, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
-    if (miss.slices.transfer) |transfer| {
+pub fn addRange(
+    self: *const State,
+    input: *const Input,
+    cache: *const CacheUse,
+    scratch: *Scratch,
+    headers: Headers,
+) Scratch.Error!Headers {
+    if (self.transfer) |transfer| {
         return transfer.request.?.addHeaders(scratch, headers, transfer.version);
     }
     // Range applies only to GET (RFC 9110 section 14.2), but some origins also apply it to HEAD.
-    if (miss.uses_cache and !miss.may_collapse and miss.snapshot.request.method == .head) {
+    if (cache.is_used and !cache.may_collapse and input.snapshot.request.method == .head) {
         return headers.without(scratch, .{http_headers.staticNames(&.{"range"})});
     }
     const ranged = try headers.replace(scratch, .{
         .name = "Range",
-        .value = miss.slices.range orelse return headers,
+        .value = self.range orelse return headers,
     });
     // A client that has another version needs the whole file.
     return ranged.replace(scratch, .{
         .name = "If-Range",
-        .value = miss.request.message.headers.first("if-range") orelse return ranged,
+        .value = input.request.message.headers.first("if-range") orelse return ranged,
     });
 }
 
 /// Return the origins that are unlikely to have the version that the miss revalidates or sends.
-pub fn avoidedOrigins(miss: *const Miss, set: *const origin_set.OriginSet) origin_set.Mask {
-    const transfer = miss.slices.transfer orelse {
+pub fn avoidedOrigins(
+    self: *const State,
+    cache: *const CacheUse,
+    set: *const origin_set.OriginSet,
+) origin_set.Mask {
+    const transfer = self.transfer orelse {
         return slices_file.otherOrigins(
             set,
-            (Layout.of(miss.stale orelse return 0) orelse return 0).nonce,
+            (Layout.of(cache.stale orelse return 0) orelse return 0).nonce,
         );
     };
     if (transfer.request.?.tried != 0) return transfer.request.?.tried;
     return slices_file.otherOrigins(set, transfer.file.layout.nonce);
 }
 
-fn hasSentRange(miss: *const Miss) bool {
-    return response_parser.Lines.find(miss.origin_request.headers, "range") != null;
+fn hasSentRange(origin: *const OriginRequest) bool {
+    return response_parser.Lines.find(origin.head.headers, "range") != null;
 }
 
 // ---------------------------------------------------------------- the response
 
 /// Turn a 200 that has only the part that its Content-Range describes into a 206.
-pub fn correctStatus(miss: *Miss, received: Headers) void {
-    const head = &miss.fetch.?.reading.head;
-    if (head.status != 200 or !std.mem.eql(u8, miss.origin_request.method, "GET")) return;
+pub fn correctStatus(origin: *const OriginRequest, fetch: *Fetch, received: Headers) void {
+    const head = &fetch.reading.head;
+    if (head.status != 200 or !std.mem.eql(u8, origin.head.method, "GET")) return;
     const range_text = received.first("content-range") orelse return;
     const content_range = range.ContentRange.parse(range_text) orelse return;
-    if (content_range.isMislabeledPart(head.content_length, hasSentRange(miss))) head.status = 206;
+    if (content_range.isMislabeledPart(head.content_length, hasSentRange(origin))) {
+        head.status = 206;
+    }
 }
 
 /// Decide whether the caching rules evaluate a response as the complete file, and set `content` and
 /// `layout` accordingly.
-pub fn interpret(miss: *Miss, scratch: *Scratch, response: *Transformed) Error!void {
-    const self = &miss.slices;
-    const settings = miss.snapshot.settings;
+pub fn interpret(
+    self: *State,
+    input: *Input,
+    cache: *const CacheUse,
+    origin: *const OriginRequest,
+    fetch: *const Fetch,
+    scratch: *Scratch,
+    response: *Transformed,
+) Error!void {
+    const settings = input.snapshot.settings;
     self.content, self.layout = .{ null, null };
-    const content = findContent(miss, response) orelse return;
+    const content = findContent(self, input, origin, fetch, response) orelse return;
     const is_complete = content.span.length == content.total_bytes;
-    const version = Version.of(response.evaluated, content.total_bytes, miss.loop().wall_s);
+    const version = Version.of(response.evaluated, content.total_bytes, input.loop().wall_s);
     const is_sliceable = self.is_allowed and
         (version.is_strong or (settings.combines_without_validator and !is_complete));
     if (is_sliceable and !(is_complete and content.total_bytes <= settings.slice_bytes)) {
-        self.layout = try chooseLayout(miss, scratch, content, version);
-        try adoptOriginsRange(miss, scratch, content);
+        self.layout = try chooseLayout(input, cache, origin, scratch, content, version);
+        try adoptOriginsRange(self, input, scratch, content);
         // Waiting requests must find the first slice locked as soon as they find the manifest.
         const slice_number = content.span.offset / self.layout.?.slice_bytes;
-        self.setLock(.of(miss.loop().shared, self.layout.?.nonce, slice_number));
+        self.setLock(.of(input.loop().shared, self.layout.?.nonce, slice_number));
     } else if (!is_complete or content.total_bytes > settings.policy.object_bytes_max) {
         return;
     }
     self.content = content;
-    response.evaluated = try ofCompleteFile(miss, scratch, response.evaluated);
+    response.evaluated = try ofCompleteFile(self, scratch, response.evaluated);
 }
 
 /// Return the content of a requested 206, or of a 200 that only slices can hold.
-fn findContent(miss: *const Miss, response: *const Transformed) ?Content {
-    const head = &miss.fetch.?.reading.head;
+fn findContent(
+    self: *const State,
+    input: *const Input,
+    origin: *const OriginRequest,
+    fetch: *const Fetch,
+    response: *const Transformed,
+) ?Content {
+    const head = &fetch.reading.head;
     const headers = response.evaluated;
-    if (response.body != .unchanged or !std.mem.eql(u8, miss.origin_request.method, "GET")) {
+    if (response.body != .unchanged or !std.mem.eql(u8, origin.head.method, "GET")) {
         return null;
     }
     if (head.status == 206) {
-        return if (hasSentRange(miss)) .ofPartial(headers, head.content_length) else null;
+        return if (hasSentRange(origin)) .ofPartial(headers, head.content_length) else null;
     }
     const length = head.content_length orelse return null;
     if (head.status != 200 or
-        length <= miss.snapshot.settings.policy.object_bytes_max or
+        length <= input.snapshot.settings.policy.object_bytes_max or
         length > Content.bytes_max)
     {
         return null;
     }
-    if (isRangeIgnored(miss)) return null;
+    if (isRangeIgnored(self, input, fetch)) return null;
     if (range.ContentRange.parse(headers.first("content-range") orelse "")) |declared| {
         if (declared.isIncomplete(length)) return null;
     }
@@ -257,10 +280,15 @@ fn findContent(miss: *const Miss, response: *const Transformed) ?Content {
 
 /// If the origin has returned other bytes for the client's own range, the client gets those, as it
 /// would without a cache. A 206 describes itself (RFC 9110 section 15.3.7).
-fn adoptOriginsRange(miss: *Miss, scratch: *Scratch, content: Content) Scratch.Error!void {
-    const headers = &miss.request.message.headers;
+fn adoptOriginsRange(
+    self: *const State,
+    input: *Input,
+    scratch: *Scratch,
+    content: Content,
+) Scratch.Error!void {
+    const headers = &input.request.message.headers;
     const own = headers.single("range") orelse return;
-    if (!std.mem.eql(u8, own, miss.slices.range orelse return)) return;
+    if (!std.mem.eql(u8, own, self.range orelse return)) return;
     var spans: [range.ranges_max]range.Span = undefined;
     const span = content.span;
     if (range.select(own, content.total_bytes, &spans) != .spans or
@@ -272,17 +300,24 @@ fn adoptOriginsRange(miss: *Miss, scratch: *Scratch, content: Content) Scratch.E
         .name = "Range",
         .value = try scratch.print("bytes={d}-{d}", .{ span.offset, span.end() - 1 }),
     });
-    try origin_request.keepRequest(miss);
+    try origin_request.keepRequest(input);
 }
 
-fn isRangeIgnored(miss: *const Miss) bool {
-    return miss.slices.range != null and
-        miss.fetch.?.reading.head.status == 200 and
-        !miss.request.message.headers.has("if-range");
+pub fn isRangeIgnored(self: *const State, input: *const Input, fetch: *const Fetch) bool {
+    return self.range != null and
+        fetch.reading.head.status == 200 and
+        !input.request.message.headers.has("if-range");
 }
 
-fn chooseLayout(miss: *Miss, scratch: *Scratch, content: Content, version: Version) Error!Layout {
-    var slice_bytes = miss.snapshot.settings.slice_bytes;
+fn chooseLayout(
+    input: *Input,
+    cache: *const CacheUse,
+    origin: *const OriginRequest,
+    scratch: *Scratch,
+    content: Content,
+    version: Version,
+) Error!Layout {
+    var slice_bytes = input.snapshot.settings.slice_bytes;
     const span = content.span;
     if (span.offset == 0 and
         span.length < slice_bytes and
@@ -292,83 +327,48 @@ fn chooseLayout(miss: *Miss, scratch: *Scratch, content: Content, version: Versi
     }
     // If the origin has ignored the preconditions but the version is the same, its slices stay
     // valid.
-    if (miss.stale) |stale| {
+    if (cache.stale) |stale| {
         if (Layout.of(stale)) |previous| {
             if (version.is_strong and previous.slice_bytes == slice_bytes) {
                 const stale_headers: Headers = try .parse(scratch, stale.headers());
-                if (version.equals(.of(stale_headers, previous.total_bytes, miss.loop().wall_s))) {
+                if (version.equals(.of(stale_headers, previous.total_bytes, input.loop().wall_s))) {
                     return previous;
                 }
             }
         }
     }
-    miss.context.nonce += 1;
-    const source = if (miss.attempts) |*attempts| attempts.index else 0;
+    input.context.nonce += 1;
+    const source = if (origin.attempts) |*attempts| attempts.index else 0;
     return .{
         .total_bytes = content.total_bytes,
         .slice_bytes = slice_bytes,
-        .nonce = slices_file.makeNonce(miss.context.nonce, source),
+        .nonce = slices_file.makeNonce(input.context.nonce, source),
     };
 }
 
 /// Return the headers of the response as those of the 200 that is stored.
 pub fn ofCompleteFile(
-    miss: *const Miss,
+    self: *const State,
     scratch: *Scratch,
     headers: Headers,
 ) Scratch.Error!Headers {
-    if (miss.slices.content == null) return headers;
+    if (self.content == null) return headers;
     return headers.without(scratch, .{message_headers});
 }
 
-/// Handle a response that is not stored. If it is not what the client has requested, repeat the
-/// request in its original form and return true.
-pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool {
-    const self = &miss.slices;
-    const loop = miss.loop();
-    const status = miss.fetch.?.reading.head.status;
-    if (isRangeIgnored(miss) or (self.range != null and status == 206)) {
-        Mark.unsliceable.set(loop.shared, miss.lock_key.collapse, loop.now_ms);
-    }
-    const is_suitable = suitsClient(miss, response);
-    self.reset();
-    if (is_suitable) return false;
-    if (!miss.may_collapse and !miss.is_conditional) {
-        try failure.respond(miss, scratch, .invalid);
-        return true;
-    }
-    const slab = loop.slab;
-    if (miss.stale) |stale| {
-        if (!miss.request.message.isPersonal() and
-            miss.request.unkeyed.len == 0 and
-            !background.isAnonymous(miss))
-        {
-            object_registration.delete(slab, stale.key()) catch {};
-        }
-        slab.unpin(stale);
-    }
-    miss.stale, miss.may_collapse, miss.is_conditional, miss.reason = .{
-        null,
-        false,
-        false,
-        "no-slices",
-    };
-    miss.releaseLock(.retry_lookup);
-    report.endAttempt(miss);
-    miss.body.deinit();
-    image.reset(miss);
-    miss.endFetch();
-    if (miss.hasClient()) try origin_request.send(miss, scratch) else miss.finish();
-    return true;
-}
-
-fn suitsClient(miss: *const Miss, response: Headers) bool {
-    const head = &miss.fetch.?.reading.head;
+pub fn suitsClient(
+    self: *const State,
+    input: *const Input,
+    cache: *const CacheUse,
+    fetch: *const Fetch,
+    response: Headers,
+) bool {
+    const head = &fetch.reading.head;
     if (head.status != 200 and head.status != 206 and head.status != 416) return true;
-    const request = miss.request.message.headers;
-    const own = if (miss.snapshot.request.method == .get) request.first("range") else null;
-    const is_forwarded = !miss.may_collapse and !miss.is_conditional;
-    const sent = miss.slices.range orelse if (is_forwarded) own else null;
+    const request = input.request.message.headers;
+    const own = if (input.snapshot.request.method == .get) request.first("range") else null;
+    const is_forwarded = !cache.may_collapse and !cache.is_conditional;
+    const sent = self.range orelse if (is_forwarded) own else null;
     if (head.status == 200) return own == null or sent != null;
     if (own == null or sent == null) return head.status == 416 and own == null and sent == null;
     if (std.mem.eql(u8, own.?, sent.?)) return true;
@@ -385,137 +385,7 @@ fn suitsClient(miss: *const Miss, response: Headers) bool {
         std.meta.eql(selection.spans[0], content.span);
 }
 
-// ---------------------------------------------------------------- serving a manifest
-
 /// Return the length of the body that an object has, or that it describes if it is a manifest.
 pub fn completeLength(object: *const Object) u64 {
     return if (Layout.of(object)) |layout| layout.total_bytes else object.bodyLength();
-}
-
-/// Whether `object` is a manifest, and the slice with which the response `head` begins is missing.
-pub fn lacksFirstSlice(miss: *const Miss, object: *Object, head: *const Command) bool {
-    const file = File{
-        .loop = miss.loop(),
-        .manifest = object,
-        .layout = Layout.of(object) orelse return false,
-    };
-    if (!hasBody(miss, head)) return false;
-    const offset = if (miss.multipart.len > 0)
-        miss.multipart[0].span.offset
-    else
-        head.response.offset;
-    return file.find(file.numberAt(offset)) == null;
-}
-
-fn hasBody(miss: *const Miss, head: *const Command) bool {
-    return miss.hasClient() and
-        miss.snapshot.request.method != .head and
-        (head.response.status == 200 or head.response.status == 206);
-}
-
-/// Send `head`, whose object is a manifest, with a body from slices. The miss continues in a later
-/// step.
-pub fn respond(miss: *Miss, head: *Command) void {
-    const manifest = head.object.?;
-    defer miss.loop().slab.unpin(manifest);
-    head.object, head.response.object = .{ null, 0 };
-    const single = [_]Part{.{
-        .framing = "",
-        .span = .{ .offset = head.response.offset, .length = head.response.length },
-    }};
-    const parts = if (!hasBody(miss, head))
-        &.{}
-    else if (miss.multipart.len > 0)
-        miss.multipart
-    else
-        &single;
-    begin(miss, manifest, head, parts);
-}
-
-/// Continue a cache hit whose next slice is missing (proxy/sliced_body.zig), if that is this miss.
-pub fn tryResumeHit(miss: *Miss) bool {
-    if (!miss.hasClient()) return false;
-    const cursor = &(miss.exchange.?.source.walk orelse return false).cursor;
-    begin(
-        miss,
-        cursor.manifest,
-        null,
-        &.{.{ .framing = "", .span = .{ .offset = cursor.at, .length = cursor.end - cursor.at } }},
-    );
-    return true;
-}
-
-fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) void {
-    const loop = miss.loop();
-    const transfer = miss.arena.allocator().create(Transfer) catch
-        @panic("out of memory starting a sliced response");
-    loop.slab.pin(manifest);
-    transfer.* = .{
-        .miss = miss,
-        .file = .{ .loop = loop, .manifest = manifest, .layout = Layout.of(manifest).? },
-        .head = head,
-        .budget_bytes = miss.snapshot.settings.policy.object_bytes_max,
-        .started_ms = loop.now_ms,
-        .used_ms = loop.now_ms,
-    };
-    miss.slices.transfer = transfer;
-    miss.dequeue();
-    miss.stage = .slicing;
-    background.finish(miss);
-    miss.releaseLock(.retry_lookup);
-    miss.stopUsingCache();
-    const url = miss.event.event.hash[0];
-    miss.lock_key, miss.may_collapse, miss.is_conditional = .{
-        .{ .url = url, .collapse = url },
-        true,
-        false,
-    };
-    miss.admission.is_continuation = true;
-    miss.setTimer(0);
-    transfer.parts = miss.arena.allocator().dupe(Part, parts) catch {
-        return transfer.abort("out-of-memory");
-    };
-    origin_request.keepRequest(miss) catch transfer.abort("out-of-memory");
-}
-
-/// Drop a file, and treat the response to a request for its slices as that of an ordinary miss.
-pub fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
-    retire(miss, file, .changed);
-    miss.slices.reset();
-    miss.forward, miss.reason = .{ .partial, "partial" };
-    try origin_response.storeOrPass(miss, scratch);
-}
-
-/// Start a request over, because the version that it was about to send is gone.
-pub fn restart(miss: *Miss) void {
-    miss.slices.restart_count += 1;
-    miss.slices.reset();
-    miss.endFetch();
-    miss.stopUsingCache();
-    miss.attempts = null;
-    miss.stage = .preparing;
-    miss.setTimer(0);
-}
-
-/// Slices are requested anonymously. If the origin rejects that and the client has a login, start
-/// the request over without slicing and return true. The file stays in the cache.
-pub fn tryRestartWithLogin(miss: *Miss, status: u16) bool {
-    const request = &miss.snapshot.request;
-    if (status >= 500 or !(request.has_session_cookie or request.has(.authorization))) return false;
-    if (miss.slices.restart_count >= restarts_max) return false;
-    restart(miss);
-    miss.slices.restart_count = restarts_max;
-    return true;
-}
-
-/// Continue the transfers that a slice lock has woken. Call once per iteration.
-pub fn resumeWaiting(context: *Context) void {
-    var next: ?*std.DoublyLinkedList.Node = context.slice_waiting.first orelse return;
-    const wake_count = context.worker.loop.shared.slice_locks.wake_count.load(.seq_cst);
-    if (wake_count == context.seen_slice_wake_count) return;
-    context.seen_slice_wake_count = wake_count;
-    while (next) |node| : (next = node.next) {
-        const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
-        if (miss.slices.transfer.?.isWoken()) miss.setTimer(0);
-    }
 }

@@ -27,6 +27,7 @@ const gaps = @import("gaps.zig");
 const range_fetch = @import("range_fetch.zig");
 const slice_fill = @import("slice_fill.zig");
 const slices = @import("slices.zig");
+const slices_serving = @import("serving.zig");
 const Command = @import("../../shared/python_command.zig").Command;
 const File = @import("file.zig").File;
 const Error = @import("../miss.zig").Error;
@@ -36,6 +37,7 @@ const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Part = @import("../../http/caching/reply.zig").Part;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
@@ -121,32 +123,33 @@ pub const Transfer = struct {
         const manifest = self.file.manifest;
         const meta = try lookup.readMetadata(scratch, manifest);
         self.has_started = true;
-        self.tags = try miss.keepAll(meta.tags);
+        self.tags = try miss.input.keepAll(meta.tags);
         self.version = .of(
             try .parse(scratch, manifest.headers()),
             self.file.layout.total_bytes,
             miss.loop().wall_s,
         );
-        self.version.validator = try miss.keep(self.version.validator);
-        const is_impersonal = !miss.request.message.isPersonal() and miss.request.unkeyed.len == 0;
+        self.version.validator = try miss.input.keep(self.version.validator);
+        const is_impersonal = !miss.input.request.message.isPersonal() and
+            miss.input.request.unkeyed.len == 0;
         self.accepts_replacement = !self.version.is_strong and
             is_impersonal and
-            !miss.request.message.headers.has("range");
+            !miss.input.request.message.headers.has("range");
         if (self.accepts_replacement) {
             // Invalidations must notice a fetch that may store the URL.
-            miss.loop().shared.cache_locks.beginFetch(miss.lock_key);
-            miss.uses_cache = true;
+            miss.cache.begin(miss.loop());
         }
         // Slices serve all clients, so nothing that is specific to this one may affect them.
-        miss.request.message.headers = try origin_request.withStoredCoding(
+        miss.input.request.message.headers = try origin_request.withStoredCoding(
             scratch,
-            miss.request.message.headers,
+            miss.input.request.message.headers,
             &meta,
         );
         if (!self.accepts_replacement) {
-            miss.request = try request_rules.anonymize(scratch, miss.request, meta.vary_names);
+            miss.input.request =
+                try request_rules.anonymize(scratch, miss.input.request, meta.vary_names);
         }
-        try origin_request.keepRequest(miss);
+        try origin_request.keepRequest(&miss.input);
         // The open fetch has a body if the manifest was made from it.
         if (std.meta.eql(miss.slices.layout, self.file.layout)) {
             const span = miss.slices.content.?.span;
@@ -177,12 +180,12 @@ pub const Transfer = struct {
         const miss = self.miss;
         if (self.isSuspended()) return;
         miss.dequeue();
-        var scratch = miss.context.scratch();
+        var scratch = miss.input.context.scratch();
         if (!self.has_started) try self.start(&scratch);
         while (true) {
             const has_sent = try self.send();
             if (self.isSuspended()) return;
-            scratch = miss.context.scratch();
+            scratch = miss.input.context.scratch();
             const has_received = try self.receive(&scratch);
             if (self.isSuspended()) return;
             if (!has_sent and !has_received) return self.sleep();
@@ -208,7 +211,7 @@ pub const Transfer = struct {
         const miss = self.miss;
         return miss.stage != .slicing or
             miss.slices.transfer != self or
-            miss.queue == &miss.context.writing;
+            miss.isInThreadPool();
     }
 
     fn sleep(self: *Transfer) void {
@@ -217,7 +220,7 @@ pub const Transfer = struct {
         if (self.stream != null and now_ms - self.used_ms >= self.idleLimitMs()) self.closeStream();
         if (self.stream == null and !self.isReading()) return miss.finish();
         if (self.awaited != null or miss.slices.lock != null) {
-            miss.enqueue(&miss.context.slice_waiting);
+            miss.enqueue(&miss.input.context.slice_waiting);
         }
         if (self.isBurstUsed()) return miss.setTimer(1);
         if (self.retry_at_ms > now_ms) return miss.setTimer(self.retry_at_ms - now_ms);
@@ -352,16 +355,12 @@ pub const Transfer = struct {
     }
 
     /// Abort the response, so that the client does not mistake a partial body for a complete one.
-    pub fn abort(self: *Transfer, reason: []const u8) void {
+    pub fn abort(self: *Transfer, detail: []const u8) void {
         const miss = self.miss;
         const is_incomplete = self.isReading() or self.head != null;
-        if (is_incomplete) control_plane.notify(miss, "slices-interrupted", reason);
+        if (is_incomplete) control_plane.notify(&miss.input, "slices-interrupted", detail);
         miss.finish();
-        if (is_incomplete) {
-            const abort_command = miss.command(.abort, "") catch
-                @panic("out of memory aborting a response");
-            miss.execute(abort_command);
-        }
+        if (is_incomplete) miss.abortResponse();
     }
 
     // ------------------------------------------------------------ cached slices
@@ -519,11 +518,10 @@ pub const Transfer = struct {
         const span = Span{ .offset = first, .length = end - first };
         if (self.request) |*previous| previous.span = span else self.request = .{ .span = span };
         if (self.head != null) miss.setTimer(self.started_ms + head_wait_ms -| loop.now_ms);
-        miss.stage = .fetching;
         if (try client_limit.tryEnter(miss)) {
             try origin_request.send(miss, scratch);
         } else {
-            try failure.reject(miss, scratch, 429, "rate-limited");
+            try failure.reject(miss, scratch, .rate_limited);
         }
         return true;
     }
@@ -534,7 +532,7 @@ pub const Transfer = struct {
         const request = &self.request.?;
         const head = &miss.fetch.?.reading.head;
         if (head.status == 200 and self.accepts_replacement and self.head != null) {
-            return slices.replace(miss, scratch, self.file);
+            return slices_serving.replace(miss, scratch, self.file);
         }
         const result = request.check(
             self.file,
@@ -544,45 +542,47 @@ pub const Transfer = struct {
             head.content_length,
         );
         report.endAttempt(miss);
-        miss.stage = .slicing;
+        miss.enter(.slicing);
         if (result == .accepted) {
             // One address has two versions, so no further range request can be relied on.
-            if (request.conflicting >> miss.attempts.?.index & 1 != 0) {
-                slices.retire(miss, self.file, .unsupported);
+            if (request.conflicting >> miss.origin.attempts.?.index & 1 != 0) {
+                slices.retire(&miss.input, &miss.cache, self.file, .unsupported);
             }
             try self.openStream(scratch, result.accepted);
-        } else if (request.mayRetry(&miss.attempts.?, result, self.head == null)) {
+        } else if (request.mayRetry(&miss.origin.attempts.?, result, self.head == null)) {
             miss.endFetch();
             if (self.head == null) {
                 self.retry_at_ms = miss.loop().now_ms +
-                    std.hash.int(miss.loop().now_us ^ miss.id) % retry_pause_ms_max;
+                    std.hash.int(miss.loop().now_us ^ miss.input.id) % retry_pause_ms_max;
             }
         } else if (result == .failed) {
-            if (self.head != null and slices.tryRestartWithLogin(miss, head.status)) return;
+            if (self.head != null and slices_serving.tryRestartWithLogin(miss, head.status)) return;
             return failure.respond(miss, scratch, .invalid);
         } else {
-            slices.retire(miss, self.file, result);
-            return if (self.head != null) slices.restart(miss) else self.abort(@tagName(result));
+            slices.retire(&miss.input, &miss.cache, self.file, result);
+            return if (self.head != null) slices_serving.restart(miss) else self.abort(
+                @tagName(result),
+            );
         }
         try self.advance();
     }
 
     /// Handle a request that failed or was rejected. Returns false if the client must get the
     /// error.
-    pub fn onFailure(self: *Transfer, reason: []const u8) bool {
+    pub fn onFailure(self: *Transfer, reason: Reason) bool {
         const is_stalled = if (self.request) |request|
             gaps.isStalledAt(self, request.span.offset)
         else
             true;
         if (is_stalled and self.head != null) return false;
         if (is_stalled or self.is_read_ahead_paused) {
-            self.abort(reason);
+            self.abort(reason.code());
             return true;
         }
         self.request = null;
         self.is_read_ahead_paused = true;
         self.closeStream();
-        self.miss.stage = .slicing;
+        self.miss.enter(.slicing);
         self.miss.setTimer(0);
         return true;
     }
@@ -612,7 +612,7 @@ pub const Transfer = struct {
         self.setLock(null);
         self.miss.body.deinit();
         self.miss.endFetch();
-        if (self.miss.attempts) |*attempts| attempts.cancel();
+        if (self.miss.origin.attempts) |*attempts| attempts.cancel();
     }
 
     // ------------------------------------------------------------ storing slices
@@ -623,7 +623,7 @@ pub const Transfer = struct {
             self.file,
             number,
             self.tags,
-            self.miss.snapshot.settings.fills_max,
+            self.miss.input.snapshot.settings.fills_max,
         );
         self.budget_bytes -|= self.file.layout.slice_bytes;
         self.used_ms = self.file.loop.now_ms;
@@ -690,7 +690,7 @@ pub const Transfer = struct {
 
     fn submit(self: *Transfer, run: *const fn (*Job) void) void {
         self.job = .{ .run = run, .done = endJob };
-        self.miss.enqueue(&self.miss.context.writing);
+        self.miss.enqueue(&self.miss.input.context.writing);
         self.file.loop.submit(&self.job);
     }
 

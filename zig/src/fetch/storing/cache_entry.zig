@@ -19,11 +19,14 @@ const purge_history = @import("../../slab/purge_history.zig");
 const invalidation = @import("invalidation.zig");
 const origin_response = @import("../origin_response.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
 const Metadata = metadata.Metadata;
+const Input = @import("../state/input.zig").Input;
 const Miss = @import("../miss.zig").Miss;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Response = @import("../../http/caching/types.zig").Response;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Slab = @import("../../slab/slab.zig").Slab;
@@ -44,7 +47,7 @@ pub const Objects = struct {
     marker_replaces: u32 = 0,
     obsolete_keys: []const []const u8 = &.{},
     /// The reason code if the response cannot be stored, whatever space there is.
-    rejection: ?[]const u8 = null,
+    rejection: ?Reason = null,
     /// Continues the miss if the fill cannot start; see `cache_fill.begin`.
     restart: *const fn (*Miss, *Scratch) Error!void = origin_response.storeOrPass,
 };
@@ -66,7 +69,10 @@ pub fn create(
     entry: *const Entry,
 ) Error!Objects {
     var meta = withEntry(
-        .{ .rules_digest = miss.snapshot.settings.rules_digest, .vary_names = entry.vary_names },
+        .{
+            .rules_digest = miss.input.snapshot.settings.rules_digest,
+            .vary_names = entry.vary_names,
+        },
         response,
         entry,
     );
@@ -77,52 +83,52 @@ pub fn create(
             layout.nonce,
         };
     }
-    var objects = try place(miss, scratch, &meta, entry.headers);
-    try describe(miss, scratch, &objects, response.status, entry, &meta);
+    var objects = try place(&miss.input, scratch, &meta, entry.headers);
+    try describe(&miss.input, &miss.cache, scratch, &objects, response.status, entry, &meta);
     return objects;
 }
 
 /// Choose the key and the Vary marker for a response that varies by `meta.vary_names`, and record
 /// them in `meta`. The caller completes `response`, which has only its key.
-pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) Error!Objects {
-    const key = miss.primaryKey();
+pub fn place(input: *Input, scratch: *Scratch, meta: *Metadata, headers: Headers) Error!Objects {
+    const key = input.primaryKey();
     var objects = Objects{ .response = .{ .key = key, .body_length = 0 } };
     if (meta.vary_names.len == 0) return objects;
 
-    const settings = miss.snapshot.settings;
-    const slab = miss.loop().slab;
+    const settings = input.snapshot.settings;
+    const slab = input.loop().slab;
     objects.marker_replaces = purge_history.generationAt(slab, key);
     var marker = try findMarker(slab, scratch, key);
-    if (marker != null and try isTooWide(miss, scratch, marker.?, meta.vary_names, headers)) {
+    if (marker != null and try isTooWide(input, scratch, marker.?, meta.vary_names, headers)) {
         marker = null;
     }
-    const implicit_count = if (miss.request.message.has_implicit_vary)
+    const implicit_count = if (input.request.message.has_implicit_vary)
         settings.policy.implicit_vary_names.len
     else
         0;
-    miss.context.nonce += 1;
+    input.context.nonce += 1;
     switch (try variant_placement.place(scratch, &.{
         .primary_key = key,
-        .request = miss.request.message.headers,
+        .request = input.request.message.headers,
         .response = headers,
         .names = meta.vary_names,
         .marker = marker,
-        .new_nonce = miss.context.nonce,
+        .new_nonce = input.context.nonce,
         .names_max = @intCast(settings.vary_names_max + implicit_count),
         .variants_max = settings.variants_max,
         .key_bytes_max = abi_types.key_bytes_max,
     })) {
-        .rejected => |reason| objects.rejection = reason.code(),
+        .rejected => |reason| objects.rejection = reason,
         .placed => |placement| {
             meta.nonce, meta.vary_names, meta.vary_values = .{
                 placement.marker.nonce,
                 placement.marker.names,
                 placement.values,
             };
-            objects.response.key = try miss.keep(placement.key);
-            objects.obsolete_keys = try miss.keepAll(placement.obsolete_keys);
+            objects.response.key = try input.keep(placement.key);
+            objects.obsolete_keys = try input.keepAll(placement.obsolete_keys);
             if (placement.is_marker_changed) {
-                try addMarker(miss, scratch, &objects, placement.marker);
+                try addMarker(input, scratch, &objects, placement.marker);
             }
         },
     }
@@ -130,15 +136,15 @@ pub fn place(miss: *Miss, scratch: *Scratch, meta: *Metadata, headers: Headers) 
 }
 
 fn addMarker(
-    miss: *Miss,
+    input: *Input,
     scratch: *Scratch,
     objects: *Objects,
     marker: variant_placement.Marker,
 ) Error!void {
-    const now_s = miss.loop().wall_s;
+    const now_s = input.loop().wall_s;
     const is_selected_as_sent = for (marker.names) |name| {
         if (forwarding.isRewritten(name) or
-            wildcard.matchesAny(miss.snapshot.settings.edited_names, .exact, name))
+            wildcard.matchesAny(input.snapshot.settings.edited_names, .exact, name))
         {
             break false;
         }
@@ -149,10 +155,10 @@ fn addMarker(
         marker.names,
         is_selected_as_sent,
     );
-    objects.marker_body = try miss.keep(marker_body);
+    objects.marker_body = try input.keep(marker_body);
     objects.marker = .{
-        .key = miss.primaryKey(),
-        .meta = try encode(miss, scratch, objects, &.{
+        .key = input.primaryKey(),
+        .meta = try encode(input, scratch, objects, &.{
             .is_marker = true,
             .response_time_s = now_s,
             .nonce = marker.nonce,
@@ -166,24 +172,25 @@ fn addMarker(
     };
 }
 
-/// Describe `miss.stale` after a 304. Also returns whether more than its timestamps has changed.
+/// Describe `cache.stale` after a 304. Also returns whether more than its timestamps has changed.
 pub fn update(
-    miss: *Miss,
+    input: *Input,
+    cache: *const CacheUse,
     scratch: *Scratch,
     response: Response,
     entry: *const Entry,
     old: *const Metadata,
     old_headers: Headers,
 ) Error!struct { Objects, bool } {
-    const stale = miss.stale.?;
+    const stale = cache.stale.?;
     var new = withEntry(old.*, response, entry);
     var objects = Objects{ .response = .{ .key = stale.key(), .body_length = 0 } };
     const is_moved = !http_headers.containsAll(old.vary_names, entry.vary_names);
     if (is_moved) {
         new.vary_names = entry.vary_names;
-        objects = try place(miss, scratch, &new, entry.headers);
+        objects = try place(input, scratch, &new, entry.headers);
     }
-    try describe(miss, scratch, &objects, stale.status(), entry, &new);
+    try describe(input, cache, scratch, &objects, stale.status(), entry, &new);
     const spec = &objects.response;
     spec.body_length = stale.bodyLength();
     const transient_flags = object_layout.flag_soft_purged | object_layout.flag_prefetched;
@@ -216,7 +223,8 @@ fn withEntry(base: Metadata, response: Response, entry: *const Entry) Metadata {
 
 /// Complete `objects.response`, except for its body length.
 pub fn describe(
-    miss: *Miss,
+    input: *Input,
+    cache: *const CacheUse,
     scratch: *Scratch,
     objects: *Objects,
     status: u16,
@@ -239,7 +247,7 @@ pub fn describe(
             }},
         );
     }
-    try describeHead(miss, scratch, objects, status, headers, entry.audience, meta);
+    try describeHead(input, cache, scratch, objects, status, headers, entry.audience, meta);
     const spec = &objects.response;
     if (freshness.born_s <= 0) spec.flags |= object_layout.flag_no_direct_hit;
     spec.born, spec.expires = .{ clampTime(freshness.born_s), clampTime(freshness.expiresS()) };
@@ -251,7 +259,8 @@ pub fn describe(
 
 /// Like `describe`, without the times.
 pub fn describeHead(
-    miss: *Miss,
+    input: *Input,
+    cache: *const CacheUse,
     scratch: *Scratch,
     objects: *Objects,
     status: u16,
@@ -259,8 +268,8 @@ pub fn describeHead(
     audience: Audience,
     meta: *const Metadata,
 ) Error!void {
-    try invalidation.joinGroups(miss, scratch, meta.groups);
-    const lines = try miss.keep(try headers.serialize(scratch));
+    try invalidation.joinGroups(input, cache, scratch, meta.groups);
+    const lines = try input.keep(try headers.serialize(scratch));
     const etag = if (entity_tag.of(headers) != null)
         response_parser.Lines.find(lines, "etag").?.value
     else
@@ -280,8 +289,8 @@ pub fn describeHead(
         .key = objects.response.key,
         .status = status,
         .headers = lines,
-        .headers_304 = try miss.keep(try headers_304.serialize(scratch)),
-        .meta = try encode(miss, scratch, objects, meta),
+        .headers_304 = try input.keep(try headers_304.serialize(scratch)),
+        .meta = try encode(input, scratch, objects, meta),
         .body_length = 0,
         .etag_offset = @intCast(etag.ptr - lines.ptr),
         .etag_length = @intCast(etag.len),
@@ -291,13 +300,13 @@ pub fn describeHead(
 }
 
 fn encode(
-    miss: *Miss,
+    input: *Input,
     scratch: *Scratch,
     objects: *Objects,
     meta: *const Metadata,
 ) Scratch.Error![]const u8 {
-    if (try metadata.encode(scratch, meta)) |encoded| return miss.keep(encoded);
-    objects.rejection = "too-large";
+    if (try metadata.encode(scratch, meta)) |encoded| return input.keep(encoded);
+    objects.rejection = .too_large;
     return "";
 }
 
@@ -331,14 +340,14 @@ pub fn hasEntityTag(
 /// list does not retire the header. A variant does not count if the origin has also sent the same
 /// representation with the shorter list: a 304 keeps the old list, and can keep it fresh forever.
 fn isTooWide(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     marker: variant_placement.Marker,
     names: vary.Names,
     response: Headers,
 ) Scratch.Error!bool {
     if (http_headers.containsAll(names, marker.names)) return false;
-    const variants = try sampleVariants(miss.loop().slab, scratch, miss.primaryKey(), marker);
+    const variants = try sampleVariants(input.loop().slab, scratch, input.primaryKey(), marker);
     var narrow = std.ArrayList(u64).initBuffer(try scratch.alloc(u64, variants.len + 1));
     var wide = std.ArrayList(u64).initBuffer(try scratch.alloc(u64, variants.len));
     if (identify(response)) |identity| narrow.appendAssumeCapacity(identity);
@@ -348,8 +357,8 @@ fn isTooWide(
         const selecting_names = try vary.selectingNames(
             &temporary,
             headers,
-            miss.request.message.has_implicit_vary,
-            &miss.snapshot.settings.policy,
+            input.request.message.has_implicit_vary,
+            &input.snapshot.settings.policy,
         );
         const is_narrow = for (selecting_names) |name| {
             if (http_headers.indexOf(marker.names, name) != null and
@@ -360,7 +369,7 @@ fn isTooWide(
         } else true;
         if (is_narrow) {
             narrow.appendAssumeCapacity(identify(headers) orelse continue);
-        } else if (object.expires() > miss.loop().wall_s) {
+        } else if (object.expires() > input.loop().wall_s) {
             wide.appendAssumeCapacity(identify(headers) orelse return false);
         }
     }

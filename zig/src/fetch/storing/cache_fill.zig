@@ -16,14 +16,18 @@ const client_response = @import("../client_response.zig");
 const control_plane = @import("../control_plane.zig");
 const phases = @import("../phases.zig");
 const report = @import("../report.zig");
+const tracing = @import("../tracing.zig");
 const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Command = @import("../../shared/python_command.zig").Command;
 const Error = @import("../miss.zig").Error;
+const Input = @import("../state/input.zig").Input;
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Objects = @import("cache_entry.zig").Objects;
 const Precondition = @import("../../slab/purge_history.zig").Precondition;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Slot = @import("../../shared/active_fills.zig").Slot;
 
 /// Larger copies run in the thread pool, and larger bodies are not stored while the disk is behind.
@@ -45,16 +49,16 @@ const WriteError = fill.BeginError || fill.BufferError || error{Corrupt};
 /// `head`, which is sent once the object can be read.
 ///
 /// A fill that cannot start consumes nothing and calls `objects.restart`, now or in a later step.
-/// Then `miss.store_refusal` has the reason, or is null if the response must be placed under a
+/// Then `cache.store_refusal` has the reason, or is null if the response must be placed under a
 /// newer Vary marker.
 pub fn begin(
     miss: *Miss,
     objects: *const Objects,
     source: ?*Object,
     head: *Command,
-    reason: []const u8,
+    reason: Reason,
 ) Error!void {
-    const self = miss.arena.allocator().create(CacheFill) catch |err| {
+    const self = miss.input.arena.allocator().create(CacheFill) catch |err| {
         head.destroy();
         return err;
     };
@@ -66,16 +70,15 @@ pub fn begin(
         .reason = reason,
         .unwritten = miss.body.complete orelse "",
     };
-    miss.fill = self;
-    miss.stage = .filling;
+    miss.enter(.{ .filling = self });
     if (objects.rejection) |rejection| return self.restart(rejection);
     if (self.isStreamed()) {
         const fill_count = miss.loop().shared.active_fills.count.load(.monotonic);
-        if (fill_count >= miss.snapshot.settings.fills_max) {
-            return self.restart("too-many-fills");
+        if (fill_count >= miss.input.snapshot.settings.fills_max) {
+            return self.restart(.too_many_fills);
         }
         if (isDiskBehind(miss) or !self.charge(miss.body.length orelse 0)) {
-            return self.restart("slab-full");
+            return self.restart(.slab_full);
         }
     }
     try self.advance();
@@ -83,7 +86,7 @@ pub fn begin(
 
 /// Whether storing a large body now would slow its readers down to the speed of the disk.
 pub fn isDiskBehind(miss: *const Miss) bool {
-    const oldest = Miss.firstIn(&miss.context.writing) orelse return false;
+    const oldest = Miss.firstIn(&miss.input.context.writing) orelse return false;
     return (miss.body.length orelse 0) > small_bytes_max and
         miss.loop().now_ms > oldest.queued_ms + disk_behind_ms;
 }
@@ -92,7 +95,7 @@ pub fn isDiskBehind(miss: *const Miss) bool {
 pub fn isBodyIntact(miss: *const Miss) bool {
     if (miss.body.verifier) |verifier| {
         if (!verifier.matches()) {
-            control_plane.notify(miss, "digest-mismatch", @tagName(verifier.hash));
+            control_plane.notify(&miss.input, "digest-mismatch", @tagName(verifier.hash));
             return false;
         }
     }
@@ -100,19 +103,19 @@ pub fn isBodyIntact(miss: *const Miss) bool {
 }
 
 /// Return the condition for storing what the miss has fetched.
-pub fn noPurgeSince(miss: *const Miss) Precondition {
+pub fn noPurgeSince(input: *const Input, cache: *const CacheUse) Precondition {
     return .{
-        .history = &miss.loop().shared.purge_history,
-        .since = miss.purge_sequence,
-        .rules_digest = miss.snapshot.settings.rules_digest,
+        .history = &input.loop().shared.purge_history,
+        .since = cache.purge_sequence,
+        .rules_digest = input.snapshot.settings.rules_digest,
     };
 }
 
-/// Return the condition for refreshing or copying `miss.stale`. A copy would be too new for a purge
-/// that was pending during the lookup.
-pub fn noPurgeOfStale(miss: *const Miss) Precondition {
-    var condition = noPurgeSince(miss);
-    condition.since = miss.enforced_purge_sequence;
+/// Return the condition for refreshing or copying `cache.stale`. A copy would be too new for a
+/// purge that was pending during the lookup.
+pub fn noPurgeOfStale(input: *const Input, cache: *const CacheUse) Precondition {
+    var condition = noPurgeSince(input, cache);
+    condition.since = cache.enforced_purge_sequence;
     return condition;
 }
 
@@ -123,7 +126,7 @@ pub const CacheFill = struct {
     source: ?*Object,
     /// The client's response head, until it is sent.
     head: ?*Command,
-    reason: []const u8,
+    reason: Reason,
     unwritten: []const u8,
 
     // Unfinished objects, each with the writer's pin.
@@ -139,12 +142,15 @@ pub const CacheFill = struct {
     handle: u64 = 0,
     /// Whether the first client gets only a part of the body.
     is_for_range: bool = false,
+    /// Whether the complete body goes only to the first client.
+    is_discarded: bool = false,
     charged_bytes: u64 = 0,
     watch: struct { next_ms: u64 = 0, filled: u64 = 0, unread_s: u32 = 0, slow_s: u32 = 0 } = .{},
 
     /// Abort whatever has not been published. No job may be running.
     pub fn deinit(self: *CacheFill) void {
         const loop = self.miss.loop();
+        tracing.endStore(self.miss, !self.is_discarded);
         if (self.slot) |slot| loop.shared.active_fills.remove(slot, self.handle);
         for ([_]?*Object{ self.marker, self.object, self.compacted }) |unfinished| {
             if (unfinished) |object| fill.abort(loop.slab, object) catch {};
@@ -153,23 +159,22 @@ pub const CacheFill = struct {
         if (self.charged_bytes > 0) _ = self.charge(0);
         if (self.slot == null) return;
         loop.shared.notifyFill(self.handle);
-        if (!self.miss.is_background) _ = loop.shared.background_count.fetchSub(1, .seq_cst);
+        if (!self.miss.input.is_background) _ = loop.shared.background_count.fetchSub(1, .seq_cst);
     }
 
     /// Write what has arrived. Fails only before the response has started.
     pub fn advance(self: *CacheFill) Error!void {
         const miss = self.miss;
-        if (miss.queue == &miss.context.writing) return;
         if (self.head != null) {
             (self.write() orelse return) catch |err| {
-                return self.restart(if (err == error.TooLarge) "too-large" else "slab-full");
+                return self.restart(if (err == error.TooLarge) .too_large else .slab_full);
             };
-            if (self.isStreamed() and !self.list()) return self.restart("too-many-fills");
+            if (self.isStreamed() and !self.list()) return self.restart(.too_many_fills);
             const may_store = self.condition().holds(miss.loop().slab, self.object.?) and
                 (self.isStreamed() or self.source != null or isBodyIntact(miss));
             if (may_store and !self.publishMarker()) {
-                const may_retry = miss.store_attempts < attempts_max;
-                return self.restart(if (may_retry) null else "too-many-fills");
+                const may_retry = miss.cache.store_attempts < attempts_max;
+                return self.restart(if (may_retry) null else .too_many_fills);
             }
             if (!self.isStreamed()) return self.publishComplete(may_store);
             self.openForReaders(may_store);
@@ -177,19 +182,21 @@ pub const CacheFill = struct {
         self.stream();
     }
 
-    fn restart(self: *CacheFill, refusal: ?[]const u8) Error!void {
+    fn restart(self: *CacheFill, refusal: ?Reason) Error!void {
         const miss = self.miss;
-        miss.endFill();
-        miss.stage = .buffering;
-        miss.store_refusal = refusal;
-        miss.store_attempts +|= 1;
-        if (!miss.hasClient() and !miss.is_background) return miss.finish();
-        var scratch = miss.context.scratch();
+        miss.enter(.buffering);
+        miss.cache.store_refusal = refusal;
+        miss.cache.store_attempts +|= 1;
+        if (!miss.hasClient() and !miss.input.is_background) return miss.finish();
+        var scratch = miss.input.context.scratch();
         return self.objects.restart(miss, &scratch);
     }
 
     fn condition(self: *const CacheFill) Precondition {
-        return if (self.source == null) noPurgeSince(self.miss) else noPurgeOfStale(self.miss);
+        return if (self.source == null) noPurgeSince(
+            &self.miss.input,
+            &self.miss.cache,
+        ) else noPurgeOfStale(&self.miss.input, &self.miss.cache);
     }
 
     fn isStreamed(self: *const CacheFill) bool {
@@ -213,7 +220,7 @@ pub const CacheFill = struct {
         }
         const result = self.writeToSlab(.none);
         if (result != error.WouldWait) return result;
-        self.miss.enqueue(&self.miss.context.writing);
+        self.miss.enqueue(&self.miss.input.context.writing);
         self.miss.loop().submit(&self.job);
         return null;
     }
@@ -281,11 +288,12 @@ pub const CacheFill = struct {
         const object = self.object.?;
         const is_stored = may_store and fill.publishIf(slab, object, null, self.condition());
         if (!is_stored) {
-            fill.completeUnindexed(slab, object) catch return self.restart("incomplete");
+            self.is_discarded = true;
+            fill.completeUnindexed(slab, object) catch return self.restart(.incomplete);
         }
         self.object = null;
         self.respond(object);
-        if (!is_stored) report.recordBrokenBody(self.miss, self.miss.primaryKey());
+        if (!is_stored) report.recordBrokenBody(self.miss, self.miss.input.primaryKey());
         slab.unpin(object);
         self.miss.finishUnlessSliced();
     }
@@ -295,8 +303,8 @@ pub const CacheFill = struct {
         const loop = self.miss.loop();
         self.handle = loop.slab.handleOf(self.object.?);
         self.slot = loop.shared.active_fills.add(loop.slab, self.object.?) orelse return false;
-        self.slot.?.purge_sequence.store(self.miss.purge_sequence, .seq_cst);
-        if (!self.miss.is_background) _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
+        self.slot.?.purge_sequence.store(self.miss.cache.purge_sequence, .seq_cst);
+        if (!self.miss.input.is_background) _ = loop.shared.background_count.fetchAdd(1, .seq_cst);
         return true;
     }
 
@@ -376,19 +384,17 @@ pub const CacheFill = struct {
     fn continueWithoutCache(self: *CacheFill) void {
         const miss = self.miss;
         const loop = miss.loop();
-        loop.shared.cache_locks.rememberUncacheable(miss.lock_key, loop.now_ms);
-        if (!miss.hasClient() or self.is_for_range or miss.exchange.?.source.kind != .object) {
-            return self.abort();
-        }
+        loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
+        const source = &(miss.client() orelse return self.abort()).source;
+        if (self.is_for_range or source.kind != .object) return self.abort();
         report.recordBrokenBody(miss, purge.primaryOf(self.object.?.key()));
-        miss.exchange.?.source.continues_as_stream = true;
+        source.continues_as_stream = true;
         const output = &miss.body.output;
         output.replaceRangeAssumeCapacity(0, output.items.len - self.unwritten.len, &.{});
-        miss.stage = .passing;
         miss.fetch.?.openWindow();
         miss.fetch.?.wake();
-        miss.endFill();
-        miss.stopUsingCache();
+        miss.cache.end(miss.loop());
+        miss.enter(.passing);
     }
 
     /// Abort a fill that has had no reader for too long.
@@ -400,7 +406,7 @@ pub const CacheFill = struct {
             const object = self.object.?;
             const is_unread = loop.slab.pinsOf(object).count() == 1;
             // A revalidation has no reader, and is wanted all the same.
-            const is_slow = miss.stale == null and
+            const is_slow = miss.cache.stale == null and
                 object.filled() - watch.filled < slow_bytes_per_s;
             watch.unread_s = if (is_unread) watch.unread_s + 1 else 0;
             watch.slow_s = if (is_unread and is_slow) watch.slow_s + 1 else 0;

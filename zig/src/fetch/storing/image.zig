@@ -12,15 +12,17 @@ const vary = @import("../../http/caching/vary.zig");
 const content_coding = @import("../../rules/origin/content_coding.zig");
 const image_variant = @import("../../rules/image_variant.zig");
 const binary_reader = @import("../../shared/binary_reader.zig");
+const body_filter = @import("../body_filter.zig");
 const control_plane = @import("../control_plane.zig");
-const failure = @import("../failure.zig");
-const origin_response = @import("../origin_response.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
-const Miss = @import("../miss.zig").Miss;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const Input = @import("../state/input.zig").Input;
+const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Transformed = @import("../../rules/origin/response_rules.zig").Transformed;
+const Verifier = @import("../../http/caching/digest.zig").Verifier;
 
 const image_bytes_max = 32 << 20;
 /// Limit on the node's originals that are being received, are queued or are being converted.
@@ -59,22 +61,123 @@ const Result = union(enum) {
     }
 };
 
-pub const Image = struct {
-    /// Whether the request is for an image that the site optimizes.
-    is_requested: bool = false,
-    /// This miss's part of `Shared.image_bytes`.
-    charged_bytes: u64 = 0,
-    result: ?Result = null,
+/// What a miss must do after `Image.convert`.
+pub const Step = union(enum) {
+    /// Store the response.
+    done,
+    /// Call again when more of the original has arrived.
+    receiving,
+    /// Fail, because the original is incomplete.
+    broken,
+    /// Pass the reply to this query to `takeReply`, and call again.
+    submitted: struct { id: u64, timeout_ms: u64 },
 };
 
-/// Replace Accept in `miss.request` by the normal form that selects the variant.
-pub fn prepareRequest(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
-    const snapshot = miss.snapshot;
+/// The conversion of one origin response.
+pub const Image = struct {
+    /// The bytes of the original that `verifier` has seen, and that `Shared.image_bytes` includes.
+    charged_bytes: u64 = 0,
+    verifier: ?*Verifier = null,
+    result: ?Result = null,
+
+    /// Turn a response that is about to be stored into the requested variant.
+    pub fn convert(
+        self: *Image,
+        input: *Input,
+        fetch: *Fetch,
+        scratch: *Scratch,
+        response: *Transformed,
+        entry: *Entry,
+    ) Error!Step {
+        if (!input.is_image) return .done;
+        if (self.result == null and try needsConversion(input, fetch, scratch, response, entry)) {
+            const step = try self.receive(input, fetch, scratch);
+            if (step != .done) return step;
+        }
+        const result = self.result orelse return .done;
+        for ([_]*Headers{ &response.headers, &entry.headers }) |headers| {
+            headers.* = try describe(scratch, headers.*, result);
+        }
+        if (result == .converted) response.body = .{ .replaced = result.converted.body };
+        if (result.retryAfterS()) |after_s| {
+            const age_s = @as(i64, @intCast(input.loop().wall_s)) - entry.freshness.born_s;
+            entry.freshness.lifetime_s = @min(
+                entry.freshness.lifetime_s,
+                std.math.lossyCast(u32, age_s + after_s),
+            );
+        }
+        return .done;
+    }
+
+    /// Copy Python's result into `arena`. `reply` is null after a timeout.
+    pub fn takeReply(self: *Image, arena: std.mem.Allocator, reply: ?[]const u8) Error!void {
+        var reader = binary_reader.Reader{ .bytes = try arena.dupe(u8, reply orelse "") };
+        self.result = reader.value(Result, arena) catch .busy;
+    }
+
+    /// Forget the response, and stop counting it toward the node's limit. Idempotent.
+    pub fn reset(self: *Image, loop: *LoopContext) void {
+        if (self.charged_bytes > 0) {
+            _ = loop.shared.image_bytes.fetchSub(self.charged_bytes, .monotonic);
+        }
+        self.* = .{};
+    }
+
+    /// Buffer the original, and submit it once it is complete.
+    fn receive(self: *Image, input: *Input, fetch: *Fetch, scratch: *Scratch) Error!Step {
+        const shared = input.loop().shared;
+        const body = fetch.reading.body.items;
+        const length = fetch.reading.head.content_length orelse body.len;
+        if (length > image_bytes_max) return self.skip(input, .rejected);
+        if (self.verifier == null) {
+            self.verifier = try body_filter.createVerifier(input, fetch, scratch);
+        }
+        const added = body[self.charged_bytes..];
+        if (self.verifier) |verifier| verifier.update(added);
+        self.charged_bytes = body.len;
+        const queued_bytes = shared.image_bytes.fetchAdd(added.len, .monotonic) + added.len;
+        if (queued_bytes > queue_bytes_max) return self.skip(input, .busy);
+        if (fetch.phase == .failed) return .broken;
+        if (fetch.phase != .done) {
+            if (fetch.window <= image_bytes_max) fetch.wake();
+            fetch.window = image_bytes_max + 1;
+            return .receiving;
+        }
+        const has_right_digest = if (self.verifier) |verifier| verifier.matches() else true;
+        if (fetch.reading.has_extra_bytes or !has_right_digest) return self.skip(input, .rejected);
+        return self.submit(input, scratch, body);
+    }
+
+    fn submit(self: *Image, input: *Input, scratch: *Scratch, original: []const u8) Error!Step {
+        const timeout_ms = input.snapshot.settings.image_timeout_ms;
+        const options = try scratch.print("{s} {d} ", .{ variantOf(input), timeout_ms });
+        const id = input.context.nextId();
+        if (!control_plane.isResponsive(input) or
+            !control_plane.send(input, "image", id, &.{ options, original }))
+        {
+            return self.skip(input, .busy);
+        }
+        // Python releases these bytes, because its copy can outlive the miss.
+        self.charged_bytes = 0;
+        return .{ .submitted = .{ .id = id, .timeout_ms = timeout_ms *| 2 +| reply_margin_ms } };
+    }
+
+    fn skip(self: *Image, input: *const Input, result: Result) Step {
+        self.reset(input.loop());
+        self.result = result;
+        control_plane.notify(input, "image-skipped", @tagName(result));
+        return .done;
+    }
+};
+
+/// Replace Accept in `input.request` by the normal form that selects the variant.
+pub fn prepareRequest(input: *Input, scratch: *Scratch) Scratch.Error!void {
+    const snapshot = input.snapshot;
     if (snapshot.decision.bypasses_cache) return;
     var buffer: image_variant.Buffer = undefined;
     const accept = snapshot.site.key.images.normalAccept(&snapshot.request, &buffer) orelse return;
-    miss.image.is_requested = true;
-    const request = &miss.request;
+    input.is_image = true;
+    const request = &input.request;
     request.message.headers = try request.message.headers.replace(scratch, .{
         .name = "Accept",
         .value = try scratch.concat(&.{accept}),
@@ -86,11 +189,11 @@ pub fn prepareRequest(miss: *Miss, scratch: *Scratch) Scratch.Error!void {
 
 /// Return the headers with which the origin sends the original.
 pub fn requestHeaders(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     headers: Headers,
 ) Scratch.Error!Headers {
-    if (miss.image.is_requested) {
+    if (input.is_image) {
         return headers.replace(scratch, .{ .name = "Accept", .value = "*/*" });
     }
     return headers;
@@ -99,141 +202,46 @@ pub fn requestHeaders(
 /// Make a response vary by Accept. A 304 describes the original, so adapt it to a converted
 /// `stored` response.
 pub fn adaptResponse(
-    miss: *const Miss,
+    input: *const Input,
+    fetch: *const Fetch,
     scratch: *Scratch,
     response: *Transformed,
     stored: ?Headers,
 ) Scratch.Error!void {
-    if (!miss.image.is_requested) return;
+    if (!input.is_image) return;
     const stored_result = (stored orelse Headers{}).first("neurocache-image") orelse "";
     const is_converted = std.mem.eql(u8, stored_result, @tagName(Result.converted));
     for ([_]*Headers{ &response.headers, &response.evaluated }) |headers| {
-        if (is_converted and miss.fetch.?.reading.head.status == 304) {
+        if (is_converted and fetch.reading.head.status == 304) {
             headers.* = try withoutBodyHeaders(scratch, headers.*);
         }
         headers.* = try vary.add(scratch, headers.*, &.{"Accept"});
     }
 }
 
-/// Turn a response that is about to be stored into the requested variant. Returns false if that
-/// takes time. `origin_response.storeOrPass` then runs again.
-pub fn convert(miss: *Miss, scratch: *Scratch, response: *Transformed, entry: *Entry) Error!bool {
-    if (!miss.image.is_requested) return true;
-    if (miss.image.result == null) {
-        if (!try needsConversion(miss, scratch, response, entry)) return true;
-        miss.image.result = try receive(miss, scratch) orelse return false;
-        release(miss);
-        control_plane.notify(miss, "image-skipped", @tagName(miss.image.result.?));
-    }
-    const result = miss.image.result.?;
-    for ([_]*Headers{ &response.headers, &entry.headers }) |headers| {
-        headers.* = try describe(scratch, headers.*, result);
-    }
-    if (result == .converted) response.body = .{ .replaced = result.converted.body };
-    if (result.retryAfterS()) |after_s| {
-        const age_s = @as(i64, @intCast(miss.loop().wall_s)) - entry.freshness.born_s;
-        entry.freshness.lifetime_s = @min(
-            entry.freshness.lifetime_s,
-            std.math.lossyCast(u32, age_s + after_s),
-        );
-    }
-    return true;
-}
-
-/// Stop counting the original toward the node's limit. Idempotent.
-pub fn release(miss: *Miss) void {
-    if (miss.image.charged_bytes > 0) {
-        _ = miss.loop().shared.image_bytes.fetchSub(miss.image.charged_bytes, .monotonic);
-    }
-    miss.image.charged_bytes = 0;
-}
-
-/// Forget the response, because the request is sent again.
-pub fn reset(miss: *Miss) void {
-    release(miss);
-    miss.image.result = null;
-}
-
-fn variantOf(miss: *const Miss) []const u8 {
-    return miss.request.message.headers.first("accept") orelse original_variant;
+fn variantOf(input: *const Input) []const u8 {
+    return input.request.message.headers.first("accept") orelse original_variant;
 }
 
 /// Whether the request selects a converted variant that could be reused.
 fn needsConversion(
-    miss: *const Miss,
+    input: *const Input,
+    fetch: *const Fetch,
     scratch: *Scratch,
     response: *const Transformed,
     entry: *const Entry,
 ) Scratch.Error!bool {
-    const fetch = miss.fetch.?;
     if (fetch.reading.head.status != 200 or
         fetch.flags.is_head_method or
-        std.mem.eql(u8, variantOf(miss), original_variant))
+        std.mem.eql(u8, variantOf(input), original_variant))
     {
         return false;
     }
     if (response.body != .unchanged or entry.headers.has("content-encoding")) return false;
-    if (entry.freshness.expiresS() <= miss.loop().wall_s and !entry.headers.hasAny(validators)) {
+    if (entry.freshness.expiresS() <= input.loop().wall_s and !entry.headers.hasAny(validators)) {
         return false;
     }
     return !(try cache_control.ofResponse(scratch, entry.headers, &.{})).has(.no_transform);
-}
-
-/// Buffer the original, and submit it once it is complete. Returns the result if it cannot be
-/// converted.
-fn receive(miss: *Miss, scratch: *Scratch) Error!?Result {
-    const fetch = miss.fetch.?;
-    const head = &fetch.reading.head;
-    const body = fetch.reading.body.items;
-    if ((head.content_length orelse body.len) > image_bytes_max) return .rejected;
-    if (miss.body.verifier == null) try miss.body.verifyDigest(miss, scratch);
-    if (miss.body.verifier) |verifier| verifier.update(body[miss.image.charged_bytes..]);
-    release(miss);
-    miss.image.charged_bytes = body.len;
-    const queued_bytes = miss.loop().shared.image_bytes.fetchAdd(body.len, .monotonic);
-    if (queued_bytes + body.len > queue_bytes_max) {
-        return .busy;
-    }
-    miss.stage = .buffering;
-    if (miss.has_lock) miss.collapsing.lock.?.stopPromotions();
-    switch (fetch.phase) {
-        .failed => try failure.respond(miss, scratch, fetch.cause()),
-        .done => {
-            if (fetch.reading.has_extra_bytes) return .rejected;
-            if (miss.body.verifier) |verifier| {
-                if (!verifier.matches()) return .rejected;
-            }
-            if (!try submit(miss, scratch, body)) return .busy;
-        },
-        else => if (fetch.window <= image_bytes_max) {
-            fetch.window = image_bytes_max + 1;
-            fetch.wake();
-        },
-    }
-    return null;
-}
-
-fn submit(miss: *Miss, scratch: *Scratch, original: []const u8) Error!bool {
-    const timeout_ms = miss.snapshot.settings.image_timeout_ms;
-    const options = try scratch.print("{s} {d} ", .{ variantOf(miss), timeout_ms });
-    const query_id = miss.context.nextId();
-    if (!control_plane.isResponsive(miss) or
-        !control_plane.send(miss, "image", query_id, &.{ options, original }))
-    {
-        return false;
-    }
-    // Python releases these bytes, because its copy can outlive the miss.
-    miss.image.charged_bytes = 0;
-    miss.releaseOriginSlot();
-    try control_plane.awaitReply(miss, query_id, timeout_ms *| 2 +| reply_margin_ms, onReply);
-    return true;
-}
-
-fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
-    const memory = miss.arena.allocator();
-    var reader = binary_reader.Reader{ .bytes = try memory.dupe(u8, reply orelse "") };
-    miss.image.result = reader.value(Result, memory) catch .busy;
-    try origin_response.storeOrPass(miss, scratch);
 }
 
 /// Return the headers of the result, given those of the original.

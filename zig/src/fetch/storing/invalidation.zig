@@ -13,7 +13,10 @@ const cache_entry = @import("cache_entry.zig");
 const control_plane = @import("../control_plane.zig");
 const peers_writes = @import("../peers/writes.zig");
 const phases = @import("../phases.zig");
+const sys = @import("../../sys.zig");
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Headers = @import("../../http/headers.zig").Headers;
+const Input = @import("../state/input.zig").Input;
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
 const Reference = @import("../../http/uri_reference.zig").Reference;
@@ -21,54 +24,50 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 const Shared = @import("../../shared/shared_state.zig").Shared;
 const Slab = @import("../../slab/slab.zig").Slab;
 
-const allocator = std.heap.c_allocator;
+const allocator = sys.allocator;
 
-pub const State = struct {
-    has_started: bool = false,
-    /// The work in the thread pool that the response waits for.
-    pending: ?*Flush = null,
-
-    /// Stop waiting. The invalidation is completed without the miss.
-    pub fn detach(self: *State) void {
-        if (self.pending) |flush| flush.miss = null;
-        self.pending = null;
-    }
-};
-
-/// Apply what the response invalidates. If this sets `pending`, the miss advances when that has
-/// ended.
+/// Apply what the response invalidates. If that takes time, the miss waits in `invalidating`.
 pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!void {
-    miss.invalidation.has_started = true;
+    miss.cache.has_invalidated = true;
     const loop = miss.loop();
     const status = miss.fetch.?.reading.head.status;
     const found = try invalidation.find(
         scratch,
-        miss.request.method,
-        miss.primaryKey(),
-        miss.request.message.headers,
+        miss.input.request.method,
+        miss.input.primaryKey(),
+        miss.input.request.message.headers,
         status,
         response,
     );
-    const current_etag = invalidation.currentEntityTag(miss.request.method, status, response);
+    const current_etag = invalidation.currentEntityTag(miss.input.request.method, status, response);
     // This comes first, so that a peer fetch either states the write or is invalidated below.
     if (!found.is_redirected) {
         for (found.uris, 0..) |uri, index| {
-            peers_writes.record(miss, uri, if (index == 0) current_etag else null);
+            peers_writes.record(
+                &miss.input,
+                miss.fetch.?,
+                uri,
+                if (index == 0) current_etag else null,
+            );
         }
     }
-    const keys = try listKeys(miss, scratch, found, current_etag);
+    const keys = try listKeys(&miss.input, scratch, found, current_etag);
     if (keys.len + found.groups.len == 0) return;
     var needs_flush = false;
     for (keys) |key| needs_flush = invalidateKey(loop.shared, loop.slab, key) or needs_flush;
     // The staleness budget takes any edit as a sign that other pages have changed too.
-    if (needs_flush or miss.snapshot.settings.has_staleness_budget) {
-        control_plane.notify(miss, "edit", try scratch.join("\n", keys));
+    if (needs_flush or miss.input.snapshot.settings.has_staleness_budget) {
+        control_plane.notify(&miss.input, "edit", try scratch.join("\n", keys));
     }
     if (found.groups.len == 0) {
         if (!needs_flush or !loop.slab.arena.isFile()) return;
         // All threads of the pool may be waiting for the thaw.
         if (loop.slab.arena.probe.check() == .frozen) {
-            return control_plane.notify(miss, "invalidation-failed", "the file system is frozen");
+            return control_plane.notify(
+                &miss.input,
+                "invalidation-failed",
+                "the file system is frozen",
+            );
         }
     }
 
@@ -79,34 +78,35 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
         .group_count = found.groups.len,
     };
     for (found.groups, 0..) |name, index| {
-        const group = try qualifyGroup(miss, scratch, name);
-        peers_writes.record(miss, group, null);
+        const group = try qualifyGroup(&miss.input, scratch, name);
+        peers_writes.record(&miss.input, miss.fetch.?, group, null);
         loop.shared.purge_history.record(loop.slab, .{ .groups = &.{group} });
         flush.group_hashes[index] = loop.slab.hashKey(group).lo;
     }
     const pending = try allocator.create(Flush);
     pending.* = flush;
-    miss.invalidation.pending = pending;
+    miss.enter(.{ .invalidating = pending });
     loop.submit(&pending.job);
 }
 
 /// Add the request's URL to cache groups, before its response is stored.
 pub fn joinGroups(
-    miss: *const Miss,
+    input: *const Input,
+    cache: *const CacheUse,
     scratch: *Scratch,
     names: []const []const u8,
 ) Scratch.Error!void {
-    const loop = miss.loop();
-    const key = miss.primaryKey();
+    const loop = input.loop();
+    const key = input.primaryKey();
     for (names) |name| {
-        const group = try qualifyGroup(miss, scratch, name);
+        const group = try qualifyGroup(input, scratch, name);
         try loop.shared.cache_groups.add(
             loop.slab.hashKey(group).lo,
             loop.slab.hashKey(key).lo,
             key,
         );
         // An invalidation during the fetch could not know that the URL is a member.
-        if (loop.shared.purge_history.contains(loop.slab, .group, group, miss.purge_sequence)) {
+        if (loop.shared.purge_history.contains(loop.slab, .group, group, cache.purge_sequence)) {
             loop.shared.recordPurge(loop.slab, .{ .keys = &.{key} });
         }
     }
@@ -114,17 +114,17 @@ pub fn joinGroups(
 
 /// Prefix a group's name with the origin, which is its scope (RFC 9875 section 2.1).
 pub fn qualifyGroup(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     name: []const u8,
 ) Scratch.Error![]const u8 {
-    const uri = Reference.parse(miss.primaryKey());
+    const uri = Reference.parse(input.primaryKey());
     return scratch.concat(&.{ uri.scheme orelse "", "://", uri.authority orelse "", " ", name });
 }
 
 /// Return the primary keys of the URIs, under either scheme, with and without implicit Vary.
 fn listKeys(
-    miss: *const Miss,
+    input: *const Input,
     scratch: *Scratch,
     found: invalidation.Invalidation,
     current_etag: ?[]const u8,
@@ -139,7 +139,7 @@ fn listKeys(
                 const key = try scratch.concat(&.{ scheme, rest, suffix });
                 const is_current = index == 0 and
                     current_etag != null and
-                    try cache_entry.hasEntityTag(miss.loop().slab, scratch, key, current_etag.?);
+                    try cache_entry.hasEntityTag(input.loop().slab, scratch, key, current_etag.?);
                 if (!is_current) try scratch.append(&keys, key);
             }
         }
@@ -165,7 +165,7 @@ pub fn invalidateKey(shared: *Shared, slab: *Slab, key: []const u8) bool {
 }
 
 /// A job that invalidates cache groups, which can be large, and makes all removals durable.
-const Flush = struct {
+pub const Flush = struct {
     job: Job = .{ .run = run, .done = done },
     miss: ?*Miss,
     shared: *Shared,
@@ -195,10 +195,14 @@ const Flush = struct {
         const self: *Flush = @fieldParentPtr("job", job);
         defer allocator.destroy(self);
         const miss = self.miss orelse return;
-        miss.invalidation.pending = null;
+        miss.enter(if (miss.peer.source == null) .fetching else .peering);
         // The origin has already acted, so the client gets its response even after a disk error.
         self.result catch
-            control_plane.notify(miss, "invalidation-failed", "the journal could not be synced");
+            control_plane.notify(
+                &miss.input,
+                "invalidation-failed",
+                "the journal could not be synced",
+            );
         phases.advance(miss);
     }
 };

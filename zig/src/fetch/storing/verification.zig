@@ -1,45 +1,34 @@
 //! Reads and verifies a body that was restored after a restart, before its response starts. A
 //! corrupt body then causes a miss instead of an aborted response.
 
-const std = @import("std");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
 const phases = @import("../phases.zig");
+const sys = @import("../../sys.zig");
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Slab = @import("../../slab/slab.zig").Slab;
 
-const allocator = std.heap.c_allocator;
-
-/// A miss verifies at most one object. The body source verifies any other while sending it.
-pub const Verification = union(enum) {
-    none,
-    running: *Task,
-    done,
-
-    /// Stop waiting. The task runs to its end.
-    pub fn cancel(self: *Verification) void {
-        if (self.* == .running) self.running.miss = null;
-        self.* = .done;
-    }
-};
+const allocator = sys.allocator;
 
 /// Start verifying the object if it needs that. Returns whether the miss must wait to be advanced
 /// again.
 pub fn mustWait(miss: *Miss, object: *Object) error{OutOfMemory}!bool {
     const slab = miss.loop().slab;
-    if (miss.verification != .none) return miss.verification == .running;
+    if (miss.cache.has_verified) return false;
     if (!object.isUnverified() or body_disk_reads.isResident(slab, object)) return false;
     const task = try allocator.create(Task);
     task.* = .{ .slab = slab, .object = object, .miss = miss };
     slab.pin(object);
-    miss.verification = .{ .running = task };
+    miss.cache.has_verified = true;
+    miss.enter(.{ .verifying = task });
     miss.loop().submit(&task.job);
     return true;
 }
 
-const Task = struct {
+/// Runs to its end even if the miss finishes.
+pub const Task = struct {
     job: Job = .{ .run = run, .done = end },
     slab: *Slab,
     object: *Object,
@@ -59,7 +48,7 @@ const Task = struct {
         defer allocator.destroy(self);
         self.slab.unpin(self.object);
         const miss = self.miss orelse return;
-        miss.verification = .done;
-        if (miss.stage == .preparing) phases.advance(miss);
+        miss.enter(.looking_up);
+        phases.advance(miss);
     }
 };

@@ -57,7 +57,7 @@ pub const Action = enum {
 pub const Plan = struct {
     action: Action,
     forward: Forward = .stale,
-    reason: []const u8,
+    reason: types.Reason,
     /// Whether other requests can expect to use the response to this one.
     may_collapse: bool = true,
 };
@@ -71,7 +71,7 @@ pub fn decide(
     plan.may_collapse = !input.request.headers.has("authorization");
     if (plan.action.serves() or !policy.respects_request_directives) return plan;
     const directives = try cache_control.ofRequest(scratch, input.request.headers);
-    if (directives.has(.only_if_cached)) return .{ .action = .reject, .reason = "only-if-cached" };
+    if (directives.has(.only_if_cached)) return .{ .action = .reject, .reason = .only_if_cached };
     if (directives.has(.no_store)) plan.may_collapse = false;
     return plan;
 }
@@ -85,11 +85,11 @@ fn decideReuse(
     const stored = if (input.stored) |*found|
         found
     else
-        return fetch(if (input.has_marker) .@"vary-miss" else .@"uri-miss");
-    if (!try isFullySelected(scratch, input, stored, policy)) return fetch(.@"vary-miss");
+        return if (input.has_marker) vary_miss else uri_miss;
+    if (!try isFullySelected(scratch, input, stored, policy)) return vary_miss;
     const has_authorization = request.headers.has("authorization");
     if (!stored.audience.includes(has_authorization, request.has_session_cookie)) {
-        return fetch(.bypass);
+        return .{ .action = .fetch, .forward = .bypass, .reason = .bypass };
     }
     const decision = try reuse.decide(
         scratch,
@@ -98,7 +98,7 @@ fn decideReuse(
         input.now_s,
         policy,
     );
-    const reason = decision.reason.code();
+    const reason = decision.reason;
     if (!decision.is_allowed) {
         return .{
             .action = .revalidate,
@@ -106,7 +106,7 @@ fn decideReuse(
             .reason = reason,
         };
     }
-    if (stored.needs_revalidation) return .{ .action = .revalidate, .reason = "purge-lag" };
+    if (stored.needs_revalidation) return .{ .action = .revalidate, .reason = .purge_lag };
     return .{ .reason = reason, .action = switch (decision.reason) {
         .fresh => .serve_fresh,
         .stale_while_revalidate => .serve_and_revalidate,
@@ -114,9 +114,8 @@ fn decideReuse(
     } };
 }
 
-fn fetch(forward: Forward) Plan {
-    return .{ .action = .fetch, .forward = forward, .reason = @tagName(forward) };
-}
+const uri_miss = Plan{ .action = .fetch, .forward = .@"uri-miss", .reason = .uri_miss };
+const vary_miss = Plan{ .action = .fetch, .forward = .@"vary-miss", .reason = .vary_miss };
 
 /// Whether the response was stored under all headers that select it now. A reload can add some.
 fn isFullySelected(

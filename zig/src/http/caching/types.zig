@@ -125,10 +125,67 @@ pub const Reason = enum {
     must_revalidate,
     stale_if_error,
     disconnected,
+    origin_timeout,
 
-    /// Return the name with hyphens.
+    // A lookup forwards the request, or serves a response for a reason outside RFC 9111.
+    uri_miss,
+    vary_miss,
+    bypass,
+    rule,
+    upgrade,
+    purge_lag,
+    partial,
+    no_slices,
+    prefetched,
+    soft_purged,
+    stale_by_budget,
+
+    // A fetch does not store its response, or stores it in a special way.
+    unkeyed_header,
+    client_precondition,
+    head,
+    head_miss,
+    head_mismatch,
+    incomplete,
+    too_many_fills,
+    slab_full,
+    /// The response is a peer's. fetch/report.zig appends the node ID.
+    peer,
+
+    // The node rejects the request.
+    only_if_cached,
+    rate_limited,
+    tunnels_full,
+    headers_too_large,
+    loop,
+    site_unavailable,
+    overload_shed,
+    overload_waiting_page,
+
+    // The rest are error codes, which keep their underscores as in neuro/errors.py.
+    upstream_error,
+    upstream_busy,
+    upstream_open,
+    upstream_protocol,
+    upstream_unreachable,
+    upstream_timeout,
+    upstream_closed,
+    upstream_bucket,
+    upload_broken,
+    origin_error,
+    background_fetch_rejected,
+
+    pub fn parse(text: []const u8) ?Reason {
+        for (std.enums.values(Reason)) |reason| {
+            if (std.mem.eql(u8, reason.code(), text)) return reason;
+        }
+        return null;
+    }
+
+    /// Return the code as clients and operators see it.
     pub fn code(self: Reason) []const u8 {
-        @setEvalBranchQuota(10_000);
+        @setEvalBranchQuota(20_000);
+        if (@backingInt(self) >= @backingInt(Reason.upstream_error)) return @tagName(self);
         switch (self) {
             inline else => |reason| return comptime name: {
                 var text = @tagName(reason)[0..].*;

@@ -1,34 +1,34 @@
 //! How the failure of an origin request is described to clients.
 
 const std = @import("std");
+const Reason = @import("../caching/types.zig").Reason;
 
 /// Why there is no usable response. All strings are static.
 pub const Cause = struct {
     /// RFC 9110 sections 15.6.3 to 15.6.5.
     status: u16 = 502,
-    /// The error code, as in neuro/errors.py.
-    code: []const u8,
+    reason: Reason,
     /// The error type of Proxy-Status (RFC 9209 section 2.3).
     proxy_error: []const u8 = "http_protocol_error",
     text: []const u8 = "The origin server did not return a valid response",
 
     /// The response is well-formed, but not what was requested.
-    pub const invalid = Cause{ .code = "upstream_error" };
+    pub const invalid = Cause{ .reason = .upstream_error };
     pub const busy = Cause{
         .status = 503,
-        .code = "upstream_busy",
+        .reason = .upstream_busy,
         .proxy_error = "connection_limit_reached",
         .text = "All connections to the origin server are in use; try again later",
     };
     /// All circuit breakers are open.
     pub const unavailable = Cause{
         .status = 503,
-        .code = "upstream_open",
+        .reason = .upstream_open,
         .proxy_error = "destination_unavailable",
         .text = "The origin server is unavailable after repeated failures; try again later",
     };
     pub const head_too_large = Cause{
-        .code = "upstream_protocol",
+        .reason = .upstream_protocol,
         .proxy_error = "http_response_header_section_size",
         .text = "The response headers of the origin server are too large to process",
     };
@@ -37,13 +37,13 @@ pub const Cause = struct {
 
     /// Whether this node could not reach the origin, so that another one may.
     pub fn isUnreachable(self: Cause) bool {
-        return std.mem.eql(u8, self.code, "upstream_unreachable") or
+        return self.reason == .upstream_unreachable or
             std.mem.eql(u8, self.proxy_error, "connection_timeout");
     }
 
     pub fn connectError(proxy_error: []const u8) Cause {
         return .{
-            .code = "upstream_unreachable",
+            .reason = .upstream_unreachable,
             .proxy_error = proxy_error,
             .text = "The origin server is unreachable",
         };
@@ -52,7 +52,7 @@ pub const Cause = struct {
     pub fn timeout(proxy_error: []const u8, comptime phase: []const u8) Cause {
         return .{
             .status = 504,
-            .code = "upstream_timeout",
+            .reason = .upstream_timeout,
             .proxy_error = proxy_error,
             .text = "The request to the origin server timed out (" ++ phase ++ ")",
         };

@@ -1,0 +1,194 @@
+//! Moves a miss into and out of the stage `slicing`. slices.zig makes the decisions, and
+//! transfer.zig runs the stage.
+
+const std = @import("std");
+const http_headers = @import("../../http/headers.zig");
+const object_registration = @import("../../slab/object_registration.zig");
+const background = @import("../background.zig");
+const failure = @import("../failure.zig");
+const origin_request = @import("../origin_request.zig");
+const origin_response = @import("../origin_response.zig");
+const report = @import("../report.zig");
+const slices = @import("slices.zig");
+const slices_file = @import("file.zig");
+const Command = @import("../../shared/python_command.zig").Command;
+const Context = @import("../miss.zig").Context;
+const File = slices_file.File;
+const Error = @import("../miss.zig").Error;
+const Headers = http_headers.Headers;
+const Layout = @import("../../slab/slice_layout.zig").Layout;
+const Mark = @import("../../shared/slice_locks.zig").Mark;
+const Miss = @import("../miss.zig").Miss;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Part = @import("../../http/caching/reply.zig").Part;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+const Transfer = @import("transfer.zig").Transfer;
+
+/// Handle a response that is not stored. If it is not what the client has requested, repeat the
+/// request in its original form and return true.
+pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool {
+    const self = &miss.slices;
+    const loop = miss.loop();
+    const status = miss.fetch.?.reading.head.status;
+    if (slices.isRangeIgnored(&miss.slices, &miss.input, miss.fetch.?) or
+        (self.range != null and status == 206))
+    {
+        Mark.unsliceable.set(loop.shared, miss.cache.key.collapse, loop.now_ms);
+    }
+    const is_suitable =
+        slices.suitsClient(&miss.slices, &miss.input, &miss.cache, miss.fetch.?, response);
+    self.reset();
+    if (is_suitable) return false;
+    if (!miss.cache.may_collapse and !miss.cache.is_conditional) {
+        try failure.respond(miss, scratch, .invalid);
+        return true;
+    }
+    const slab = loop.slab;
+    if (miss.cache.stale) |stale| {
+        if (!miss.input.request.message.isPersonal() and
+            miss.input.request.unkeyed.len == 0 and
+            !background.isAnonymous(&miss.input))
+        {
+            object_registration.delete(slab, stale.key()) catch {};
+        }
+    }
+    miss.cache.unpinStale(loop);
+    miss.cache.may_collapse, miss.cache.is_conditional = .{ false, false };
+    miss.cache.reason = .no_slices;
+    miss.releaseLock(.retry_lookup);
+    report.endAttempt(miss);
+    miss.body.deinit();
+    miss.image.reset(loop);
+    miss.endFetch();
+    if (miss.hasClient()) try origin_request.send(miss, scratch) else miss.finish();
+    return true;
+}
+
+/// Whether `object` is a manifest, and the slice with which the response `head` begins is missing.
+pub fn lacksFirstSlice(miss: *const Miss, object: *Object, head: *const Command) bool {
+    const file = File{
+        .loop = miss.loop(),
+        .manifest = object,
+        .layout = Layout.of(object) orelse return false,
+    };
+    if (!hasBody(miss, head)) return false;
+    const offset = if (miss.multipart.len > 0)
+        miss.multipart[0].span.offset
+    else
+        head.response.offset;
+    return file.find(file.numberAt(offset)) == null;
+}
+
+fn hasBody(miss: *const Miss, head: *const Command) bool {
+    return miss.hasClient() and
+        miss.input.snapshot.request.method != .head and
+        (head.response.status == 200 or head.response.status == 206);
+}
+
+/// Send `head`, whose object is a manifest, with a body from slices. The miss continues in a later
+/// step.
+pub fn respond(miss: *Miss, head: *Command) void {
+    const manifest = head.object.?;
+    defer miss.loop().slab.unpin(manifest);
+    head.object, head.response.object = .{ null, 0 };
+    const single = [_]Part{.{
+        .framing = "",
+        .span = .{ .offset = head.response.offset, .length = head.response.length },
+    }};
+    const parts = if (!hasBody(miss, head))
+        &.{}
+    else if (miss.multipart.len > 0)
+        miss.multipart
+    else
+        &single;
+    begin(miss, manifest, head, parts);
+}
+
+/// Continue a cache hit whose next slice is missing (proxy/sliced_body.zig), if that is this miss.
+pub fn tryResumeHit(miss: *Miss) bool {
+    const exchange = miss.client() orelse return false;
+    const cursor = &(exchange.source.walk orelse return false).cursor;
+    begin(
+        miss,
+        cursor.manifest,
+        null,
+        &.{.{ .framing = "", .span = .{ .offset = cursor.at, .length = cursor.end - cursor.at } }},
+    );
+    return true;
+}
+
+fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) void {
+    const loop = miss.loop();
+    const transfer = miss.input.arena.allocator().create(Transfer) catch {
+        if (head) |command| command.destroy();
+        miss.finish();
+        return miss.abortResponse();
+    };
+    loop.slab.pin(manifest);
+    transfer.* = .{
+        .miss = miss,
+        .file = .{ .loop = loop, .manifest = manifest, .layout = Layout.of(manifest).? },
+        .head = head,
+        .budget_bytes = miss.input.snapshot.settings.policy.object_bytes_max,
+        .started_ms = loop.now_ms,
+        .used_ms = loop.now_ms,
+    };
+    std.debug.assert(miss.slices.transfer == null);
+    miss.slices.transfer = transfer;
+    miss.dequeue();
+    background.finish(miss);
+    miss.releaseLock(.retry_lookup);
+    miss.cache.end(miss.loop());
+    const url = miss.input.event.event.hash[0];
+    miss.cache.setKey(.{ .url = url, .collapse = url });
+    miss.cache.may_collapse, miss.cache.is_conditional = .{ true, false };
+    miss.enter(.slicing);
+    miss.admission.is_continuation = true;
+    miss.setTimer(0);
+    transfer.parts = miss.input.arena.allocator().dupe(Part, parts) catch {
+        return transfer.abort("out-of-memory");
+    };
+    origin_request.keepRequest(&miss.input) catch transfer.abort("out-of-memory");
+}
+
+/// Drop a file, and treat the response to a request for its slices as that of an ordinary miss.
+pub fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
+    slices.retire(&miss.input, &miss.cache, file, .changed);
+    miss.slices.reset();
+    miss.cache.forward, miss.cache.reason = .{ .partial, .partial };
+    try origin_response.storeOrPass(miss, scratch);
+}
+
+/// Start a request over, because the version that it was about to send is gone.
+pub fn restart(miss: *Miss) void {
+    miss.input.restart_count += 1;
+    miss.slices.reset();
+    miss.endFetch();
+    miss.cache.end(miss.loop());
+    miss.origin.attempts = null;
+    miss.enter(.looking_up);
+    miss.setTimer(0);
+}
+
+/// Slices are requested anonymously. If the origin rejects that and the client has a login, start
+/// the request over without slicing and return true. The file stays in the cache.
+pub fn tryRestartWithLogin(miss: *Miss, status: u16) bool {
+    const request = &miss.input.snapshot.request;
+    if (status >= 500 or !(request.has_session_cookie or request.has(.authorization))) return false;
+    if (miss.input.restart_count >= slices.restarts_max) return false;
+    restart(miss);
+    miss.input.restart_count = slices.restarts_max;
+    return true;
+}
+
+/// Continue the transfers that a slice lock has woken. Call once per iteration.
+pub fn resumeWaiting(context: *Context) void {
+    var next: ?*std.DoublyLinkedList.Node = context.slice_waiting.first orelse return;
+    const wake_count = context.worker.loop.shared.slice_locks.wake_count.load(.seq_cst);
+    if (wake_count == context.seen_slice_wake_count) return;
+    context.seen_slice_wake_count = wake_count;
+    while (next) |node| : (next = node.next) {
+        const miss: *Miss = @alignCast(@fieldParentPtr("in_queue", node));
+        if (miss.slices.transfer.?.isWoken()) miss.setTimer(0);
+    }
+}

@@ -1,0 +1,89 @@
+//! How a miss uses the cache: the result of its lookup, and the lock and the pin that it owns.
+
+const std = @import("std");
+const cache_lock = @import("../../shared/cache_lock.zig");
+const Forward = @import("../../http/caching/request_plan.zig").Forward;
+const LoopContext = @import("../../proxy/event_loop_context.zig").LoopContext;
+const Object = @import("../../arena/object_layout.zig").Object;
+const Reason = @import("../../http/caching/types.zig").Reason;
+
+const assert = std.debug.assert;
+
+pub const CacheUse = struct {
+    forward: Forward = .@"uri-miss",
+    /// Why the request goes to the origin.
+    reason: Reason = .uri_miss,
+    /// Sequence number of the newest purge before the cache lookup.
+    purge_sequence: u64 = 0,
+    /// The same for the purges that the slab enforced by then. Later ones may match `stale`.
+    enforced_purge_sequence: u64 = 0,
+    may_collapse: bool = false,
+    /// Whether the origin request has the validators of `stale`.
+    is_conditional: bool = false,
+    /// Whether a cacheable response to this HEAD starts a background GET.
+    wants_fill: bool = false,
+    /// A miss verifies at most one object. The body source verifies any other while sending it.
+    has_verified: bool = false,
+    has_invalidated: bool = false,
+    /// Why a cacheable response could not be stored, and the number of failed attempts.
+    store_refusal: ?Reason = null,
+    store_attempts: u8 = 0,
+
+    // Only the methods below change the remaining fields.
+    key: cache_lock.Key = undefined,
+    /// Whether the response may be cached. If so, the miss counts among the fetches of its URL.
+    is_used: bool = false,
+    /// The cache lock that the miss holds.
+    lock: ?*cache_lock.Lock = null,
+    /// The pinned response that is being revalidated or replaced.
+    stale: ?*Object = null,
+
+    pub fn setKey(self: *CacheUse, key: cache_lock.Key) void {
+        assert(!self.is_used);
+        self.key = key;
+    }
+
+    /// Count the miss among the fetches of its URL, so that invalidations notice it.
+    pub fn begin(self: *CacheUse, loop: *LoopContext) void {
+        assert(!self.is_used);
+        loop.shared.cache_locks.beginFetch(self.key);
+        self.is_used = true;
+    }
+
+    /// Record that the miss will neither read nor write the cache any more. Idempotent.
+    pub fn end(self: *CacheUse, loop: *LoopContext) void {
+        self.unpinStale(loop);
+        if (self.is_used) loop.shared.cache_locks.endFetch(self.key);
+        self.is_used = false;
+    }
+
+    pub fn pinStale(self: *CacheUse, loop: *LoopContext, object: *Object) void {
+        assert(self.is_used and self.stale == null);
+        loop.slab.pin(object);
+        self.stale = object;
+    }
+
+    pub fn unpinStale(self: *CacheUse, loop: *LoopContext) void {
+        const object = self.stale orelse return;
+        assert(loop.slab.pinsOf(object).count() > 0);
+        loop.slab.unpin(object);
+        self.stale = null;
+    }
+
+    /// Take ownership of a lock that counts the miss among its holders.
+    pub fn holdLock(self: *CacheUse, lock: *cache_lock.Lock) void {
+        assert(self.lock == null);
+        self.lock = lock;
+    }
+
+    /// Release the lock if the miss holds it, and wake the requests that wait for it.
+    pub fn releaseLock(self: *CacheUse, loop: *LoopContext, result: cache_lock.Result) void {
+        const lock = self.lock orelse return;
+        self.lock = null;
+        if (lock.release(result)) loop.shared.wakeLockWaiters();
+    }
+
+    pub fn hasWaiters(self: *const CacheUse) bool {
+        return (self.lock orelse return false).hasWaiters();
+    }
+};
