@@ -141,7 +141,8 @@ class EdgeConfig:
         SIZE,
         "Memory budget for the buffers of all client connections and their origin requests, "
         "including kernel socket buffers. Above half of it, windows and read-ahead shrink; "
-        "above all of it, the slowest connections are closed",
+        "above all of it, fetches without a client are cancelled, and then the connections of "
+        "the largest or slowest clients are closed",
         reason="slow clients must not exhaust the memory of the node",
         default_text="half of the memory limit that remains after `node.memory` and 128 MiB",
         minimum=4 << 20,

@@ -15,6 +15,41 @@ from tests.support.repository import ROOT, name_of, sources
 COLUMNS_MAX = 100
 FILES = {file: file.read_text() for file in sources(".zig")}
 
+REQUEST_PATH = {
+    "compression",
+    "downstream",
+    "fetch",
+    "http",
+    "http2",
+    "http3",
+    "net",
+    "proxy",
+    "rules",
+    "shared",
+    "tls",
+    "upstream",
+}
+UNCOUNTED_MEMORY = {
+    "downstream/thread_state.zig": "one receive buffer per thread",
+    "http3/endpoint.zig": "tables that the connection limit bounds",
+    "http3/gnutls_credentials.zig": "configuration",
+    "net/struct_pool.zig": "a record is charged while it is in use",
+    "proxy/event_loop_context.zig": "the rings of a thread",
+    "rules/site_table.zig": "configuration",
+    "shared/cache_groups.zig": "has its own limit",
+    "shared/cache_lock.zig": "at most one small record per miss",
+    "shared/cluster.zig": "configuration",
+    "shared/learned_values.zig": "has its own limit",
+    "shared/limits/client_counts.zig": "a few counters per miss",
+    "shared/limits/fair_slots.zig": "a few counters per tunnel or live stream",
+    "shared/site_response_counters.zig": "one table per thread",
+    "tls/certificate_table.zig": "configuration",
+    "upstream/bucket_gateway.zig": "configuration",
+    "upstream/origin_set.zig": "configuration",
+    "upstream/origin_state.zig": "configuration",
+}
+"""The files of the request path that may allocate without a memory account, and why."""
+
 
 def find_misnamed_imports(file: Path, text: str) -> list[str]:
     """Return the names of imported files that are neither `stem` nor its one qualified form."""
@@ -69,3 +104,13 @@ def test_every_test_file_is_part_of_its_program(kind: str) -> None:
     directory = ROOT / "zig" / "test"
     program = FILES[directory / f"{kind}s.zig"]
     assert not [file for file in directory.glob(f"*_{kind}.zig") if f'"{file.name}"' not in program]
+
+
+def test_request_path_allocates_only_from_memory_accounts() -> None:
+    uncounted = re.compile(r"\b(sys\.allocat|heap\.\w+_allocator|c\.(m|c|re)alloc\()")
+    names = {
+        name_of(file).removeprefix("zig/src/")
+        for file, text in FILES.items()
+        if uncounted.search(text)
+    }
+    assert {name for name in names if name.split("/")[0] in REQUEST_PATH} == set(UNCOUNTED_MEMORY)

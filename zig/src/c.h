@@ -2,7 +2,7 @@
 
 #define _GNU_SOURCE
 #define ZLIB_CONST
-#define ZSTD_STATIC_LINKING_ONLY /* For ZSTD_c_srcSizeHint. */
+#define ZSTD_STATIC_LINKING_ONLY /* For ZSTD_c_srcSizeHint and ZSTD_customMem. */
 
 /* The parts of libc that std.c does not declare. */
 #include <arpa/inet.h>

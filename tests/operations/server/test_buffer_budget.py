@@ -3,35 +3,42 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import ssl
 import struct
+import threading
 from collections.abc import Callable, Iterator
-from itertools import count
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from random import Random
 
 import pytest
 
 from neuro.config.cache_sizing import choose_buffer_bytes
 from tests.engine.engine_driver import HOST
-from tests.engine.protocols.http2_client import Http2Client
+from tests.engine.images.samples import PHOTO
+from tests.engine.protocols.http2_client import Http2Client, block, request_headers
 from tests.engine.protocols.quic_client import QuicClient
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 from tests.support.tcp_sockets import list_tcp_sockets
 
 MIB = 1 << 20
-BUDGET_BYTES = 8 * MIB
+BUDGET_BYTES = 16 * MIB
 LARGE = Random(1).randbytes(6 * MIB)
 """More than the kernel accepts for one connection, and incompressible."""
 CACHED = LARGE[:300_000]
 """The kernel accepts all of it at once."""
-CONNECTIONS_MAX = 400
+IMAGE = PHOTO + LARGE[: 2 * MIB]
+PAGE = LARGE[: 100 << 10].hex().encode()
+OTHER_HOST = "other.test"
+"""The site of the well-behaved client. Attacks cannot occupy the connections to its origin."""
 SETTINGS_INITIAL_WINDOW_SIZE = 4
 
 CONFIG = """
 [edge]
-buffer_bytes_max = "8MiB"
+buffer_bytes_max = "16MiB"
 threads = 2
 send_timeout = "1h"
 header_timeout = "1h"
@@ -40,16 +47,33 @@ body_timeout = "1h"
 [[site]]
 hosts = ["example.test"]
 origins = ["{origin}"]
+access = [{{ path = ["/denied"], allow = ["192.0.2.0/24"] }}]
+error_page = [{{ status = [403, 405], file = "{page}", replace_origin = true }}]
+images = {{ path = ["/images/*"] }}
 
 [site.compression]
-encodings = ["zstd", "br"]
+encodings = ["zstd", "br", "gzip"]
+
+[[site]]
+hosts = ["other.test"]
+origins = ["{other_origin}"]
 """
 
 
 def respond(request: RecordedRequest) -> None:
     assert request.socket is not None
     request.socket.settimeout(None)  # Only the node may end a stalled response.
-    path = request.target
+    path = request.target.partition(b"?")[0]
+    if path == b"/forbidden":
+        return request.respond(b"", b"Cache-Control: no-store", status=b"403 Forbidden")
+    if path == b"/images/a.jpg":
+        return request.respond(IMAGE, b"Cache-Control: max-age=60", b"Content-Type: image/jpeg")
+    if path == b"/endless":
+        request.send(b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Type: text/plain")
+        request.send(b"\r\n\r\n" + b"x" * 100_000)
+    if path in {b"/endless", b"/silent"}:
+        request.socket.recv(1)  # Returns when the node closes the connection.
+        request.cut()
     body = {b"/cached": CACHED, b"/small": b"hello"}.get(path, LARGE)
     headers = (
         b"Cache-Control: " + (b"max-age=3600" if body is CACHED else b"no-store"),
@@ -64,7 +88,7 @@ def respond(request: RecordedRequest) -> None:
     else:
         lines = [*headers, b"Content-Length: %d" % len(body)]
     request.send(b"\r\n".join((b"HTTP/1.1 " + status, *lines, b"", b"")))
-    request.send(body)  # Sent separately, so that the connections share one copy.
+    return request.send(body)  # Sent separately, so that the connections share one copy.
 
 
 @pytest.fixture(scope="module")
@@ -79,9 +103,19 @@ def origin() -> Iterator[RecordingOrigin]:
 def node(tmp_path_factory: pytest.TempPathFactory, origin: RecordingOrigin) -> Iterator[ServedNode]:
     directory = tmp_path_factory.mktemp("buffer-budget")
     config = directory / "config.toml"
-    config.write_text(CONFIG.format(origin=origin.url))
-    with served(directory, "--config", str(config)) as node:
-        yield node
+    page = directory / "page.html"
+    page.write_bytes(PAGE)
+    with RecordingOrigin() as other:
+        other.default = respond
+        config.write_text(CONFIG.format(origin=origin.url, other_origin=other.url, page=page))
+        with served(directory, "--config", str(config), "--no-cluster", memory="256MiB") as node:
+            yield node
+
+
+def read_heap_bytes(node: ServedNode) -> int:
+    """Return the anonymous resident memory of the engine's process. The cache is a file."""
+    status = Path(f"/proc/{node.process.pid}/status").read_text()
+    return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) << 10
 
 
 def read_kernel_queue_bytes(node: ServedNode) -> int:
@@ -92,7 +126,7 @@ def read_kernel_queue_bytes(node: ServedNode) -> int:
 
 def assert_served(node: ServedNode) -> None:
     for path, body in (("/cached", CACHED), ("/small", b"hello")):
-        status, _, received = request(node.edge, "GET", path, headers={"Host": HOST})
+        status, _, received = request(node.edge, "GET", path, headers={"Host": OTHER_HOST})
         assert (status, received) == (200, body)
 
 
@@ -130,11 +164,38 @@ def send_and_stall(data: bytes, *, is_tls: bool = False, half_closes: bool = Fal
     return attack
 
 
-def stall_http2(port: int, address: str) -> socket.socket:
-    client = Http2Client(port, settings={SETTINGS_INITIAL_WINDOW_SIZE: 0}, address=address)
-    for _ in range(4):
-        client.send_request("/large")
+def stall_http2(path: str, count: int, *headers: tuple[str, str], method: str = "GET") -> Attack:
+    def attack(port: int, address: str) -> socket.socket:
+        client = Http2Client(port, settings={SETTINGS_INITIAL_WINDOW_SIZE: 0}, address=address)
+        with contextlib.suppress(OSError):
+            for _ in range(count):
+                client.send_request(path, *headers, method=method)
+        return client.socket
+
+    return attack
+
+
+def expand_headers(port: int, address: str) -> socket.socket:
+    """Send requests of 28 kB in a few bytes each, by repeating an entry of the HPACK table."""
+    client = Http2Client(port, address=address)
+    start = block(*request_headers("/silent", "DELETE"))
+    with contextlib.suppress(OSError):
+        client.send_header_block(start + b"\x40" + block(("x-padding", "x" * 4000))[1:])
+        for _ in range(100):
+            client.send_header_block(start + b"\xbe" * 7)
     return client.socket
+
+
+def request_new_url(path: str, header: str, *, leaves: bool = False) -> Attack:
+    def attack(port: int, address: str) -> socket.socket:
+        client = connect(port, address)
+        client.sendall(head(f"{path}?{address}-{client.getsockname()[1]}", header))
+        if leaves:
+            with client, contextlib.suppress(ConnectionResetError):
+                client.recv(1)
+        return client
+
+    return attack
 
 
 @contextlib.contextmanager
@@ -150,50 +211,133 @@ def stall_http3(port: int, _address: str) -> Iterator[None]:
 
 
 WEBSOCKET = ("Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13")
-ATTACKS: dict[str, Attack] = {
-    "pass-through": send_and_stall(head("/large")),
-    "chunked": send_and_stall(head("/chunked")),
-    "brotli": send_and_stall(head("/text", "Accept-Encoding: br")),
-    "zstd": send_and_stall(head("/text", "Accept-Encoding: zstd")),
-    "tls": send_and_stall(head("/large"), is_tls=True),
-    "http2": stall_http2,
-    "http3": stall_http3,
-    "hit": send_and_stall(head("/cached")),
-    "hit-then-close": send_and_stall(head("/cached", "Connection: close"), half_closes=True),
-    "pipelined": send_and_stall(head("/cached") * 100),
-    "websocket": send_and_stall(
-        head("/socket", *WEBSOCKET, "Sec-WebSocket-Key: " + "A" * 22 + "==")
+PADDING = "X-Padding: " + "x" * 30_000
+UPLOAD = head("/up", f"Content-Length: {len(LARGE)}", method="POST") + LARGE
+ATTACKS: dict[str, tuple[int, Attack]] = {
+    "pass-through": (200, send_and_stall(head("/large"))),
+    "chunked": (200, send_and_stall(head("/chunked"))),
+    "brotli": (100, send_and_stall(head("/text", "Accept-Encoding: br"))),
+    "zstd": (100, send_and_stall(head("/text", "Accept-Encoding: zstd"))),
+    "gzip": (100, send_and_stall(head("/text", "Accept-Encoding: gzip"))),
+    "tls": (150, send_and_stall(head("/large"), is_tls=True)),
+    "http2": (50, stall_http2("/large", 4)),
+    "http3": (40, stall_http3),
+    "hit": (600, send_and_stall(head("/cached"))),
+    "hit-then-close": (600, send_and_stall(head("/cached", "Connection: close"), half_closes=True)),
+    "pipelined": (600, send_and_stall(head("/cached") * 100)),
+    "websocket": (
+        200,
+        send_and_stall(head("/socket", *WEBSOCKET, "Sec-WebSocket-Key: " + "A" * 22 + "==")),
     ),
-    "partial-head": send_and_stall(head("/small", "X-Padding: " + "x" * 30_000)[:-2]),
-    "upload": send_and_stall(head("/up", f"Content-Length: {len(LARGE)}", method="POST") + LARGE),
+    "partial-head": (800, send_and_stall(head("/small", PADDING)[:-2])),
+    "upload": (200, send_and_stall(UPLOAD)),
+    "waiting": (600, send_and_stall(head("/silent", PADDING, method="DELETE"))),
+    "header-expansion": (30, expand_headers),
+    "rule-page": (20, stall_http2("/denied", 128)),
+    "node-page": (10, stall_http2("/", 128, method="TRACE")),
+    "origin-page": (5, stall_http2("/forbidden", 64)),
+    "images": (40, request_new_url("/images/a.jpg", "Accept: image/webp")),
+    "abandoned-fills": (120, request_new_url("/endless", "Accept-Encoding: zstd", leaves=True)),
 }
+"""The number of connections, and what each does."""
+HARMLESS = {"rule-page", "node-page", "origin-page", "images", "abandoned-fills"}
+"""The attacks that the node can withstand without closing a connection."""
+
+
+@contextlib.contextmanager
+def repeating(action: Callable[[], None]) -> Iterator[None]:
+    """Repeat an action on another thread and once more at the end, and raise its error."""
+    is_over = threading.Event()
+
+    def repeat() -> None:
+        while not is_over.wait(0.01):
+            action()
+        action()
+
+    with ThreadPoolExecutor(1) as pool:
+        result = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            is_over.set()
+        result.result()
+
+
+def wait_until_idle(node: ServedNode) -> None:
+    wait_until(lambda: node.read_metric("buffer_bytes") < MIB, "buffers are freed")
+    wait_until(lambda: node.read_metric("buffer_pressure") == 0, "the pressure ends")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ATTACKS)
-def test_stalled_clients_are_closed_while_others_are_served(node: ServedNode, kind: str) -> None:
+def test_attack_stays_within_twice_the_budget_while_others_are_served(
+    node: ServedNode, kind: str
+) -> None:
+    count, attack = ATTACKS[kind]
     assert_served(node)
     drops_before = node.read_metric("buffer_drops_total")
-    with contextlib.ExitStack() as clients:
-        numbers = count()
-
-        def attack_until_dropped() -> bool:
-            for number in (next(numbers) for _ in range(8)):
-                if number < CONNECTIONS_MAX:
-                    address = f"127.1.{number % 200}.{1 + number // 200}"
-                    clients.enter_context(ATTACKS[kind](node.edge.port, address))
-            return node.read_metric("buffer_drops_total") > drops_before
-
-        wait_until(attack_until_dropped, "the node closes stalled connections")
+    heap_bytes = [read_heap_bytes(node)]
+    with (
+        contextlib.ExitStack() as clients,
+        repeating(lambda: assert_served(node)),
+        repeating(lambda: heap_bytes.append(read_heap_bytes(node))),
+    ):
+        for number in range(count):
+            address = f"127.1.{number % 200}.{1 + number // 200}"
+            with contextlib.suppress(ConnectionError, ssl.SSLError):
+                clients.enter_context(attack(node.edge.port, address))
+        if kind in HARMLESS:
+            wait_until(lambda: node.read_metric("requests_in_flight") == 0, "all have a response")
+        else:
+            wait_until(lambda: node.read_metric("buffer_drops_total") > drops_before, "a drop")
         wait_until(
             lambda: (
                 max(node.read_metric("buffer_bytes"), read_kernel_queue_bytes(node)) <= BUDGET_BYTES
             ),
             "buffers are within the budget",
         )
-        assert_served(node)
-    wait_until(lambda: node.read_metric("buffer_pressure") == 0, "the pressure ends")
-    wait_until(lambda: node.find("buffer budget exceeded, slowest connections closed"), "a warning")
+    growth_bytes = max(heap_bytes) - heap_bytes[0]
+    print(f"{kind}: the heap grew by {growth_bytes / MIB:.1f} MiB to {max(heap_bytes) / MIB:.1f}")
+    wait_until_idle(node)
+    assert growth_bytes <= 2 * BUDGET_BYTES
+    if kind.endswith("-page"):
+        assert node.read_metric("buffer_drops_total") == drops_before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["partial-head", "header-expansion", "abandoned-fills"])
+def test_paused_downloads_survive_a_client_that_fills_the_budget(
+    node: ServedNode, kind: str
+) -> None:
+    """The paused downloads are the slowest connections, and there are some on each thread."""
+    count, attack = ATTACKS[kind]
+    drops_before = node.read_metric("buffer_drops_total")
+    with contextlib.ExitStack() as clients:
+        paused = [clients.enter_context(connect(node.edge.port)) for _ in range(6)]
+        for client in paused:
+            client.sendall(head("/cached", "Connection: close"))
+            client.recv(1)
+        for _ in range(count):
+            clients.enter_context(attack(node.edge.port, "127.2.0.1"))
+        if kind not in HARMLESS:
+            wait_until(lambda: node.read_metric("buffer_drops_total") > drops_before, "a drop")
+            event = "buffer budget exceeded, slowest connections closed"
+            wait_until(lambda: node.find(event), "a warning")
+        for client in paused:
+            assert clients.enter_context(client.makefile("rb")).read().endswith(CACHED)
+    wait_until_idle(node)
+
+
+@pytest.mark.parametrize(
+    ("method", "path"), [("GET", "/denied"), ("TRACE", "/"), ("GET", "/forbidden")]
+)
+def test_page_that_is_sent_by_reference_is_complete(
+    node: ServedNode, method: str, path: str
+) -> None:
+    assert request(node.edge, method, path, headers={"Host": HOST})[2] == PAGE
+    client = Http2Client(node.edge.port)
+    with client.socket:
+        assert client.fetch(path, method=method).body == PAGE
 
 
 def test_paused_download_survives_within_the_budget(node: ServedNode) -> None:

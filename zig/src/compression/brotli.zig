@@ -2,18 +2,31 @@
 
 const c = @import("c");
 const encoder = @import("encoder.zig");
+const memory_account = @import("../memory_account.zig");
 
 /// The lowest quality with context modeling.
 const quality = 5;
 const compact_quality = 2;
 
+const allocation_attempts_max = 16;
+
+/// The library ends the process if an allocation fails, so a transient failure is retried.
+fn allocate(account: ?*anyopaque, count: usize) callconv(.c) ?*anyopaque {
+    for (0..allocation_attempts_max) |_| {
+        return memory_account.allocateForLibrary(account, count) orelse continue;
+    }
+    return null;
+}
+
 pub const Brotli = struct {
     state: *c.BrotliEncoderState,
 
     pub fn init(self: *Brotli, parameters: encoder.Parameters) error{OutOfMemory}!void {
-        self.state = c.BrotliEncoderCreateInstance(null, null, null) orelse {
-            return error.OutOfMemory;
-        };
+        self.state = c.BrotliEncoderCreateInstance(
+            allocate,
+            memory_account.freeForLibrary,
+            parameters.account,
+        ) orelse return error.OutOfMemory;
         const chosen_quality: u32 = if (parameters.is_compact) compact_quality else quality;
         _ = c.BrotliEncoderSetParameter(self.state, c.BROTLI_PARAM_QUALITY, chosen_quality);
         _ = c.BrotliEncoderSetParameter(self.state, c.BROTLI_PARAM_LGWIN, parameters.window_log);

@@ -1,17 +1,16 @@
 //! Streaming encoder for the content codings gzip, br and zstd (RFC 9110 section 8.4.1).
 //!
 //! The window is no larger than the body needs, so a small response does not pay for large tables.
-//! An encoder's estimated memory is charged to the buffer budget for its whole life. It is an
-//! estimate because the libraries allocate lazily, after the parameters have been chosen.
+//! The libraries allocate from the account of the miss. They do so lazily, so the parameters are
+//! chosen by an estimate of the final size.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
+const memory_account = @import("../memory_account.zig");
 const Brotli = @import("brotli.zig").Brotli;
 const BufferBudget = @import("../shared/limits/buffer_budget.zig").BufferBudget;
 const Gzip = @import("gzip.zig").Gzip;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Zstd = @import("zstd.zig").Zstd;
-
-const allocator = sys.allocator;
 
 /// Free space that the output has before each call of a library.
 const output_bytes_min = 8 << 10;
@@ -39,6 +38,7 @@ pub const Mode = enum {
 };
 
 pub const Parameters = struct {
+    account: *MemoryAccount,
     window_log: u6,
     /// Whether to compress less in order to save memory.
     is_compact: bool,
@@ -46,14 +46,16 @@ pub const Parameters = struct {
 
 pub const Encoder = struct {
     codec: union(Coding) { gzip: Gzip, br: Brotli, zstd: Zstd },
-    charged_bytes: u64,
+    budget: *BufferBudget,
+    expected_bytes: u64,
 
     /// Create an encoder. `coding` must name a `Coding`. `size_hint` is the expected length of the
     /// input; a wrong hint only makes compression worse.
     pub fn create(
         coding: []const u8,
         size_hint: ?u64,
-        budget: *const BufferBudget,
+        budget: *BufferBudget,
+        account: *MemoryAccount,
     ) error{OutOfMemory}!*Encoder {
         const known = std.meta.stringToEnum(Coding, coding).?;
         const window_bytes: u64 = std.math.clamp(
@@ -68,15 +70,17 @@ pub const Encoder = struct {
         );
         const is_compact = known == .gzip or !budget.hasRoomForEncoder(wanted_bytes);
         const parameters: Parameters = .{
+            .account = account,
             .window_log = if (is_compact) @min(window_log, compact_window_log) else window_log,
             .is_compact = is_compact,
         };
 
-        const self = try allocator.create(Encoder);
-        errdefer allocator.destroy(self);
+        const self = try account.allocator().create(Encoder);
+        errdefer memory_account.free(self);
         self.* = .{
             .codec = undefined,
-            .charged_bytes = if (is_compact) compact_bytes else wanted_bytes,
+            .budget = budget,
+            .expected_bytes = if (is_compact) compact_bytes else wanted_bytes,
         };
         switch (known) {
             inline else => |tag| {
@@ -84,11 +88,11 @@ pub const Encoder = struct {
                 try @field(self.codec, @tagName(tag)).init(parameters);
             },
         }
-        _ = BufferBudget.encoder_bytes.fetchAdd(self.charged_bytes, .monotonic);
+        _ = self.budget.encoder_bytes.fetchAdd(self.expected_bytes, .monotonic);
         return self;
     }
 
-    /// Compress all of `input`, and append the output to `out`, which uses the C allocator. After
+    /// Compress all of `input`, and append the output to `out`, which uses the same account. After
     /// an error the encoder can only be destroyed.
     pub fn write(
         self: *Encoder,
@@ -98,7 +102,7 @@ pub const Encoder = struct {
     ) error{OutOfMemory}!void {
         var unread = input;
         while (true) {
-            try out.ensureUnusedCapacity(allocator, output_bytes_min);
+            try out.ensureUnusedCapacity(MemoryAccount.of(self).allocator(), output_bytes_min);
             var space = out.unusedCapacitySlice();
             const is_complete = switch (self.codec) {
                 inline else => |*codec| try codec.compress(&unread, mode, &space),
@@ -112,29 +116,33 @@ pub const Encoder = struct {
         switch (self.codec) {
             inline else => |*codec| codec.deinit(),
         }
-        _ = BufferBudget.encoder_bytes.fetchSub(self.charged_bytes, .monotonic);
-        allocator.destroy(self);
+        _ = self.budget.encoder_bytes.fetchSub(self.expected_bytes, .monotonic);
+        memory_account.free(self);
     }
 };
 
 test "encoders beyond their share of the budget are compact, and all release their charge" {
-    const budget: BufferBudget = .{ .bytes_max = 32 << 20 };
+    var account = MemoryAccount{};
+    var budget: BufferBudget = .{ .bytes_max = 32 << 20 };
     var encoders: [4]*Encoder = undefined;
     for (&encoders, [_][]const u8{ "br", "zstd", "br", "gzip" }) |*encoder, coding| {
-        encoder.* = try .create(coding, null, &budget);
+        encoder.* = try .create(coding, null, &budget, &account);
     }
     try std.testing.expectEqual(
         full_size_bytes + 3 * compact_bytes,
-        BufferBudget.encoder_bytes.raw,
+        budget.encoder_bytes.raw,
     );
     for (encoders) |encoder| {
         var out: std.ArrayList(u8) = .empty;
-        defer out.deinit(allocator);
+        defer out.deinit(account.allocator());
         for ([_]Mode{ .more, .flush, .finish }) |mode| {
             try encoder.write(&@as([1000]u8, @splat('a')), mode, &out);
         }
         try std.testing.expect(out.items.len > 0 and out.items.len < 100);
+        const before = account.usedBytes();
         encoder.destroy();
+        try std.testing.expect(before - account.usedBytes() > 64 << 10);
     }
-    try std.testing.expectEqual(0, BufferBudget.encoder_bytes.raw);
+    try std.testing.expectEqual(0, account.usedBytes());
+    try std.testing.expectEqual(0, budget.encoder_bytes.raw);
 }

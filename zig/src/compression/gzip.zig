@@ -3,6 +3,7 @@
 const std = @import("std");
 const c = @import("c");
 const encoder = @import("encoder.zig");
+const memory_account = @import("../memory_account.zig");
 
 /// Higher levels save about 1% on HTML and take much longer.
 const level = 5;
@@ -15,7 +16,11 @@ pub const Gzip = struct {
 
     /// Initialize in place; zlib keeps a pointer to the stream.
     pub fn init(self: *Gzip, parameters: encoder.Parameters) error{OutOfMemory}!void {
-        self.stream = .{};
+        self.stream = .{
+            .zalloc = allocate,
+            .zfree = memory_account.freeForLibrary,
+            .@"opaque" = parameters.account,
+        };
         const window_log: c_int = @min(parameters.window_log, window_log_max);
         // The hash table shrinks with the window, as in nginx.
         const memory_level = window_log - 7;
@@ -61,3 +66,7 @@ pub const Gzip = struct {
         _ = c.deflateEnd(&self.stream);
     }
 };
+
+fn allocate(account: ?*anyopaque, count: c_uint, item_bytes: c_uint) callconv(.c) ?*anyopaque {
+    return memory_account.allocateForLibrary(account, @as(usize, count) * item_bytes);
+}

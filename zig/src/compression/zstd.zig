@@ -2,6 +2,7 @@
 
 const c = @import("c");
 const encoder = @import("encoder.zig");
+const memory_account = @import("../memory_account.zig");
 
 /// The library's default. On HTML, level 6 saves 10% of the bytes and takes 4 times as long.
 const level = 3;
@@ -11,7 +12,11 @@ pub const Zstd = struct {
     context: *c.ZSTD_CCtx,
 
     pub fn init(self: *Zstd, parameters: encoder.Parameters) error{OutOfMemory}!void {
-        self.context = c.ZSTD_createCCtx() orelse return error.OutOfMemory;
+        self.context = c.ZSTD_createCCtx_advanced(.{
+            .customAlloc = memory_account.allocateForLibrary,
+            .customFree = memory_account.freeForLibrary,
+            .@"opaque" = parameters.account,
+        }) orelse return error.OutOfMemory;
         const chosen_level: c_int = if (parameters.is_compact) compact_level else level;
         _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_compressionLevel, chosen_level);
         _ = c.ZSTD_CCtx_setParameter(self.context, c.ZSTD_c_windowLog, parameters.window_log);

@@ -54,7 +54,7 @@ pub inline fn take(worker: *Worker, socket: *Socket, received: sys.Received) voi
 }
 
 fn saveLeftover(worker: *Worker, socket: *Socket) void {
-    if (!worker.buffers.saveLeftover(&socket.link.input)) teardown.closeSocket(worker, socket);
+    if (!worker.buffers.saveLeftover(&socket.link)) teardown.closeSocket(worker, socket);
 }
 
 fn isWorthParsing(socket: *const Socket, count: usize) bool {
@@ -83,7 +83,8 @@ inline fn reserveInput(worker: *Worker, socket: *Socket) ?[]u8 {
         std.mem.copyForwards(u8, in.buffer[0..held], in.slice());
     } else {
         if (in.buffer.len == worker.buffers.large_bytes) return in.buffer[in.end..];
-        const larger = worker.buffers.take(worker.buffers.large_bytes) orelse return null;
+        const larger = worker.buffers.take(socket.link.memory, worker.buffers.large_bytes) orelse
+            return null;
         @memcpy(larger[0..held], in.slice());
         worker.buffers.give(in.buffer);
         in.buffer = larger;

@@ -13,6 +13,7 @@
 const std = @import("std");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Pair = @import("../http/header_list_conversion.zig").Pair;
 const Peer = @import("../net/remote_address.zig").Peer;
 const Worker = @import("thread_state.zig").Worker;
@@ -65,6 +66,8 @@ pub const PullResult = union(enum) {
 pub const BaseSession = struct {
     operations: *const Operations,
     worker: *Worker,
+    /// The account of the connection.
+    memory: *MemoryAccount,
     peer: Peer,
     streams: ?*Stream = null,
     stream_count: u32 = 0,
@@ -142,6 +145,9 @@ pub const Stream = struct {
     has_head: bool = false,
     /// Whether the stream has the large receive window.
     is_wide: bool = false,
+
+    /// The size of the pooled records of a stream.
+    pub const record_bytes = @sizeOf(Stream) + @sizeOf(Exchange);
 
     /// Return the stream that contains `link`, or null if the link belongs to a socket.
     pub fn of(link: *Link) ?*Stream {

@@ -105,7 +105,7 @@ fn consume(worker: *Worker, socket: *Socket, count: usize) bool {
     const from_out = @min(loop.out_length, count - waiting);
     const rest = loop.written()[from_out..];
     loop.out_length = 0;
-    if (!pending.append(rest)) return false;
+    if (!pending.append(socket.link.memory, rest)) return false;
     const left = count - waiting - from_out;
     if (left > 0) sourceOf(socket).?.advance(loop.slab, left);
     return true;
@@ -191,7 +191,7 @@ fn endConnection(worker: *Worker, socket: *Socket, exchange: *const Exchange) vo
 /// Prepare a socket to wait: save leftover input, set its deadline and update its epoll interest.
 fn settle(worker: *Worker, socket: *Socket, exchange: *const Exchange) void {
     const link = &socket.link;
-    if (!worker.buffers.saveLeftover(&link.input)) return teardown.closeSocket(worker, socket);
+    if (!worker.buffers.saveLeftover(link)) return teardown.closeSocket(worker, socket);
     if (link.is_blocked) return updateInterest(worker, socket);
     const options = &worker.options;
     const now_ms = worker.loop.now_ms;

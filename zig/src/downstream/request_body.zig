@@ -42,7 +42,7 @@ pub fn deliver(worker: *Worker, exchange: *Exchange) void {
             exchange.link.input.length(),
             abi_types.body_chunk_bytes_max,
         ));
-        var builder = request_events.BodyBuilder.begin(exchange, capacity) orelse {
+        var builder = request_events.BodyBuilder.begin(&worker.loop, exchange, capacity) orelse {
             return teardown.close(worker, exchange.link);
         };
         while (exchange.link.input.length() > 0) {

@@ -33,10 +33,7 @@ pub fn execute(worker: *Worker, command: *Command) void {
     if (command.kind == .resume_body) {
         // Match on the exchange only, because the freed event may belong to an earlier request.
         command.destroy();
-        if (!exchange.isBodyOpen()) return;
-        request_body.deliver(worker, exchange);
-        if (exchange.isOpen()) proceed(worker, exchange);
-        return;
+        return resumeBody(worker, exchange);
     }
     if (exchange.request != command.request) return discard(worker, command);
     switch (command.kind) {
@@ -51,8 +48,16 @@ pub fn execute(worker: *Worker, command: *Command) void {
     command.destroy();
 }
 
+/// Continue a request body that has waited for its BODY events to be freed.
+pub fn resumeBody(worker: *Worker, exchange: *Exchange) void {
+    if (!exchange.isBodyOpen()) return;
+    request_body.deliver(worker, exchange);
+    if (exchange.isOpen()) proceed(worker, exchange);
+}
+
 /// Free a command whose request has ended, along with its pin.
 pub fn discard(worker: *Worker, command: *Command) void {
+    if (command.kind == .background) request_events.Blob.of(command).destroy();
     if (command.kind == .listen_for_peers) _ = sys.os.close(@intCast(command.count));
     if (command.object) |object| worker.loop.slab.unpin(object);
     command.destroy();
@@ -215,6 +220,7 @@ fn write(worker: *Worker, exchange: *Exchange, command: *Command) void {
     {
         return discard(worker, command);
     }
+    exchange.link.memory.adopt(command);
     // The body exceeds its declared length. The client must not read the excess as the next
     // response.
     if (!exchange.source.enqueue(command)) return teardown.close(worker, exchange.link);

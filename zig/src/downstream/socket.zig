@@ -9,8 +9,8 @@ const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
 const BaseSession = @import("multiplexed_session.zig").BaseSession;
+const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
 const Peer = @import("../net/remote_address.zig").Peer;
-const Usage = @import("../net/connection_memory_usage.zig").Usage;
 const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 
 /// Connection phases, in order. Any phase but `fresh` may be skipped.
@@ -63,7 +63,10 @@ pub const Socket = struct {
     exchange: ?*Exchange = null,
     session: ?*BaseSession = null,
     next: ?*Socket = null,
-    usage: Usage = .{},
+    memory: MemoryOwner = .{},
+
+    /// Estimated size of the pooled records of a connection and of the kernel's socket structure.
+    pub const record_bytes = 4 << 10;
 
     /// Return the socket that contains `link`, or null if the link belongs to a stream.
     pub fn of(link: *Link) ?*Socket {

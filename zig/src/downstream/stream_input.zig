@@ -17,7 +17,6 @@ const teardown = @import("teardown.zig");
 const stream_output = @import("stream_output.zig");
 const tunnel = @import("tunnel.zig");
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
-const Input = @import("../net/buffers.zig").Input;
 const BaseSession = @import("multiplexed_session.zig").BaseSession;
 const Stream = @import("multiplexed_session.zig").Stream;
 const Worker = @import("thread_state.zig").Worker;
@@ -41,6 +40,8 @@ pub fn open(parent: *BaseSession, id: i64) ?*Stream {
         return null;
     };
     stream.exchange.open(&stream.link, &parent.peer);
+    stream.link.memory = parent.memory;
+    parent.memory.charge(Stream.record_bytes);
     stream.parent = parent;
     stream.id = id;
     stream.next = parent.streams;
@@ -108,7 +109,7 @@ fn mayHaveNoBody(request: *const request_semantics.Request) bool {
 
 /// Save the message head in the stream's input buffer. Returns false if out of memory.
 fn hold(worker: *Worker, stream: *Stream, text: []const u8) bool {
-    const own = worker.buffers.take(text.len) orelse return false;
+    const own = worker.buffers.take(stream.link.memory, text.len) orelse return false;
     @memcpy(own[0..text.len], text);
     stream.link.input = .{ .buffer = own, .end = @intCast(text.len), .is_owned = true };
     stream.link.awaited = .head;
@@ -153,21 +154,25 @@ pub fn takeBody(stream: *Stream, bytes: []const u8) void {
         worker.buffers.clear(in);
         // The bytes are only read, and any leftover is copied below.
         in.* = .{ .buffer = @constCast(bytes), .end = @intCast(bytes.len) };
-    } else if (!appendInput(worker, in, bytes)) {
+    } else if (!appendInput(worker, stream, bytes)) {
         return teardown.resetStream(worker, stream);
     }
     request_body.deliver(worker, exchange);
     if (stream.isOpen()) stream_output.settle(worker, stream);
 }
 
-fn appendInput(worker: *Worker, in: *Input, bytes: []const u8) bool {
+fn appendInput(worker: *Worker, stream: *Stream, bytes: []const u8) bool {
+    const in = &stream.link.input;
     const held = in.length();
     if (in.buffer.len - in.end < bytes.len) {
         const least: usize = if (held + bytes.len <= worker.buffers.large_bytes)
             0
         else
             multiplexed_session.reading_window_bytes;
-        const larger = worker.buffers.take(@max(held + bytes.len, least)) orelse return false;
+        const larger = worker.buffers.take(
+            stream.link.memory,
+            @max(held + bytes.len, least),
+        ) orelse return false;
         @memcpy(larger[0..held], in.slice());
         worker.buffers.give(in.buffer);
         in.* = .{ .buffer = larger, .end = @intCast(held), .is_owned = true };

@@ -67,7 +67,7 @@ fn sendHeads(worker: *Worker, stream: *Stream) bool {
             return true;
         }
     }
-    if (!is_kept) return stream.link.pending.append(text[at..]);
+    if (!is_kept) return stream.link.pending.append(stream.link.memory, text[at..]);
     stream.link.pending.skip(at);
     return true;
 }
@@ -152,7 +152,7 @@ fn fail(stream: *Stream) multiplexed_session.PullResult {
 
 /// Prepare a stream to wait: save leftover input and set its deadline.
 pub fn settle(worker: *Worker, stream: *Stream) void {
-    if (!worker.buffers.saveLeftover(&stream.link.input)) {
+    if (!worker.buffers.saveLeftover(&stream.link)) {
         return teardown.resetStream(worker, stream);
     }
     if (!stream.link.is_blocked) min_data_rate.awaitBody(worker, stream.exchange);

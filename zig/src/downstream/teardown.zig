@@ -9,6 +9,7 @@ const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const request_logging = @import("../proxy/request_logging.zig");
 const request_events = @import("../proxy/request_events.zig");
+const memory_account = @import("../memory_account.zig");
 const Exchange = @import("../proxy/exchange.zig").Exchange;
 const Link = @import("../net/transport_interface.zig").Link;
 const Socket = @import("socket.zig").Socket;
@@ -48,7 +49,7 @@ fn releaseTunnel(worker: *Worker, exchange: *Exchange) void {
     for (&pipe.flows) |*flow| flow.pending.deinit();
     UpgradedSocket.of(pipe).close();
     request_logging.recordEnd(&worker.loop, exchange, pipe.sent -| pipe.head_bytes);
-    sys.allocator.destroy(pipe);
+    memory_account.free(pipe);
     request_events.endRequest(&worker.loop, exchange, 0);
 }
 
@@ -77,6 +78,7 @@ pub fn closeSocket(worker: *Worker, socket: *Socket) void {
     const timeout_ms = worker.options.send_timeout_ms;
     socket.link = .{
         .carrier = .socket,
+        .memory = &socket.memory.account,
         .deadline_ms = worker.loop.now_ms + timeout_ms,
         .window_ms = timeout_ms,
         .window_start = socket.descriptor.moved(),
@@ -127,6 +129,8 @@ pub fn releaseSocket(worker: *Worker, socket: *Socket) void {
     _ = worker.loop.shared.connection_count.fetchSub(1, .monotonic);
     if (socket.peer.is_node) worker.loop.shared.cluster.count(.connections_closed, 1);
     abi_types.bump(&worker.loop.stats.connections_open, @as(u64, 0) -% 1);
+    socket.memory.account.refund(Socket.record_bytes);
+    socket.memory.account.assertEmpty();
     worker.sockets.give(socket);
 }
 
@@ -187,5 +191,6 @@ fn releaseStream(worker: *Worker, stream: *Stream, status: i16) void {
     if (stream.previous) |previous| previous.next = stream.next else parent.streams = stream.next;
     parent.stream_count -= 1;
     worker.stream_count -= 1;
+    parent.memory.refund(Stream.record_bytes);
     worker.streams.give(stream);
 }

@@ -93,6 +93,7 @@ pub const Worker = struct {
 
     /// Free the worker's memory. All clients must already be closed.
     pub fn deinit(self: *Worker) void {
+        self.loop.memory.assertEmpty();
         self.sockets.deinit();
         self.streams.deinit();
         self.exchanges.deinit();

@@ -46,7 +46,7 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
     // A client that half-closed before the 101 cannot use a tunnel.
     const is_shut = if (Socket.of(link)) |socket| socket.inflow == .ended else false;
     const is_wanted = exchange.state == .dispatched and !is_shut;
-    const created = if (is_wanted) sys.allocator.create(Pipe) catch null else null;
+    const created = if (is_wanted) link.memory.allocator().create(Pipe) catch null else null;
     const tunnel = created orelse {
         upgrade.origin.close();
         teardown.close(worker, link);
@@ -75,13 +75,15 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
     const to_client = if (is_stream) &link.pending else &tunnel.from(.origin).pending;
     // Bytes that the client sent after its request are forwarded only now.
     const to_origin = &tunnel.from(.client).pending;
-    const is_kept = (is_stream or to_client.append(link.pending.slice())) and
-        to_client.append(line[0..writer.length]) and to_client.append(upgrade.headers) and
-        to_client.append("\r\n") and
-        to_client.append(upgrade.early_bytes) and to_origin.append(link.input.slice());
+    const is_kept = (is_stream or to_client.append(link.memory, link.pending.slice())) and
+        to_client.append(link.memory, line[0..writer.length]) and
+        to_client.append(link.memory, upgrade.headers) and
+        to_client.append(link.memory, "\r\n") and
+        to_client.append(link.memory, upgrade.early_bytes) and
+        to_origin.append(link.memory, link.input.slice());
     if (!is_stream) link.pending.deinit();
     link.input.skip(link.input.length());
-    if (is_kept and !link.is_broken and worker.buffers.saveLeftover(&link.input)) return true;
+    if (is_kept and !link.is_broken and worker.buffers.saveLeftover(link)) return true;
     teardown.close(worker, link);
     return false;
 }
@@ -123,7 +125,9 @@ pub fn feed(worker: *Worker, stream: *Stream, bytes: []const u8) void {
     const flow = exchange.tunnel.?.from(.client);
     const is_waiting = flow.pending.slice().len > 0;
     const taken = if (is_waiting) 0 else send(worker, exchange, .origin, bytes) orelse bytes.len;
-    if (!flow.pending.append(bytes[taken..])) return teardown.resetStream(worker, stream);
+    if (!flow.pending.append(exchange.link.memory, bytes[taken..])) {
+        return teardown.resetStream(worker, stream);
+    }
     stream.credit(taken);
     settle(worker, exchange);
 }
@@ -180,7 +184,7 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
                 0
             else
                 send(worker, exchange, side.other(), piece) orelse return;
-            if (!flow.pending.append(piece[taken..])) flow.drop();
+            if (!flow.pending.append(exchange.link.memory, piece[taken..])) flow.drop();
             return;
         },
         .nothing => return,

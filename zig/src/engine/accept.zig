@@ -185,7 +185,10 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
         .phase = if (expects_proxy_header) .proxy_header else .fresh,
         .peer = peer.*,
         .exchange = exchange,
+        .memory = .{ .account = .{ .parent = &worker.loop.memory } },
+        .link = .{ .carrier = .socket, .memory = &socket.memory.account },
     };
+    socket.memory.account.charge(Socket.record_bytes);
     socket.descriptor.limitSendQueue(worker.loop.shared.buffer_budget.isUnderPressure());
     exchange.?.open(&socket.link, &socket.peer);
     socket.link.deadline_ms = worker.loop.now_ms + worker.options.idle_timeout_ms;

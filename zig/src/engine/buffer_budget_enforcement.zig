@@ -1,33 +1,35 @@
 //! Enforcement of the buffer budget, `Options.buffer_bytes_max`: one limit for all memory that
 //! clients make a node hold.
 //!
-//! Each thread periodically measures its connections and origin fetches, including their kernel
-//! socket buffers, for which a cgroup is charged. Measuring instead of counting each allocation
-//! keeps the hit path free of accounting, and no counter can drift. A census is due after an
-//! interval, or earlier if enough bytes have moved to fill the budget.
+//! Heap memory is charged to an account when it is allocated (memory_account.zig). Kernel socket
+//! queues, for which a cgroup is charged too, can only be sampled. Each thread checks the sum after
+//! an interval, or earlier if its account has grown or enough bytes have moved.
 //!
 //! Above half of the budget the engine is under pressure and reduces windows and read-ahead. Above
-//! the budget it closes the slowest connections (net/connection_memory_usage.zig). Client addresses
-//! play no part, so many addresses do not help an attacker. Cached objects that unread responses
-//! pin are not buffers; slow_reader_pin_limit.zig limits those.
+//! the budget it ends owners of memory in this order (shared/limits/buffer_ranking.zig):
+//!
+//! 1. Misses that no client needs.
+//! 2. Connections of clients that hold at least a quarter of the budget, the slowest first.
+//! 3. All others, the slowest first, so that many addresses do not help an attacker.
+//!
+//! Cached objects that unread responses pin are not buffers; slow_reader_pin_limit.zig limits them.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const teardown = @import("../downstream/teardown.zig");
 const Atomic = std.atomic.Value;
+const fetch_phases = @import("../fetch/phases.zig");
 const BufferBudget = @import("../shared/limits/buffer_budget.zig").BufferBudget;
-const Exchange = @import("../proxy/exchange.zig").Exchange;
-const Http2Session = @import("../http2/session.zig").Session;
 const Http3Session = @import("../http3/session.zig").Session;
-const Link = @import("../net/transport_interface.zig").Link;
-const BaseSession = @import("../downstream/multiplexed_session.zig").BaseSession;
-const Sample = @import("../net/connection_memory_usage.zig").Sample;
+const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
+const Miss = @import("../fetch/miss.zig").Miss;
+const Rank = @import("../shared/limits/buffer_ranking.zig").Rank;
+const Ranking = @import("../shared/limits/buffer_ranking.zig").Ranking;
+const Sample = @import("../net/memory_owner.zig").Sample;
 const Socket = @import("../downstream/socket.zig").Socket;
 const Thread = @import("event_loop.zig").Thread;
-const Usage = @import("../net/connection_memory_usage.zig").Usage;
-
-const allocator = sys.allocator;
 
 /// The interval grows with the number of connections, so that measuring takes about 1% of a thread
 /// at most.
@@ -37,53 +39,61 @@ const connections_per_interval = 1024;
 /// segments.
 const silent_rounds = 16;
 
-// Estimates of memory that the engine cannot measure.
-/// The engine's records and the kernel's socket structure.
-const socket_bytes = 4 << 10;
-const tls_bytes = 20 << 10;
-/// GnuTLS state and the session record.
-const quic_bytes = 32 << 10;
-const stream_bytes = 1 << 10;
-/// A Python task with its objects, or the state of a miss.
-const request_bytes = 20 << 10;
-/// The most memory that one request body takes: its read window, plus its buffer.
-const upload_bytes_max = 512 << 10;
-/// HTTP/2 and HTTP/3 library memory beyond this is queued frames or unordered data.
-const library_base_bytes_max = 96 << 10;
-/// Fetches and compressors outlive a closed connection until Python ends them. Their memory is
-/// assumed to halve in this time, and the remaining requests are not charged for it beyond
-/// `usual_shared_bytes` each.
-const release_half_life_ms = 250;
-const usual_shared_bytes = 512 << 10;
+/// The accounts of an idle connection and of a waiting miss are usually smaller than this.
+const idle_connection_bytes = 128 << 10;
+const idle_miss_bytes = 32 << 10;
 
 /// RFC 9114 section 8.1.
 const h3_excessive_load = 0x107;
 
-/// The result of a thread's last census. Other threads read it.
-const Totals = struct {
-    connection_bytes: Atomic(u64) = .init(0),
-    fetch_bytes: Atomic(u64) = .init(0),
-    request_count: Atomic(u64) = .init(0),
-};
-
-const Connection = union(enum) {
+const Owner = union(enum) {
+    miss: *Miss,
     tcp: *Socket,
     quic: *Http3Session,
 
-    fn usage(self: Connection) *Usage {
+    fn memory(self: Owner) *MemoryOwner {
         return switch (self) {
-            inline else => |connection| &connection.usage,
+            inline else => |owner| &owner.memory,
         };
+    }
+
+    /// Identify the client of a connection. A proxy or a node has many clients, and returns null.
+    fn clientHash(self: Owner, loop: *const LoopContext) ?u64 {
+        const peer = switch (self) {
+            .miss => return null,
+            .tcp => |socket| &socket.peer,
+            .quic => |session| &session.parent.peer,
+        };
+        if (peer.is_node or loop.sites.trusted.contains(&peer.client.address)) return null;
+        return peer.client.hash;
+    }
+
+    fn end(self: Owner, thread: *Thread) void {
+        switch (self) {
+            .miss => |miss| return fetch_phases.cancel(miss),
+            .tcp => |socket| teardown.resetSocket(&thread.worker, socket),
+            .quic => |session| session.close(h3_excessive_load),
+        }
+        abi_types.bump(&thread.worker.loop.stats.buffer_drops, 1);
     }
 };
 
-/// Iterates over the open connections of a thread. None may be closed meanwhile.
-const Connections = struct {
+/// Iterates over the misses of a thread, and then its connections. None may end meanwhile.
+const Owners = struct {
     thread: *Thread,
+    miss_node: ?*std.DoublyLinkedList.Node,
     socket_index: usize = 0,
     session_index: usize = 0,
 
-    fn next(self: *Connections) ?Connection {
+    fn of(thread: *Thread) Owners {
+        return .{ .thread = thread, .miss_node = thread.misses.all.first };
+    }
+
+    fn next(self: *Owners) ?Owner {
+        if (self.miss_node) |node| {
+            self.miss_node = node.next;
+            return .{ .miss = @alignCast(@fieldParentPtr("in_all", node)) };
+        }
         const sockets = &self.thread.worker.sockets;
         while (self.socket_index < sockets.used) {
             const socket = sockets.at(self.socket_index);
@@ -98,45 +108,54 @@ const Connections = struct {
 };
 
 const Candidate = struct {
-    connection: Connection,
-    bytes: u64,
-    slowness: u64,
+    owner: Owner,
+    rank: Rank,
 
-    fn isSlower(_: void, a: Candidate, b: Candidate) bool {
-        return a.slowness > b.slowness;
+    fn isAbove(_: void, a: Candidate, b: Candidate) bool {
+        return a.rank.isAbove(b.rank);
     }
 };
 
-/// The bytes in use according to the last census of each thread. Any thread may call this.
-pub fn usedBytes(threads: []const *Thread) u64 {
-    var sum = BufferBudget.encoder_bytes.load(.monotonic);
-    for (threads) |thread| sum += thread.census.ownBytes();
+/// Return the part of the budget that is in use. Any thread may call this.
+pub fn usedBytes(budget: *const BufferBudget, threads: []const *Thread) u64 {
+    var sum = budget.messages.usedBytes() + budget.image_bytes.load(.monotonic);
+    for (threads) |thread| sum += ownBytes(thread);
     return sum;
 }
 
-pub const BufferCensus = struct {
-    totals: Totals = .{},
+fn ownBytes(thread: *const Thread) u64 {
+    return thread.worker.loop.memory.usedBytes() + thread.budget.kernel_bytes.load(.monotonic);
+}
+
+pub const BudgetEnforcer = struct {
     due_ms: u64 = 0,
     due_traffic_bytes: u64 = 0,
+    due_heap_bytes: u64 = 0,
     round: usize = 0,
-    /// The shared memory of closed connections that is assumed to be in use at `releasing_ms`.
-    releasing_bytes: u64 = 0,
-    releasing_ms: u64 = 0,
 
-    /// The bytes that this thread's connections and fetches held at its last census.
-    pub fn ownBytes(self: *const BufferCensus) u64 {
-        return self.totals.connection_bytes.load(.monotonic) +
-            self.totals.fetch_bytes.load(.monotonic);
-    }
+    // Other threads use the remaining fields.
+    /// Whether another thread has found the budget exceeded.
+    is_requested: Atomic(bool) = .init(false),
+    kernel_bytes: Atomic(u64) = .init(0),
+    /// Updated only under pressure, and empty otherwise.
+    ranking: Ranking = .{},
+    /// The bytes that the thread held when it published `ranking`.
+    ranked_bytes: Atomic(u64) = .init(0),
 
-    /// Take a census if one is due. It may close any connection, so call it only between two
-    /// events.
-    pub inline fn runIfDue(self: *BufferCensus, thread: *Thread) void {
-        if (thread.worker.loop.now_ms >= self.due_ms or
-            trafficBytes(thread) >= self.due_traffic_bytes)
+    /// Check the budget if that is due. It may end any connection or miss, so call it only between
+    /// two events.
+    pub inline fn runIfDue(self: *BudgetEnforcer, thread: *Thread) void {
+        const loop = &thread.worker.loop;
+        if (loop.now_ms >= self.due_ms or loop.memory.usedBytes() > self.due_heap_bytes or
+            trafficBytes(thread) >= self.due_traffic_bytes or self.is_requested.load(.monotonic))
         {
             self.run(thread);
         }
+    }
+
+    /// Whether the thread may sleep without another check, once it has no connections.
+    pub fn isSettled(self: *const BudgetEnforcer) bool {
+        return self.kernel_bytes.raw == 0 and self.ranked_bytes.raw == 0;
     }
 
     fn trafficBytes(thread: *const Thread) u64 {
@@ -144,104 +163,132 @@ pub const BufferCensus = struct {
         return stats.bytes_sent + stats.bytes_received + thread.fetches.received_bytes;
     }
 
-    noinline fn run(self: *BufferCensus, thread: *Thread) void {
+    noinline fn run(self: *BudgetEnforcer, thread: *Thread) void {
         const loop = &thread.worker.loop;
         const threads = thread.engine.threads;
-        const budget = thread.worker.options.buffer_bytes_max;
-        self.measure(thread);
-        const used = usedBytes(threads);
-        const under_pressure = &loop.shared.buffer_budget.under_pressure;
-        if (under_pressure.load(.monotonic)) {
+        const budget = &loop.shared.buffer_budget;
+        const bytes_max = budget.bytes_max;
+        const was_requested = self.is_requested.swap(false, .monotonic);
+        var used = self.sample(thread);
+        if (used > bytes_max / 2) {
+            budget.under_pressure.store(true, .monotonic);
+        } else if (used < bytes_max / 4 and budget.isUnderPressure()) {
             // Freed heap memory would otherwise stay charged to the cgroup, and kernel buffers
             // cannot reuse it.
-            if (used < budget / 4 and under_pressure.swap(false, .monotonic)) sys.trimHeap();
-        } else if (used > budget / 2) {
-            under_pressure.store(true, .monotonic);
+            if (budget.under_pressure.swap(false, .monotonic)) sys.trimHeap();
         }
-        // Freeing an eighth more than necessary avoids sorting in every census.
-        if (used > budget) self.closeSlowest(thread, used, budget - budget / 8);
+        if (budget.isUnderPressure()) {
+            // The misses of a closed connection may continue, and are then first in the next round.
+            while (self.reclaim(thread) catch false) used = self.sample(thread);
+        } else if (self.ranked_bytes.swap(0, .monotonic) != 0) {
+            Ranking.publish(&.{}, &self.ranking);
+        }
+        if (used > bytes_max and !was_requested) for (threads) |other| {
+            if (other == thread) continue;
+            other.budget.is_requested.store(true, .monotonic);
+            other.commands.wake();
+        };
         limitSendQueues(thread);
-        const next_threshold = if (under_pressure.load(.monotonic)) budget else budget / 2;
+        const next_threshold = if (budget.isUnderPressure()) bytes_max else bytes_max / 2;
         self.due_traffic_bytes = trafficBytes(thread) +
-            @max(next_threshold -| used, budget / 8) / threads.len;
+            @max(next_threshold -| used, bytes_max / 8) / threads.len;
+        self.due_heap_bytes = loop.memory.usedBytes() + bytes_max / 8 / threads.len;
         self.due_ms = loop.now_ms +
             interval_ms * (1 + loop.stats.connections_open / connections_per_interval);
     }
 
-    fn measure(self: *BufferCensus, thread: *Thread) void {
-        const now_ms = thread.worker.loop.now_ms;
-        var bytes: u64 = 0;
-        var request_count: u64 = 0;
+    /// Sample the kernel queues and data rates of this thread. Returns the node's bytes in use.
+    fn sample(self: *BudgetEnforcer, thread: *Thread) u64 {
+        const loop = &thread.worker.loop;
+        // Pending events have no owner yet, and may end a miss.
+        fetch_phases.processEvents(&thread.misses);
         self.round +%= 1;
-        var connections = Connections{ .thread = thread };
-        while (connections.next()) |connection| {
-            switch (connection) {
-                .tcp => |socket| measureSocket(
-                    socket,
-                    now_ms,
-                    (self.round +% connections.socket_index) % silent_rounds == 0,
-                ),
-                .quic => |session| measureQuic(session, now_ms),
-            }
-            bytes += connection.usage().sample.bytes();
-            request_count += connection.usage().sample.request_count;
-        }
-        self.totals.connection_bytes.store(bytes, .monotonic);
-        self.totals.request_count.store(request_count, .monotonic);
-        self.totals.fetch_bytes.store(thread.fetches.bufferedBytes(), .monotonic);
+        var kernel_bytes: u64 = 0;
+        var owners = Owners.of(thread);
+        while (owners.next()) |owner| switch (owner) {
+            .miss => |miss| kernel_bytes += sampleMiss(miss),
+            .tcp => |socket| {
+                const is_due = (self.round +% socket.index) % silent_rounds == 0;
+                kernel_bytes += sampleSocket(socket, loop.now_ms, is_due);
+            },
+            .quic => |session| {
+                var taken = takeSample(&session.memory, idle_connection_bytes, 0);
+                taken.has_partial_head = session.partial_bytes > 0;
+                session.memory.record(taken, session.parent.moved, loop.now_ms);
+            },
+        };
+        self.kernel_bytes.store(kernel_bytes, .monotonic);
+        return usedBytes(&loop.shared.buffer_budget, thread.engine.threads);
     }
 
-    /// Close connections until all threads use `target` bytes, or this thread uses no more than its
-    /// part of that.
-    fn closeSlowest(self: *BufferCensus, thread: *Thread, used: u64, target: u64) void {
+    /// Publish the ranking, and free this thread's part of any excess. Returns whether an owner has
+    /// ended.
+    fn reclaim(self: *BudgetEnforcer, thread: *Thread) error{OutOfMemory}!bool {
         const threads = thread.engine.threads;
-        // A fetch by Python is not linked to a client, so all requests are charged equally for
-        // fetches and compressors.
-        var shared_bytes = used;
-        var request_count: u64 = 0;
-        for (threads) |one| {
-            shared_bytes -|= one.census.totals.connection_bytes.load(.monotonic);
-            request_count += one.census.totals.request_count.load(.monotonic);
+        const budget = &thread.engine.shared.buffer_budget;
+        var own, var others = [_]Ranking{ .{}, .{} };
+        // Memory that another thread has not ranked yet may rank above everything here.
+        var unranked_bytes: u64 = 0;
+        for (threads) |other| {
+            if (other == thread) continue;
+            others.merge(&other.budget.ranking);
+            unranked_bytes += ownBytes(other) -| other.budget.ranked_bytes.load(.monotonic);
         }
-        const half_lives = (thread.worker.loop.now_ms - self.releasing_ms) / release_half_life_ms;
-        self.releasing_bytes = std.math.shr(u64, self.releasing_bytes, half_lives);
-        self.releasing_ms += half_lives * release_half_life_ms;
-        const chargeable_bytes: u64 = @max(
-            shared_bytes -| self.releasing_bytes * threads.len,
-            @min(shared_bytes, request_count * usual_shared_bytes),
-        );
-        const bytes_per_request = chargeable_bytes / @max(request_count, 1);
-        const own = self.totals.connection_bytes.raw +
-            self.totals.request_count.raw * bytes_per_request;
-        var excess: u64 = @min(used - target, own -| target / threads.len);
-        if (excess == 0) return;
+        const used = usedBytes(budget, threads);
+        var candidates = try rankOwners(thread, &own, &others);
+        defer candidates.deinit(sys.allocator);
+        own.publish(&self.ranking);
+        self.ranked_bytes.store(@max(ownBytes(thread), 1), .monotonic);
+        if (used <= budget.bytes_max) return false;
 
-        var candidates: std.ArrayList(Candidate) = .empty;
-        defer candidates.deinit(allocator);
-        var connections = Connections{ .thread = thread };
-        while (connections.next()) |connection| {
-            const usage = connection.usage();
-            const bytes = usage.sample.bytes() + usage.sample.request_count * bytes_per_request;
-            candidates.append(allocator, .{
-                .connection = connection,
-                .bytes = bytes,
-                .slowness = usage.slowness(bytes),
-            }) catch break;
-        }
-        std.mem.sortUnstable(Candidate, candidates.items, {}, Candidate.isSlower);
+        // Freeing an eighth more than necessary avoids sorting in every check.
+        const target = budget.bytes_max - budget.bytes_max / 8;
+        // Far above the budget, a thread with more than its part does not wait for the others.
+        const overdue_bytes = @min(
+            used -| (budget.bytes_max + budget.bytes_max / 4),
+            ownBytes(thread) -| target / threads.len,
+        );
+        var excess = @max(own.shareOf(&others, used - target -| unranked_bytes), overdue_bytes);
+        if (excess == 0) return false;
+        std.mem.sortUnstable(Candidate, candidates.items, {}, Candidate.isAbove);
         for (candidates.items) |candidate| {
-            if (excess == 0) break;
-            excess -|= candidate.bytes;
-            self.releasing_bytes += candidate.bytes - candidate.connection.usage().sample.bytes();
-            abi_types.bump(&thread.worker.loop.stats.buffer_drops, 1);
-            switch (candidate.connection) {
-                .tcp => |socket| teardown.resetSocket(&thread.worker, socket),
-                .quic => |session| session.close(h3_excessive_load),
-            }
+            // A lower level is affected only if the budget is still exceeded afterward.
+            if (excess == 0 or candidate.rank.level != candidates.items[0].rank.level) break;
+            excess -|= candidate.owner.memory().sample.bytes;
+            candidate.owner.end(thread);
         }
-        self.measure(thread);
+        return candidates.items.len > 0;
     }
 };
+
+/// Return the owners that this thread could end, and add them to `own`.
+fn rankOwners(
+    thread: *Thread,
+    own: *Ranking,
+    others: *const Ranking,
+) error{OutOfMemory}!std.ArrayList(Candidate) {
+    const loop = &thread.worker.loop;
+    var candidates: std.ArrayList(Candidate) = .empty;
+    errdefer candidates.deinit(sys.allocator);
+    var owners = Owners.of(thread);
+    while (owners.next()) |owner| {
+        var rank = Rank{ .level = 0, .slowness = owner.memory().slowness() };
+        if (owner == .miss) {
+            if (owner.miss.hasClient() or owner.miss.is_cancelled) continue;
+            if (!owner.miss.servesOthers()) rank.level = Rank.level_without_client;
+        }
+        if (owner.clientHash(loop)) |hash| own.addClient(hash, owner.memory().sample.bytes);
+        try candidates.append(sys.allocator, .{ .owner = owner, .rank = rank });
+    }
+    for (candidates.items) |*candidate| {
+        if (candidate.owner.clientHash(loop)) |hash| {
+            const bytes = own.clientBytes(hash) + others.clientBytes(hash);
+            candidate.rank.level = Rank.levelOf(bytes, loop.shared.buffer_budget.bytes_max);
+        }
+        own.addRank(candidate.rank, candidate.owner.memory().sample.bytes);
+    }
+    return candidates;
+}
 
 /// A backlogged socket keeps its limit after the pressure ends, or all of them would fill up again
 /// at once.
@@ -250,84 +297,51 @@ fn limitSendQueues(thread: *Thread) void {
     for (0..thread.worker.sockets.used) |index| {
         const socket = thread.worker.sockets.at(index);
         if (!socket.isOpen()) continue;
-        if (is_under_pressure or !socket.usage.sample.isBacklogged()) {
+        if (is_under_pressure or !socket.memory.sample.isBacklogged()) {
             socket.descriptor.limitSendQueue(is_under_pressure);
         }
     }
 }
 
-fn measureSocket(socket: *Socket, now_ms: u64, always_queries_kernel: bool) void {
-    var sample = Sample{ .base_bytes = socket_bytes };
-    addLink(&sample, &socket.link);
-    if (socket.exchange) |exchange| addExchange(&sample, exchange);
-    if (socket.tls) |channel| {
-        sample.base_bytes += tls_bytes;
-        sample.buffered_bytes += channel.pending.buffer.len;
-        sample.has_partial_head = sample.has_partial_head or socket.phase == .handshake;
+fn takeSample(owner: *MemoryOwner, idle_bytes: u64, kernel_bytes: u64) Sample {
+    const heap_bytes = owner.account.usedBytes();
+    var sample = Sample{
+        .bytes = heap_bytes + kernel_bytes,
+        .buffered_bytes = (heap_bytes -| idle_bytes) + kernel_bytes,
+    };
+    sample.add(owner.misses);
+    owner.misses = .{};
+    return sample;
+}
+
+/// Sample a miss, and add it to its client's connection. Returns the bytes in its kernel queues.
+fn sampleMiss(miss: *Miss) u64 {
+    const kernel_bytes = if (miss.originSocket()) |fd| sys.queuedMemory(fd).total() else 0;
+    const sample = takeSample(&miss.memory, idle_miss_bytes, kernel_bytes);
+    if (miss.client()) |exchange| {
+        const connection: *MemoryOwner = @fieldParentPtr("account", exchange.link.memory);
+        connection.misses.add(sample);
     }
-    if (socket.session) |parent| {
-        const session = Http2Session.of(socket);
-        addSession(&sample, parent, session.library_memory.used_bytes);
-        sample.buffered_bytes += session.head.buffer.len;
-    }
+    const received_bytes = if (miss.fetch) |fetch| fetch.received_bytes else 0;
+    miss.memory.record(sample, received_bytes, miss.loop().now_ms);
+    return kernel_bytes;
+}
+
+/// Returns the bytes in the socket's kernel queues.
+fn sampleSocket(socket: *Socket, now_ms: u64, always_queries_kernel: bool) u64 {
+    const owner = &socket.memory;
     const descriptor = &socket.descriptor;
     var transferred_bytes = descriptor.received + descriptor.handed_to_kernel;
-    const previous_bytes = socket.usage.sample.buffered_bytes;
-    const is_idle = sample.buffered_bytes + sample.request_count + previous_bytes == 0 and
-        !socket.link.is_blocked;
-    if (always_queries_kernel or !is_idle or transferred_bytes != socket.usage.transferred_bytes) {
+    const is_dispatched = if (socket.exchange) |exchange| exchange.request != 0 else false;
+    const is_idle = owner.sample.buffered_bytes == 0 and !is_dispatched and !socket.link.is_blocked;
+    var kernel_bytes: u64 = 0;
+    if (always_queries_kernel or !is_idle or transferred_bytes != owner.transferred_bytes) {
         const queues = sys.queuedMemory(descriptor.fd);
-        sample.buffered_bytes += queues.total();
+        kernel_bytes = queues.total();
         if (queues.send_bytes > 0) transferred_bytes = descriptor.moved();
     }
-    socket.usage.record(sample, transferred_bytes, now_ms);
-}
-
-fn measureQuic(session: *Http3Session, now_ms: u64) void {
-    var sample = Sample{
-        .base_bytes = quic_bytes,
-        .buffered_bytes = session.partial_bytes,
-        .has_partial_head = session.partial_bytes > 0,
-    };
-    addSession(&sample, &session.parent, session.library_memory.used_bytes);
-    var next = session.requests;
-    while (next) |request| : (next = request.next) {
-        sample.buffered_bytes += request.sent.memoryBytes();
-    }
-    session.usage.record(sample, session.parent.moved, now_ms);
-}
-
-fn addSession(sample: *Sample, parent: *const BaseSession, library_bytes: u64) void {
-    sample.base_bytes += @min(library_bytes, library_base_bytes_max);
-    sample.buffered_bytes += library_bytes -| library_base_bytes_max;
-    var next = parent.streams;
-    while (next) |stream| : (next = stream.next) {
-        sample.base_bytes += stream_bytes;
-        addLink(sample, &stream.link);
-        addExchange(sample, stream.exchange);
-    }
-}
-
-fn addLink(sample: *Sample, link: *const Link) void {
-    sample.buffered_bytes += link.pending.buffer.len +
-        if (link.input.is_owned) link.input.buffer.len else 0;
-    sample.has_partial_head = sample.has_partial_head or link.awaited == .head;
-}
-
-fn addExchange(sample: *Sample, exchange: *const Exchange) void {
-    if (exchange.request == 0) {
-        // A response that spans several slices keeps a copy of the request.
-        if (exchange.source.walk != null) sample.base_bytes += exchange.head_bytes;
-        return;
-    }
-    // Python keeps the headers in the engine's event and as its own objects.
-    sample.base_bytes += request_bytes + 2 * @as(u64, exchange.head_bytes);
-    if (exchange.tunnel) |pipe| {
-        for (&pipe.flows) |*flow| sample.buffered_bytes += flow.pending.buffer.len;
-        sample.buffered_bytes += sys.queuedMemory(pipe.origin_fd).total();
-        return;
-    }
-    sample.request_count += 1;
-    sample.buffered_bytes += exchange.source.bufferedBytes() +
-        @min(exchange.uploaded_bytes, upload_bytes_max);
+    var sample = takeSample(owner, idle_connection_bytes, kernel_bytes);
+    sample.has_partial_head = socket.link.awaited == .head;
+    owner.record(sample, transferred_bytes, now_ms);
+    return kernel_bytes;
 }

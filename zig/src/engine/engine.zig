@@ -11,6 +11,7 @@ const queue = @import("../shared/queue.zig");
 const request_parser = @import("../http/request_parser.zig");
 const request_events = @import("../proxy/request_events.zig");
 const proxy_exchange = @import("../proxy/exchange.zig");
+const memory_account = @import("../memory_account.zig");
 const Slab = @import("../slab/slab.zig").Slab;
 const Object = @import("../slab/slab.zig").Object;
 const Exchange = @import("../proxy/exchange.zig").Exchange;
@@ -61,6 +62,7 @@ pub const Engine = struct {
 
     pub fn create(slab: *Slab, options: *const abi_types.Options, errno: *i32) CreateError!*Engine {
         if (!areValid(options)) return error.Invalid;
+        memory_account.configurePools();
         const self = sys.allocator.create(Engine) catch return error.NoMemory;
         errdefer sys.allocator.destroy(self);
         const rate_limits = std.c.calloc(1, @sizeOf(rate_limit.Buckets)) orelse {
@@ -339,12 +341,22 @@ pub const Engine = struct {
 
     fn resumeBody(self: *Engine, request: u64) void {
         const thread = self.threadOf(request) orelse return;
-        const command = Command.create(.resume_body, request, "") orelse
+        const command = self.createCommand(.resume_body, request, "") orelse
             @panic("out of memory resuming a body");
         thread.commands.push(&command.node);
     }
 
     // ------------------------------------------------------------ commands
+
+    /// Create a command for any thread. Returns null if out of memory.
+    pub fn createCommand(
+        self: *Engine,
+        kind: CommandKind,
+        request: u64,
+        bytes: []const u8,
+    ) ?*Command {
+        return .create(&self.shared.buffer_budget.messages, kind, request, bytes);
+    }
 
     pub fn threadOf(self: *const Engine, request: u64) ?*Thread {
         const number = request >> 56;
@@ -386,7 +398,7 @@ pub const Engine = struct {
         count: u64,
         bytes: []const u8,
     ) abi_types.Status {
-        const command = Command.create(kind, request, bytes) orelse return abi_types.no_memory;
+        const command = self.createCommand(kind, request, bytes) orelse return abi_types.no_memory;
         command.count = count;
         self.post(self.threadOf(request).?, &command.node);
         return abi_types.ok;
@@ -408,7 +420,7 @@ pub const Engine = struct {
             pointer[0..spec.headers_length]
         else
             "";
-        const command = Command.create(.respond, request, headers) orelse {
+        const command = self.createCommand(.respond, request, headers) orelse {
             return abi_types.no_memory;
         };
         command.response = spec.*;
@@ -454,7 +466,7 @@ pub const Engine = struct {
         if (exchange.seen.responded_request != request) return abi_types.wrong_state;
         if (length == 0) return abi_types.ok;
         const object = self.slab.pinHandle(handle) orelse return abi_types.invalid;
-        const command = if (isInside(object, offset, length)) Command.create(
+        const command = if (isInside(object, offset, length)) self.createCommand(
             .write,
             request,
             "",
@@ -493,7 +505,7 @@ pub const Engine = struct {
 
     fn abortRequest(shared: *Shared, request: u64) void {
         const self: *Engine = @alignCast(@fieldParentPtr("shared", shared));
-        const command = Command.create(.abort, request, "") orelse return;
+        const command = self.createCommand(.abort, request, "") orelse return;
         self.threadOf(request).?.commands.push(&command.node);
     }
 
@@ -532,7 +544,8 @@ pub const Engine = struct {
             abi_types.addCounters(abi_types.Stats, out, &thread.worker.loop.stats);
         }
         out.requests_in_flight = self.shared.waiting.taken.load(.monotonic);
-        out.buffer_bytes = buffer_budget_enforcement.usedBytes(self.threads);
+        out.buffer_bytes =
+            buffer_budget_enforcement.usedBytes(&self.shared.buffer_budget, self.threads);
         out.tunnels_open = self.shared.tunnels.count.load(.monotonic);
         out.spill_bytes = self.shared.spill_space.reservedBytes();
         out.buffer_pressure = @intFromBool(self.shared.buffer_budget.isUnderPressure());

@@ -23,7 +23,7 @@ const python_fetch = @import("../upstream/python_fetch.zig");
 const timeout_scan = @import("timeout_scan.zig");
 const protocol_detect = @import("protocol_detect.zig");
 const Acceptor = @import("accept.zig").Acceptor;
-const BufferCensus = @import("buffer_budget_enforcement.zig").BufferCensus;
+const BudgetEnforcer = @import("buffer_budget_enforcement.zig").BudgetEnforcer;
 const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
@@ -73,7 +73,7 @@ pub const Thread = struct {
     scan_interval_ms: u64,
     acceptor: Acceptor = .{},
     pin_limit: PinLimit = .{},
-    census: BufferCensus = .{},
+    budget: BudgetEnforcer = .{},
     worker: Worker,
     fetches: Fetches,
     misses: MissContext,
@@ -103,7 +103,7 @@ pub const Thread = struct {
         loop.slab.enter(self.reader);
         for (events) |event| {
             self.serve(event.events, @bitCast(event.data.u64));
-            self.census.runIfDue(self);
+            self.budget.runIfDue(self);
         }
         if (self.cluster_checked != self.cluster_seen.raw) {
             peer_connections.recheck(worker, &self.fetches);
@@ -123,7 +123,7 @@ pub const Thread = struct {
         }
         self.pin_limit.enforce(worker, self.engine.threads);
         if (!loop.is_draining and self.engine.is_draining.load(.acquire)) self.beginDrain();
-        self.census.runIfDue(self);
+        self.budget.runIfDue(self);
         self.flushSessions();
         while (loop.local_events.first != null) {
             fetch_phases.processEvents(&self.misses);
@@ -135,7 +135,7 @@ pub const Thread = struct {
     /// Flush all scheduled sessions. A flush may end a fill that other sessions read, which
     /// schedules them too.
     fn flushSessions(self: *Thread) void {
-        while (multiplexed_session.flushNext(&self.worker)) self.census.runIfDue(self);
+        while (multiplexed_session.flushNext(&self.worker)) self.budget.runIfDue(self);
     }
 
     fn loadTables(self: *Thread) void {
@@ -158,7 +158,7 @@ pub const Thread = struct {
     pub fn timeoutMs(self: *Thread) c_int {
         const own: ?u64 = if (self.acceptor.resumes_ms != 0)
             scan_interval_ms_min
-        else if (self.worker.loop.stats.connections_open == 0 and self.census.ownBytes() == 0)
+        else if (self.worker.loop.stats.connections_open == 0 and self.budget.isSettled())
             null
         else
             self.scan_interval_ms;
@@ -194,7 +194,7 @@ pub const Thread = struct {
             const command: *Command = @fieldParentPtr("node", node);
             switch (command.kind) {
                 .fetch => python_fetch.execute(&self.fetches, command),
-                .background => background.execute(&self.misses, command.request, command.data()),
+                .background => background.execute(&self.misses, .of(command), command.data()),
                 .listen_for_peers => self.acceptor.listeners.addPeerPort(
                     self.worker.epoll,
                     @intCast(command.count),

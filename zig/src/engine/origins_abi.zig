@@ -10,8 +10,8 @@ const origin_state = @import("../upstream/origin_state.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const config_publish = @import("config_publish.zig");
 const peer_connections = @import("peer_connections.zig");
+const background = @import("../fetch/background.zig");
 const Address = @import("../upstream/dial.zig").Address;
-const Command = @import("../shared/python_command.zig").Command;
 const Engine = @import("engine.zig").Engine;
 const PurgeSelectors = @import("../slab/purge_history.zig").Selectors;
 const Reader = @import("../shared/binary_reader.zig").Reader;
@@ -128,7 +128,7 @@ pub export fn nc_fetch_command(
     const thread = engine.threadOf(fetch) orelse return abi_types.invalid;
     if (engine.state == .stopped) return abi_types.not_found;
     const payload = if (data) |start| start[0..@intCast(length)] else "";
-    const command = Command.create(.fetch, fetch, payload) orelse return abi_types.no_memory;
+    const command = engine.createCommand(.fetch, fetch, payload) orelse return abi_types.no_memory;
     command.fetch_command = known;
     command.count = number;
     command.handle = @intFromPtr(pointer);
@@ -169,7 +169,7 @@ pub export fn nc_engine_control(
     const now_ms = sys.monotonicMicroseconds() / 1000;
     switch (std.enums.fromInt(abi_types.ControlOperation, operation) orelse return -1) {
         .reply => (engine.threadOf(number) orelse return -1).commands.push(
-            &(Command.create(.reply, number, text) orelse return -1).node,
+            &(engine.createCommand(.reply, number, text) orelse return -1).node,
         ),
         .set_fetch_settings => engine.sites.current.load(.monotonic).setFetchSettings(text) catch
             return -1,
@@ -193,9 +193,15 @@ pub export fn nc_engine_control(
             if (number == 0) "" else text,
         ),
         .start_background => engine.threads[@intCast(number % engine.threads.len)].commands.push(
-            &(Command.create(.background, number, text) orelse return -1).node,
+            &(background.createCommand(
+                &shared.buffer_budget.messages,
+                number,
+                text,
+            ) orelse return -1).node,
         ),
-        .release_image_bytes => return @bitCast(shared.image_bytes.fetchSub(number, .monotonic)),
+        .release_image_bytes => {
+            return @bitCast(shared.buffer_budget.image_bytes.fetchSub(number, .monotonic));
+        },
         .set_preload_links => return setLearned(engine, &learned.preload_links, text, number),
         .set_hit_count => return setLearned(engine, &learned.hit_counts, text, number),
         .count_early_hints => return @intCast(learned.early_hints_sent.load(.monotonic)),

@@ -12,7 +12,6 @@ const origin_tls = @import("../tls/origin_tls.zig");
 const output = @import("../downstream/output.zig");
 const pipeline = @import("../downstream/pipeline.zig");
 const teardown = @import("../downstream/teardown.zig");
-const Command = @import("../shared/python_command.zig").Command;
 const Engine = @import("engine.zig").Engine;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
@@ -22,7 +21,7 @@ const Worker = @import("../downstream/thread_state.zig").Worker;
 /// Give each thread a duplicate of the peer port's listening socket. Runs on Python's thread.
 pub fn listen(engine: *Engine, listener: i32) error{System}!void {
     for (engine.threads) |thread| {
-        const command = Command.create(.listen_for_peers, 0, "") orelse return error.System;
+        const command = engine.createCommand(.listen_for_peers, 0, "") orelse return error.System;
         errdefer command.destroy();
         command.count = std.math.cast(u32, sys.duplicate(listener)) orelse return error.System;
         thread.commands.push(&command.node);

@@ -90,8 +90,12 @@ fn beginTls(worker: *Worker, socket: *Socket) bool {
     else
         c.SSL_new(worker.tls.credentials.findFirstContext().?);
     if (socket.peer.is_node) worker.tls.hello_count += 1;
-    const channel = Channel.create(&worker.tls, &socket.descriptor, ssl orelse return false) orelse
-        return false;
+    const channel = Channel.create(
+        link.memory,
+        &worker.tls,
+        &socket.descriptor,
+        ssl orelse return false,
+    ) orelse return false;
     socket.tls = channel;
     socket.phase = .handshake;
     socket.peer.scheme = .https;

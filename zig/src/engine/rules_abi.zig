@@ -114,7 +114,7 @@ fn answer(site: *const Site, bytes: []const u8, memory: Allocator) Error![]u8 {
     }, scratch);
     if (options.is_miss) try evaluation.evaluateMiss();
     const decision: *const rule_table.Decision = &evaluation.decision;
-    const response = synthetic.allocate(decision, synthetic.describe) orelse {
+    const response = allocate(decision, synthetic.describe) orelse {
         return error.OutOfMemory;
     };
     defer std.c.free(response.ptr);
@@ -169,7 +169,7 @@ fn readRequest(site: *const Site, reader: *binary_reader.Reader, memory: Allocat
 }
 
 fn pack(texts: []const []const u8) Error![]u8 {
-    return synthetic.allocate(texts, writeTexts) orelse error.OutOfMemory;
+    return allocate(texts, writeTexts) orelse error.OutOfMemory;
 }
 
 fn writeTexts(texts: []const []const u8, out: *Writer) Writer.Error!void {
@@ -199,4 +199,19 @@ export fn nc_remove_dot_segments(target: [*]const u8, length: u64, out: [*]u8) u
     const result = dot_segments.remove(target[0..buffer.len], buffer).?;
     @memmove(buffer[0..result.len], result);
     return result.len;
+}
+
+/// Return what `write` writes for `subject` in malloc'd memory, or null if there is not enough.
+fn allocate(
+    subject: anytype,
+    comptime write: fn (@TypeOf(subject), *std.Io.Writer) std.Io.Writer.Error!void,
+) ?[]u8 {
+    var counter = std.Io.Writer.Discarding.init(&.{});
+    write(subject, &counter.writer) catch return null;
+    const length: usize = @intCast(counter.fullCount());
+    var out = std.Io.Writer.fixed(
+        @as([*]u8, @ptrCast(std.c.malloc(length + 1) orelse return null))[0..length],
+    );
+    write(subject, &out) catch unreachable;
+    return out.buffered();
 }

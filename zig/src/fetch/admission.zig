@@ -17,6 +17,7 @@ const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
 const peers_serving = @import("peers/serving.zig");
+const request_events = @import("../proxy/request_events.zig");
 const Error = @import("miss.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
@@ -242,7 +243,10 @@ fn requestSynchronization(input: *const Input, origin: *Origin) void {
     if (origin.slots.requested_ms.cmpxchgStrong(0, now_ms, .seq_cst, .seq_cst) != null) {
         return;
     }
-    input.notifyPython(.{ .fetch_event = .slot_freed, .number = @intFromPtr(origin) });
+    request_events.pushFetchEvent(input.loop(), .{
+        .fetch_event = .slot_freed,
+        .number = @intFromPtr(origin),
+    }) catch origin.slots.requested_ms.store(0, .seq_cst);
 }
 
 fn isPythonStalled(input: *const Input, origin: *const Origin) bool {

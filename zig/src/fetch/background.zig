@@ -22,9 +22,12 @@ const request_events = @import("../proxy/request_events.zig");
 const cache_fill = @import("storing/cache_fill.zig");
 const report = @import("report.zig");
 const Address = @import("../net/remote_address.zig").Address;
+const Blob = @import("../proxy/request_events.zig").Blob;
+const Command = @import("../shared/python_command.zig").Command;
 const Context = @import("miss.zig").Context;
 const Input = @import("state/input.zig").Input;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Miss = @import("miss.zig").Miss;
 const Object = @import("../arena/object_layout.zig").Object;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -55,10 +58,12 @@ const Result = struct {
     handle: u64 = 0,
 };
 
+const EncodedResult = [7]u64;
+
 pub const State = struct {
     kind: Kind = .revalidation,
-    /// Python's ID for the command, until the result is sent. 0 if there is no command.
-    command_id: u64 = 0,
+    /// The event for the result of Python's command, until it is sent.
+    result_event: ?*Blob = null,
     /// The key of the variant to refresh, and later that of the stored response.
     key: []const u8 = "",
     has_slot: bool = false,
@@ -78,7 +83,7 @@ pub fn start(parent: *const Input, kind: Kind) ?*Miss {
     return create(parent.context, parent.event.copyWithSnapshot() orelse return null, kind);
 }
 
-fn create(context: *Context, event: *request_events.Blob, kind: Kind) ?*Miss {
+fn create(context: *Context, event: *Blob, kind: Kind) ?*Miss {
     event.detach();
     const miss = Miss.create(context, event) orelse {
         event.destroy();
@@ -90,12 +95,28 @@ fn create(context: *Context, event: *request_events.Blob, kind: Kind) ?*Miss {
     return miss;
 }
 
-/// Start a fetch for Python, which gets exactly one result for `id`.
-pub fn execute(context: *Context, id: u64, encoded: []const u8) void {
-    startCommand(context, id, encoded) catch sendResult(&context.worker.loop, id, .{});
+/// Create the command for `execute`. It has the event for the result, so sending that cannot fail.
+pub fn createCommand(account: *MemoryAccount, id: u64, encoded: []const u8) ?*Command {
+    const command = Command.create(account, .background, id, encoded) orelse return null;
+    const result_event = request_events.createFetchEvent(account, .{
+        .fetch_event = .background_ended,
+        .number = id,
+        .payload = &std.mem.zeroes([@sizeOf(EncodedResult)]u8),
+    }) catch {
+        command.destroy();
+        return null;
+    };
+    command.handle = @intFromPtr(result_event);
+    return command;
 }
 
-const Command = struct {
+/// Start a fetch for Python, which gets exactly one result.
+pub fn execute(context: *Context, result_event: *Blob, encoded: []const u8) void {
+    startCommand(context, result_event, encoded) catch
+        sendResult(&context.worker.loop, result_event, .{});
+}
+
+const Arguments = struct {
     kind: Kind,
     scheme: request_semantics.Scheme,
     /// A primary key, or the key of the variant to refresh.
@@ -106,11 +127,11 @@ const Command = struct {
     skipped_tags: u8,
 };
 
-fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
+fn startCommand(context: *Context, result_event: *Blob, encoded: []const u8) !void {
     const loop = &context.worker.loop;
     var scratch = context.scratch();
     var reader = binary_reader.Reader{ .bytes = encoded };
-    const command = try reader.value(Command, scratch.fixed.allocator());
+    const command = try reader.value(Arguments, scratch.fixed.allocator());
     var request = request_semantics.Request{ .scheme = command.scheme };
     const table = try scratch.alloc(request_semantics.Header, request_parser.header_count_ceiling);
     const parsed = request_parser.parse(command.head, .{}, table, &request.head);
@@ -146,7 +167,8 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
         return error.Invalid;
     }
 
-    const event = request_events.createWithoutClient(&request, key, loop.slab.hashKey(key)) orelse {
+    const hash = loop.slab.hashKey(key);
+    const event = request_events.createWithoutClient(loop, &request, key, hash) orelse {
         return error.OutOfMemory;
     };
     event.event.client_family, event.event.client_address = .{ address.family, address.bytes };
@@ -156,7 +178,7 @@ fn startCommand(context: *Context, id: u64, encoded: []const u8) !void {
         return err;
     };
     const miss = create(context, event, command.kind) orelse return error.OutOfMemory;
-    miss.background.command_id = id;
+    miss.background.result_event = result_event;
     miss.background.key = miss.input.arena.allocator().dupe(u8, command.key) catch "";
 }
 
@@ -282,8 +304,8 @@ pub fn finish(miss: *Miss) void {
     const state = &miss.background;
     if (state.has_slot) _ = miss.input.snapshot.settings.background_slots.fetchAdd(1, .monotonic);
     state.has_slot = false;
-    if (state.command_id != 0) sendResult(miss.loop(), state.command_id, completeResult(miss));
-    state.command_id = 0;
+    if (state.result_event) |event| sendResult(miss.loop(), event, completeResult(miss));
+    state.result_event = null;
 }
 
 fn completeResult(miss: *const Miss) Result {
@@ -315,8 +337,8 @@ fn completeResult(miss: *const Miss) Result {
     return result;
 }
 
-fn sendResult(loop: *LoopContext, id: u64, result: Result) void {
-    const numbers = [_]u64{
+fn sendResult(loop: *LoopContext, result_event: *Blob, result: Result) void {
+    const numbers = EncodedResult{
         @backingInt(result.outcome),
         result.status,
         result.retry_after_s,
@@ -325,10 +347,6 @@ fn sendResult(loop: *LoopContext, id: u64, result: Result) void {
         result.body_bytes,
         result.handle,
     };
-    request_events.pushFetchEvent(loop, .{
-        .fetch_event = .background_ended,
-        .number = id,
-        .payload = std.mem.asBytes(&numbers),
-    }) catch
-        @panic("out of memory queuing an event for Python");
+    @memcpy(result_event.tail(@sizeOf(EncodedResult)), std.mem.asBytes(&numbers));
+    request_events.sendToPython(loop, result_event);
 }

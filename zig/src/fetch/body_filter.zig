@@ -5,7 +5,7 @@
 //! delays cache hits for long.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
+const memory_account = @import("../memory_account.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Input = @import("state/input.zig").Input;
 const Mode = @import("../compression/encoder.zig").Mode;
@@ -15,8 +15,6 @@ const Encoder = @import("../compression/encoder.zig").Encoder;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Transformed = @import("../rules/origin/response_rules.zig").Transformed;
-
-const allocator = sys.allocator;
 
 /// Input of one compression step, which takes up to about 1 ms.
 const step_bytes_max = 32 << 10;
@@ -44,7 +42,7 @@ pub const BodyFilter = struct {
 
     pub fn deinit(self: *BodyFilter) void {
         if (self.encoder) |encoder| encoder.destroy();
-        self.output.deinit(allocator);
+        memory_account.freeList(&self.output);
         self.* = .{};
     }
 
@@ -60,16 +58,14 @@ pub const BodyFilter = struct {
         const declared = fetch.reading.head.content_length;
         switch (action) {
             .unchanged => self.complete = arrived,
-            .replaced => |page| {
-                try self.output.appendSlice(allocator, page);
-                self.complete = self.output.items;
-            },
+            .replaced => |page| self.complete = page,
             .encoded => |coding| {
                 const expected_length = if (arrived) |body| body.len else declared;
                 self.encoder = try Encoder.create(
                     coding,
                     expected_length,
                     &miss.loop().shared.buffer_budget,
+                    &miss.memory.account,
                 );
                 if (arrived == null or arrived.?.len > step_bytes_max) return;
                 try self.encoder.?.write(arrived.?, .finish, &self.output);
@@ -97,7 +93,7 @@ pub const BodyFilter = struct {
             return;
         }
         const had_bytes = input.items.len;
-        const progress = if (self.encoder != null) self.compress(miss) else self.move(input);
+        const progress = if (self.encoder != null) self.compress(miss) else self.move(fetch);
         const is_drained = progress catch {
             self.state = .failed;
             return;
@@ -108,17 +104,18 @@ pub const BodyFilter = struct {
     }
 
     pub fn clearOutput(self: *BodyFilter) void {
-        self.output.clearAndFree(allocator);
+        memory_account.freeList(&self.output);
     }
 
-    fn move(self: *BodyFilter, input: *std.ArrayList(u8)) error{OutOfMemory}!bool {
+    fn move(self: *BodyFilter, fetch: *Fetch) error{OutOfMemory}!bool {
+        const input = &fetch.reading.body;
         if (self.verifier) |verifier| verifier.update(input.items);
         if (self.output.items.len == 0) {
             std.mem.swap(std.ArrayList(u8), &self.output, input);
         } else {
-            try self.output.appendSlice(allocator, input.items);
+            try self.output.appendSlice(fetch.allocator(), input.items);
         }
-        input.clearAndFree(allocator);
+        memory_account.freeList(input);
         return true;
     }
 
@@ -143,7 +140,7 @@ pub const BodyFilter = struct {
                 .more;
             try self.encoder.?.write(input.items[0..count], mode, &self.output);
             if (is_last) {
-                input.clearAndFree(allocator);
+                memory_account.freeList(input);
             } else {
                 input.replaceRangeAssumeCapacity(0, count, &.{});
             }

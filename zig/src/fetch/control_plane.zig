@@ -6,14 +6,11 @@
 
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
-const sys = @import("../sys.zig");
 const Error = @import("miss.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Text = @import("../proxy/head_writer.zig").Text;
-
-const allocator = sys.allocator;
 
 /// Limit on the messages that Python has not read yet, in case it stalls.
 const unread_messages_max = 4096;
@@ -53,13 +50,19 @@ pub fn awaitReply(
     timeout_ms: u64,
     on_reply: OnReply,
 ) error{OutOfMemory}!void {
-    try miss.input.context.queries.put(allocator, query_id, miss);
+    try miss.input.context.queries.put(miss.loop().memory.allocator(), query_id, miss);
+    miss.memory.account.charge(estimatePythonBytes(&miss.input));
     if (!miss.input.is_background and !miss.counted.query) {
         abi_types.bump(&miss.loop().stats.slow_path, 1);
     }
     miss.counted.query = true;
     miss.query = .{ .id = query_id, .on_reply = on_reply };
     miss.setTimer(timeout_ms);
+}
+
+/// Python keeps a copy of the request, and a few objects, until it replies.
+fn estimatePythonBytes(input: *const Input) u64 {
+    return input.event.event.data_length + (4 << 10);
 }
 
 /// Send a notification. It is dropped if Python is far behind.
@@ -75,13 +78,16 @@ pub fn notifyAlways(input: *const Input, topic: []const u8, payload: []const u8)
 
 /// Whether Python keeps up with the messages.
 pub fn isResponsive(input: *const Input) bool {
-    return input.loop().shared.unread_events.load(.monotonic) < unread_messages_max;
+    const shared = input.loop().shared;
+    return shared.unread_events.load(.monotonic) < unread_messages_max and
+        shared.buffer_budget.hasRoomForMessages();
 }
 
 /// Stop waiting for the pending query, if there is one. A later reply is ignored.
 pub fn takeQuery(miss: *Miss) ?Query {
     const pending = miss.query orelse return null;
     _ = miss.input.context.queries.swapRemove(pending.id);
+    miss.memory.account.refund(estimatePythonBytes(&miss.input));
     miss.query = null;
     miss.cancelTimer();
     return pending;

@@ -237,7 +237,7 @@ pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     const head = try miss.command(.respond, lines);
     errdefer head.destroy();
     const rest = if (has_content and body.len > 0 and !exchange.is_head_method)
-        try miss.command(.write, body)
+        try if (page != null) miss.pageCommand(body) else miss.command(.write, body)
     else
         null;
     head.response = std.mem.zeroInit(abi_types.Response, .{ .status = response.status });

@@ -72,7 +72,11 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers)
         },
         miss.cache.reason,
     );
-    const origin = try connection.transport.detach(fetch.fetches.pool.epoll, &fetch.reading.body);
+    const origin = try connection.transport.detach(
+        fetch.fetches.pool.epoll,
+        fetch.allocator(),
+        &fetch.reading.body,
+    );
     response_commands.beginTunnel(miss.input.context.worker, miss.exchange.?, .{
         .origin = origin,
         .headers = lines,

@@ -24,9 +24,10 @@ const tracing = @import("tracing.zig");
 const peers_request = @import("peers/request.zig");
 const peers_serving = @import("peers/serving.zig");
 const teardown = @import("../downstream/teardown.zig");
-const sys = @import("../sys.zig");
+const memory_account = @import("../memory_account.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Input = @import("state/input.zig").Input;
+const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
 const OriginRequest = @import("origin_request.zig").OriginRequest;
 const BodyFilter = @import("body_filter.zig").BodyFilter;
 const Command = @import("../shared/python_command.zig").Command;
@@ -42,8 +43,6 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 const Stage = @import("state/stage.zig").Stage;
 const Upload = @import("upload.zig").Upload;
 const Worker = @import("../downstream/thread_state.zig").Worker;
-
-const allocator = sys.allocator;
 
 const assert = std.debug.assert;
 
@@ -102,6 +101,10 @@ pub const Context = struct {
 
 pub const Miss = struct {
     input: Input,
+    /// Counts toward the client's connection while there is one.
+    memory: MemoryOwner = .{},
+    /// Whether the buffer budget has ended the miss. It finishes once it has left the thread pool.
+    is_cancelled: bool = false,
     /// Only `enter` changes the stage.
     stage: Stage = .{ .routing = .{} },
     in_all: List.Node = .{},
@@ -142,12 +145,14 @@ pub const Miss = struct {
     trace: ?*tracing.Trace = null,
 
     pub fn create(context: *Context, event: *request_events.Blob) ?*Miss {
-        const self = allocator.create(Miss) catch return null;
+        const thread_memory = &context.worker.loop.memory;
+        const self = thread_memory.allocator().create(Miss) catch return null;
         self.* = .{
+            .memory = .{ .account = .{ .parent = thread_memory } },
             .input = .{
                 .context = context,
                 .id = context.nextId(),
-                .arena = .init(allocator),
+                .arena = .init(self.allocator()),
                 .event = event,
                 .snapshot = event.snapshot.?,
                 .is_background = event.exchange == null,
@@ -155,6 +160,8 @@ pub const Miss = struct {
             .exchange = event.exchange,
             .request_id = event.event.request,
         };
+        self.memory.account.adopt(self);
+        event.moveTo(&self.memory.account);
         if (event.exchange) |exchange| exchange.miss = self;
         peers_serving.init(self);
         context.all.append(&self.in_all);
@@ -176,7 +183,13 @@ pub const Miss = struct {
         self.input.event.destroy();
         if (self.lease) |lease| lease.release();
         self.input.arena.deinit();
-        allocator.destroy(self);
+        self.loop().memory.adopt(self);
+        self.memory.account.assertEmpty();
+        memory_account.free(self);
+    }
+
+    pub fn allocator(self: *Miss) std.mem.Allocator {
+        return self.memory.account.allocator();
     }
 
     /// Go to another stage, and release what only the previous one owns.
@@ -250,6 +263,21 @@ pub const Miss = struct {
         return self.stage == .filling or self.stage == .slicing;
     }
 
+    /// Whether other requests wait for this miss, or are reading what it writes.
+    pub fn servesOthers(self: *const Miss) bool {
+        if (self.cache.hasWaiters()) return true;
+        return switch (self.stage) {
+            .filling => |fill| fill.hasReaders(),
+            else => (self.slices.transfer orelse return false).hasReaders(),
+        };
+    }
+
+    /// Return the socket of the fetch or of the tunnel, if there is one.
+    pub fn originSocket(self: *const Miss) ?i32 {
+        if (self.fetch) |fetch| return (fetch.connection orelse return null).transport.fd;
+        return ((self.client() orelse return null).tunnel orelse return null).origin_fd;
+    }
+
     /// Destroy the fetch and release its slot at the origin.
     pub fn endFetch(self: *Miss) void {
         peers_request.endFetch(self);
@@ -321,7 +349,13 @@ pub const Miss = struct {
         kind: CommandKind,
         bytes: []const u8,
     ) error{OutOfMemory}!*Command {
-        return Command.create(kind, self.request_id, bytes) orelse error.OutOfMemory;
+        return Command.create(.of(self), kind, self.request_id, bytes) orelse error.OutOfMemory;
+    }
+
+    /// Create a write that refers to a page of the site's configuration.
+    pub fn pageCommand(self: *const Miss, page: []const u8) error{OutOfMemory}!*Command {
+        const table = self.input.snapshot.table;
+        return Command.createPage(.of(self), self.request_id, table, page) orelse error.OutOfMemory;
     }
 
     /// Abort the response, so that the client does not mistake a partial body for a complete one.

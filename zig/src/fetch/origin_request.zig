@@ -139,14 +139,18 @@ fn sendTo(miss: *Miss, scratch: *Scratch, member: *const origin_set.Member) Erro
 /// Start the attempt for which the miss has a slot.
 pub fn startFetch(miss: *Miss) Error!void {
     const member = miss.origin.member;
-    const fetch = try miss.input.context.fetches.create(member.origin, phases.onFetchProgress);
+    const fetch = try miss.input.context.fetches.create(
+        &miss.memory.account,
+        member.origin,
+        phases.onFetchProgress,
+    );
     errdefer fetch.destroy();
     const request = &miss.origin.head;
     // An HTTP/1.0 request may have no Host.
     const authority = miss.input.snapshot.request.authority.slice();
     const host = if (member.host.len > 0 or authority.len == 0) member.authority else authority;
     const trace_header = try tracing.beginAttempt(miss);
-    const request_bytes = try std.mem.concat(sys.allocator, u8, &.{
+    const request_bytes = try std.mem.concat(miss.allocator(), u8, &.{
         request.line,
         "Host: ",
         host,

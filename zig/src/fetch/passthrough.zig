@@ -78,7 +78,12 @@ pub fn begin(
             command.response.flags = abi_types.ResponseFlag.more;
         }
         miss.execute(command);
-        return if (!is_inline) write(miss, body, true);
+        if (is_inline) return;
+        const is_page = response.body == .replaced and miss.image.result == null and body.len > 0;
+        if (!is_page) return write(miss, body, true);
+        const page = miss.pageCommand(body) catch return miss.abortResponse();
+        page.is_last = true;
+        return miss.execute(page);
     }
     miss.enter(.passing);
     if (is_live) miss.releaseOriginSlot();

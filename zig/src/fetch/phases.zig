@@ -3,6 +3,7 @@
 //! This directory contains no caching rules and no site rules. It calls those in http/caching and
 //! rules/origin.
 
+const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
 const adaptive_ttl = @import("learning/adaptive_ttl.zig");
@@ -26,7 +27,9 @@ const peers_request = @import("peers/request.zig");
 const peers_serving = @import("peers/serving.zig");
 const Context = fetch_miss.Context;
 const slices_serving = @import("slices/serving.zig");
-const sys = @import("../sys.zig");
+const proxy_exchange = @import("../proxy/exchange.zig");
+const response_commands = @import("../downstream/response_commands.zig");
+const teardown = @import("../downstream/teardown.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = fetch_miss.Error;
 const Miss = fetch_miss.Miss;
@@ -104,12 +107,22 @@ fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
 /// Run the current phase. The miss may be freed.
 pub fn advance(miss: *Miss) void {
     if (isClosing(miss) or miss.isInThreadPool()) return;
+    if (miss.is_cancelled) return cancel(miss);
     if (miss.query) |*query| {
         query.has_deferred_work = true;
         return;
     }
     runPhase(miss) catch failure.abort(miss);
     collapsing.checkOrphan(miss);
+    miss.destroyIfDone();
+}
+
+/// End a miss that has no client, to free its memory. The miss may be freed.
+pub fn cancel(miss: *Miss) void {
+    std.debug.assert(!miss.hasClient());
+    miss.is_cancelled = true;
+    if (miss.isInThreadPool()) return;
+    if (miss.stage == .filling) miss.stage.filling.abort() else miss.finish();
     miss.destroyIfDone();
 }
 
@@ -136,33 +149,38 @@ pub fn onFetchProgress(fetch: *Fetch) void {
 
 // ---------------------------------------------------------------- events of the client side
 
-/// Process the thread's request events. Those that no miss consumes go to Python, in order.
+/// Process the thread's request events, in order.
 pub fn processEvents(context: *Context) void {
-    const loop = &context.worker.loop;
-    while (request_events.popLocal(loop)) |blob| {
-        const exchange = blob.exchange orelse {
-            const miss = Miss.create(context, blob) orelse
-                @panic("out of memory starting a revalidation");
-            advance(miss);
-            continue;
-        };
-        const is_present = exchange.request == blob.event.request;
+    while (request_events.popLocal(&context.worker.loop)) |blob| {
         if (blob.event.kind == abi_types.EventKind.request) {
-            if (is_present) {
-                if (Miss.create(context, blob)) |miss| {
-                    advance(miss);
-                    continue;
-                }
-            }
-        } else {
-            const owner = if (is_present) exchange.miss else blob.miss;
-            if (owner) |found| {
-                consume(@ptrCast(@alignCast(found)), blob);
-                continue;
-            }
+            start(context, blob);
+            continue;
         }
-        request_events.sendToPython(loop, blob);
+        const exchange = blob.exchange.?;
+        if (blob.event.kind == abi_types.EventKind.body and
+            exchange.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max)
+        {
+            response_commands.resumeBody(context.worker, exchange);
+        }
+        const owner = if (exchange.request == blob.event.request) exchange.miss else blob.miss;
+        if (owner) |miss| consume(@ptrCast(@alignCast(miss)), blob);
+        blob.slot.release();
+        blob.destroy();
     }
+}
+
+/// Create the miss for a REQUEST event, unless its client has already left.
+fn start(context: *Context, blob: *request_events.Blob) void {
+    if (blob.exchange) |exchange| {
+        if (exchange.request != blob.event.request) return blob.destroy();
+    }
+    if (Miss.create(context, blob)) |miss| return advance(miss);
+    if (blob.exchange) |exchange| {
+        teardown.close(context.worker, exchange.link);
+    } else {
+        _ = context.worker.loop.shared.background_count.fetchSub(1, .seq_cst);
+    }
+    blob.destroy();
 }
 
 /// Handle an event for a miss.
@@ -180,10 +198,8 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
             }
             miss.exchange = null;
             if (miss.stage == .slicing) advance(miss) else miss.destroyIfDone();
-            blob.slot.release();
         },
     }
-    blob.destroy();
 }
 
 // ---------------------------------------------------------------- queues
@@ -218,7 +234,7 @@ pub fn sleepMs(context: *const Context) ?u64 {
 
 /// Abort the misses without a client. All clients are closed, and the thread pool is idle.
 pub fn closeAll(context: *Context) void {
-    defer context.queries.clearAndFree(sys.allocator);
+    defer context.queries.clearAndFree(context.worker.loop.memory.allocator());
     processEvents(context);
     while (context.all.first) |node| {
         const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));

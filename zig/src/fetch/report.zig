@@ -8,14 +8,12 @@ const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const control_plane = @import("control_plane.zig");
 const tracing = @import("tracing.zig");
-const sys = @import("../sys.zig");
+const request_events = @import("../proxy/request_events.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Reason = @import("../http/caching/types.zig").Reason;
 const Text = @import("../proxy/head_writer.zig").Text;
-
-const allocator = sys.allocator;
 
 /// A thread sends one report per interval, with bursts of `burst_count`.
 pub const Rate = struct {
@@ -124,6 +122,7 @@ pub fn send(
 ) void {
     var length = numbers.len * @sizeOf(u64);
     for (texts) |text| length += @sizeOf(u32) + text.len;
+    const allocator = input.loop().memory.allocator();
     var payload = Text{ .out = allocator.alloc(u8, length) catch return };
     defer allocator.free(payload.out);
     for (numbers) |number| payload.putWide(number) catch unreachable;
@@ -163,10 +162,10 @@ pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
     const fetch = miss.fetch.?;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
     if (control_plane.isResponsive(&miss.input)) {
-        miss.input.notifyPython(.{
+        request_events.pushFetchEvent(miss.loop(), .{
             .fetch_event = .body_aborted,
             .payload = primary_key,
             .data = failure,
-        });
+        }) catch {};
     }
 }

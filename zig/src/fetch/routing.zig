@@ -135,7 +135,7 @@ fn moveToCurrentTable(input: *const Input) error{OutOfMemory}!bool {
         &loop.rule_scratch,
     ) catch return false;
     if (loop.evaluation.decision.response != null) return false;
-    const decision = try loop.evaluation.decision.createCopy();
+    const decision = try loop.evaluation.decision.createCopy(.of(snapshot));
     snapshot.decision.destroyCopy();
     snapshot.table.release();
     snapshot.table, snapshot.site, snapshot.decision = .{ loop.sites.retain(), site, decision };

@@ -17,7 +17,7 @@ const proxy_exchange = @import("../proxy/exchange.zig");
 const failure = @import("failure.zig");
 const passthrough = @import("passthrough.zig");
 const phases = @import("phases.zig");
-const sys = @import("../sys.zig");
+const memory_account = @import("../memory_account.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = @import("miss.zig").Error;
@@ -27,7 +27,6 @@ const Request = @import("../http/request_semantics.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Spill = @import("../upstream/spill.zig").Spill;
 
-const allocator = sys.allocator;
 const window_bytes = proxy_exchange.upload_window_bytes;
 
 /// Buffered bytes beyond these go to disk. Nearly every form and API call is smaller.
@@ -72,7 +71,7 @@ pub const Upload = struct {
 
     /// Discard the buffered bytes, and ignore any further ones. Idempotent.
     pub fn deinit(self: *Upload) void {
-        self.memory.deinit(allocator);
+        memory_account.freeList(&self.memory);
         if (self.spill) |spill| spill.close();
         self.* = .{ .state = .done };
     }
@@ -132,11 +131,6 @@ fn forwardsExpect(input: *const Input) bool {
 /// Take the bytes of a BODY event. The miss may be freed.
 pub fn receive(miss: *Miss, blob: *const Blob) void {
     const self = &miss.upload;
-    const was_full =
-        blob.exchange.?.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max;
-    if (was_full) {
-        miss.execute(miss.command(.resume_body, "") catch @panic("out of memory resuming a body"));
-    }
     if (self.state == .done or self.state == .broken) return;
     append(
         miss,
@@ -162,7 +156,7 @@ fn append(miss: *Miss, bytes: []const u8, is_last: bool) error{ OutOfMemory, Wro
     if (self.spill) |spill| {
         try spill.append(bytes);
     } else {
-        try self.memory.appendSlice(allocator, bytes);
+        try self.memory.appendSlice(miss.allocator(), bytes);
     }
     if (self.state == .sending) self.waited_ms += self.wait(miss.loop().now_ms);
     if (total / slow_client_bytes != self.received_bytes / slow_client_bytes) self.waited_ms = 0;
@@ -218,6 +212,7 @@ fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
     if (self.spill == null and self.memory.items.len >= memory_bytes_max) {
         self.spill = Spill.create(
             miss.loop(),
+            &miss.memory.account,
             miss.exchange.?.client.hash,
             miss,
             onSpillProgress,
@@ -314,7 +309,7 @@ fn writeBuffered(
     }
     try fetch.write(bytes);
     if (is_chunked) try fetch.write("\r\n");
-    self.memory.clearAndFree(allocator);
+    memory_account.freeList(&self.memory);
     fetch.wake();
 }
 

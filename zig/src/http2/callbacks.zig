@@ -97,6 +97,7 @@ fn onHeadersBegin(
     const buffers = &self.parent.worker.buffers;
     // Reuse the buffer left over from a request that the library rejected.
     const buffer = if (self.head.buffer.len > 0) self.head.buffer else buffers.take(
+        self.parent.memory,
         Buffers.small_bytes,
     ) orelse
         return c.NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;

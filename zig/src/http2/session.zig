@@ -9,7 +9,6 @@
 
 const std = @import("std");
 const c = @import("c");
-const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const callbacks = @import("callbacks.zig");
 const teardown = @import("../downstream/teardown.zig");
@@ -17,6 +16,7 @@ const stream_input = @import("../downstream/stream_input.zig");
 const output = @import("../downstream/output.zig");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
 const multiplexed_session = @import("../downstream/multiplexed_session.zig");
+const memory_account = @import("../memory_account.zig");
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Pair = @import("../http/header_list_conversion.zig").Pair;
 const FloodBudget = @import("flood_limit.zig").FloodBudget;
@@ -30,7 +30,6 @@ const BaseSession = multiplexed_session.BaseSession;
 /// The client connection preface (RFC 9113 section 3.4).
 pub const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-const memory = sys.allocator;
 const streams_max = 128;
 /// The connection receive window. It limits bytes in flight; stream windows limit buffered bytes.
 const window_bytes = 1 << 20;
@@ -90,12 +89,18 @@ pub const Session = struct {
     /// Switch a socket to HTTP/2. Returns false if out of memory, and the caller must then close
     /// it.
     pub fn begin(worker: *Worker, socket: *Socket) bool {
-        const self = memory.create(Session) catch return false;
+        const account = &socket.memory.account;
+        const self = account.allocator().create(Session) catch return false;
         self.* = .{
-            .parent = .{ .operations = &operations, .worker = worker, .peer = socket.peer },
+            .parent = .{
+                .operations = &operations,
+                .worker = worker,
+                .memory = account,
+                .peer = socket.peer,
+            },
             .socket = socket,
             .library = undefined,
-            .library_memory = .{ .blocks = &worker.blocks },
+            .library_memory = .{ .blocks = &worker.blocks, .account = .{ .parent = account } },
         };
         var library: ?*c.nghttp2_session = null;
         const status = c.nghttp2_session_server_new3(
@@ -106,7 +111,8 @@ pub const Session = struct {
             self.library_memory.functions(c.nghttp2_mem),
         );
         if (status != 0) {
-            memory.destroy(self);
+            self.library_memory.deinit();
+            memory_account.free(self);
             return false;
         }
         self.library = library.?;
@@ -139,9 +145,10 @@ pub const Session = struct {
         self.parent.cancelFlush();
         self.releaseBuffer();
         c.nghttp2_session_del(self.library);
-        self.resets_due.deinit(memory);
+        self.resets_due.deinit(self.parent.memory.allocator());
         self.socket.session = null;
-        memory.destroy(self);
+        self.library_memory.deinit();
+        memory_account.free(self);
     }
 
     /// Grow the header buffer if `count` more bytes do not fit. Most requests need only the small
@@ -150,7 +157,7 @@ pub const Session = struct {
         const buffers = &self.parent.worker.buffers;
         const held = self.head.buffer;
         if (held.len - self.head.length >= count or held.len >= buffers.large_bytes) return;
-        const larger = buffers.take(buffers.large_bytes) orelse return;
+        const larger = buffers.take(self.parent.memory, buffers.large_bytes) orelse return;
         @memcpy(larger[0..self.head.length], held[0..self.head.length]);
         buffers.give(held);
         self.head.buffer = larger;
@@ -365,7 +372,7 @@ pub const Session = struct {
     }
 
     pub fn scheduleReset(self: *Session, id: i32, code: u32) void {
-        self.resets_due.append(memory, .{ .id = id, .code = code }) catch {
+        self.resets_due.append(self.parent.memory.allocator(), .{ .id = id, .code = code }) catch {
             self.socket.link.is_broken = true;
         };
         self.parent.scheduleFlush();
@@ -392,7 +399,7 @@ pub const Session = struct {
             if (c.nghttp2_session_get_stream_remote_close(self.library, due.id) < 0) continue;
             _ = c.nghttp2_submit_rst_stream(self.library, 0, due.id, due.code);
         }
-        self.resets_due.clearAndFree(memory);
+        self.resets_due.clearAndFree(self.parent.memory.allocator());
     }
 };
 

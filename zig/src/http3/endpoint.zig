@@ -22,7 +22,8 @@ const Worker = @import("../downstream/thread_state.zig").Worker;
 const linux = std.os.linux;
 const Id = c.ngtcp2_cid;
 
-const memory = sys.allocator;
+/// For the tables of the endpoint, which the connection limit bounds.
+pub const memory = sys.allocator;
 /// One byte for the thread and 56 random bits. RFC 9000 section 5.1 lets the server choose the
 /// length.
 pub const id_bytes = 8;

@@ -9,7 +9,6 @@
 
 const std = @import("std");
 const c = @import("c");
-const sys = @import("../sys.zig");
 const stream_input = @import("../downstream/stream_input.zig");
 const teardown = @import("../downstream/teardown.zig");
 const send_buffer = @import("send_buffer.zig");
@@ -20,7 +19,6 @@ const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
 const Session = http3_session.Session;
 const Stream = @import("../downstream/multiplexed_session.zig").Stream;
 
-const memory = sys.allocator;
 const Any = ?*anyopaque;
 /// Limit on a session's partially received headers, as a multiple of the largest request head.
 const partial_heads_max = 2;
@@ -74,7 +72,7 @@ pub const Request = struct {
 
     /// Create the state for a new request stream. Returns null if out of memory.
     fn create(session: *Session, id: i64) ?*Request {
-        const self = memory.create(Request) catch return null;
+        const self = session.parent.memory.allocator().create(Request) catch return null;
         self.* = .{ .session = session, .id = id, .next = session.requests };
         if (session.requests) |first| first.previous = self;
         session.requests = self;
@@ -154,7 +152,7 @@ pub const Request = struct {
         if (session.partial_bytes + text.len > partial_heads_max * endpoint.head_buffer.len) {
             return false;
         }
-        self.partial = memory.dupe(u8, text) catch return false;
+        self.partial = session.parent.memory.allocator().dupe(u8, text) catch return false;
         self.partial_state = endpoint.head;
         session.partial_bytes += text.len;
         return true;
@@ -162,7 +160,7 @@ pub const Request = struct {
 
     fn dropPartial(self: *Request) void {
         self.session.partial_bytes -= self.partial.len;
-        memory.free(self.partial);
+        self.session.parent.memory.allocator().free(self.partial);
         self.partial = &.{};
     }
 };
@@ -274,7 +272,7 @@ fn drop(one: *Request) void {
     one.sent.clear(&session.endpoint.pool);
     if (one.next) |next| next.previous = one.previous;
     if (one.previous) |previous| previous.next = one.next else session.requests = one.next;
-    memory.destroy(one);
+    session.parent.memory.allocator().destroy(one);
 }
 
 // ---------------------------------------------------------------- libngtcp2 stream callbacks

@@ -28,7 +28,7 @@ fn readBody(
     // Without the engine's stream, a reset is due.
     const stream = one.stream orelse return c.NGHTTP3_ERR_WOULDBLOCK;
     const pool = &one.session.endpoint.pool;
-    const chunk = pool.take() orelse return c.NGHTTP3_ERR_CALLBACK_FAILURE;
+    const chunk = pool.take(stream.link.memory) orelse return c.NGHTTP3_ERR_CALLBACK_FAILURE;
     const count = switch (stream_output.pull(stream, &chunk.bytes)) {
         .bytes => |count| count,
         .last => |count| last: {

@@ -4,7 +4,8 @@
 //! Each stream has a queue of fixed-size chunks, and each thread keeps a small free list.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
+const memory_account = @import("../memory_account.zig");
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 
 pub const Chunk = struct {
     /// Makes a chunk exactly 16 KiB, enough for a typical HTML document or about a dozen datagrams.
@@ -17,33 +18,18 @@ pub const Chunk = struct {
 };
 
 pub const Pool = struct {
-    const kept_max = 64;
+    blocks: memory_account.BlockPool(1) = .{},
 
-    free: ?*Chunk = null,
-    free_count: u32 = 0,
-
-    pub fn take(self: *Pool) ?*Chunk {
-        const chunk = self.free orelse {
-            return @ptrCast((sys.allocateBytes(@sizeOf(Chunk)) orelse return null).ptr);
-        };
-        self.free = chunk.next;
-        self.free_count -= 1;
-        return chunk;
+    pub fn take(self: *Pool, account: *MemoryAccount) ?*Chunk {
+        return @ptrCast((self.blocks.take(account, 0, @sizeOf(Chunk)) orelse return null).ptr);
     }
 
     pub fn give(self: *Pool, chunk: *Chunk) void {
-        if (self.free_count == kept_max) return sys.freeBytes(std.mem.asBytes(chunk));
-        chunk.next = self.free;
-        self.free = chunk;
-        self.free_count += 1;
+        self.blocks.give(0, chunk);
     }
 
     pub fn deinit(self: *Pool) void {
-        while (self.free) |chunk| {
-            self.free = chunk.next;
-            sys.freeBytes(std.mem.asBytes(chunk));
-        }
-        self.free_count = 0;
+        self.blocks.deinit();
     }
 };
 
@@ -51,11 +37,6 @@ pub const Pool = struct {
 pub const Unacknowledged = struct {
     first: ?*Chunk = null,
     last: ?*Chunk = null,
-    count: u32 = 0,
-
-    pub fn memoryBytes(self: *const Unacknowledged) u64 {
-        return @as(u64, self.count) * @sizeOf(Chunk);
-    }
 
     pub fn push(self: *Unacknowledged, chunk: *Chunk, length: usize) void {
         chunk.next = null;
@@ -63,7 +44,6 @@ pub const Unacknowledged = struct {
         chunk.acknowledged = 0;
         if (self.last) |last| last.next = chunk else self.first = chunk;
         self.last = chunk;
-        self.count += 1;
     }
 
     pub fn acknowledge(self: *Unacknowledged, pool: *Pool, count: u64) void {
@@ -85,26 +65,26 @@ pub const Unacknowledged = struct {
     fn pop(self: *Unacknowledged, pool: *Pool) void {
         const chunk = self.first.?;
         self.first = chunk.next;
-        self.count -= 1;
         if (self.first == null) self.last = null;
         pool.give(chunk);
     }
 };
 
 test "chunks return to the pool when all of their bytes are acknowledged" {
+    var account = MemoryAccount{};
     var pool = Pool{};
     defer pool.deinit();
     var sent = Unacknowledged{};
-    for ([_]usize{ 100, 50, 7 }) |length| sent.push(pool.take().?, length);
+    for ([_]usize{ 100, 50, 7 }) |length| sent.push(pool.take(&account).?, length);
     sent.acknowledge(&pool, 99);
-    try std.testing.expectEqual(0, pool.free_count);
+    try std.testing.expectEqual(0, pool.blocks.kept_bytes / @sizeOf(Chunk));
     sent.acknowledge(&pool, 51);
-    try std.testing.expectEqual(2, pool.free_count);
+    try std.testing.expectEqual(2, pool.blocks.kept_bytes / @sizeOf(Chunk));
     // More than was sent, as a broken client might claim.
     sent.acknowledge(&pool, 1000);
     try std.testing.expectEqual(null, sent.first);
-    try std.testing.expectEqual(3, pool.free_count);
-    sent.push(pool.take().?, 1);
+    try std.testing.expectEqual(3, pool.blocks.kept_bytes / @sizeOf(Chunk));
+    sent.push(pool.take(&account).?, 1);
     sent.clear(&pool);
-    try std.testing.expectEqual(3, pool.free_count);
+    try std.testing.expectEqual(3, pool.blocks.kept_bytes / @sizeOf(Chunk));
 }

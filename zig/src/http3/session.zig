@@ -18,15 +18,18 @@ const gnutls_credentials = @import("gnutls_credentials.zig");
 const responses = @import("responses.zig");
 const requests = @import("requests.zig");
 const handshake = @import("handshake.zig");
+const memory_account = @import("../memory_account.zig");
+const http3_endpoint = @import("endpoint.zig");
 const FloodBudget = @import("../http2/flood_limit.zig").FloodBudget;
 const timers = @import("timers.zig");
 const Endpoint = @import("endpoint.zig").Endpoint;
+const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
 const SessionMemory = @import("../net/small_block_allocator.zig").SessionMemory;
-const Usage = @import("../net/connection_memory_usage.zig").Usage;
 const packet_batch = @import("packet_batch.zig");
 const Id = c.ngtcp2_cid;
 
-const memory = sys.allocator;
+/// Estimated state of a connection in GnuTLS, whose allocator is the same for the whole process.
+const tls_bytes = 32 << 10;
 /// Concurrent requests per connection, the minimum that RFC 9114 section 6.1 recommends.
 pub const streams_max = 100;
 /// Each side opens a control stream and two QPACK streams (RFC 9114 section 6.2). Some clients add
@@ -46,7 +49,7 @@ pub const Session = struct {
     quic: *c.ngtcp2_conn,
     http: ?*c.nghttp3_conn = null,
     library_memory: SessionMemory,
-    usage: Usage = .{},
+    memory: MemoryOwner,
     requests: ?*requests.Request = null,
     /// The request whose bytes libnghttp3 is reading.
     fed: ?*requests.Request = null,
@@ -94,11 +97,13 @@ pub const Session = struct {
         route: *const datagrams.Route,
         first: *const Endpoint.First,
     ) ?*Session {
-        const self = memory.create(Session) catch return null;
+        const thread_memory = &endpoint.worker.loop.memory;
+        const self = thread_memory.allocator().create(Session) catch return null;
         self.* = .{
             .parent = .{
                 .operations = &responses.operations,
                 .worker = endpoint.worker,
+                .memory = &self.memory.account,
                 .peer = .{
                     .client = .at(.from(&route.remote), endpoint.worker.loop.slab),
                     .port = route.remote.port(),
@@ -108,18 +113,23 @@ pub const Session = struct {
             },
             .endpoint = endpoint,
             .quic = undefined,
-            .library_memory = .{ .blocks = &endpoint.worker.blocks },
+            .library_memory = .{
+                .blocks = &endpoint.worker.blocks,
+                .account = .{ .parent = &self.memory.account },
+            },
+            .memory = .{ .account = .{ .parent = thread_memory } },
             .tls = undefined,
             .reference = .{ .get_conn = findConnection, .user_data = self },
             .first_id = first.head.dcid,
             .is_address_validated = first.head.tokenlen > 0,
         };
+        self.memory.account.charge(tls_bytes);
         self.tls = endpoint.tls.open(
             &self.reference,
             handshake.chooseCertificate,
             handshake.checkRetry,
         ) orelse {
-            memory.destroy(self);
+            self.free();
             return null;
         };
         if (self.openTransport(route, first)) {
@@ -127,8 +137,15 @@ pub const Session = struct {
             c.ngtcp2_conn_del(self.quic);
         }
         c.gnutls_deinit(self.tls);
-        memory.destroy(self);
+        self.free();
         return null;
+    }
+
+    fn free(self: *Session) void {
+        self.library_memory.deinit();
+        self.memory.account.refund(tls_bytes);
+        self.memory.account.assertEmpty();
+        memory_account.free(self);
     }
 
     fn openTransport(
@@ -197,7 +214,7 @@ pub const Session = struct {
     /// false.
     fn register(self: *Session) bool {
         const endpoint = self.endpoint;
-        endpoint.timers.add(memory, &self.alarm) catch return false;
+        endpoint.timers.add(http3_endpoint.memory, &self.alarm) catch return false;
         var ids: [1]Id = undefined;
         _ = c.ngtcp2_conn_get_scid(self.quic, &ids);
         if (endpoint.registerId(ids[0], self)) {
@@ -226,7 +243,7 @@ pub const Session = struct {
         if (self.identity) |identity| identity.release();
         _ = endpoint.worker.loop.shared.connection_count.fetchSub(1, .monotonic);
         abi_types.bump(&endpoint.worker.loop.stats.connections_open, @as(u64, 0) -% 1);
-        memory.destroy(self);
+        self.free();
     }
 
     fn unregisterAllIds(self: *Session) void {

@@ -2,7 +2,9 @@
 //!
 //! An idle connection holds no buffer.
 
-const sys = @import("../sys.zig");
+const memory_account = @import("../memory_account.zig");
+const Link = @import("transport_interface.zig").Link;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 
 /// Received bytes that have not been consumed. They start in the thread's shared inbox, and any
 /// leftover is moved to a dedicated buffer (`is_owned`).
@@ -35,7 +37,7 @@ pub const Pending = struct {
     }
 
     pub fn deinit(self: *Pending) void {
-        sys.freeBytes(self.buffer);
+        if (self.buffer.len > 0) memory_account.free(self.buffer.ptr);
         self.* = .{};
     }
 
@@ -46,10 +48,10 @@ pub const Pending = struct {
     }
 
     /// Append `more` to the unsent bytes. Returns false if out of memory.
-    pub fn append(self: *Pending, more: []const u8) bool {
+    pub fn append(self: *Pending, account: *MemoryAccount, more: []const u8) bool {
         if (more.len == 0) return true;
         const rest = self.slice();
-        const joined = sys.allocateBytes(rest.len + more.len) orelse return false;
+        const joined = account.allocate(rest.len + more.len) orelse return false;
         @memcpy(joined[0..rest.len], rest);
         @memcpy(joined[rest.len..], more);
         self.deinit();
@@ -61,43 +63,36 @@ pub const Pending = struct {
 /// A thread's pool of receive buffers, with a short free list for each of two sizes.
 pub const Buffers = struct {
     pub const small_bytes = 4096;
-    const kept_max = 64;
 
     large_bytes: usize = 0,
-    kept: [2][kept_max][*]u8 = undefined,
-    kept_count: [2]usize = .{ 0, 0 },
+    small: memory_account.BlockPool(1) = .{},
+    large: memory_account.BlockPool(1) = .{},
 
     /// Return a buffer of at least `wanted` bytes, or null if out of memory. Sizes above
     /// `large_bytes` are not pooled.
-    pub fn take(self: *Buffers, wanted: usize) ?[]u8 {
-        if (wanted > self.large_bytes) return sys.allocateBytes(wanted);
-        const class: usize = if (wanted <= small_bytes) 0 else 1;
-        const size = if (class == 0) small_bytes else self.large_bytes;
-        if (self.kept_count[class] > 0) {
-            self.kept_count[class] -= 1;
-            return self.kept[class][self.kept_count[class]][0..size];
-        }
-        return sys.allocateBytes(size);
+    pub fn take(self: *Buffers, account: *MemoryAccount, wanted: usize) ?[]u8 {
+        if (wanted <= small_bytes) return self.small.take(account, 0, small_bytes);
+        if (wanted <= self.large_bytes) return self.large.take(account, 0, self.large_bytes);
+        return account.allocate(wanted);
     }
 
     pub fn give(self: *Buffers, buffer: []u8) void {
-        const class: usize = if (buffer.len == small_bytes) 0 else 1;
-        if (buffer.len > self.large_bytes) return sys.freeBytes(buffer);
-        if (self.kept_count[class] == kept_max) return sys.freeBytes(buffer);
-        self.kept[class][self.kept_count[class]] = buffer.ptr;
-        self.kept_count[class] += 1;
+        if (buffer.len == small_bytes) return self.small.give(0, buffer.ptr);
+        if (buffer.len == self.large_bytes) return self.large.give(0, buffer.ptr);
+        memory_account.free(buffer.ptr);
     }
 
     /// Copy leftover input to a dedicated buffer, or release the buffer if none is left. Returns
     /// false if out of memory.
-    pub fn saveLeftover(self: *Buffers, in: *Input) bool {
+    pub fn saveLeftover(self: *Buffers, link: *Link) bool {
+        const in = &link.input;
         const held = in.length();
         if (held == 0) {
             self.clear(in);
             return true;
         }
         if (in.is_owned) return true;
-        const own = self.take(held) orelse return false;
+        const own = self.take(link.memory, held) orelse return false;
         @memcpy(own[0..held], in.slice());
         in.* = .{ .buffer = own, .end = @intCast(held), .is_owned = true };
         return true;
@@ -109,9 +104,7 @@ pub const Buffers = struct {
     }
 
     pub fn deinit(self: *Buffers) void {
-        for ([_]usize{ small_bytes, self.large_bytes }, 0..) |size, class| {
-            for (self.kept[class][0..self.kept_count[class]]) |start| sys.freeBytes(start[0..size]);
-            self.kept_count[class] = 0;
-        }
+        self.small.deinit();
+        self.large.deinit();
     }
 };

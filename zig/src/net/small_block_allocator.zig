@@ -5,19 +5,13 @@
 //! needs. Its slow path was 1/16 of the cost of an HTTP/3 hit.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
+const memory_account = @import("../memory_account.zig");
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 
 const step_bytes = 64;
 const class_count = 64;
 /// Largest pooled block. Larger ones are allocated only about once per session.
 const pooled_bytes_max = step_bytes * class_count;
-/// Free bytes cached per thread, enough for a few hundred requests.
-const kept_bytes_max = 1 << 20;
-
-const Head = extern struct { size_bytes: usize, next: ?*Head align(8) = null };
-comptime {
-    std.debug.assert(@sizeOf(Head) == 16); // Preserves malloc's alignment.
-}
 
 /// Same layout as nghttp2_mem, nghttp3_mem and ngtcp2_mem.
 pub const Functions = extern struct {
@@ -28,11 +22,18 @@ pub const Functions = extern struct {
     realloc: *const fn (?*anyopaque, usize, *SessionMemory) callconv(.c) ?*anyopaque = resize,
 };
 
-/// The allocator of one session's libraries. It counts their memory for the buffer budget.
+/// The allocator of one session's libraries.
 pub const SessionMemory = struct {
     blocks: *Blocks,
-    used_bytes: usize = 0,
+    /// A child of the connection's account.
+    account: MemoryAccount,
     table: Functions = undefined,
+
+    /// Call after the libraries have ended. A leak in them could depend on remote input, so it is
+    /// refunded instead of being asserted.
+    pub fn deinit(self: *SessionMemory) void {
+        self.account.refund(self.account.usedBytes());
+    }
 
     /// Return the allocator table as the `Table` type of a library. It is valid until `self` moves.
     pub fn functions(self: *SessionMemory, comptime Table: type) *Table {
@@ -47,68 +48,26 @@ pub const SessionMemory = struct {
     }
 };
 
-pub const Blocks = struct {
-    free: [class_count]?*Head = @splat(null),
-    kept_bytes: usize = 0,
-
-    pub fn deinit(self: *Blocks) void {
-        for (&self.free) |*first| {
-            while (first.*) |head| {
-                first.* = head.next;
-                freeBlock(head);
-            }
-        }
-        self.kept_bytes = 0;
-    }
-};
+pub const Blocks = memory_account.BlockPool(class_count);
 
 fn classOf(size_bytes: usize) usize {
     return size_bytes / step_bytes - 1;
 }
 
-fn headOf(block: *anyopaque) *Head {
-    return @ptrFromInt(@intFromPtr(block) - @sizeOf(Head));
-}
-
-fn blockOf(head: *Head) *anyopaque {
-    return @ptrFromInt(@intFromPtr(head) + @sizeOf(Head));
-}
-
-fn freeBlock(head: *Head) void {
-    sys.freeBytes(@as([*]u8, @ptrCast(head))[0 .. @sizeOf(Head) + head.size_bytes]);
-}
-
 fn allocate(wanted_bytes: usize, memory: *SessionMemory) callconv(.c) ?*anyopaque {
-    const self = memory.blocks;
-    const size_bytes = if (wanted_bytes > pooled_bytes_max)
-        wanted_bytes
-    else
-        std.mem.alignForward(usize, @max(wanted_bytes, 1), step_bytes);
-    if (size_bytes <= pooled_bytes_max) {
-        if (self.free[classOf(size_bytes)]) |head| {
-            self.free[classOf(size_bytes)] = head.next;
-            self.kept_bytes -= size_bytes;
-            memory.used_bytes += size_bytes;
-            return blockOf(head);
-        }
+    const account = &memory.account;
+    if (wanted_bytes > pooled_bytes_max) {
+        return (account.allocate(wanted_bytes) orelse return null).ptr;
     }
-    const total_bytes = std.math.add(usize, size_bytes, @sizeOf(Head)) catch return null;
-    const head: *Head = @ptrCast((sys.allocateBytes(total_bytes) orelse return null).ptr);
-    head.* = .{ .size_bytes = size_bytes };
-    memory.used_bytes += size_bytes;
-    return blockOf(head);
+    const size_bytes = std.mem.alignForward(usize, @max(wanted_bytes, 1), step_bytes);
+    return (memory.blocks.take(account, classOf(size_bytes), size_bytes) orelse return null).ptr;
 }
 
-fn release(block: ?*anyopaque, memory: *SessionMemory) callconv(.c) void {
-    const self = memory.blocks;
-    const head = headOf(block orelse return);
-    memory.used_bytes -= head.size_bytes;
-    if (head.size_bytes > pooled_bytes_max or self.kept_bytes + head.size_bytes > kept_bytes_max) {
-        return freeBlock(head);
-    }
-    self.kept_bytes += head.size_bytes;
-    head.next = self.free[classOf(head.size_bytes)];
-    self.free[classOf(head.size_bytes)] = head;
+fn release(pointer: ?*anyopaque, memory: *SessionMemory) callconv(.c) void {
+    const block = pointer orelse return;
+    const size_bytes = memory_account.sizeOf(block);
+    if (size_bytes > pooled_bytes_max) return memory_account.free(block);
+    memory.blocks.give(classOf(size_bytes), block);
 }
 
 fn allocateZeroed(count: usize, item_bytes: usize, self: *SessionMemory) callconv(.c) ?*anyopaque {
@@ -120,7 +79,7 @@ fn allocateZeroed(count: usize, item_bytes: usize, self: *SessionMemory) callcon
 
 fn resize(block: ?*anyopaque, wanted_bytes: usize, self: *SessionMemory) callconv(.c) ?*anyopaque {
     const old = block orelse return allocate(wanted_bytes, self);
-    const size_bytes = headOf(old).size_bytes;
+    const size_bytes = memory_account.sizeOf(old);
     if (wanted_bytes <= size_bytes) return old;
     const new = allocate(wanted_bytes, self) orelse return null;
     @memcpy(
@@ -136,7 +95,7 @@ const testing = std.testing;
 test "blocks keep their bytes, and none is allocated twice" {
     var blocks = Blocks{};
     defer blocks.deinit();
-    var memory = SessionMemory{ .blocks = &blocks };
+    var memory = SessionMemory{ .blocks = &blocks, .account = .{} };
     var held: [200]?[]u8 = @splat(null);
     var random = std.Random.DefaultPrng.init(11);
     for (0..20_000) |round| {
@@ -162,13 +121,12 @@ test "blocks keep their bytes, and none is allocated twice" {
             for (place.*.?) |byte| try testing.expectEqual(0, byte);
             @memset(place.*.?, mark);
         }
-        try testing.expect(blocks.kept_bytes <= kept_bytes_max);
     }
     for (held) |bytes| {
         if (bytes) |one| release(one.ptr, &memory);
     }
     release(null, &memory);
-    try testing.expectEqual(0, memory.used_bytes);
+    try testing.expectEqual(0, memory.account.usedBytes());
     try testing.expectEqual(null, allocateZeroed(std.math.maxInt(usize), 2, &memory));
     try testing.expectEqual(null, allocate(std.math.maxInt(usize), &memory));
 }

@@ -4,6 +4,7 @@
 //! modeled on HAProxy's `stconn`.
 
 const buffers = @import("buffers.zig");
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 
 /// What the peer must send before the deadline.
 pub const Awaited = enum(u8) { nothing, head, body };
@@ -11,6 +12,8 @@ pub const Awaited = enum(u8) { nothing, head, body };
 pub const Link = struct {
     /// The kind of record that embeds this link.
     carrier: enum(u8) { socket, stream },
+    /// The account of the connection. Undefined while the record is free.
+    memory: *MemoryAccount = undefined,
     input: buffers.Input = .{},
     pending: buffers.Pending = .{},
     /// Whether output was lost, such as when memory ran out. Nothing more may be sent.

@@ -16,6 +16,7 @@ const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const eviction = @import("../slab/maintenance/eviction.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const DirectBuffer = @import("../disk/direct_io.zig").DirectBuffer;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const ReadAhead = @import("read_ahead.zig").ReadAhead;
 const Walk = @import("sliced_body.zig").Walk;
 const Span = @import("../disk/residency_bitmap.zig").Span;
@@ -464,10 +465,13 @@ pub const Source = struct {
         var line: [18]u8 = undefined;
         const has_header = !needs_framing or
             self.appendFraming(
+                .of(command),
                 std.fmt.bufPrint(&line, "{x}\r\n", .{command.length}) catch unreachable,
             );
         self.append(command);
-        if (!has_header or (needs_framing and !self.appendFraming("\r\n"))) return false;
+        if (!has_header or (needs_framing and !self.appendFraming(.of(command), "\r\n"))) {
+            return false;
+        }
         self.queued += command.length;
         self.unsent += command.length;
         self.since_writable += command.length;
@@ -480,8 +484,8 @@ pub const Source = struct {
         self.last = command;
     }
 
-    fn appendFraming(self: *Source, text: []const u8) bool {
-        self.append(Command.createFraming(text) orelse return false);
+    fn appendFraming(self: *Source, account: *MemoryAccount, text: []const u8) bool {
+        self.append(Command.createFraming(account, text) orelse return false);
         return true;
     }
 
@@ -539,16 +543,6 @@ pub const Source = struct {
         var item = self.first;
         while (item) |command| : (item = command.following) {
             if (command.object) |object| sum += pinnedShareOf(slab, object);
-        }
-        return sum;
-    }
-
-    /// Return the memory used by queued chunks, excluding object ranges, which stay in the slab.
-    pub fn bufferedBytes(self: *const Source) u64 {
-        var sum: u64 = 0;
-        var item = self.first;
-        while (item) |command| : (item = command.following) {
-            sum += @sizeOf(Command) + if (command.object == null) command.length else 0;
         }
         return sum;
     }

@@ -18,6 +18,7 @@ const access_log_ring = @import("../shared/access_log_ring.zig");
 const thread_pool = @import("../shared/thread_pool.zig");
 const ClusterView = @import("../shared/cluster.zig").View;
 const Link = @import("../net/transport_interface.zig").Link;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Shared = @import("../shared/shared_state.zig").Shared;
 const Slab = @import("../slab/slab.zig").Slab;
 
@@ -43,6 +44,9 @@ pub const LoopContext = struct {
     /// Index of this thread.
     number: u32,
     stats: abi_types.Stats align(128) = .{},
+    /// The parent of the accounts of this thread's connections and misses. Memory that is between
+    /// two owners, or outlives its owner for the duration of a job, is charged to it directly.
+    memory: MemoryAccount = .{},
     site_rows: []site_response_counters.Row = &.{},
     access_ring: queue.Ring(abi_types.Access) = .{},
     text_ring: access_log_ring.Ring = .{},
@@ -148,7 +152,7 @@ pub const LoopContext = struct {
 
     /// Move the buffered output to the end of the link's pending bytes.
     pub fn spill(self: *LoopContext, link: *Link) void {
-        if (!link.pending.append(self.written())) link.is_broken = true;
+        if (!link.pending.append(link.memory, self.written())) link.is_broken = true;
         self.out_length = 0;
     }
 

@@ -13,6 +13,7 @@ const rule_table = @import("../rules/rule_table.zig");
 const peer_requests = @import("peer_requests.zig");
 const Account = @import("event_loop_context.zig").Account;
 const Decision = rule_table.Decision;
+const Blob = @import("request_events.zig").Blob;
 const Link = @import("../net/transport_interface.zig").Link;
 const Pipe = @import("../net/tunnel_state.zig").Pipe;
 const Slot = @import("../shared/limits/in_flight_request_limit.zig").Slot;
@@ -58,8 +59,9 @@ pub const Exchange = struct {
     row: u16 = 0,
     decoder: body_decoder.Decoder = .{},
     credit: u64 = 0,
-    /// Head and body bytes passed on so far for `request`, counted toward the buffer budget.
-    head_bytes: u32 = 0,
+    /// Estimated memory of `request` in Python, which is charged to the connection.
+    python_bytes: u32 = 0,
+    /// Body bytes passed on so far for `request`.
     uploaded_bytes: u64 = 0,
     /// The rules that edit the response head or limit the body, or null. It is the thread's own
     /// decision, unless `decision_table` is set; then it is a copy that keeps that table alive.
@@ -70,8 +72,9 @@ pub const Exchange = struct {
     tunnel: ?*Pipe = null,
     /// The request handle while Python or a miss has the request; otherwise 0.
     request: u64 = 0,
-    /// Whether events stay on this thread for `miss`. If there is no miss, they are forwarded to
-    /// Python.
+    /// The last event of `request`. It is allocated in advance, so that ending cannot fail.
+    closed_event: ?*Blob = null,
+    /// Whether events stay on this thread for `miss`, instead of going to Python.
     has_local_events: bool = false,
     miss: ?*anyopaque = null,
     slot: Slot = .{},
@@ -114,7 +117,7 @@ pub const Exchange = struct {
 
     /// Keep `decision` for a response in a later event loop iteration, until `releaseDecision`.
     pub fn retainDecision(self: *Exchange, table: *const Table) error{OutOfMemory}!void {
-        self.decision = try (self.decision orelse return).createCopy();
+        self.decision = try (self.decision orelse return).createCopy(self.link.memory);
         self.decision_table = table.retain();
     }
 

@@ -211,7 +211,6 @@ fn dispatch(
         body_decoder.Decoder.initChunked()
     else
         body_decoder.Decoder.initLength(request.content_length);
-    exchange.head_bytes = @intCast(request.head.bytes.len);
     exchange.uploaded_bytes = 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
     const access = abi_types.Access{
@@ -270,7 +269,9 @@ fn createEvent(
     if (loop.evaluation.decision.response != null or
         isForControlPlane(loop, site, settings, request))
     {
-        return blob;
+        if (loop.shared.buffer_budget.hasRoomForMessages()) return blob;
+        blob.destroy();
+        return null;
     }
     blob.attachSnapshot(loop, request, site, settings) catch {
         blob.destroy();

@@ -6,6 +6,9 @@
 const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
+const memory_account = @import("../memory_account.zig");
+const Command = @import("../shared/python_command.zig").Command;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Node = @import("../shared/queue.zig").Node;
 const Field = @import("../http/request_parser.zig").Header;
 const request_semantics = @import("../http/request_semantics.zig");
@@ -17,6 +20,11 @@ const Hash = @import("../slab/slab.zig").Hash;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Exchange = @import("exchange.zig").Exchange;
 const Slot = @import("../shared/limits/in_flight_request_limit.zig").Slot;
+
+/// Estimated memory of a request in Python: a task with its objects, and at most this much in total
+/// with the copies of its events.
+const python_task_bytes = 20 << 10;
+const python_bytes_max = 512 << 10;
 
 /// A request with its site and rules, for the engine's own fetch. A reload does not affect it.
 pub const Snapshot = struct {
@@ -32,8 +40,6 @@ pub const Snapshot = struct {
 
 pub const Blob = struct {
     node: Node = .{},
-    /// The size of the allocation.
-    size_bytes: usize,
     event: abi_types.Event,
     /// Null if the event belongs to no request, or no longer counts toward its exchange.
     exchange: ?*Exchange,
@@ -42,14 +48,31 @@ pub const Blob = struct {
     slot: Slot = .{},
     miss: ?*anyopaque = null,
     snapshot: ?*Snapshot = null,
+    /// For a REQUEST that has not been emitted: the future `Exchange.closed_event`.
+    closed_event: ?*Blob = null,
+
+    /// Return the event that a `background` command carries for its result.
+    pub fn of(command: *const Command) *Blob {
+        return @ptrFromInt(command.handle);
+    }
+
+    /// Charge the event and its attachments to another account.
+    pub fn moveTo(self: *Blob, account: *MemoryAccount) void {
+        account.adopt(self);
+        if (self.closed_event) |event| account.adopt(event);
+        const snapshot = self.snapshot orelse return;
+        account.adopt(snapshot);
+        account.adopt(snapshot.decision);
+    }
 
     pub fn destroy(self: *Blob) void {
         if (self.snapshot) |snapshot| {
             snapshot.decision.destroyCopy();
             snapshot.table.release();
-            sys.allocator.destroy(snapshot);
+            memory_account.free(snapshot);
         }
-        sys.freeBytes(@as([*]u8, @ptrCast(self))[0..self.size_bytes]);
+        if (self.closed_event) |event| event.destroy();
+        memory_account.free(self);
     }
 
     /// Attach the current request and its decision to its REQUEST event.
@@ -71,9 +94,9 @@ pub const Blob = struct {
     }
 
     fn attachCopyOf(self: *Blob, source: Snapshot) error{OutOfMemory}!void {
-        const decision = try source.decision.createCopy();
+        const decision = try source.decision.createCopy(.of(self));
         errdefer decision.destroyCopy();
-        const snapshot = try sys.allocator.create(Snapshot);
+        const snapshot = try MemoryAccount.of(self).allocator().create(Snapshot);
         snapshot.* = source;
         snapshot.table, snapshot.decision = .{ source.table.retain(), decision };
         rebaseRequest(&snapshot.request, &self.event);
@@ -85,7 +108,7 @@ pub const Blob = struct {
     pub fn copyRequest(self: *const Blob, kind: u16, payload_bytes: usize) ?struct { *Blob, []u8 } {
         const table = std.mem.sliceAsBytes(self.event.headers.?[0..self.event.header_count]);
         const payload_at = table.len + self.event.data_length;
-        const copy = create(kind, null, payload_at + payload_bytes) orelse return null;
+        const copy = create(.of(self), kind, null, payload_at + payload_bytes) orelse return null;
         const bytes = copy.tail(payload_at + payload_bytes);
         @memcpy(bytes[0..table.len], table);
         @memcpy(bytes[table.len..payload_at], self.event.data.?);
@@ -116,18 +139,17 @@ pub const Blob = struct {
         self.event.serial = abi_types.serial_unlogged;
     }
 
-    fn create(kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
-        const bytes = sys.allocateBytes(@sizeOf(Blob) + extra) orelse return null;
+    fn create(account: *MemoryAccount, kind: u16, exchange: ?*Exchange, extra: usize) ?*Blob {
+        const bytes = account.allocate(@sizeOf(Blob) + extra) orelse return null;
         const self: *Blob = @ptrCast(bytes.ptr);
         self.* = .{
-            .size_bytes = bytes.len,
             .event = .{ .kind = kind, .request = if (exchange) |one| one.request else 0 },
             .exchange = exchange,
         };
         return self;
     }
 
-    fn tail(self: *Blob, length: usize) []u8 {
+    pub fn tail(self: *Blob, length: usize) []u8 {
         const start: [*]u8 = @ptrCast(self);
         return start[@sizeOf(Blob)..][0..length];
     }
@@ -145,8 +167,19 @@ pub fn indexOf(request: u64) u32 {
 /// Emit an event from `createRequest`.
 pub fn sendRequest(loop: *LoopContext, exchange: *Exchange, blob: *Blob) void {
     exchange.request = blob.event.request;
+    exchange.closed_event = blob.closed_event;
+    blob.closed_event = null;
+    if (!exchange.has_local_events) {
+        chargeForPython(exchange, python_task_bytes + 2 * blob.event.data_length);
+    }
     exchange.seen.current.store(exchange.request, .release);
     send(loop, exchange, blob);
+}
+
+fn chargeForPython(exchange: *Exchange, bytes: u64) void {
+    const added = @min(bytes, python_bytes_max - exchange.python_bytes);
+    exchange.python_bytes += added;
+    exchange.link.memory.charge(added);
 }
 
 /// Create a REQUEST event without emitting it. Returns null if out of memory.
@@ -157,7 +190,11 @@ pub fn createRequest(
     key: []const u8,
     hash: Hash,
 ) ?*Blob {
-    const blob = createWithoutClient(request, key, hash) orelse return null;
+    const blob = createWithoutClient(loop, request, key, hash) orelse return null;
+    blob.closed_event = Blob.create(&loop.memory, abi_types.EventKind.closed, exchange, 0) orelse {
+        blob.destroy();
+        return null;
+    };
     exchange.generation = if (exchange.generation == std.math.maxInt(u32))
         1
     else
@@ -177,7 +214,12 @@ pub fn createRequest(
 }
 
 /// Like `createRequest`, but without an exchange and addresses.
-pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash) ?*Blob {
+pub fn createWithoutClient(
+    loop: *LoopContext,
+    request: *const Request,
+    key: []const u8,
+    hash: Hash,
+) ?*Blob {
     const head = request.head;
     const header_table_bytes = head.headers.len * @sizeOf(Field);
     const authority = request.authority.slice();
@@ -188,6 +230,7 @@ pub fn createWithoutClient(request: *const Request, key: []const u8, hash: Hash)
     const outside: []const u8 = if (is_inside) "" else request.target;
     const data_bytes = head.bytes.len + key.len + authority.len + outside.len;
     const blob = Blob.create(
+        &loop.memory,
         abi_types.EventKind.request,
         null,
         header_table_bytes + data_bytes,
@@ -262,8 +305,9 @@ pub const BodyBuilder = struct {
     buffer: []u8,
     length: usize = 0,
 
-    pub fn begin(exchange: *Exchange, capacity: usize) ?BodyBuilder {
-        const blob = Blob.create(abi_types.EventKind.body, exchange, capacity) orelse return null;
+    pub fn begin(loop: *LoopContext, exchange: *Exchange, capacity: usize) ?BodyBuilder {
+        const blob = Blob.create(&loop.memory, abi_types.EventKind.body, exchange, capacity) orelse
+            return null;
         return .{ .blob = blob, .buffer = blob.tail(capacity) };
     }
 
@@ -280,8 +324,10 @@ pub const BodyBuilder = struct {
         self.blob.event.data = self.buffer.ptr;
         self.blob.event.data_length = self.length;
         if (is_last) self.blob.event.flags |= abi_types.EventFlag.last;
-        _ = self.blob.exchange.?.seen.bodies_out.fetchAdd(1, .seq_cst);
-        send(loop, self.blob.exchange.?, self.blob);
+        const exchange = self.blob.exchange.?;
+        if (!exchange.has_local_events) chargeForPython(exchange, self.length);
+        _ = exchange.seen.bodies_out.fetchAdd(1, .seq_cst);
+        send(loop, exchange, self.blob);
     }
 };
 
@@ -294,7 +340,8 @@ pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
         if (!walk.startMiss(loop, exchange)) return false;
     }
     if (!source.takeWritable()) return true;
-    const blob = Blob.create(abi_types.EventKind.writable, exchange, 0) orelse return false;
+    const blob = Blob.create(&loop.memory, abi_types.EventKind.writable, exchange, 0) orelse
+        return false;
     send(loop, exchange, blob);
     return true;
 }
@@ -302,9 +349,11 @@ pub fn requestBodyBytes(loop: *LoopContext, exchange: *Exchange) bool {
 /// Emit the request's CLOSED event. Does nothing if no REQUEST event was emitted.
 pub fn endRequest(loop: *LoopContext, exchange: *Exchange, status: i16) void {
     if (exchange.request == 0) return;
-    // Without this event the miss or Python would wait forever, so there is no way to recover.
-    const blob = Blob.create(abi_types.EventKind.closed, exchange, 0) orelse
-        @panic("out of memory allocating a close event");
+    const blob = exchange.closed_event.?;
+    exchange.closed_event = null;
+    exchange.link.memory.refund(exchange.python_bytes);
+    exchange.python_bytes = 0;
+    blob.event.request = exchange.request;
     blob.event.status = status;
     blob.slot = exchange.slot;
     blob.miss = exchange.miss;
@@ -340,6 +389,7 @@ pub fn sendRevalidation(loop: *LoopContext, blob: *Blob) void {
 /// Queue an event for Python.
 pub fn sendToPython(loop: *LoopContext, blob: *Blob) void {
     if (blob.event.kind == abi_types.EventKind.request) abi_types.bump(&loop.stats.slow_path, 1);
+    blob.moveTo(&loop.shared.buffer_budget.messages);
     loop.shared.events.push(&blob.node);
 }
 
@@ -355,7 +405,12 @@ pub const FetchEvent = struct {
 };
 
 pub fn pushFetchEvent(loop: *LoopContext, fetch_event: FetchEvent) error{OutOfMemory}!void {
+    sendToPython(loop, try createFetchEvent(&loop.memory, fetch_event));
+}
+
+pub fn createFetchEvent(account: *MemoryAccount, fetch_event: FetchEvent) error{OutOfMemory}!*Blob {
     const blob = Blob.create(
+        account,
         abi_types.EventKind.fetch_event,
         null,
         fetch_event.payload.len + fetch_event.data.len,
@@ -375,5 +430,5 @@ pub fn pushFetchEvent(loop: *LoopContext, fetch_event: FetchEvent) error{OutOfMe
         .data = tail.ptr + fetch_event.payload.len,
         .data_length = fetch_event.data.len,
     };
-    sendToPython(loop, blob);
+    return blob;
 }

@@ -6,12 +6,12 @@
 //! response then continues as a miss, which fetches the missing bytes of the same version
 //! (fetch/slices/transfer.zig).
 
-const sys = @import("../sys.zig");
 const in_flight_request_limit = @import("../shared/limits/in_flight_request_limit.zig");
 const body_disk_reads = @import("../slab/body_disk_reads.zig");
 const purge = @import("../slab/purge.zig");
 const corruption_check = @import("../slab/maintenance/corruption_check.zig");
 const request_events = @import("request_events.zig");
+const memory_account = @import("../memory_account.zig");
 const Exchange = @import("exchange.zig").Exchange;
 const Layout = @import("../slab/slice_layout.zig").Layout;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
@@ -61,9 +61,9 @@ pub fn open(
     ) orelse return null;
     defer if (part.walk == null) event.destroy();
     event.attachSnapshot(loop, request, site, settings) catch return null;
-    const walk = sys.allocator.create(Walk) catch return null;
+    const walk = exchange.link.memory.allocator().create(Walk) catch return null;
     exchange.has_local_events = true;
-    exchange.head_bytes = @intCast(request.head.bytes.len);
+    event.moveTo(exchange.link.memory);
     exchange.uploaded_bytes = 0;
     loop.slab.pin(manifest);
     walk.* = .{
@@ -156,7 +156,7 @@ pub const Walk = struct {
     pub fn destroy(self: *Walk, slab: *Slab) void {
         if (self.event) |event| event.destroy();
         slab.unpin(self.cursor.manifest);
-        sys.allocator.destroy(self);
+        memory_account.free(self);
     }
 
     /// Start a miss for the rest of the body, unless that has been done. Returns false if the
@@ -167,6 +167,7 @@ pub const Walk = struct {
         exchange.slot = loop.shared.responding.take(self.quota_keys) orelse
             loop.shared.waiting.take(self.quota_keys) orelse return false;
         self.event = null;
+        blob.moveTo(&loop.memory);
         request_events.sendRequest(loop, exchange, blob);
         return true;
     }

@@ -12,7 +12,7 @@ const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Request = @import("../http/request_semantics.zig").Request;
 const Writer = head_writer.Writer;
 
-/// Larger bodies are queued as a stream, so that they count toward the buffer budget.
+/// Larger bodies are sent by reference to the site table.
 const copied_body_bytes_max = 16384;
 const head_overhead_bytes_max = head_writer.overhead_bytes_max;
 const cache_name = head_writer.cache_name;
@@ -30,8 +30,10 @@ pub fn respond(
     const template = decision.response.?;
     const content = decision.responseContent();
     const body = if (exchange.is_head_method) "" else content.body;
+    const table = exchange.decision_table orelse loop.sites;
     const queued = if (body.len > copied_body_bytes_max)
-        Command.create(.write, 0, body) orelse return reject(loop, exchange, 503)
+        Command.createPage(exchange.link.memory, 0, table, body) orelse
+            return reject(loop, exchange, 503)
     else
         null;
     const is_error = template.status >= 400;
@@ -128,21 +130,6 @@ pub fn describe(decision: *const Decision, out: *std.Io.Writer) std.Io.Writer.Er
     for (headerParts(decision) ++ [_][]const u8{ "\r\n", decision.responseContent().body }) |part| {
         try out.writeAll(part);
     }
-}
-
-/// Return what `write` writes for `subject` in malloc'd memory, or null if there is not enough.
-pub fn allocate(
-    subject: anytype,
-    comptime write: fn (@TypeOf(subject), *std.Io.Writer) std.Io.Writer.Error!void,
-) ?[]u8 {
-    var counter = std.Io.Writer.Discarding.init(&.{});
-    write(subject, &counter.writer) catch return null;
-    const length: usize = @intCast(counter.fullCount());
-    var out = std.Io.Writer.fixed(
-        @as([*]u8, @ptrCast(std.c.malloc(length + 1) orelse return null))[0..length],
-    );
-    write(subject, &out) catch unreachable;
-    return out.buffered();
 }
 
 // ---------------------------------------------------------------- errors of the engine

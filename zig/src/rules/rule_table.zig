@@ -6,12 +6,13 @@
 //! same function for `ctl explain`, dry runs and its own requests (engine/rules_abi.zig).
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 const rules_action = @import("action.zig");
 const condition = @import("condition.zig");
 const rules_path = @import("path.zig");
+const memory_account = @import("../memory_account.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Limiter = @import("rate_limit.zig").Limiter;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Overrides = @import("method_condition.zig").Overrides;
 const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
@@ -130,8 +131,11 @@ pub const Decision = struct {
 
     /// Copy what a later fetch and response need into one allocation. It still points into the
     /// table.
-    pub fn createCopy(self: *const Decision) error{OutOfMemory}!*const Decision {
-        const bytes = sys.allocateBytes(self.copyBytes()) orelse return error.OutOfMemory;
+    pub fn createCopy(
+        self: *const Decision,
+        account: *MemoryAccount,
+    ) error{OutOfMemory}!*const Decision {
+        const bytes = account.allocate(self.copyBytes()) orelse return error.OutOfMemory;
         var block = std.heap.FixedBufferAllocator.init(bytes);
         const memory = block.allocator();
         const copy = try memory.create(Decision);
@@ -144,7 +148,7 @@ pub const Decision = struct {
     }
 
     pub fn destroyCopy(self: *const Decision) void {
-        sys.freeBytes(@as([*]const u8, @ptrCast(self))[0..self.copyBytes()]);
+        memory_account.free(self);
     }
 
     fn copyBytes(self: *const Decision) usize {

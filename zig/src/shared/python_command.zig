@@ -4,10 +4,12 @@
 //! downstream/response_commands.zig executes commands.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 const abi_types = @import("abi_types.zig");
+const memory_account = @import("../memory_account.zig");
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Node = @import("queue.zig").Node;
 const Object = @import("../slab/slab.zig").Object;
+const Table = @import("../rules/site_table.zig").Table;
 
 pub const Kind = enum(u8) {
     inform,
@@ -36,8 +38,6 @@ const suffix_bytes = 2;
 
 pub const Command = struct {
     node: Node = .{},
-    /// The size of the allocation.
-    size_bytes: usize = 0,
     kind: Kind,
     request: u64,
     /// For `read`: bytes granted.
@@ -60,28 +60,45 @@ pub const Command = struct {
     framed_at: usize = 0,
     framed_end: usize = 0,
     following: ?*Command = null,
+    /// For a write: bytes of a retained site table, in place of copied data.
+    page: ?struct { table: *Table, bytes: [*]const u8 } = null,
 
-    pub fn create(kind: Kind, request: u64, bytes: []const u8) ?*Command {
+    pub fn create(account: *MemoryAccount, kind: Kind, request: u64, bytes: []const u8) ?*Command {
         const size = @sizeOf(Command) + prefix_bytes + bytes.len + suffix_bytes;
-        const self: *Command = @ptrCast((sys.allocateBytes(size) orelse return null).ptr);
-        self.* = .{ .kind = kind, .request = request, .length = bytes.len, .size_bytes = size };
+        const self: *Command = @ptrCast((account.allocate(size) orelse return null).ptr);
+        self.* = .{ .kind = kind, .request = request, .length = bytes.len };
         @memcpy(self.area()[prefix_bytes..][0..bytes.len], bytes);
         return self;
     }
 
+    /// Create a write that refers to a configured page. Its response must have a declared length.
+    pub fn createPage(
+        account: *MemoryAccount,
+        request: u64,
+        table: *const Table,
+        page: []const u8,
+    ) ?*Command {
+        const self = create(account, .write, request, "") orelse return null;
+        self.page = .{ .table = table.retain(), .bytes = page.ptr };
+        self.length = page.len;
+        return self;
+    }
+
     /// Create a write without body bytes, for the chunk framing around an object range.
-    pub fn createFraming(text: []const u8) ?*Command {
-        const self = create(.write, 0, "") orelse return null;
+    pub fn createFraming(account: *MemoryAccount, text: []const u8) ?*Command {
+        const self = create(account, .write, 0, "") orelse return null;
         @memcpy(self.area()[0..text.len], text);
         self.framed_end = text.len;
         return self;
     }
 
     pub fn destroy(self: *Command) void {
-        sys.freeBytes(@as([*]u8, @ptrCast(self))[0..self.size_bytes]);
+        if (self.page) |page| page.table.release();
+        memory_account.free(self);
     }
 
     fn area(self: *Command) []u8 {
+        std.debug.assert(self.page == null);
         const start: [*]u8 = @ptrCast(self);
         return start[@sizeOf(Command)..][0 .. prefix_bytes + self.length + suffix_bytes];
     }
@@ -110,6 +127,7 @@ pub const Command = struct {
     }
 
     pub fn framedRest(self: *Command) []const u8 {
+        if (self.page) |page| return page.bytes[self.sentBytes()..self.length];
         return self.area()[self.framed_at..self.framed_end];
     }
 };

@@ -29,8 +29,6 @@ pub const Shared = struct {
     events: Queue,
     rate_limits: *RateLimitBuckets,
     client_counts: ClientCounts = .{},
-    /// Bytes of the images that are held for conversion; see fetch/storing/image.zig.
-    image_bytes: std.atomic.Value(u64) = .init(0),
     leases: Leases = .{},
     active_fills: ActiveFills = .{},
     routing: Atomic(abi_types.Routing) = .init(.{}),

@@ -14,8 +14,10 @@ const callbacks = @import("callbacks.zig");
 const ssl_operations = @import("ssl_operations.zig");
 const origin_tls = @import("origin_tls.zig");
 const certificate_table = @import("certificate_table.zig");
+const memory_account = @import("../memory_account.zig");
 const Descriptor = @import("../net/metered_socket.zig").Descriptor;
 const Received = sys.Received;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Pending = @import("../net/buffers.zig").Pending;
 
 /// Plaintext bytes in a full record (RFC 8446 section 5.1).
@@ -56,6 +58,9 @@ pub const ThreadState = struct {
     }
 };
 
+/// Estimated state of a connection in OpenSSL, whose allocator is the same for the whole process.
+const library_bytes = 20 << 10;
+
 pub const Channel = struct {
     ssl: *c.SSL,
     thread_state: *ThreadState,
@@ -73,11 +78,17 @@ pub const Channel = struct {
     is_challenge: bool = false,
 
     /// Create a channel for a socket, and take ownership of `ssl`. Returns null if out of memory.
-    pub fn create(thread_state: *ThreadState, descriptor: *Descriptor, ssl: *c.SSL) ?*Channel {
-        const self = sys.allocator.create(Channel) catch {
+    pub fn create(
+        account: *MemoryAccount,
+        thread_state: *ThreadState,
+        descriptor: *Descriptor,
+        ssl: *c.SSL,
+    ) ?*Channel {
+        const self = account.allocator().create(Channel) catch {
             c.SSL_free(ssl);
             return null;
         };
+        account.charge(library_bytes);
         self.* = .{ .ssl = ssl, .thread_state = thread_state, .descriptor = descriptor };
         return self;
     }
@@ -126,7 +137,8 @@ pub const Channel = struct {
         if (!self.is_failed and self.is_established and !self.hasPendingCiphertext()) self.end();
         self.pending.deinit();
         c.SSL_free(self.ssl);
-        sys.allocator.destroy(self);
+        MemoryAccount.of(self).refund(library_bytes);
+        memory_account.free(self);
     }
 
     /// Send close_notify, so that the client can distinguish a normal close from truncation.
@@ -256,8 +268,8 @@ pub const Channel = struct {
         if (self.pending.slice().len > pending_bytes_max) return false;
         if (thread_state.cipher.len - thread_state.cipher_length < bytes.len) {
             const ciphertext = thread_state.cipher[0..thread_state.cipher_length];
-            const is_kept = self.pending.append(ciphertext) and
-                self.pending.append(bytes);
+            const is_kept = self.pending.append(.of(self), ciphertext) and
+                self.pending.append(.of(self), bytes);
             thread_state.cipher_length = 0;
             return is_kept;
         }
@@ -290,7 +302,7 @@ pub const Channel = struct {
         };
         const waited = @min(self.pending.slice().len, sent);
         self.pending.skip(waited);
-        return self.pending.append(fresh[sent - waited ..]);
+        return self.pending.append(.of(self), fresh[sent - waited ..]);
     }
 };
 

@@ -21,12 +21,16 @@ pub const UpgradedSocket = struct {
     }
 
     /// Turn read-ahead off, and append the bytes that OpenSSL has already read to `out`.
-    pub fn drainReadAhead(self: UpgradedSocket, out: *std.ArrayList(u8)) error{OutOfMemory}!void {
+    pub fn drainReadAhead(
+        self: UpgradedSocket,
+        memory: std.mem.Allocator,
+        out: *std.ArrayList(u8),
+    ) error{OutOfMemory}!void {
         const ssl = self.ssl orelse return;
         c.SSL_set_read_ahead(ssl, 0);
         var record: [record_bytes_max]u8 = undefined;
         while (c.SSL_has_pending(ssl) != 0) switch (self.receive(&record)) {
-            .bytes => |count| try out.appendSlice(sys.allocator, record[0..count]),
+            .bytes => |count| try out.appendSlice(memory, record[0..count]),
             else => return,
         };
     }

@@ -17,7 +17,6 @@ const Headers = http_headers.Headers;
 const Mutex = @import("../threads.zig").Mutex;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
-const memory = sys.allocator;
 const Error = error{OutOfMemory};
 
 /// An error response is read to its end, so that its connection can be reused, or up to this size.
@@ -43,14 +42,14 @@ pub const Settings = struct {
     text: []const u8 = "",
 
     pub fn deinit(self: *Settings) void {
-        memory.free(self.text);
+        sys.allocator.free(self.text);
     }
 
     pub fn replace(self: *Settings, text: []const u8) Error!void {
-        const copy = try memory.dupe(u8, text);
+        const copy = try sys.allocator.dupe(u8, text);
         self.mutex.lock();
         defer self.mutex.unlock();
-        memory.free(self.text);
+        sys.allocator.free(self.text);
         self.text = copy;
         self.is_enabled.store(true, .release);
     }
@@ -78,7 +77,7 @@ pub const Gateway = struct {
     has_result: bool = false,
     error_text: ["000 ".len + s3.error_code_bytes_max]u8 = undefined,
 
-    pub fn deinit(self: *Gateway) void {
+    pub fn deinit(self: *Gateway, memory: std.mem.Allocator) void {
         memory.free(self.signed_request);
     }
 
@@ -186,9 +185,14 @@ const Step = struct {
             try headers.serialize(scratch),
             self.fetch.fetches.loop.wall_s,
         );
-        try replaceText(&self.gateway.signed_request, head);
+        try replaceText(self.fetch.allocator(), &self.gateway.signed_request, head);
         self.gateway.lookup = lookup;
-        self.fetch.restart(.{ .is_head_method = std.mem.eql(u8, method, "HEAD") });
+        self.fetch.restart(
+            .{
+                .memory = self.fetch.allocator(),
+                .is_head_method = std.mem.eql(u8, method, "HEAD"),
+            },
+        );
         return true;
     }
 
@@ -242,7 +246,7 @@ const Step = struct {
             validation.applicableRange(self.headers, .of(headers, now_s), now_s) == null;
         if (is_unwanted_part and try self.resendWithoutRange(lookup)) return;
         const allowed = try headers.only(self.scratch, .{response_headers});
-        try replaceText(&head.lines, try allowed.serialize(self.scratch));
+        try replaceText(self.fetch.allocator(), &head.lines, try allowed.serialize(self.scratch));
         if (lookup == .fallback) abi_types.bump(&self.fetch.stats().bucket_fallbacks, 1);
         self.gateway.has_result = true;
     }
@@ -269,8 +273,10 @@ const Step = struct {
 
     /// End the fetch with a response that has no body.
     fn respond(self: Step, status: u16, headers: []const u8) Error!void {
-        const lines = try std.mem.concat(memory, u8, &.{ headers, "Content-Length: 0\r\n" });
+        const lines =
+            try std.mem.concat(self.fetch.allocator(), u8, &.{ headers, "Content-Length: 0\r\n" });
         self.fetch.restart(.{
+            .memory = self.fetch.allocator(),
             .state = .done,
             .head = .{ .status = status, .lines = lines, .content_length = 0 },
         });
@@ -286,7 +292,7 @@ const Step = struct {
     }
 };
 
-fn replaceText(owned: *[]const u8, text: []const u8) Error!void {
+fn replaceText(memory: std.mem.Allocator, owned: *[]const u8, text: []const u8) Error!void {
     const copy = try memory.dupe(u8, text);
     memory.free(owned.*);
     owned.* = copy;

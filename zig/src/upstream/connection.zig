@@ -141,10 +141,11 @@ pub const Transport = struct {
     pub fn detach(
         self: *Transport,
         epoll: i32,
+        memory: std.mem.Allocator,
         early: *std.ArrayList(u8),
     ) error{OutOfMemory}!UpgradedSocket {
         const socket = UpgradedSocket{ .fd = self.fd, .ssl = self.ssl };
-        try socket.drainReadAhead(early);
+        try socket.drainReadAhead(memory, early);
         sys.unwatch(epoll, self.fd);
         self.fd = -1;
         self.ssl = null;

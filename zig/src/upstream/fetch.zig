@@ -19,6 +19,7 @@ const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 const Connection = @import("connection.zig").Connection;
 const Dial = @import("dial.zig").Dial;
 const Gateway = @import("bucket_gateway.zig").Gateway;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Origin = @import("origin_state.zig").Origin;
 const ResponseReader = @import("response_reader.zig").ResponseReader;
 const Spill = @import("spill.zig").Spill;
@@ -26,7 +27,6 @@ const Stats = @import("origin_state.zig").Stats;
 const linux = std.os.linux;
 pub const Fetches = @import("scheduler.zig").Fetches;
 
-const memory = sys.allocator;
 pub const never = std.math.maxInt(u64);
 
 /// Minimum wait for the TCP acknowledgment of a request: enough for two retransmissions.
@@ -105,7 +105,7 @@ pub const Fetch = struct {
     /// Set if the origin is a bucket, which gets other requests in place of `request`.
     gateway: ?Gateway = null,
 
-    reading: ResponseReader = .{},
+    reading: ResponseReader,
     received_bytes: u64 = 0,
     /// Body bytes that the listener has taken but not yet forwarded, and the limit on those plus
     /// the bytes buffered here.
@@ -149,10 +149,15 @@ pub const Fetch = struct {
         fetches.all.remove(&self.in_all);
         fetches.count -= 1;
         if (self.spill) |spill| spill.close();
-        self.request.deinit(memory);
+        self.request.deinit(self.allocator());
         self.reading.deinit();
-        if (self.gateway) |*gateway| gateway.deinit();
-        memory.destroy(self);
+        if (self.gateway) |*gateway| gateway.deinit(self.allocator());
+        self.allocator().destroy(self);
+    }
+
+    /// Return the allocator of the account that the fetch was created with.
+    pub fn allocator(self: *const Fetch) std.mem.Allocator {
+        return MemoryAccount.of(self).allocator();
     }
 
     pub fn stats(self: *const Fetch) *Stats {
@@ -223,12 +228,13 @@ pub const Fetch = struct {
             self.request.clearRetainingCapacity();
             self.sent = 0;
         }
-        try self.request.appendSlice(memory, bytes);
+        try self.request.appendSlice(self.allocator(), bytes);
     }
 
     pub fn start(self: *Fetch, flags: FetchFlags) void {
         self.flags = flags;
         self.reading = .{
+            .memory = self.allocator(),
             .is_head_method = flags.is_head_method,
             .may_upgrade = flags.may_upgrade,
         };
@@ -356,7 +362,7 @@ pub const Fetch = struct {
         if (self.spilling == .active) return;
         if (loop.now_ms >= self.spill_at_ms) {
             if (self.spill == null) {
-                self.spill = Spill.create(loop, self.client_hash, self, onSpillProgress);
+                self.spill = Spill.create(loop, .of(self), self.client_hash, self, onSpillProgress);
             }
             if (self.spill != null) {
                 self.spilling = .active;
@@ -381,7 +387,7 @@ pub const Fetch = struct {
         if (self.spilling != .active) return;
         const body = &self.reading.body;
         self.spill.?.append(body.items[first..]) catch self.fail(.closed);
-        body.shrinkAndFree(memory, first);
+        body.shrinkAndFree(self.allocator(), first);
     }
 
     /// Move spilled bytes to `reading.body` unless the window is full. Returns whether any were
@@ -422,7 +428,7 @@ pub const Fetch = struct {
         if (self.origin.open_count.load(.monotonic) >= options.connections_max) {
             if (pool.take(self.origin, 0)) |old| pool.all.destroy(old);
         }
-        const dial = try memory.create(Dial);
+        const dial = try self.allocator().create(Dial);
         dial.* = .{ .fetch = self };
         self.dial = dial;
         self.phase = .dialing;
@@ -447,7 +453,7 @@ pub const Fetch = struct {
     fn dropDial(self: *Fetch) void {
         const dial = self.dial orelse return;
         dial.deinit();
-        memory.destroy(dial);
+        self.allocator().destroy(dial);
         self.dial = null;
     }
 

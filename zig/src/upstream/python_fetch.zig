@@ -5,7 +5,6 @@
 //! commands for it are dropped.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const request_events = @import("../proxy/request_events.zig");
 const upstream_fetch = @import("fetch.zig");
@@ -41,7 +40,7 @@ pub fn execute(fetches: *Fetches, command: *Command) void {
 }
 
 fn begin(fetches: *Fetches, command: *Command) error{OutOfMemory}!void {
-    const fetch = try fetches.create(@ptrFromInt(command.handle), notify);
+    const fetch = try fetches.create(&fetches.loop.memory, @ptrFromInt(command.handle), notify);
     try fetches.enter(fetch, command.request);
     try fetch.write(command.data());
     fetch.start(.{
@@ -103,5 +102,5 @@ fn emitResponse(fetch: *Fetch) error{OutOfMemory}!void {
     if (fetch.phase == .done) event.flags |= Flag.last;
     try request_events.pushFetchEvent(fetch.fetches.loop, event);
     if (event.data.len > 0) fetch.unforwarded_bytes += @max(event.data.len, event_bytes_min);
-    reading.body.clearAndFree(sys.allocator);
+    reading.body.clearAndFree(fetch.allocator());
 }

@@ -5,12 +5,9 @@
 //! 6.3 and 9.3). The result does not depend on how the input was split.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 const response_parser = @import("../http/response_parser.zig");
 const Decoder = @import("../http/body_decoder.zig").Decoder;
 const Options = @import("origin_state.zig").Options;
-
-const memory = sys.allocator;
 
 /// Limit on 1xx responses, against an origin that sends them forever.
 const interim_count_max = 16;
@@ -21,6 +18,7 @@ const processing_bytes_max = 256;
 pub const Error = response_parser.ParseError || error{OutOfMemory};
 
 pub const ResponseReader = struct {
+    memory: std.mem.Allocator,
     state: enum { head, body, until_close, done } = .head,
     is_head_method: bool = false,
     may_upgrade: bool = false,
@@ -43,21 +41,21 @@ pub const ResponseReader = struct {
 
     pub fn deinit(self: *ResponseReader) void {
         while (self.interims.items.len > 0) self.dropInterim();
-        self.interims.deinit(memory);
-        self.partial_head.deinit(memory);
-        self.body.deinit(memory);
-        memory.free(self.head.lines);
+        self.interims.deinit(self.memory);
+        self.partial_head.deinit(self.memory);
+        self.body.deinit(self.memory);
+        self.memory.free(self.head.lines);
     }
 
     pub fn dropInterim(self: *ResponseReader) void {
-        memory.free(self.interims.orderedRemove(0).lines);
+        self.memory.free(self.interims.orderedRemove(0).lines);
     }
 
     pub fn take(self: *ResponseReader, fresh: []const u8, options: *const Options) Error!void {
         var rest = fresh;
         var known = self.partial_head.items.len;
         if (known > 0) {
-            try self.partial_head.appendSlice(memory, fresh);
+            try self.partial_head.appendSlice(self.memory, fresh);
             rest = self.partial_head.items;
         }
         while (self.state == .head) : (known = 0) {
@@ -68,7 +66,7 @@ pub const ResponseReader = struct {
             rest = rest[end.?..];
         }
         try self.decodeBody(rest, options);
-        self.partial_head.clearAndFree(memory);
+        self.partial_head.clearAndFree(self.memory);
     }
 
     /// Handle EOF, which completes a close-delimited body.
@@ -85,14 +83,16 @@ pub const ResponseReader = struct {
 
     /// Save an incomplete head. `rest` may point into the saved bytes.
     fn savePartialHead(self: *ResponseReader, rest: []const u8) Error!void {
-        if (self.partial_head.items.len == 0) return self.partial_head.appendSlice(memory, rest);
+        if (self.partial_head.items.len == 0) {
+            return self.partial_head.appendSlice(self.memory, rest);
+        }
         std.mem.copyForwards(u8, self.partial_head.items, rest);
         self.partial_head.shrinkRetainingCapacity(rest.len);
     }
 
     fn parseHead(self: *ResponseReader, bytes: []const u8, options: *const Options) Error!void {
-        const buffer = try memory.alloc(u8, 2 * bytes.len);
-        defer memory.free(buffer);
+        const buffer = try self.memory.alloc(u8, 2 * bytes.len);
+        defer self.memory.free(buffer);
         var head = try response_parser.parse(
             bytes,
             .{ .field_count_max = options.field_count_max, .is_lenient = options.is_lenient != 0 },
@@ -111,12 +111,12 @@ pub const ResponseReader = struct {
             if (self.interim_count - self.processing_count > interim_count_max) {
                 return error.Interims;
             }
-            try self.interims.ensureUnusedCapacity(memory, 1);
+            try self.interims.ensureUnusedCapacity(self.memory, 1);
         } else {
             try self.frame(&head);
         }
         errdefer self.state = .head;
-        head.lines = try memory.dupe(u8, head.lines);
+        head.lines = try self.memory.dupe(u8, head.lines);
         if (is_interim) self.interims.appendAssumeCapacity(head) else self.head = head;
     }
 
@@ -151,16 +151,16 @@ pub const ResponseReader = struct {
     }
 
     fn decodeBody(self: *ResponseReader, bytes: []const u8, options: *const Options) Error!void {
-        if (self.state == .until_close) return self.body.appendSlice(memory, bytes);
+        if (self.state == .until_close) return self.body.appendSlice(self.memory, bytes);
         var rest = bytes;
         while (rest.len > 0 and !self.decoder.isDone()) {
             const step = self.decoder.next(rest, std.math.maxInt(u64)) catch return error.Chunk;
             // Most bodies arrive in one piece, and an exact size keeps small ones on the
             // allocator's fast path.
             if (self.body.capacity == 0) {
-                try self.body.ensureTotalCapacityPrecise(memory, step.data.len);
+                try self.body.ensureTotalCapacityPrecise(self.memory, step.data.len);
             }
-            try self.body.appendSlice(memory, step.data);
+            try self.body.appendSlice(self.memory, step.data);
             rest = rest[step.consumed..];
         }
         if (self.decoder.isDone()) self.state = .done;
@@ -198,7 +198,7 @@ test "a response is the same wherever it is split" {
         },
     }) |case| {
         for (1..case.text.len + 1) |step| {
-            var reading = ResponseReader{};
+            var reading = ResponseReader{ .memory = std.testing.allocator };
             defer reading.deinit();
             var pieces = std.mem.window(u8, case.text, step, step);
             while (pieces.next()) |piece| try reading.take(piece, &options);

@@ -1,16 +1,15 @@
 //! The per-thread scheduler of origin fetches: run queue, timeouts and IDs.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
 const upstream_fetch = @import("fetch.zig");
 const upstream_pool = @import("pool.zig");
 const Connection = @import("connection.zig").Connection;
 const Fetch = upstream_fetch.Fetch;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Origin = @import("origin_state.zig").Origin;
 const EpollTag = @import("../net/epoll_tag.zig").EpollTag;
 
-const memory = sys.allocator;
 const never = upstream_fetch.never;
 
 /// Fetch steps per event loop iteration, which bounds the delay to cache hits.
@@ -43,20 +42,22 @@ pub const Fetches = struct {
     /// Destroy all fetches and idle connections, without calling any listener.
     pub fn closeAll(self: *Fetches) void {
         while (self.all.first) |node| @as(*Fetch, @fieldParentPtr("in_all", node)).destroy();
-        self.by_id.clearAndFree(memory);
+        self.by_id.clearAndFree(self.loop.memory.allocator());
         _ = self.pool.sweep(null);
     }
 
     pub fn create(
         self: *Fetches,
+        account: *MemoryAccount,
         origin: *Origin,
         listener: *const fn (*Fetch) void,
     ) error{OutOfMemory}!*Fetch {
-        const fetch = try memory.create(Fetch);
+        const fetch = try account.allocator().create(Fetch);
         fetch.* = .{
             .fetches = self,
             .origin = origin,
             .listener = listener,
+            .reading = .{ .memory = account.allocator() },
             .connect_ms = origin.options.connect_ms,
         };
         self.all.append(&fetch.in_all);
@@ -72,7 +73,7 @@ pub const Fetches = struct {
     }
 
     pub fn enter(self: *Fetches, fetch: *Fetch, name: u64) error{OutOfMemory}!void {
-        try self.by_id.put(memory, name, fetch);
+        try self.by_id.put(self.loop.memory.allocator(), name, fetch);
         fetch.name = name;
     }
 
@@ -112,24 +113,6 @@ pub const Fetches = struct {
             else
                 never;
         }
-    }
-
-    /// Return the bytes that all fetches hold in the engine, in the kernel and in Python's queues.
-    pub fn bufferedBytes(self: *const Fetches) u64 {
-        var sum: u64 = 0;
-        var next = self.all.first;
-        while (next) |node| : (next = node.next) {
-            const fetch: *const Fetch = @fieldParentPtr("in_all", node);
-            sum += fetch.request.capacity + fetch.reading.partial_head.capacity +
-                fetch.reading.body.capacity;
-            // For a miss, unforwarded bytes are in the client's queue and are counted there.
-            if (fetch.context == null) sum += fetch.unforwarded_bytes;
-            if (fetch.spill) |spill| sum += spill.memoryBytes();
-            if (fetch.connection) |connection| {
-                sum += sys.queuedMemory(connection.transport.fd).total();
-            }
-        }
-        return sum;
     }
 
     /// Whether more responses are expected within microseconds and no fetch is runnable now.

@@ -12,13 +12,12 @@
 
 const std = @import("std");
 const c = @import("c");
-const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const spill_space = @import("../shared/limits/spill_space.zig");
 const Job = @import("../shared/thread_pool.zig").Job;
 const LoopContext = @import("../proxy/event_loop_context.zig").LoopContext;
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 
-const memory = sys.allocator;
 const block_bytes = spill_space.block_bytes;
 
 /// The size of a read, and the size at which the tail is full and is written.
@@ -62,13 +61,14 @@ pub const Spill = struct {
     /// Start to create a file. Returns null if the client may not have another.
     pub fn create(
         loop: *LoopContext,
+        account: *MemoryAccount,
         client_hash: u64,
         owner: *anyopaque,
         notify: *const fn (*anyopaque) void,
     ) ?*Spill {
         const space = &loop.shared.spill_space;
         if (!space.reserve(.file, client_hash)) return null;
-        const self = memory.create(Spill) catch {
+        const self = account.allocator().create(Spill) catch {
             space.release(.file, client_hash);
             return null;
         };
@@ -80,7 +80,13 @@ pub const Spill = struct {
     /// Discard the queue. It frees itself when its file operations have finished.
     pub fn close(self: *Spill) void {
         self.owner = null;
-        self.tail.clearAndFree(memory);
+        const account = &self.loop.memory;
+        account.adopt(self);
+        if (self.read_buffer.len > 0) account.adopt(self.read_buffer.ptr);
+        if (self.change) |change| {
+            if (change == .write) account.adopt(change.write.bytes.ptr);
+        }
+        self.tail.clearAndFree(self.allocator());
         self.proceed();
     }
 
@@ -97,16 +103,12 @@ pub const Spill = struct {
         return self.change != null;
     }
 
-    pub fn memoryBytes(self: *const Spill) usize {
-        const writing = if (self.change != null and self.change.? == .write)
-            self.change.?.write.bytes.len
-        else
-            0;
-        return self.tail.capacity + self.read_buffer.len + writing;
+    fn allocator(self: *const Spill) std.mem.Allocator {
+        return MemoryAccount.of(self).allocator();
     }
 
     pub fn append(self: *Spill, bytes: []const u8) error{OutOfMemory}!void {
-        try self.tail.ensureTotalCapacityPrecise(memory, self.tail.items.len + bytes.len);
+        try self.tail.ensureTotalCapacityPrecise(self.allocator(), self.tail.items.len + bytes.len);
         self.tail.appendSliceAssumeCapacity(bytes);
         self.proceed();
     }
@@ -116,13 +118,13 @@ pub const Spill = struct {
     pub fn take(self: *Spill, out: *std.ArrayList(u8)) error{ OutOfMemory, ReadFailed }!bool {
         if (self.taken == self.tail_start) {
             const count: usize = @min(self.tail.items.len, piece_bytes);
-            try out.appendSlice(memory, self.tail.items[0..count]);
+            try out.appendSlice(self.allocator(), self.tail.items[0..count]);
             self.taken += count;
             self.dropTailBefore(self.taken);
         } else {
             switch (self.read_state) {
                 .idle => {
-                    self.read_buffer = try memory.alloc(
+                    self.read_buffer = try self.allocator().alloc(
                         u8,
                         @min(self.tail_start - self.taken, piece_bytes),
                     );
@@ -136,9 +138,9 @@ pub const Spill = struct {
                 .running => return false,
                 .finished => {
                     if (!self.is_read_ok) return error.ReadFailed;
-                    try out.appendSlice(memory, self.read_buffer);
+                    try out.appendSlice(self.allocator(), self.read_buffer);
                     self.taken += self.read_buffer.len;
-                    memory.free(self.read_buffer);
+                    self.allocator().free(self.read_buffer);
                     self.read_buffer = &.{};
                     self.read_state = .idle;
                 },
@@ -151,7 +153,7 @@ pub const Spill = struct {
     fn dropTailBefore(self: *Spill, offset: u64) void {
         const count: usize = @intCast(offset -| self.tail_start);
         self.tail_start += count;
-        if (count == self.tail.items.len) return self.tail.clearAndFree(memory);
+        if (count == self.tail.items.len) return self.tail.clearAndFree(self.allocator());
         self.tail.replaceRangeAssumeCapacity(0, count, &.{});
     }
 
@@ -175,7 +177,7 @@ pub const Spill = struct {
         // The job gets a copy, so that the tail can be taken even if the write never returns.
         self.startChange(.{ .write = .{
             .offset = self.tail_start,
-            .bytes = memory.dupe(u8, self.tail.items) catch return,
+            .bytes = self.allocator().dupe(u8, self.tail.items) catch return,
         } });
     }
 
@@ -213,7 +215,7 @@ pub const Spill = struct {
                 if (self.is_change_ok and self.owner != null) {
                     self.dropTailBefore(write.offset + write.bytes.len);
                 }
-                memory.free(write.bytes);
+                self.allocator().free(write.bytes);
             },
             .punch => |block| if (self.is_change_ok) {
                 self.releaseBlocks(@min(block - self.first_block, self.block_count));
@@ -225,8 +227,8 @@ pub const Spill = struct {
             .close => {
                 self.releaseBlocks(self.block_count);
                 self.loop.shared.spill_space.release(.file, self.client_hash);
-                memory.free(self.read_buffer);
-                return memory.destroy(self);
+                self.allocator().free(self.read_buffer);
+                return self.allocator().destroy(self);
             },
         }
         self.proceed();

@@ -228,7 +228,8 @@ fn trySend(miss: *Miss, scratch: *Scratch, source: peers_sources.Source) Error!b
     self.is_body_streamed = miss.upload.inlineBody() == null;
 
     const method = if (source.operation == .relay) miss.input.request.method else "GET";
-    const fetch = try miss.input.context.fetches.create(origin, phases.onFetchProgress);
+    const fetch =
+        try miss.input.context.fetches.create(&miss.memory.account, origin, phases.onFetchProgress);
     errdefer fetch.destroy();
     try fetch.write(try serialize(miss, scratch, method, source.operation));
     try fetch.write(miss.upload.inlineBody() orelse "");

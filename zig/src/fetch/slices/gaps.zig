@@ -2,6 +2,7 @@
 
 const read_ahead_bytes_max = @import("transfer.zig").read_ahead_bytes_max;
 const skip_bytes_max = @import("transfer.zig").skip_bytes_max;
+const Command = @import("../../shared/python_command.zig").Command;
 const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
 const Transfer = @import("transfer.zig").Transfer;
@@ -134,7 +135,7 @@ test "slices: a gap that can no longer be stored is not sent before the response
     };
     var received = "abcd".*;
     miss.body.output = .fromOwnedSlice(&received);
-    const head = try miss.command(.respond, "");
+    const head = Command.create(&miss.memory.account, .respond, 1, "").?;
     defer head.destroy();
     head.response.status = 200;
     const whole = Span{ .offset = 0, .length = 8 };

@@ -7,14 +7,12 @@ const abi_types = @import("../../shared/abi_types.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const fill = @import("../../slab/fill.zig");
-const sys = @import("../../sys.zig");
+const memory_account = @import("../../memory_account.zig");
 const Blocking = @import("../../slab/maintenance/reclaim.zig").Blocking;
 const File = @import("file.zig").File;
 const Object = object_layout.Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Slot = @import("../../shared/active_fills.zig").Slot;
-
-const allocator = sys.allocator;
 
 pub const WriteError = fill.BeginError || fill.BufferError;
 
@@ -28,6 +26,7 @@ pub const SliceFill = struct {
 
     /// Returns null if the node's limits on fills are reached.
     pub fn init(
+        allocator: std.mem.Allocator,
         scratch: *Scratch,
         file: File,
         number: u64,
@@ -102,6 +101,6 @@ pub const SliceFill = struct {
         }
         _ = loop.shared.active_fills.charge(loop.slab, self.file.spanOf(self.number).length, 0);
         _ = loop.shared.background_count.fetchSub(1, .seq_cst);
-        allocator.free(self.meta);
+        memory_account.free(self.meta.ptr);
     }
 };

@@ -229,6 +229,12 @@ pub const Transfer = struct {
         }
     }
 
+    /// Whether a response is reading the slice that is being filled.
+    pub fn hasReaders(self: *const Transfer) bool {
+        const fill = &(self.fill orelse return false);
+        return fill.slot != null and self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
+    }
+
     fn idleLimitMs(self: *const Transfer) u64 {
         if (self.fill) |*fill| {
             const has_reader = self.isReading() or
@@ -619,6 +625,7 @@ pub const Transfer = struct {
 
     fn beginFill(self: *Transfer, scratch: *Scratch, number: u64) error{OutOfMemory}!void {
         self.fill = try .init(
+            self.miss.allocator(),
             scratch,
             self.file,
             number,

@@ -56,9 +56,4 @@ pub const Input = struct {
         for (texts, kept) |text, *copy| copy.* = try self.keep(text);
         return kept;
     }
-
-    pub fn notifyPython(self: *const Input, fetch_event: request_events.FetchEvent) void {
-        request_events.pushFetchEvent(self.loop(), fetch_event) catch
-            @panic("out of memory queuing an event for Python");
-    }
 };

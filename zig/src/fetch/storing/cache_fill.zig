@@ -192,6 +192,10 @@ pub const CacheFill = struct {
         return self.objects.restart(miss, &scratch);
     }
 
+    pub fn hasReaders(self: *const CacheFill) bool {
+        return self.slot != null and self.miss.loop().slab.pinsOf(self.object.?).count() > 1;
+    }
+
     fn condition(self: *const CacheFill) Precondition {
         return if (self.source == null) noPurgeSince(
             &self.miss.input,
@@ -374,8 +378,8 @@ pub const CacheFill = struct {
         self.miss.finish();
     }
 
-    fn abort(self: *CacheFill) void {
-        report.recordBrokenBody(self.miss, purge.primaryOf(self.object.?.key()));
+    pub fn abort(self: *CacheFill) void {
+        report.recordBrokenBody(self.miss, self.miss.input.primaryKey());
         self.miss.finish();
     }
 
@@ -404,7 +408,7 @@ pub const CacheFill = struct {
         const watch = &self.watch;
         if (loop.now_ms >= watch.next_ms) {
             const object = self.object.?;
-            const is_unread = loop.slab.pinsOf(object).count() == 1;
+            const is_unread = !self.hasReaders();
             // A revalidation has no reader, and is wanted all the same.
             const is_slow = miss.cache.stale == null and
                 object.filled() - watch.filled < slow_bytes_per_s;

@@ -25,8 +25,6 @@ const Transformed = @import("../../rules/origin/response_rules.zig").Transformed
 const Verifier = @import("../../http/caching/digest.zig").Verifier;
 
 const image_bytes_max = 32 << 20;
-/// Limit on the node's originals that are being received, are queued or are being converted.
-const queue_bytes_max = 128 << 20;
 /// Python has this much time in addition to its own deadlines for the queue and the conversion.
 const reply_margin_ms = 2000;
 
@@ -75,7 +73,7 @@ pub const Step = union(enum) {
 
 /// The conversion of one origin response.
 pub const Image = struct {
-    /// The bytes of the original that `verifier` has seen, and that `Shared.image_bytes` includes.
+    /// The bytes of the original that `verifier` has seen, and that count as queued.
     charged_bytes: u64 = 0,
     verifier: ?*Verifier = null,
     result: ?Result = null,
@@ -118,25 +116,27 @@ pub const Image = struct {
     /// Forget the response, and stop counting it toward the node's limit. Idempotent.
     pub fn reset(self: *Image, loop: *LoopContext) void {
         if (self.charged_bytes > 0) {
-            _ = loop.shared.image_bytes.fetchSub(self.charged_bytes, .monotonic);
+            _ = loop.shared.buffer_budget.image_bytes.fetchSub(self.charged_bytes, .monotonic);
         }
         self.* = .{};
     }
 
     /// Buffer the original, and submit it once it is complete.
     fn receive(self: *Image, input: *Input, fetch: *Fetch, scratch: *Scratch) Error!Step {
-        const shared = input.loop().shared;
+        const budget = &input.loop().shared.buffer_budget;
         const body = fetch.reading.body.items;
         const length = fetch.reading.head.content_length orelse body.len;
-        if (length > image_bytes_max) return self.skip(input, .rejected);
+        if (length > @min(image_bytes_max, budget.imageBytesMax())) {
+            return self.skip(input, .rejected);
+        }
         if (self.verifier == null) {
             self.verifier = try body_filter.createVerifier(input, fetch, scratch);
         }
         const added = body[self.charged_bytes..];
         if (self.verifier) |verifier| verifier.update(added);
         self.charged_bytes = body.len;
-        const queued_bytes = shared.image_bytes.fetchAdd(added.len, .monotonic) + added.len;
-        if (queued_bytes > queue_bytes_max) return self.skip(input, .busy);
+        const queued_bytes = budget.image_bytes.fetchAdd(added.len, .monotonic) + added.len;
+        if (queued_bytes > budget.imageBytesMax()) return self.skip(input, .busy);
         if (fetch.phase == .failed) return .broken;
         if (fetch.phase != .done) {
             if (fetch.window <= image_bytes_max) fetch.wake();

@@ -13,7 +13,7 @@ const cache_entry = @import("cache_entry.zig");
 const control_plane = @import("../control_plane.zig");
 const peers_writes = @import("../peers/writes.zig");
 const phases = @import("../phases.zig");
-const sys = @import("../../sys.zig");
+const memory_account = @import("../../memory_account.zig");
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Headers = @import("../../http/headers.zig").Headers;
 const Input = @import("../state/input.zig").Input;
@@ -23,8 +23,6 @@ const Reference = @import("../../http/uri_reference.zig").Reference;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Shared = @import("../../shared/shared_state.zig").Shared;
 const Slab = @import("../../slab/slab.zig").Slab;
-
-const allocator = sys.allocator;
 
 /// Apply what the response invalidates. If that takes time, the miss waits in `invalidating`.
 pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!void {
@@ -83,7 +81,7 @@ pub fn start(miss: *Miss, scratch: *Scratch, response: Headers) Scratch.Error!vo
         loop.shared.purge_history.record(loop.slab, .{ .groups = &.{group} });
         flush.group_hashes[index] = loop.slab.hashKey(group).lo;
     }
-    const pending = try allocator.create(Flush);
+    const pending = try loop.memory.allocator().create(Flush);
     pending.* = flush;
     miss.enter(.{ .invalidating = pending });
     loop.submit(&pending.job);
@@ -193,7 +191,7 @@ pub const Flush = struct {
 
     fn done(job: *Job) void {
         const self: *Flush = @fieldParentPtr("job", job);
-        defer allocator.destroy(self);
+        defer memory_account.free(self);
         const miss = self.miss orelse return;
         miss.enter(if (miss.peer.source == null) .fetching else .peering);
         // The origin has already acted, so the client gets its response even after a disk error.

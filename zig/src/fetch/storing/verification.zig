@@ -4,13 +4,11 @@
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
 const phases = @import("../phases.zig");
-const sys = @import("../../sys.zig");
+const memory_account = @import("../../memory_account.zig");
 const Job = @import("../../shared/thread_pool.zig").Job;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Slab = @import("../../slab/slab.zig").Slab;
-
-const allocator = sys.allocator;
 
 /// Start verifying the object if it needs that. Returns whether the miss must wait to be advanced
 /// again.
@@ -18,7 +16,7 @@ pub fn mustWait(miss: *Miss, object: *Object) error{OutOfMemory}!bool {
     const slab = miss.loop().slab;
     if (miss.cache.has_verified) return false;
     if (!object.isUnverified() or body_disk_reads.isResident(slab, object)) return false;
-    const task = try allocator.create(Task);
+    const task = try miss.loop().memory.allocator().create(Task);
     task.* = .{ .slab = slab, .object = object, .miss = miss };
     slab.pin(object);
     miss.cache.has_verified = true;
@@ -45,7 +43,7 @@ pub const Task = struct {
 
     fn end(job: *Job) void {
         const self: *Task = @alignCast(@fieldParentPtr("job", job));
-        defer allocator.destroy(self);
+        defer memory_account.free(self);
         self.slab.unpin(self.object);
         const miss = self.miss orelse return;
         miss.enter(.looking_up);

@@ -1,11 +1,15 @@
 //! The state of the buffer budget that all engine threads share.
-//! engine/buffer_budget_enforcement.zig measures and enforces it.
+//! engine/buffer_budget_enforcement.zig enforces it.
 
 const std = @import("std");
+const MemoryAccount = @import("../../memory_account.zig").MemoryAccount;
 const Atomic = std.atomic.Value;
 
-/// Full-size encoders may use this fraction of the budget.
-const encoder_divisor = 4;
+/// Full-size encoders, queued images and messages for Python may each use this fraction of the
+/// budget. Closing a connection does not free the last two.
+const share_divisor = 4;
+/// A longer queue of images would only time out.
+const image_bytes_max = 128 << 20;
 
 pub const BufferBudget = struct {
     bytes_max: u64,
@@ -13,9 +17,12 @@ pub const BufferBudget = struct {
     /// changes.
     under_pressure: Atomic(bool) align(64) = .init(false),
 
-    /// Estimated memory of the live encoders (compression/encoder.zig). It is counted per process,
-    /// because Python's encoders may outlive an engine.
-    pub var encoder_bytes: Atomic(u64) = .init(0);
+    /// Events and commands on their way to or from Python.
+    messages: MemoryAccount align(64) = .{ .is_shared = true },
+    /// Bytes of the images of which Python has or will get a copy; see fetch/storing/image.zig.
+    image_bytes: Atomic(u64) = .init(0),
+    /// The size to which the live encoders are expected to grow (compression/encoder.zig).
+    encoder_bytes: Atomic(u64) = .init(0),
 
     pub fn isUnderPressure(self: *const BufferBudget) bool {
         return self.under_pressure.load(.monotonic);
@@ -23,6 +30,15 @@ pub const BufferBudget = struct {
 
     /// Whether a full-size encoder that needs `bytes` may be created.
     pub fn hasRoomForEncoder(self: *const BufferBudget, bytes: u64) bool {
-        return encoder_bytes.load(.monotonic) + bytes <= self.bytes_max / encoder_divisor;
+        return self.encoder_bytes.load(.monotonic) + bytes <= self.bytes_max / share_divisor;
+    }
+
+    pub fn hasRoomForMessages(self: *const BufferBudget) bool {
+        return self.messages.usedBytes() <= self.bytes_max / share_divisor;
+    }
+
+    /// Return the limit on `image_bytes`.
+    pub fn imageBytesMax(self: *const BufferBudget) u64 {
+        return @min(self.bytes_max / share_divisor, image_bytes_max);
     }
 };

@@ -1,7 +1,8 @@
-//! The memory that one client connection uses, and its recent data rate. See
-//! engine/buffer_budget_enforcement.zig.
+//! A connection or a miss as the buffer budget sees it: a memory account and a recent data rate.
+//! See engine/buffer_budget_enforcement.zig.
 
 const std = @import("std");
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 
 /// A connection with this many buffered bytes is backlogged. Most complete requests and small
 /// responses are smaller.
@@ -21,18 +22,16 @@ const rate_offset_bytes = 4096;
 const credited_bytes_per_ms_max = 128;
 const uncredited_ms = 250;
 
-/// One measurement of a connection.
+/// What ending an owner would free: its account, its kernel queues, and those of its misses.
 pub const Sample = struct {
-    /// Records and library state, which an idle connection keeps too.
-    base_bytes: u64 = 0,
-    /// Data buffered in the process or in the kernel.
+    bytes: u64 = 0,
+    /// The part of `bytes` that waits for a peer, as opposed to the state of an idle owner.
     buffered_bytes: u64 = 0,
-    /// Requests that may have an origin fetch or a compressor.
-    request_count: u32 = 0,
     has_partial_head: bool = false,
 
-    pub fn bytes(self: Sample) u64 {
-        return self.base_bytes + self.buffered_bytes;
+    pub fn add(self: *Sample, other: Sample) void {
+        self.bytes += other.bytes;
+        self.buffered_bytes += other.buffered_bytes;
     }
 
     pub fn isBacklogged(self: Sample) bool {
@@ -40,7 +39,10 @@ pub const Sample = struct {
     }
 };
 
-pub const Usage = struct {
+pub const MemoryOwner = struct {
+    account: MemoryAccount = .{},
+    /// The sum over the misses of a connection, while its next sample is being taken.
+    misses: Sample = .{},
     sample: Sample = .{},
     /// Monotonic time of `sample`; 0 before the first one.
     sampled_ms: u64 = 0,
@@ -50,7 +52,7 @@ pub const Usage = struct {
     window_bytes: u64 = 0,
 
     /// Store a sample and update the data rate, which restarts when a backlog begins or ends.
-    pub fn record(self: *Usage, sample: Sample, transferred_bytes: u64, now_ms: u64) void {
+    pub fn record(self: *MemoryOwner, sample: Sample, transferred_bytes: u64, now_ms: u64) void {
         if (self.sampled_ms == 0 or sample.isBacklogged() != self.sample.isBacklogged()) {
             self.window_ms = 0;
             self.window_bytes = 0;
@@ -71,35 +73,35 @@ pub const Usage = struct {
         self.transferred_bytes = transferred_bytes;
     }
 
-    /// The rank for closing, highest first: about the milliseconds needed to transfer `held_bytes`
+    /// The rank for closing, highest first: about the milliseconds needed to transfer the sample
     /// at the recent rate.
-    pub fn slowness(self: *const Usage, held_bytes: u64) u64 {
+    pub fn slowness(self: *const MemoryOwner) u64 {
         const weight = if (self.sample.isBacklogged())
-            @max(held_bytes, ranked_bytes_min)
+            @max(self.sample.bytes, ranked_bytes_min)
         else
-            held_bytes / idle_divisor;
+            self.sample.bytes / idle_divisor;
         const duration_ms = self.window_ms + rate_offset_ms;
         return weight *| duration_ms / (self.window_bytes + rate_offset_bytes);
     }
 };
 
-fn simulate(usage: *Usage, buffered_bytes: u64, bytes_per_s: u64, seconds: usize) u64 {
+fn simulate(owner: *MemoryOwner, buffered_bytes: u64, bytes_per_s: u64, seconds: usize) u64 {
     for (0..seconds + 1) |_| {
-        usage.record(
-            .{ .buffered_bytes = buffered_bytes },
-            usage.transferred_bytes + bytes_per_s,
-            usage.sampled_ms + 1000,
+        owner.record(
+            .{ .bytes = buffered_bytes, .buffered_bytes = buffered_bytes },
+            owner.transferred_bytes + bytes_per_s,
+            owner.sampled_ms + 1000,
         );
     }
-    return usage.slowness(buffered_bytes);
+    return owner.slowness();
 }
 
 test "a stalled connection ranks above a slow download and an idle connection" {
-    var usages: [4]Usage = @splat(.{});
-    const stalled = simulate(&usages[0], 100_000, 0, 1);
-    const download = simulate(&usages[1], 4 << 20, 50_000, 60);
+    var owners: [4]MemoryOwner = @splat(.{});
+    const stalled = simulate(&owners[0], 100_000, 0, 1);
+    const download = simulate(&owners[1], 4 << 20, 50_000, 60);
     try std.testing.expect(stalled > download);
-    try std.testing.expect(stalled > simulate(&usages[2], 4096, 0, 60));
-    _ = simulate(&usages[3], 100_000, 1 << 20, 60);
-    try std.testing.expect(simulate(&usages[3], 100_000, 0, 120) > download);
+    try std.testing.expect(stalled > simulate(&owners[2], 4096, 0, 60));
+    _ = simulate(&owners[3], 100_000, 1 << 20, 60);
+    try std.testing.expect(simulate(&owners[3], 100_000, 0, 120) > download);
 }
