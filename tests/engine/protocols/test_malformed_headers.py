@@ -255,6 +255,22 @@ def test_too_many_items_are_rejected_by_every_protocol(driver: EngineDriver, nam
     driver.assert_no_event()
 
 
+@pytest.mark.parametrize("value", ["a," * 129, "a" * 9_000], ids=["members", "bytes"])
+def test_rejection_of_a_head_request_has_no_body(driver: EngineDriver, value: str) -> None:
+    with closing(driver.client()) as client:
+        client.send(f"HEAD /a HTTP/1.1\r\nHost: {HOST}\r\nAccept: {value}\r\n\r\n".encode())
+        received = b"".join(iter(lambda: client.socket.recv(4096), b""))
+    assert received.startswith(b"HTTP/1.1 431") and received.endswith(b"\r\n\r\n")
+
+    lines = ((":method", "HEAD"), SCHEME, AUTHORITY, PATH, ("accept", value))
+    with closing(Http2Client(driver.engine.port)) as http2:
+        encoded = block(*((name.encode(), text.encode()) for name, text in lines))
+        response = http2.responses[http2.send_header_block(encoded, is_end=True)]
+        while not response.is_whole:
+            http2.read_frame()
+    assert response.status != 200 and response.body == b""
+
+
 @pytest.mark.parametrize("name", ["connection", "te"])
 def test_long_hop_by_hop_lists_are_rejected(driver: EngineDriver, name: str) -> None:
     assert send_over_http1(driver, line(name, "a," * 129)) == 431

@@ -30,14 +30,14 @@ pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
                 socket.parsed_length = @intCast(bytes.len);
                 break;
             },
-            .rejected => |status| synthetic.reject(loop, exchange, status),
+            .rejected => |status| synthetic.rejectHead(loop, exchange, status, bytes),
             .complete => |length| {
                 socket.parsed_length = 0;
                 link.awaited = .nothing;
                 const status = request_semantics.interpret(request);
                 link.input.skip(length);
                 if (status != 0) {
-                    synthetic.reject(loop, exchange, status);
+                    synthetic.rejectHead(loop, exchange, status, bytes);
                 } else {
                     phases.handleRequest(loop, exchange, request);
                 }

@@ -6,6 +6,7 @@
 //! body, miss the cache and reach the origin chunked. So a GET or HEAD without Content-Length is
 //! held until its first body byte or the end of the stream.
 
+const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
 const phases = @import("../proxy/phases.zig");
 const synthetic = @import("../proxy/synthetic.zig");
@@ -55,6 +56,7 @@ pub fn open(parent: *BaseSession, id: i64) ?*Stream {
 /// Dispatch a request whose headers are complete. `is_ended` means that it has no body.
 pub fn begin(stream: *Stream, head: *HeadBuilder, is_ended: bool) void {
     const worker = stream.parent.?.worker;
+    stream.exchange.is_head_method = std.mem.eql(u8, head.method[0..head.method_length], "HEAD");
     const text = head.finish() orelse return reject(worker, stream, head.status);
     const status = read(worker, text, is_ended);
     if (status != 0) return reject(worker, stream, status);

@@ -200,7 +200,7 @@ fn adopt(worker: *Worker, fd: i32, peer: *const remote_address.Peer) bool {
 fn shed(worker: *Worker, fd: i32) void {
     abi_types.bump(&worker.loop.stats.connections_refused, 1);
     abi_types.bump(&worker.loop.stats.shed, 1);
-    const text = synthetic.formatRejection(&worker.loop, 503, &worker.loop.out);
+    const text = synthetic.formatRejection(&worker.loop, 503, true, &worker.loop.out);
     _ = sys.sendVectors(fd, &.{.{ .base = text.ptr, .len = text.len }});
     _ = sys.os.shutdown(fd, linux.SHUT.WR);
     // Read pending input, or close() would send a reset and discard the response.

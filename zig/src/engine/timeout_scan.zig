@@ -58,7 +58,11 @@ fn expire(worker: *Worker, exchange: *Exchange) void {
             return timeOut(worker, exchange, counter);
         },
     }
-    synthetic.reject(&worker.loop, exchange, 408);
+    if (exchange.state == .head) {
+        synthetic.rejectHead(&worker.loop, exchange, 408, link.input.slice());
+    } else {
+        synthetic.reject(&worker.loop, exchange, 408);
+    }
     response_commands.proceed(worker, exchange);
 }
 

@@ -138,7 +138,7 @@ pub fn describe(decision: *const Decision, out: *std.Io.Writer) std.Io.Writer.Er
 pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
     countRejection(&loop.stats, status);
     var scratch: [head_overhead_bytes_max]u8 = undefined;
-    loop.emit(exchange.link, formatRejection(loop, status, &scratch));
+    loop.emit(exchange.link, formatRejection(loop, status, !exchange.is_head_method, &scratch));
     const serial = if (exchange.state == .dispatched) exchange.account.access.serial else 0;
     abandonInput(exchange);
     const access = abi_types.Access{
@@ -148,6 +148,12 @@ pub fn reject(loop: *LoopContext, exchange: *Exchange, status: u16) void {
         .serial = serial,
     };
     loop.addToBatch(&access, .nothing, exchange.takeRow());
+}
+
+/// Like `reject`, for an HTTP/1.1 request head that is invalid or incomplete.
+pub fn rejectHead(loop: *LoopContext, exchange: *Exchange, status: u16, head: []const u8) void {
+    exchange.is_head_method = std.mem.startsWith(u8, head, "HEAD ");
+    reject(loop, exchange, status);
 }
 
 fn countRejection(stats: *abi_types.Stats, status: u16) void {
@@ -163,7 +169,7 @@ fn countRejection(stats: *abi_types.Stats, status: u16) void {
 }
 
 /// Writes a response with "Connection: close" for `status` to `out`.
-pub fn formatRejection(loop: *LoopContext, status: u16, out: []u8) []const u8 {
+pub fn formatRejection(loop: *LoopContext, status: u16, has_body: bool, out: []u8) []const u8 {
     const phrase = head_writer.reason(status);
     var writer = Writer{ .buffer = out };
     writer.statusLine(status);
@@ -176,8 +182,10 @@ pub fn formatRejection(loop: *LoopContext, status: u16, out: []u8) []const u8 {
     writer.text(if (status == 503) "overloaded" else "bad-request");
     writer.text("\r\n");
     writer.endHead(.linger);
-    writer.text(phrase);
-    writer.text("\n");
+    if (has_body) {
+        writer.text(phrase);
+        writer.text("\n");
+    }
     return writer.buffer[0..writer.length];
 }
 
