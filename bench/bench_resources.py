@@ -6,6 +6,7 @@ limits therefore apply only to `make bench`. The test suite runs each workload o
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import random
@@ -22,7 +23,9 @@ from tests.engine.disk import kernel, mixed_site
 from tests.engine.disk.small_memory_slab import MEMORY_BYTES, noise, open_scarce, push_out
 from tests.engine.engine_driver import Client
 from tests.engine.slab.slab_driver import MIB, put
-from tests.soak import cache, stampede
+from tests.soak import stampede
+from tests.soak.stress.runner import stress
+from tests.soak.stress.state import Run
 from tests.support.node_process import ServedNode, served
 from tests.support.recording_origin import RecordingOrigin, build_response
 
@@ -169,8 +172,19 @@ def test_heap_bytes_of_slow_exchanges(benchmark: Any) -> None:
     assert benchmark.pedantic(stampede.main, [args]) == 0
 
 
-def test_heap_growth_behind_a_faulty_origin(benchmark: Any) -> None:
-    # How fast the slab fills depends on the host, so it must be too small to count as a leak.
-    args = ["--clients", "8", "--seed", "5", "--memory", "16MiB", "--minutes"]
-    args += ["0.5"] if benchmark.enabled else ["0.06", "--no-memory-check"]
-    assert benchmark.pedantic(cache.main, [args]) == 0
+def test_heap_growth_behind_a_faulty_origin(benchmark: Any, tmp_path: Path) -> None:
+    run, samples = Run(5), list[int]()
+    sample_count, requests_per_sample = (80, 500) if benchmark.enabled else (4, 10)
+
+    def take_sample(node: ServedNode) -> bool:
+        if run.counts["requests"] >= requests_per_sample * len(samples):
+            samples.append(read_heap_bytes(node))
+        return len(samples) >= sample_count
+
+    benchmark.pedantic(lambda: asyncio.run(stress(run, tmp_path, take_sample)))
+    assert not run.failures
+    # The first quarter is the warm-up, and the minimum leaves out the requests in progress.
+    quarter = sample_count // 4
+    growth = min(samples[-quarter:]) - min(samples[quarter : 2 * quarter])
+    benchmark.extra_info["growth"] = growth
+    assert growth < 32 * MIB or not benchmark.enabled

@@ -15,7 +15,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from bench.hits.run import choose_servers, print_progress, running
-from bench.misses import interference, miss_types, soak
+from bench.misses import interference, miss_types
 from bench.misses.servers import BODY_BYTES, SERVERS, FastOrigin, Node, start
 from bench.results import PAGES
 
@@ -46,14 +46,12 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--columns", nargs="+", choices=tuple(miss_types.COLUMNS))
     parser.add_argument("--rounds", "--repeats", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=2, help="duration of one run")
-    parser.add_argument("--threads", type=int, help="engine threads (default: 1; soak: 4)")
+    parser.add_argument("--threads", type=int, default=1, help="engine threads")
     parser.add_argument("--nodes", type=int, default=3, help="cluster size for the flood scenario")
     parser.add_argument(
         "--clients", type=int, default=5_000, help="waiting clients, and open event streams"
     )
     parser.add_argument("--delay", type=float, default=10.0, help="origin delay in seconds")
-    parser.add_argument("--minutes", type=float, default=60.0, help="duration of the soak test")
-    parser.add_argument("--seed", type=int, default=0, help="random seed of the soak test (0: any)")
     parser.add_argument("--program", type=os.path.abspath, help="another build of neurocache")
     parser.add_argument("--tiny", action="store_true", help="run a short smoke test")
     parser.add_argument("--require-all", action="store_true", help="a missing server is an error")
@@ -67,7 +65,6 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     options = parser.parse_args(arguments)
     options.core = min(os.sched_getaffinity(0))
-    options.threads = options.threads or (4 if options.scenario == "soak" else 1)
     if options.scenario == "flood" and "304" in (options.columns or ()):
         parser.error("the flood scenario needs new URLs and does not support column `304`")
     if options.tiny:
@@ -101,7 +98,6 @@ SCENARIOS: Final = {
     "kinds": compare_kinds,
     "flood": interference.flood,
     "waiting": interference.waiting,
-    "soak": soak.soak,
 }
 
 

@@ -15,8 +15,6 @@ import pytest
 
 from bench.hits.load import Load
 from bench.misses import miss_types
-from bench.misses.faulty_origin import Label
-from bench.misses.soak import SentRequest, WrongResponseError
 from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.slow
@@ -24,14 +22,11 @@ pytestmark = pytest.mark.slow
 needs_load = pytest.mark.needs("wrk", "h2load", "taskset", "nginx")
 LOAD = Load(1_000, 1_000_000, 1_200_000, 0, 1, 1)
 RIGHT = miss_types.Run("neurocache", "304", LOAD, 30_000, 1_010, 32, 0, 0)
-REQUEST = SentRequest("r1", page=7, language="de", purges=2)
-LABEL = Label(page=7, purges=2, status=200, only_for="r1", language="de", filler_bytes=100)
 SCENARIOS = {
     "kinds": "--require-all --servers neurocache nginx",
     "peers": "--require-all --servers haproxy varnish trafficserver --columns post",
     "flood": "--scenario flood --nodes 1 --columns page",
     "waiting": "--scenario waiting",
-    "soak": "--scenario soak --seed 5",
 }
 OutputReader = Callable[[str], str]
 
@@ -87,30 +82,6 @@ def test_all_long_polls_and_streams_are_served(outputs: OutputReader) -> None:
     printed = outputs("waiting")
     assert "20 of 20 clients served" in printed
     assert "20 of 20 event streams continued" in printed
-
-
-@needs_load
-def test_short_faulty_origin_soak_passes(outputs: OutputReader) -> None:
-    assert "unhandled_exceptions_total 0" in outputs("soak")
-
-
-@pytest.mark.parametrize(
-    ("body", "fault"),
-    [
-        (LABEL.to_body()[:-1], "wrong bytes"),
-        (LABEL.to_body()[:-3] + b"???", "wrong bytes"),
-        (b"forged", "no body of the origin"),
-        (LABEL._replace(page=8).to_body(), "another page"),
-        (LABEL._replace(only_for="r2").to_body(), "another client's"),
-        (LABEL._replace(language="en").to_body(), "another variant"),
-        (LABEL._replace(purges=1).to_body(), "after its purge"),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
-)
-def test_the_soak_finds_a_wrong_response(body: bytes, fault: str) -> None:
-    assert REQUEST.verify(200, LABEL.to_body()) == "whole"
-    with pytest.raises(WrongResponseError, match=fault):
-        REQUEST.verify(200, body)
 
 
 @pytest.mark.parametrize(

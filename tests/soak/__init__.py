@@ -7,7 +7,7 @@ reproducible. `tests/cluster/sim` is the deterministic counterpart.
 `faults` injects faults, and `rounds` runs clients and checks their history.
 
 Other entry points:
-- `cache` replays logs against a node with a faulty origin (`make soak NAME=cache`).
+- `stress` sends faulty traffic in all protocols to a node under guard pages.
 - `ranges` sends range requests in every order to origins that disagree.
 - `disk` loads and kills a node whose cache is ten times its memory (`make soak NAME=disk`).
 - `stampede` tests a flood of unique URLs, a cache stampede, and slow clients and origins.

@@ -7,10 +7,10 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from tests.support.faulty_origin import hang_up
 from tests.support.ports import reserve_port
 
 _CONFIG: Final = """
@@ -104,6 +104,14 @@ class CacheNode:
         if self._process is not None and self._process.poll() is None:
             self._process.kill()
             await asyncio.to_thread(self._process.wait)
+
+
+async def hang_up(writers: Iterable[asyncio.StreamWriter]) -> None:
+    """Abort the connections, and wait until they are closed."""
+    known = list(writers)
+    for writer in known:
+        writer.transport.abort()
+    await asyncio.gather(*(writer.wait_closed() for writer in known), return_exceptions=True)
 
 
 def is_fault(line: str) -> bool:

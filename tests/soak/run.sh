@@ -16,11 +16,8 @@ seeds) # run every randomized test with new seeds; the test suite uses fixed see
 kv) # run a real cluster with random faults for SOAK_MINUTES (60) and check every history for linearizability
     $python -m tests.soak --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;
-cache) # run a node in front of a faulty origin (errors, stalls, truncated and invalid responses) and verify every byte
-    $python -m tests.soak.cache --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
-    ;;
-misses) # run 4 engine threads against an origin with varied and invalid responses, with HTTP/2 and purges, for SOAK_MINUTES (60)
-    $python -m bench.misses.run --scenario soak --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
+stress) # run a node under guard pages with a faulty origin, TLS, HTTP/2 and HTTP/3 for SOAK_MINUTES (60), and verify every byte
+    $python -m tests.soak.stress --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}
     ;;
 disk) # run a 20 GiB cache in 2 GiB of memory with mixed traffic and kills for SOAK_MINUTES (60), and verify every byte; needs root
     $python -m tests.soak.disk --minutes ${SOAK_MINUTES:-60} ${SOAK_ARGS:-}

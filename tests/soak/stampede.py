@@ -23,8 +23,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from tests.soak.cache_node import CacheNode
-from tests.support.faulty_origin import hang_up
+from tests.soak.cache_node import CacheNode, hang_up
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 _HOT_COUNT: Final = 32

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import Any
 
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 Handler = Callable[["OriginRequest"], Awaitable[None]]
@@ -39,7 +40,7 @@ class OriginRequest:
         if length is not None:
             return await self.reader.readexactly(int(length))
         body = b""
-        while size := int(await self.reader.readline(), 16):
+        while size := int(await self.reader.readuntil(b"\n"), 16):
             body += await self.reader.readexactly(size)
             await self.reader.readline()
         await self.reader.readline()
@@ -55,7 +56,8 @@ class ScriptedOrigin:
     If `scripts` is not empty, each connection runs the next script instead. The last one repeats.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_recording: bool = True) -> None:
+        self._is_recording = is_recording
         self.paths: dict[bytes, Handler] = {}
         self.default: Handler | None = None
         self.scripts: list[Script] = []
@@ -71,8 +73,9 @@ class ScriptedOrigin:
     def url(self) -> str:
         return f"http://127.0.0.1:{self.port}"
 
-    async def start(self) -> None:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", self.port)
+    async def start(self, **options: Any) -> None:
+        """Start listening. The options are those of `asyncio.start_server`."""
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", self.port, **options)
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def stop(self) -> None:
@@ -139,8 +142,9 @@ class ScriptedOrigin:
             method, target, _ = first.split(b" ")
             lines = [line.partition(b": ")[::2] for line in rest]
             request = OriginRequest(method, target, lines, reader, writer)
-            self.counts[target] += 1
-            self.requests.append(request)
+            if self._is_recording:
+                self.counts[target] += 1
+                self.requests.append(request)
             handler = self.paths.get(target.partition(b"?")[0], self.default)
             if handler is None:
                 return
