@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from neuro.engine.client_exchange import ClientExchange
+    from neuro.engine.internal_request_info import AnyRequest
     from neuro.engine.queries import Queries, Query
     from neuro.native import RequestEvent
     from neuro.sites.site_table import SiteTable
@@ -99,49 +100,63 @@ class Router:
             return
         if request.peer_is_loopback and not (request.is_relayed or self._has_warned):
             self._warn_of_proxy(request)
+        now_s = self._clock.wall_s()
+        exchange.reason = endpoint = self.find_endpoint(request)
+        match endpoint:
+            case "not-encoded":
+                self._redirect_to_encoded(exchange)
+            case "object-api":
+                await self._handle_object(exchange)
+            case "acme-challenge":
+                text = self.acme_challenges[request.target].decode("ascii")
+                send_text(exchange, 200, text, now_s=now_s, outcome=Outcome.BYPASS)
+            case "readiness" if self.get_unready_reasons:
+                status, text = (503, "not ready") if self.get_unready_reasons() else (200, "ready")
+                send_text(exchange, status, text, now_s=now_s, outcome=Outcome.BYPASS)
+            case "purge" if self._purge_method is not None:
+                await self._purge_method.handle(exchange)
+            case "unknown-host":
+                self._reject_host(exchange)
+            case "speculation-rules" if site := self.sites.find(request.authority):
+                exchange.shows_outcome = site.rules.x_cache
+                self.serve_speculation_rules(exchange, now_s)
+            case _:
+                # A reload, or the end of a challenge, has overtaken the request.
+                send_text(exchange, 503, "Please try again", now_s=now_s)
+
+    def find_endpoint(self, request: AnyRequest) -> str:
+        """Return the reason code of the endpoint for a client request that the engine passes on."""
         if not request.target.isascii():
-            self._redirect_to_encoded(exchange)
-            return
+            return "not-encoded"
         if request.is_object_api:
-            await self._handle_object(exchange)
-            return
-        if authorization := self.acme_challenges.get(request.target):
-            exchange.reason, text = "acme-challenge", authorization.decode("ascii")
-            send_text(exchange, 200, text, now_s=self._clock.wall_s(), outcome=Outcome.BYPASS)
-            return
+            return "object-api"
+        if request.target in self.acme_challenges:
+            return "acme-challenge"
         if self.get_unready_reasons and request.target.partition(b"?")[0] == READY_PATH:
-            status, text = (503, "not ready") if self.get_unready_reasons() else (200, "ready")
-            exchange.reason = "readiness"
-            send_text(exchange, status, text, now_s=self._clock.wall_s(), outcome=Outcome.BYPASS)
-            return
-        if self._purge_method is not None and request.method in self._purge_method.methods:
-            await self._purge_method.handle(exchange)
-            return
-        site = self.sites.find(request.authority)
-        if site is None:
-            exchange.reason = "unknown-host"
-            send_text(
-                exchange,
-                # Browsers reuse a connection for every name in its certificate. After a 421 they
-                # retry on a new one, which may reach another server (RFC 9110 section 15.5.20).
-                421 if request.scheme == b"https" else 404,
-                "No site is configured for this host; start NeuroCache with `--origin URL` or "
-                "add the host to its configuration",
-                now_s=self._clock.wall_s(),
-                cache_status=CacheStatus(detail=b"unknown-host"),
-                extra_headers=[(b"Proxy-Status", CACHE_NAME + b"; error=destination_not_found")],
-            )
-        elif site.rules.config.speculation_rules and request.target.startswith(RULES_PATH):
-            exchange.shows_outcome = site.rules.x_cache
-            self.serve_speculation_rules(exchange, self._clock.wall_s())
-        else:
-            # A reload, or the end of a challenge, has overtaken the request.
-            exchange.reason = "failure"
-            send_text(exchange, 503, "Please try again", now_s=self._clock.wall_s())
+            return "readiness"
+        if request.method in self.purge_methods:
+            return "purge"
+        if (site := self.sites.find(request.authority)) is None:
+            return "unknown-host"
+        if site.rules.config.speculation_rules and request.target.startswith(RULES_PATH):
+            return "speculation-rules"
+        return "failure"
+
+    def _reject_host(self, exchange: ClientExchange) -> None:
+        send_text(
+            exchange,
+            # Browsers reuse a connection for every name in its certificate. After a 421 they
+            # retry on a new one, which may reach another server (RFC 9110 section 15.5.20).
+            421 if exchange.request.scheme == b"https" else 404,
+            "No site is configured for this host; start NeuroCache with `--origin URL` or "
+            "add the host to its configuration",
+            now_s=self._clock.wall_s(),
+            cache_status=CacheStatus(detail=b"unknown-host"),
+            extra_headers=[(b"Proxy-Status", CACHE_NAME + b"; error=destination_not_found")],
+        )
 
     async def _handle_object(self, exchange: ClientExchange) -> None:
         request, now_s = exchange.request, self._clock.wall_s()
-        exchange.reason = "object-api"
         is_read = request.method in (b"GET", b"HEAD")
         if is_blob_key(request.key):
             text = "This path is reserved for cluster nodes"
@@ -161,7 +176,6 @@ class Router:
         Source: RFC 9112 section 3.
         """
         request = exchange.request
-        exchange.reason = "not-encoded"
         target = quote_from_bytes(request.target, safe=_ASCII).encode("ascii")
         self._redirect(exchange, request.scheme + b"://" + request.authority + target, close=True)
 

@@ -51,6 +51,7 @@ Control = IntEnum(
         "OPEN_FILL",
         "CLOSE_FILL",
         "NOTIFY_FILL",
+        "PREPARE_DRY_RUN",
         "SET_ACME_TARGET",
         "START_BACKGROUND",
         "SET_PRELOAD_LINKS",

@@ -32,6 +32,7 @@ class RequestInfo:
     client_address: str
     scheme: bytes = b"http"
     is_relayed: bool = False
+    is_object_api: bool = False
     minor_version: int = 1
     decision: object = field(default=None, compare=False, repr=False)
     """Kept for `neuro.sites.site_rules.SiteRules.decide`."""

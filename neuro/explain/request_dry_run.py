@@ -1,6 +1,6 @@
 """Dry run of a request: the cache state of a URL and how the node would serve it now.
 
-The decision comes from the engine's own functions (`neuro.engine.cache.request_plan`).
+The engine makes the decision (`neuro.engine.dry_run`), and this module describes it.
 `reason_codes` has the rule texts and `freshness_breakdown` the age calculation. A dry run fetches
 nothing and does not count against any limit.
 """
@@ -8,7 +8,6 @@ nothing and does not count against any limit.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.cache import CacheRequest
@@ -17,14 +16,12 @@ from neuro.engine.cache.key import (
     OBJECT_PREFIX,
     SITE_PREFIXES,
     has_implicit_vary,
-    object_key,
     url_of,
 )
 from neuro.engine.cache.reply import build_reply
-from neuro.engine.cache.request_plan import Action, Plan, list_validators, plan_request
+from neuro.engine.dry_run import Action, DryRun, Lookup, Plan, dry_run
 from neuro.engine.http.caching.vary import selecting_values
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.implicit_vary import is_browser_prefetch
 from neuro.engine.internal_request_info import RequestInfo
 from neuro.explain.cache_inspector import SLICES_MAX
 from neuro.explain.config_suggestions import (
@@ -36,7 +33,7 @@ from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.matched_rules import add_locations, describe_image_rule, describe_rules
 from neuro.explain.query_parser import ExplainQuery
 from neuro.explain.reason_codes import get_rule
-from neuro.native import call_caching_rule, remove_dot_segments
+from neuro.native import call_caching_rule
 from neuro.sites.compiler import Tag
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
@@ -45,15 +42,16 @@ if TYPE_CHECKING:
 
     from neuro.config import LoadedConfig
     from neuro.config.sites.bucket import BucketConfig
+    from neuro.endpoints.router import Router
     from neuro.engine.cache import StoredResponse
     from neuro.engine.cache_locks import CacheLocks
     from neuro.explain.cache_inspector import CacheInspector, LookupResult
+    from neuro.native import Engine
     from neuro.overload.admission_registry import AdmissionRegistry
     from neuro.purge.history import PurgeHistory
     from neuro.sites.cache_decision_log import Decision, DecisionLog
     from neuro.sites.rule_table import Decision as RuleDecision
     from neuro.sites.site import Site
-    from neuro.sites.site_table import SiteTable
     from neuro.telemetry.schemas.explain import (
         Advice,
         CacheEvent,
@@ -88,7 +86,8 @@ class Explainer:
 
     def __init__(
         self,
-        get_sites: Callable[[], SiteTable],
+        engine: Engine,
+        router: Router,
         overload: AdmissionRegistry,
         cache: CacheInspector,
         decisions: DecisionLog,
@@ -96,14 +95,15 @@ class Explainer:
         collapser: CacheLocks,
         clock: Clock,
     ) -> None:
-        self._get_sites = get_sites
+        self._engine = engine
+        self._router = router
         self._overload = overload
         self._cache = cache
         self._decisions = decisions
         self._purges = purges
         self._collapser = collapser
         self._clock = clock
-        self.would_serve_stale: Callable[[CacheRequest, StoredResponse], bool] = lambda *_: False
+        self.may_serve_stale: Callable[[bytes], bool] = lambda *_: False
         self.find_peers: Callable[[bytes], Sequence[int]] | None = None
         self.find_owner: Callable[[bytes], int | None] = lambda _: None
         self.knows_schemes = False  # False: no TLS or trusted proxy, so always HTTP.
@@ -112,7 +112,8 @@ class Explainer:
         self, query: ExplainQuery, loaded: LoadedConfig
     ) -> Explanation:
         """Like `explain`, and add the file and line that each matching rule has in `loaded`."""
-        document, site = self.explain(query), self._get_sites().find(query.authority)
+        result, site = self._run(query)
+        document = self._describe(query, result, site)
         if site is not None and document["site"] and (rules := document["site"]["rules"]):
             locator = loaded.make_rule_locator()
             await asyncio.to_thread(add_locations, rules, site.rules.config, locator)
@@ -123,43 +124,50 @@ class Explainer:
 
         Bytes from the wire are decoded as Latin-1.
         """
-        now_s = self._clock.wall_s()
-        if self._get_sites().is_object_api(query.authority, query.target):
-            return self._explain_object(query, now_s)
-        site = self._get_sites().find(query.authority)
-        if site is None:
+        return self._describe(query, *self._run(query))
+
+    def _run(self, query: ExplainQuery) -> tuple[DryRun, Site | None]:
+        info = RequestInfo(
+            method=query.method,
+            target=query.target,
+            authority=query.authority,
+            key=b"",
+            client_address=query.client_address,
+            scheme=query.scheme if self.knows_schemes else b"http",
+        )
+        result = dry_run(self._engine, info, query.headers)
+        site = self._router.sites.find(result.request.authority)
+        if site is not None and result.lookup is None:  # `find` may just have opened the site.
+            result = dry_run(self._engine, info, query.headers)
+        return result, site
+
+    def _describe(self, query: ExplainQuery, result: DryRun, site: Site | None) -> Explanation:
+        info, lookup, now_s = result.request, result.lookup, self._clock.wall_s()
+        if info.is_object_api:
+            return self._explain_object(info, now_s)
+        if site is None or lookup is None:
             return {
                 "schema_version": SCHEMA_VERSION,
                 "now": now_s,
                 "site": None,
-                "decision": _describe_decision("ERROR", "unknown-host"),
+                "decision": self._describe_handler(result),
             }
-        scheme = query.scheme if self.knows_schemes else b"http"
-        info = RequestInfo(
-            method=query.method,
-            target=remove_dot_segments(query.target),
-            authority=query.authority,
-            key=b"",
-            client_address=query.client_address,
-            scheme=scheme,
-        )
+        request, found = lookup.request, self._cache.read_lookup(lookup)
+        if result.handler == "cache":
+            decision = self._describe_plan(lookup, found, now_s)
+        else:
+            decision = self._describe_handler(result)
+        # The engine's table lacks the rules that only Python reads, so the list needs this one.
         table = site.rules.table
-        info.decision = access = table.evaluate(info, query.headers, now_s=now_s)
-        if access.response is not None:  # The cache key and the origin are reported nevertheless.
-            info.decision = table.evaluate(info, query.headers, skip=Tag.ACCESS)
-        info.key = access.key
-        has_password = any(row.action[0] == "password" for row in access.find("access"))
-        headers = query.headers.without(b"authorization") if has_password else query.headers
-        request = site.to_cache_request(info, headers)
-        found, plan = self._look_up(site, request, now_s)
-        is_miss = access.bypasses_cache or not plan.action.serves
-        if is_miss and any(row.is_for_misses for row in access.find()):
-            access = table.evaluate(info, query.headers, now_s=now_s, is_miss=True)
-        decision = _decide_by_rules(info, access) or self._describe_plan(
-            site, request, found, plan, now_s
-        )
+        access = table.evaluate(info, query.headers, now_s=now_s, is_miss=result.is_miss)
+        # The origin is reported even if a rule responds.
+        info.decision = table.evaluate(info, query.headers, skip=Tag.ACCESS)
         urls = site.origins.choose(info).urls
-        needs_origin = decision["cache_status"] in _FORWARDED and "status" not in decision
+        needs_origin = (
+            result.handler == "cache"
+            and decision["cache_status"] in _FORWARDED
+            and "status" not in decision
+        )
         classifier = self._overload.get_classifier(site.rules)
         return {
             "schema_version": SCHEMA_VERSION,
@@ -176,45 +184,27 @@ class Explainer:
             **self._describe_state(request, found),
         }
 
-    def would_fetch(self, site: Site, request: CacheRequest) -> bool:
-        """Whether a request would wait for a response that other requests could share."""
-        _, plan = self._look_up(site, request, self._clock.wall_s())
-        return not plan.action.serves and plan.may_collapse
-
-    def _look_up(
-        self, site: Site, request: CacheRequest, now_s: int
-    ) -> tuple[LookupResult | None, Plan]:
-        """Return the stored response, which the caller releases, and the plan for the request."""
-        is_prefetch = is_browser_prefetch(request.fields, site.rules.vary_names)
-        if is_prefetch and has_implicit_vary(request.key):
-            found, plan = self._look_up(site, replace(request, key=url_of(request.key)), now_s)
-            if plan.action is Action.SERVE_FRESH:
-                return found, plan
-        found = self._cache.find(request)
-        plan = plan_request(request, None if found is None else found.stored, now_s, site.policy)
-        if self._collapser.uncacheable_for_ms(request.collapse_key):
-            return found, plan._replace(may_collapse=False)
-        if found and plan.reason == "stale" and self.would_serve_stale(request, found.stored):
-            plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
-        return found, plan
+    def _describe_handler(self, result: DryRun) -> DecisionDocument:
+        """Describe a response that comes from neither the cache nor an origin."""
+        if result.handler in ("rejection", "rule"):
+            return _describe_response(result.status, result.reason)
+        endpoint = self._router.find_endpoint(result.request)
+        is_error = endpoint in ("unknown-host", "failure")
+        decision = _describe_decision("ERROR" if is_error else "BYPASS", endpoint)
+        return decision if is_error else decision | {"then": "the node responds itself"}
 
     def _describe_plan(
-        self,
-        site: Site,
-        request: CacheRequest,
-        found: LookupResult | None,
-        plan: Plan,
-        now_s: int,
+        self, lookup: Lookup, found: LookupResult | None, now_s: int
     ) -> DecisionDocument:
-        if plan.action is Action.BYPASS:
+        request, plan, validators = lookup.request, lookup.plan, lookup.validators
+        if lookup.bypasses_cache:
             return _describe_decision("BYPASS", plan.reason)
         if plan.action is Action.REJECT:
-            return _describe_decision("ERROR", plan.reason) | {"status": 504}
+            return _describe_response(lookup.status, plan.reason)
+        if found is not None and lookup.may_use_budget and self.may_serve_stale(found.stored.key):
+            plan = plan._replace(action=Action.SERVE_AND_REVALIDATE, reason="stale-by-budget")
         if found is not None and plan.action.serves:
             return self._describe_hit(request, found.stored, plan, now_s)
-        validators = Headers()
-        if found is not None and plan.action is Action.REVALIDATE:
-            validators = list_validators(found.stored, now_s, site.policy)
         is_joined = plan.may_collapse and self._collapser.waiting(request.collapse_key) is not None
         cache_status = "COLLAPSED" if is_joined else "REVALIDATE" if validators else "MISS"
         owner = None if self._cache.may_miss_purges else self.find_owner(request.key)
@@ -308,9 +298,9 @@ class Explainer:
             "events": [_describe_event(event) for event in events],
         }
 
-    def _explain_object(self, query: ExplainQuery, now_s: int) -> Explanation:
-        request = CacheRequest(query.method, object_key(query.target), Headers())
-        found = self._cache.find(request)
+    def _explain_object(self, info: RequestInfo, now_s: int) -> Explanation:
+        request = CacheRequest(info.method, info.key, Headers())
+        found = self._cache.read_key(info.key)
         is_there = found is not None and found.stored.is_fresh(now_s)
         report: Explanation = {
             "schema_version": SCHEMA_VERSION,
@@ -328,14 +318,8 @@ def _text(data: bytes) -> str:
     return data.decode("latin-1")
 
 
-def _decide_by_rules(info: RequestInfo, rules: RuleDecision) -> DecisionDocument | None:
-    """Describe the decision if the method or a site rule makes it, or else return None."""
-    if info.method in (b"CONNECT", b"TRACE"):
-        return _describe_decision("ERROR", "method")
-    if response := rules.response:
-        cache_status = "ERROR" if response.status >= 400 else "BYPASS"
-        return _describe_decision(cache_status, response.reason) | {"status": response.status}
-    return _describe_decision("BYPASS", "rule") if rules.bypasses_cache else None
+def _describe_response(status: int, reason: str) -> DecisionDocument:
+    return _describe_decision("ERROR" if status >= 400 else "BYPASS", reason) | {"status": status}
 
 
 def _describe_decision(cache_status: str, reason: str) -> DecisionDocument:

@@ -146,7 +146,8 @@ class EdgeService:
         self.topology: Topology | None = None
         self.files = ClusterBlobs(store, clock, lambda: self._object_api.cluster)
         self.explainer = Explainer(
-            lambda: self.sites,
+            self._engine,
+            self._handler,
             self.overload,
             CacheInspector(store.slab, self._engine),
             self.decisions,
@@ -164,7 +165,7 @@ class EdgeService:
         self.stale_budget = self._make_stale_registry()
         self.stale_budget.register(self._engine_fetches.queries)
         self.purge_history.on_purge = self.stale_budget.record_purge
-        self.explainer.would_serve_stale = self.stale_budget.would_serve
+        self.explainer.may_serve_stale = self.stale_budget.covers_now
         self.prediction = self._make_prediction()
         self._handler.serve_speculation_rules = SpeculationRules(self.prediction).serve
 
@@ -220,7 +221,7 @@ class EdgeService:
         return PrefetchFetcher(
             lambda: self._handler.sites,
             self._engine_fetches.background,
-            self.explainer.would_fetch,
+            self._engine,
             self.stale_budget.covers,
             self._store.slab,
             self._clock,
@@ -552,7 +553,6 @@ class EdgeService:
             decisions=self.decisions,
             has_staleness_budget=staleness.is_active,
             cdn_id=cdn_id,
-            trusts_forwarded_host=self._settings.trusts_forwarded_host,
         )
         self.stale_budget.sites[opened] = staleness
         return opened

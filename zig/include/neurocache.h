@@ -1084,6 +1084,7 @@ enum {
     NC_CONTROL_OPEN_FILL,            /* for tests: let requests read the fill `number` */
     NC_CONTROL_CLOSE_FILL,           /* for tests: admit no further readers */
     NC_CONTROL_NOTIFY_FILL,          /* for tests: wake its readers */
+    NC_CONTROL_PREPARE_DRY_RUN,      /* returns the first argument of the caching rule `dry_run` */
     NC_CONTROL_SET_ACME_TARGET,      /* key: a request target; number: whether its challenge is pending */
     NC_CONTROL_START_BACKGROUND,     /* number: a nonzero ID; key: a Command of fetch/background.zig */
     /* key: a cache key of `number` bytes, followed by its value (shared/learned_values.zig). */

@@ -1,8 +1,8 @@
 """The control plane's view of the cache, without I/O. The engine makes all caching decisions.
 
 `key` builds and parses cache keys, `site_cache_settings` holds a site's settings, and `purge_rule`
-describes purges. `http_messages` and `entry_meta` read stored responses. `request_plan` and `reply`
-call the engine's decisions, for `ctl explain` and the object API.
+describes purges. `http_messages` and `entry_meta` read stored responses. `reply` applies
+ranges and preconditions, for `ctl explain` and the object API.
 """
 
 from neuro.engine.cache.entry_meta import EntryMalformed, EntryMeta

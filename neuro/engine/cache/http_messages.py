@@ -61,10 +61,10 @@ class CacheRequest:
         return (self.key, self.fields, self.has_own_cookie, has_implicit_vary(self.key), 0.0)
 
     @classmethod
-    def from_native(cls, members: Any, *, has_body: bool = False) -> CacheRequest:
+    def from_native(cls, members: Any, *, is_image: bool = False) -> CacheRequest:
         """Build a request from the form that `native` has."""
         method, (key, headers, has_session_cookie, *_), unkeyed = members
-        return cls(method, key, headers, has_body, frozenset(unkeyed), has_session_cookie)
+        return cls(method, key, headers, False, frozenset(unkeyed), has_session_cookie, is_image)
 
     @property
     def collapse_key(self) -> bytes:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.engine.cache import EntryMalformed, EntryMeta
 from neuro.engine.cache.key import primary_of, site_key, url_of
 from neuro.engine.cache.sensitive_urls import find_secret
+from neuro.engine.dry_run import dry_run
 from neuro.engine.http.caching.vary import AS_BROWSERS, ENCODING
 from neuro.engine.http.headers import Headers
 from neuro.engine.http.proxying.request_header_classification import identifies_client
@@ -26,10 +27,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from neuro.engine.background_fetches import BackgroundFetches, FetchResult, Kind
-    from neuro.engine.cache import CacheRequest
     from neuro.engine.internal_request_info import RequestInfo
     from neuro.explain.query_parser import ExplainQuery
-    from neuro.native import Slab
+    from neuro.native import Engine, Slab
     from neuro.sites.site import Site
     from neuro.sites.site_table import SiteTable
     from neuro.util.clock import Clock
@@ -52,7 +52,7 @@ class PrefetchFetcher:
         self,
         get_sites: Callable[[], SiteTable],
         fetches: BackgroundFetches,
-        would_fetch: Callable[[Site, CacheRequest], bool],
+        engine: Engine,
         may_serve_stale: Callable[[bytes, float], bool],
         slab: Slab,
         clock: Clock,
@@ -61,7 +61,7 @@ class PrefetchFetcher:
         """Create the fetcher. `excluded` has the operator's glob patterns for private URLs."""
         self._get_sites = get_sites
         self._fetches = fetches
-        self._would_fetch = would_fetch
+        self._engine = engine
         self._may_serve_stale = may_serve_stale
         self._excluded = excluded
         self._slab = slab
@@ -95,7 +95,7 @@ class PrefetchFetcher:
         site = self._find_site(request)
         if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
             return False
-        return self._would_fetch(site, site.to_cache_request(request, _BROWSER_HEADERS))
+        return self._would_fetch(request)
 
     def can_serve_stale_after_expiry(self, key: bytes) -> bool:
         """Whether an object could be served stale for one more TTL after it expires.
@@ -123,6 +123,19 @@ class PrefetchFetcher:
         return self._start("peer_copy", key, _BROWSER_HEADERS)
 
     # ------------------------------------------------------------- helpers
+
+    def _would_fetch(self, request: RequestInfo) -> bool:
+        """Whether a browser would wait for a response that other requests could share."""
+        lookup = dry_run(self._engine, request, _BROWSER_HEADERS).lookup
+        if lookup is None or lookup.plan.action.serves or not lookup.plan.may_collapse:
+            return False
+        if not lookup.may_use_budget or lookup.handle is None:
+            return True
+        if (pinned := self._slab.pin(lookup.handle)) is None:
+            return True
+        key = pinned.key
+        pinned.release()
+        return not self._may_serve_stale(key, self._clock.wall_ms() / 1_000)
 
     def _start(self, kind: Kind, key: bytes, headers: Headers) -> Future[FetchResult] | None:
         request = make_anonymous_request(primary_of(key))

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sites.schema import SiteConfig
     from neuro.engine.access_log_feed import AccessFeed, AccessSubscription
-    from neuro.engine.cache import CacheRequest, SharedCachePolicy, StoredResponse
+    from neuro.engine.cache import SharedCachePolicy
     from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.queries import Queries, Query
     from neuro.learning.ppo.agent import Agent
@@ -182,11 +182,9 @@ class StaleRegistry:
         site = self.find_site(key)
         return site is not None and site.find_coverage(key, at_s) is not None
 
-    def would_serve(self, request: CacheRequest, stored: StoredResponse) -> bool:
-        """Whether a request would get this expired response now. Has no side effects."""
-        return self.covers(stored.key, self.now_s) and bool(
-            native.call_caching_rule("may_use_staleness_budget", request.message)
-        )
+    def covers_now(self, key: bytes) -> bool:
+        """Whether the budget would pay for this expired response now. Has no side effects."""
+        return self.covers(key, self.now_s)
 
     def decide_retention(self, pinned: Object, budget: StalenessBudget) -> None:
         """Decide whether a response that was just fetched is retained after it expires.

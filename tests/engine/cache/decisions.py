@@ -6,9 +6,10 @@ from typing import cast
 
 from neuro.engine.cache import CacheRequest, EntryMeta, SharedCachePolicy, StoredResponse
 from neuro.engine.cache.http_messages import ANY_COOKIE, AUTHORIZED_OK
-from neuro.engine.cache.request_plan import Action, plan_request
+from neuro.engine.dry_run import Action
 from neuro.engine.http.headers import Headers
 from neuro.native import call_caching_rule
+from tests.engine.cache.request_plan import plan_request
 from tests.engine.http.caching_rules import Freshness
 
 NOW_S = 1_700_000_000

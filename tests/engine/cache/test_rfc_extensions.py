@@ -7,12 +7,11 @@ import hashlib
 
 import pytest
 
-from neuro.engine.cache.request_plan import Action
+from neuro.engine.dry_run import Action
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.forwarding_headers import Hop
 from neuro.native import call_caching_rule
 from tests.engine.cache.decisions import decide, get, make, store
-from tests.engine.http.caching_rules import is_loop, origin_request_fields
+from tests.engine.http.caching_rules import Hop, is_loop, origin_request_fields
 
 HOP = Hop(b"neurocache-1", b"192.0.2.1", b"http", b"site.test")
 

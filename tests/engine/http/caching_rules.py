@@ -13,10 +13,8 @@ from neuro.engine.http.caching.vary import (
     SelectingValues,
 )
 from neuro.engine.http.headers import Header, Headers
-from neuro.engine.http.proxying.forwarding_headers import Hop
 from neuro.engine.http.proxying.implicit_vary import (
     GROUPS,
-    _exemptions,
 )
 from neuro.native import call_caching_rule
 from neuro.sites.rule_table import OriginSettings, RuleTable
@@ -192,7 +190,10 @@ def needs_implicit_vary(fields: Headers, groups: Container[bytes] = GROUPS) -> b
     Args:
         groups: The keys of `GROUPS` that the site's responses may depend on.
     """
-    return cast("bool", call_caching_rule("has_implicit_vary", fields, _exemptions(groups)))
+    return cast(
+        "bool",
+        call_caching_rule("has_implicit_vary", fields, [name not in groups for name in GROUPS]),
+    )
 
 
 def is_internal(name: bytes) -> bool:
@@ -203,3 +204,22 @@ def is_internal(name: bytes) -> bool:
 def is_ignored_header(name: bytes) -> bool:
     """Whether a request header is known not to affect the response, which can then be shared."""
     return cast("bool", call_caching_rule("is_ignored_header", name))
+
+
+def best_language(request: Headers) -> bytes | None:
+    """Return the lowercase language with the highest weight, unless there is a tie."""
+    return cast("bytes | None", call_caching_rule("preferred_language", request))
+
+
+class Hop(NamedTuple):
+    """This proxy and the client of one request, as `Hop` in forwarding.zig."""
+
+    cdn_id: bytes
+    client_address: bytes
+    scheme: bytes
+    authority: bytes
+    minor_version: int = 1
+    origin_host: bytes | None = None
+    is_relayed: bool = False
+    trusts_forwarded_host: bool = False
+    is_uncached: bool = False

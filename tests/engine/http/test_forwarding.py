@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from neuro.engine.http.headers import Headers
-from neuro.engine.http.proxying.forwarding_headers import Hop, is_client_claim
+from neuro.engine.http.proxying.forwarding_headers import is_client_claim
 from tests.engine.http.caching_rules import (
+    Hop,
     client_response_fields,
     is_loop,
     origin_request_fields,

@@ -7,11 +7,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from neuro.engine.http.caching.cache_control import response_directives
-from neuro.engine.http.caching.vary import best_language
 from neuro.engine.http.headers import Headers, is_token, split_list
 from neuro.errors import InvalidHeaderError
 from neuro.native import call_caching_rule
-from tests.engine.http.caching_rules import GROUP_BYTES_MAX, GROUPS_MAX, is_deceptive, parse_groups
+from tests.engine.http.caching_rules import (
+    GROUP_BYTES_MAX,
+    GROUPS_MAX,
+    best_language,
+    is_deceptive,
+    parse_groups,
+)
 from tests.support.ranges import Span, parse_content_range, parse_range
 
 # Near-valid input. Purely random bytes would never get past the first grammar.

@@ -7,13 +7,12 @@ from hypothesis import strategies as st
 
 from neuro.engine.cache import CacheRequest, EntryMalformed, EntryMeta, SharedCachePolicy
 from neuro.engine.cache.reply import build_reply
-from neuro.engine.cache.request_plan import Action
+from neuro.engine.dry_run import Action
 from neuro.engine.http.caching.cache_control import response_directives
 from neuro.engine.http.caching.freshness import HeuristicRule
 from neuro.engine.http.caching.vary import selecting_values
 from neuro.engine.http.dates import format_date, parse_date_s
 from neuro.engine.http.headers import Headers, is_token, split_list
-from neuro.engine.http.proxying.forwarding_headers import Hop
 from neuro.errors import InvalidHeaderError
 from neuro.native import call_caching_rule
 from tests.engine.cache.decisions import (
@@ -25,6 +24,7 @@ from tests.engine.cache.decisions import (
     variant_suffix,
 )
 from tests.engine.http.caching_rules import (
+    Hop,
     compute_freshness,
     is_loop,
     is_match,

@@ -239,7 +239,7 @@ async def test_refresh_ahead_uses_the_variants_request_type(start_edge: Any, ori
     echo_request_headers(origin)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         await edge.get(b"/", *SCRIPT)
-        found = edge.service.explainer._cache._read(b"http://site.test/#")
+        found = edge.service.explainer._cache.read_key(b"http://site.test/#")
         meta = found.stored.meta
         key = variant_key(found.stored.key, meta.nonce, meta.variants[0])
         assert key is not None

@@ -62,7 +62,7 @@ async def stress(
 
         configure()
         preload = f"LD_PRELOAD={build_guard_library(directory)}"
-        launcher = ("env", preload, "XNEUROCACHE_DISABLE_POOLS=1", "MALLOC_PERTURB_=165")
+        launcher = ("env", preload, "NEUROCACHE_DISABLE_POOLS=1", "MALLOC_PERTURB_=165")
         node = stack.enter_context(
             served(directory, "--config", str(file), launcher=launcher, program=program)
         )

@@ -55,13 +55,8 @@ pub const Worker = struct {
     pairs: [request_parser.header_count_ceiling]Pair = undefined,
     tls: server_connection.ThreadState,
 
-    /// Initialize the worker in place. It must not be moved afterward.
-    pub fn init(
-        self: *Worker,
-        slab: *Slab,
-        shared: *Shared,
-        number: u32,
-    ) error{ System, NoMemory }!void {
+    /// Initialize a worker that only parses and routes requests. It needs no `deinit`.
+    pub fn initWithoutClients(self: *Worker, slab: *Slab, shared: *Shared, number: u32) void {
         const options = &shared.options;
         self.* = .{
             .loop = .{ .slab = slab, .shared = shared, .number = number },
@@ -73,6 +68,17 @@ pub const Worker = struct {
                 .field_count_max = options.field_count_max,
             },
         };
+    }
+
+    /// Initialize the worker in place. It must not be moved afterward.
+    pub fn init(
+        self: *Worker,
+        slab: *Slab,
+        shared: *Shared,
+        number: u32,
+    ) error{ System, NoMemory }!void {
+        const options = &shared.options;
+        self.initWithoutClients(slab, shared, number);
         self.epoll = sys.createEpoll();
         if (self.epoll < 0) return error.System;
         errdefer self.deinit();

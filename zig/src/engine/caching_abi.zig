@@ -50,6 +50,7 @@ const rules = struct {
     pub const evaluate_update = evaluation.evaluateUpdate;
     pub const find_bypass_reason = reuse.findBypassReason;
     pub const rendezvous_score = peers_sources.scoreOf;
+    pub const dry_run = @import("dry_run.zig").run;
     pub const plan_request = request_plan.decide;
     pub const may_send_validators = request_plan.maySendValidators;
     pub const build_reply = @import("../http/caching/reply.zig").build;
@@ -59,7 +60,6 @@ const rules = struct {
     pub const resolve_same_origin = invalidation.resolveSameOrigin;
     pub const find_url_secret = sensitive_urls.find;
     pub const find_parameter_secret = sensitive_urls.findInParameter;
-    pub const may_use_staleness_budget = staleness_budget.coversRequest;
     pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
     pub const is_deceptive = content_type.isDeceptive;
 
@@ -161,24 +161,15 @@ const rules = struct {
 
     // -- Vary.
     pub const place_variant = variant_placement.place;
-    pub const acceptable_keys = variant_placement.Marker.acceptableKeys;
     pub const variant_suffix = variant_placement.suffixOf;
     pub const marker_body = @import("../proxy/variant.zig").markerBody;
     pub const parse_vary = vary.parse;
     pub const selecting_values = vary.selectingValues;
     pub const matches_variant = vary.matches;
-    pub const matches_by_language = vary.matchesByLanguage;
     pub const preferred_language = vary.preferredLanguage;
 
     pub fn has_implicit_vary(scratch: *Scratch, request: Headers, exemptions: Exemptions) !bool {
         return implicit_vary.hasImplicitVary(
-            &try toRequest(scratch, request),
-            exemptions.toSiteFlags(),
-        );
-    }
-
-    pub fn is_browser_prefetch(scratch: *Scratch, request: Headers, exemptions: Exemptions) !bool {
-        return implicit_vary.isBrowserPrefetch(
             &try toRequest(scratch, request),
             exemptions.toSiteFlags(),
         );

@@ -28,6 +28,7 @@ const datagrams = @import("../http3/datagrams.zig");
 const shared_cluster = @import("../shared/cluster.zig");
 const Listener = @import("../disk/io_threads.zig").Listener;
 const Pools = @import("../upstream/pool.zig").Pools;
+const Worker = @import("../downstream/thread_state.zig").Worker;
 const Published = @import("../shared/rcu.zig").Published;
 const Command = @import("../shared/python_command.zig").Command;
 const CommandKind = @import("../shared/python_command.zig").Kind;
@@ -53,6 +54,8 @@ pub const Engine = struct {
     peer_credentials: origin_tls.Client = .{},
     cluster: Published(shared_cluster.Table),
     pools: Pools = .{},
+    /// Created by the first dry run; see dry_run.zig.
+    dry_run_worker: ?*Worker = null,
     loads: Listener = .{ .notify = notifyLoad },
     is_stopping: Atomic(bool) align(64) = .init(false),
     is_pausing: Atomic(bool) = .init(false),
@@ -303,6 +306,7 @@ pub const Engine = struct {
         self.credentials.deinit();
         self.cluster.deinit();
         self.peer_credentials.deinit();
+        if (self.dry_run_worker) |worker| sys.allocator.destroy(worker);
         sys.allocator.free(self.threads.ptr[0..count]);
         sys.allocator.destroy(self);
     }

@@ -73,25 +73,6 @@ pub fn select_headers(scratch: *Scratch, site: usize, request: Headers) !Headers
     return request_rules.select(scratch, siteAt(site), request);
 }
 
-pub fn prepare_request(
-    scratch: *Scratch,
-    rules: Evaluated,
-    method: []const u8,
-    key: []const u8,
-    headers: Headers,
-    hop: forwarding.Hop,
-) !CacheRequest {
-    return request_rules.prepare(
-        scratch,
-        siteAt(rules.site),
-        &try rules.decision(),
-        method,
-        key,
-        headers,
-        hop,
-    );
-}
-
 pub fn route_index(rules: Evaluated) !usize {
     return request_rules.routeIndex(&try rules.decision());
 }

@@ -9,6 +9,7 @@ const purge = @import("../slab/purge.zig");
 const origin_state = @import("../upstream/origin_state.zig");
 const origin_set = @import("../upstream/origin_set.zig");
 const config_publish = @import("config_publish.zig");
+const dry_run = @import("dry_run.zig");
 const peer_connections = @import("peer_connections.zig");
 const background = @import("../fetch/background.zig");
 const Address = @import("../upstream/dial.zig").Address;
@@ -188,6 +189,7 @@ pub export fn nc_engine_control(
             which == .open_fill,
         ),
         .notify_fill => engine.notifyFill(number),
+        .prepare_dry_run => return @intCast(dry_run.prepare(engine) catch return -1),
         .set_acme_target => learned.acme_targets.set(
             engine.slab.hashKey(text),
             if (number == 0) "" else text,

@@ -115,20 +115,25 @@ pub fn tryServeStale(miss: *Miss, scratch: *Scratch) Error!bool {
 /// If the origins hang, serve now what a timeout would serve later, and revalidate in the
 /// background. Returns false if the client must wait for the origin.
 pub fn tryAvoidHungOrigin(miss: *Miss, scratch: *Scratch, stale: *Object) Error!bool {
-    const loop = miss.loop();
-    const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(&miss.input).origin_set);
-    if (miss.input.is_background or
-        miss.cache.forward != .stale or
-        !miss.cache.may_collapse or
-        !origins.isUnresponsive(loop.now_ms))
-    {
+    const fallback = try findHungOriginFallback(&miss.input, &miss.cache, scratch, stale) orelse
         return false;
-    }
-    const fallback = try findFallback(&miss.input, &miss.cache, scratch, stale, null);
-    if (fallback != .serve) return false;
     _ = background.start(&miss.input, .revalidation);
-    try client_response.sendCached(miss, scratch, stale, fallback.serve);
+    try client_response.sendCached(miss, scratch, stale, fallback);
     return true;
+}
+
+/// Return how `tryAvoidHungOrigin` would serve the stale response, or null if it would not.
+pub fn findHungOriginFallback(
+    input: *const Input,
+    cache: *const CacheUse,
+    scratch: *Scratch,
+    stale: *Object,
+) Error!?client_response.CachedOptions {
+    const origins: *OriginSet = @ptrFromInt(origin_request.routeOf(input).origin_set);
+    if (input.is_background or cache.forward != .stale or !cache.may_collapse) return null;
+    if (!origins.isUnresponsive(input.loop().now_ms)) return null;
+    const fallback = try findFallback(input, cache, scratch, stale, null);
+    return if (fallback == .serve) fallback.serve else null;
 }
 
 /// Serve a stale response in place of the origin's server error. Returns false if that is not

@@ -25,6 +25,7 @@ const Headers = http_headers.Headers;
 const Input = @import("state/input.zig").Input;
 const Metadata = @import("../http/caching/metadata.zig").Metadata;
 const Miss = @import("miss.zig").Miss;
+const Object = @import("../arena/object_layout.zig").Object;
 const Route = @import("../rules/fetch_settings.zig").Route;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
@@ -196,13 +197,7 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
     var validators = Headers{};
     if (miss.cache.stale) |stale| {
         const meta = try lookup.readMetadata(scratch, stale);
-        if (request_plan.maySendValidators(&meta, miss.input.snapshot.settings.rules_digest)) {
-            validators = try validation.preconditions(
-                scratch,
-                try .parse(scratch, stale.headers()),
-                @intCast(miss.loop().wall_s),
-            );
-        }
+        validators = try listValidators(&miss.input, scratch, stale, &meta);
         miss.cache.is_conditional = validators.lines.len > 0;
         headers = try withStoredCoding(scratch, headers, &meta);
     }
@@ -216,6 +211,18 @@ fn planHeaders(miss: *Miss, scratch: *Scratch) Error!Headers {
         scratch,
         try headers.extend(scratch, validators.lines),
     );
+}
+
+/// Return the preconditions that revalidate a stored response.
+pub fn listValidators(
+    input: *const Input,
+    scratch: *Scratch,
+    stale: *const Object,
+    meta: *const Metadata,
+) Scratch.Error!Headers {
+    if (!request_plan.maySendValidators(meta, input.snapshot.settings.rules_digest)) return .{};
+    const stored = try Headers.parse(scratch, stale.headers());
+    return validation.preconditions(scratch, stored, @intCast(input.loop().wall_s));
 }
 
 /// Request the content coding of a stored response, or the origin would select another

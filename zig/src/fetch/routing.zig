@@ -10,6 +10,7 @@ const origin_request = @import("origin_request.zig");
 const tracing = @import("tracing.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Error = @import("miss.zig").Error;
+const Headers = @import("../http/headers.zig").Headers;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
 const Scratch = @import("../http/scratch.zig").Scratch;
@@ -28,42 +29,46 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     }
     miss.enter(.looking_up);
     if (miss.input.is_background) return true;
-    const request = &miss.input.snapshot.request;
-    const method = request.head.method;
     const headers = try origin_request.clientHeaders(&miss.input, scratch);
     try tracing.begin(miss, headers);
     warnOfUntrustedProxy(&miss.input);
+    try failure.send(miss, scratch, findLocalResponse(&miss.input, headers) orelse return true);
+    return false;
+}
 
+/// Return the node's response to a request that must not reach an origin.
+pub fn findLocalResponse(input: *const Input, headers: Headers) ?failure.Synthetic {
+    const method = input.snapshot.request.head.method;
     if (std.mem.eql(u8, method, "CONNECT") or std.mem.eql(u8, method, "TRACE")) {
         // CONNECT would make this an open proxy, and TRACE would reveal internal headers.
-        try failure.send(miss, scratch, .{
+        return .{
             .status = 405,
             .reason = .method,
             .text = "Method not allowed",
             .proxy_error = "http_request_denied",
             .lines = allow,
-        });
-    } else if (forwarding.isLoop(headers, miss.input.snapshot.settings.cdn_id)) {
+        };
+    }
+    if (forwarding.isLoop(headers, input.snapshot.settings.cdn_id)) {
         const text =
             "Forwarding loop detected; check that the origin does not point back to this node";
-        try failure.send(miss, scratch, .{
+        return .{
             .status = 508,
             .reason = .loop,
             .text = text,
             .proxy_error = "proxy_loop_detected",
-        });
-    } else if (std.mem.eql(u8, method, "OPTIONS") and forwarding.maxForwards(headers) == 0) {
+        };
+    }
+    if (std.mem.eql(u8, method, "OPTIONS") and forwarding.maxForwards(headers) == 0) {
         // The request is addressed to this node (RFC 9110 section 7.6.2).
-        try failure.send(miss, scratch, .{
+        return .{
             .status = 204,
             .reason = .method,
             .text = "",
             .lines = allow,
-        });
-    } else {
-        return true;
+        };
     }
-    return false;
+    return null;
 }
 
 /// Ignoring the forwarded headers of a local proxy is a common cause of redirect loops.

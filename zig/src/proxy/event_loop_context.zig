@@ -69,6 +69,8 @@ pub const LoopContext = struct {
     /// The Alt-Svc header line; empty if HTTP/3 is disabled.
     alt_svc: []const u8 = "",
     is_draining: bool = false,
+    /// Whether the requests are hypothetical; see engine/dry_run.zig.
+    is_dry_run: bool = false,
 
     now_ms: u64 = 0,
     /// Monotonic time in microseconds, updated at the start of an iteration and by each flush.

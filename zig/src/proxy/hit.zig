@@ -78,6 +78,7 @@ pub fn lookUp(
                     }
                 },
                 .stale => {
+                    if (loop.is_dry_run) return .served;
                     if (!can_fetch and mayRevalidate(loop, exchange, request, site, object)) {
                         return .stale;
                     }
@@ -142,7 +143,7 @@ pub fn select(
     }
     if (!corruption_check.isServable(loop.slab, primary, loop.stats.requests)) return null;
     // Variants are unreachable without their marker, so every access also touches the marker.
-    loop.slab.touch(primary);
+    if (!loop.is_dry_run) loop.slab.touch(primary);
     if (!site.key.hasDerivedHeaders()) {
         return variant.find(loop.slab, request, site, primary, key, &loop.variant_key);
     }
@@ -218,6 +219,7 @@ pub fn serveHit(
     serial: u64,
     is_stale: bool,
 ) bool {
+    if (loop.is_dry_run) return true;
     const layout = SliceLayout.of(object);
     if (layout != null and exchange.from_peer.operation == .lookup) return false;
     const length = if (layout) |sliced| sliced.total_bytes else object.bodyLength();

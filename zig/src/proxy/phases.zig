@@ -39,41 +39,83 @@ const rejected_client_limit = rate_limit.Limit{
     .is_per_client = true,
 };
 
+/// The result of the phases that all requests pass.
+pub const Route = struct {
+    next: enum {
+        /// The cache has served the request.
+        done,
+        /// The cache has served a stale response, which needs a background revalidation.
+        revalidate,
+        /// A site rule has a response.
+        rule,
+        control_plane,
+        /// fetch/phases.zig continues.
+        miss,
+    },
+    site: *const Site,
+    /// Null for the object API, and for a site that is not open.
+    settings: ?*FetchSettings,
+    key: []const u8,
+    hash: Hash,
+    /// Identifies the request in the access log.
+    serial: u64,
+};
+
 /// Handle a valid request: respond by a site rule or from the cache, or dispatch it.
 pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request) void {
+    defer exchange.forgetBorrowedDecision();
+    const routed = route(loop, exchange, request) catch |err| switch (err) {
+        error.PeerRefused => return,
+        error.UrlTooLong => return synthetic.reject(loop, exchange, 414),
+    };
+    switch (routed.next) {
+        .done => {},
+        .revalidate => revalidate(loop, exchange, request, &routed),
+        .rule => {
+            const has_x_cache = routed.site.flags & site_table.Flag.x_cache != 0;
+            const decision = &loop.evaluation.decision;
+            synthetic.discardBody(exchange, request);
+            synthetic.respond(loop, exchange, decision, has_x_cache, routed.serial);
+        },
+        .control_plane, .miss => dispatch(loop, exchange, request, &routed),
+    }
+}
+
+/// Run the phases up to the choice of who responds, and serve a common hit. In a dry run
+/// (engine/dry_run.zig), nothing is served or counted toward a limit.
+pub fn route(
+    loop: *LoopContext,
+    exchange: *Exchange,
+    request: *Request,
+) error{ PeerRefused, UrlTooLong }!Route {
     // Classify: the client, the site and the cache key.
     const is_from_peer = exchange.peer.is_node;
-    if (!identify(loop, exchange, request)) return;
-    const host = classify(loop, exchange, request) orelse {
-        return synthetic.reject(loop, exchange, 414);
-    };
+    if (!identify(loop, exchange, request)) return error.PeerRefused;
+    const host = classify(loop, exchange, request) orelse return error.UrlTooLong;
     const site = host.site;
     const serial = request_logging.recordTexts(loop, exchange, request);
-    const key = site.writeKey(request, &loop.key) orelse {
-        return synthetic.reject(loop, exchange, 414);
-    };
+    const key = site.writeKey(request, &loop.key) orelse return error.UrlTooLong;
     const hash = loop.slab.hashKey(key);
 
     // Apply the site's rules.
     const evaluation = &loop.evaluation;
     const decision = &evaluation.decision;
     const limiter = limiterFor(loop, exchange, &host);
-    evaluation.evaluate(
+    try evaluation.evaluate(
         if (request.is_object_api) &.{} else site.rules,
         .{
             .request = request,
             .key = key,
             .address = limiter.address,
-            .limiter = if (is_from_peer) null else &limiter,
+            .limiter = if (is_from_peer or loop.is_dry_run) null else &limiter,
             .now_s = loop.wall_s,
             .skipped_tags = exchange.from_peer.skippedTags(),
         },
         &loop.rule_scratch,
-    ) catch return synthetic.reject(loop, exchange, 414);
+    );
     if (!is_from_peer and (response_headers.hasEffect(decision) or decision.body_limit != null)) {
         exchange.decision = decision;
     }
-    defer exchange.forgetBorrowedDecision();
 
     // Look up the cache, and apply the rules that count only misses.
     const fetch_settings = if (request.is_object_api) null else host.fetch_settings.load(.acquire);
@@ -85,26 +127,26 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
         hit.lookUp(loop, exchange, request, site, key, hash, serial, fetch_settings != null)
     else
         .miss;
-    if (lookup == .served_stale) {
-        return revalidate(loop, exchange, request, key, hash, site, fetch_settings.?);
-    }
-    if (lookup == .served) return;
-    if (lookup != .stale) {
-        evaluation.evaluateMiss() catch return synthetic.reject(loop, exchange, 414);
-    }
+    if (lookup == .miss) try evaluation.evaluateMiss();
 
-    // Send the response of a rule, or fetch one (fetch/phases.zig).
-    if (decision.response != null and !overridesRule(loop, request, decision, &limiter)) {
-        synthetic.discardBody(exchange, request);
-        return synthetic.respond(
-            loop,
-            exchange,
-            decision,
-            site.flags & site_table.Flag.x_cache != 0,
-            serial,
-        );
-    }
-    dispatch(loop, exchange, request, key, hash, site, fetch_settings, serial);
+    return .{
+        .next = switch (lookup) {
+            .served => .done,
+            .served_stale => .revalidate,
+            // A request that has overridden a rule must never become a miss.
+            .stale, .miss => if (decision.response != null)
+                if (overridesRule(loop, request, decision, &limiter)) .control_plane else .rule
+            else if (isForControlPlane(loop, site, fetch_settings, request))
+                .control_plane
+            else
+                .miss,
+        },
+        .site = site,
+        .settings = fetch_settings,
+        .key = key,
+        .hash = hash,
+        .serial = serial,
+    };
 }
 
 /// Identify the client. Returns false if the request is from a peer and has been refused.
@@ -166,7 +208,8 @@ fn overridesRule(
     limiter: *const Limiter,
 ) bool {
     if (decision.response.?.status >= 400) {
-        return isForNode(loop, request) and limiter.take(&.{rejected_client_limit}) == 0;
+        return isForNode(loop, request) and
+            (loop.is_dry_run or limiter.take(&.{rejected_client_limit}) == 0);
     }
     for (request.target) |byte| {
         if (!std.ascii.isAscii(byte)) return true;
@@ -193,20 +236,16 @@ fn dispatch(
     loop: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
-    key: []const u8,
-    hash: Hash,
-    site: *const Site,
-    fetch_settings: ?*FetchSettings,
-    serial: u64,
+    routed: *const Route,
 ) void {
     const quota_keys = in_flight_request_limit.quotaKeysOf(
         loop.slab,
         &exchange.client,
         request,
-        site,
+        routed.site,
     );
     exchange.slot = loop.shared.waiting.take(quota_keys) orelse
-        return synthetic.shed(loop, exchange, request, hash, serial);
+        return synthetic.shed(loop, exchange, request, routed.hash, routed.serial);
     exchange.decoder = if (request.is_chunked)
         body_decoder.Decoder.initChunked()
     else
@@ -214,14 +253,14 @@ fn dispatch(
     exchange.uploaded_bytes = 0;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
     const access = abi_types.Access{
-        .hash = .{ hash.lo, hash.hi },
+        .hash = .{ routed.hash.lo, routed.hash.hi },
         .client_hash = exchange.client.hash,
         .flags = prefetch_training_flags.flagsOfDispatched(exchange, request),
-        .serial = serial,
+        .serial = routed.serial,
     };
     exchange.account = .{ .access = access, .started_us = loop.now_us, .timed_as = .other };
     exchange.move(.dispatch);
-    const blob = createEvent(loop, exchange, request, key, hash, site, fetch_settings) orelse {
+    const blob = createEvent(loop, exchange, request, routed) orelse {
         exchange.slot.release();
         exchange.releaseDecision();
         return synthetic.reject(loop, exchange, 503);
@@ -241,13 +280,11 @@ fn revalidate(
     loop: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
-    key: []const u8,
-    hash: Hash,
-    site: *const Site,
-    settings: *FetchSettings,
+    routed: *const Route,
 ) void {
+    const key, const hash = .{ routed.key, routed.hash };
     const blob = request_events.createRequest(loop, exchange, request, key, hash) orelse return;
-    blob.attachSnapshot(loop, request, site, settings) catch return blob.destroy();
+    blob.attachSnapshot(loop, request, routed.site, routed.settings) catch return blob.destroy();
     request_events.sendRevalidation(loop, blob);
 }
 
@@ -256,24 +293,19 @@ fn createEvent(
     loop: *LoopContext,
     exchange: *Exchange,
     request: *const Request,
-    key: []const u8,
-    hash: Hash,
-    site: *const Site,
-    settings: ?*FetchSettings,
+    routed: *const Route,
 ) ?*request_events.Blob {
     exchange.retainDecision(loop.sites) catch return null;
+    const key, const hash = .{ routed.key, routed.hash };
     const blob = request_events.createRequest(loop, exchange, request, key, hash) orelse {
         return null;
     };
-    // A request that has overridden a rule must never become a miss.
-    if (loop.evaluation.decision.response != null or
-        isForControlPlane(loop, site, settings, request))
-    {
+    if (routed.next == .control_plane) {
         if (loop.shared.buffer_budget.hasRoomForMessages()) return blob;
         blob.destroy();
         return null;
     }
-    blob.attachSnapshot(loop, request, site, settings) catch {
+    blob.attachSnapshot(loop, request, routed.site, routed.settings) catch {
         blob.destroy();
         return null;
     };

@@ -45,7 +45,11 @@ pub fn tryJoin(
         loop.slab.unpin(object);
         return false;
     }
-    serve(loop, exchange, request, object, hash, site, serial);
+    if (loop.is_dry_run) {
+        loop.slab.unpin(object);
+    } else {
+        serve(loop, exchange, request, object, hash, site, serial);
+    }
     return true;
 }
 

@@ -94,6 +94,7 @@ pub const ControlOperation = enum(u32) {
     open_fill,
     close_fill,
     notify_fill,
+    prepare_dry_run,
     set_acme_target,
     start_background,
     set_preload_links,

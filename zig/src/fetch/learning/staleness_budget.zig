@@ -111,7 +111,7 @@ pub fn coversResponse(
 }
 
 /// Whether a budget applies to a request: it has no session and is not a reload.
-pub fn coversRequest(scratch: *Scratch, request: caching_types.Request) Scratch.Error!bool {
+fn coversRequest(scratch: *Scratch, request: caching_types.Request) Scratch.Error!bool {
     return !request.isPersonal() and
         (try cache_control.ofRequest(scratch, request.headers)).is_empty;
 }
@@ -144,15 +144,9 @@ pub fn decide(
     scratch: *Scratch,
     object: *Object,
 ) Scratch.Error!enum { revalidate, query, serve } {
-    const settings = miss.input.snapshot.settings;
     const state = &miss.staleness;
     const slab = miss.loop().slab;
-    if (!settings.has_staleness_budget or slab.needsRevalidation(object)) return .revalidate;
-    if (!try coversClient(&miss.input, scratch) or
-        !try coversObject(&miss.input, scratch, object))
-    {
-        return .revalidate;
-    }
+    if (!try isEligible(&miss.input, scratch, object)) return .revalidate;
     if (state.queried) |queried| {
         if (state.is_granted and
             queried.handle == slab.handleOf(object) and
@@ -168,7 +162,15 @@ pub fn decide(
     return .query;
 }
 
-fn canRevalidateInBackground(
+/// Whether the site has a budget that applies to this request and this expired response.
+pub fn isEligible(input: *const Input, scratch: *Scratch, object: *Object) Scratch.Error!bool {
+    return input.snapshot.settings.has_staleness_budget and
+        !input.loop().slab.needsRevalidation(object) and
+        try coversClient(input, scratch) and
+        try coversObject(input, scratch, object);
+}
+
+pub fn canRevalidateInBackground(
     input: *const Input,
     cache: *CacheUse,
     scratch: *Scratch,

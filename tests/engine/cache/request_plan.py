@@ -1,49 +1,17 @@
-"""What the engine would do with a request. Wraps zig/src/http/caching/request_plan.zig."""
+"""Calls zig/src/http/caching/request_plan.zig with a response that a test has made up."""
 
 from __future__ import annotations
 
-from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from neuro.engine.cache.http_messages import ANY_COOKIE, AUTHORIZED_OK
+from neuro.engine.dry_run import Action, Plan
 from neuro.engine.http.headers import Headers
 from neuro.native import call_caching_rule
 
 if TYPE_CHECKING:
     from neuro.engine.cache.http_messages import CacheRequest, StoredResponse
     from neuro.engine.cache.site_cache_settings import SharedCachePolicy
-
-
-class Action(StrEnum):
-    """The engine's `Action`, and `BYPASS` for a request that cannot use the cache."""
-
-    SERVE_FRESH = "serve-fresh"
-    SERVE_STALE = "serve-stale"
-    SERVE_AND_REVALIDATE = "serve-and-revalidate"
-    REVALIDATE = "revalidate"
-    FETCH = "fetch"
-    REJECT = "reject"
-    BYPASS = "bypass"
-
-    @property
-    def serves(self) -> bool:
-        """Whether the client gets the stored response without waiting for the origin."""
-        return self.startswith("serve")
-
-
-class Plan(NamedTuple):
-    """The decision for one request.
-
-    Attributes:
-        forward: The `fwd` parameter of Cache-Status, if the request goes to the origin.
-        reason: A code of `neuro.explain.reason_codes`.
-        may_collapse: Whether other requests may wait for this one, unless its key is hit-for-miss.
-    """
-
-    action: Action
-    forward: str
-    reason: str
-    may_collapse: bool
 
 
 def plan_request(
@@ -55,7 +23,7 @@ def plan_request(
     """
     bypass = (request.method, request.fields, request.has_body)
     if (reason := call_caching_rule("find_bypass_reason", *bypass)) is not None:
-        return Plan(Action.BYPASS, "method" if reason == "method" else "bypass", reason, False)
+        return Plan(Action.FETCH, "method" if reason == "method" else "bypass", reason, False)
     has_marker = stored is not None and stored.meta.is_marker
     packed = None if stored is None or has_marker else _pack_stored(stored)
     action, forward, reason, may_collapse = call_caching_rule(

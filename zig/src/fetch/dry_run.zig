@@ -1,0 +1,118 @@
+//! What a miss would do with a request. It calls the decisions of routing.zig and lookup.zig, and
+//! takes no lock, pin or slot. engine/dry_run.zig runs the earlier phases.
+
+const request_plan = @import("../http/caching/request_plan.zig");
+const collapsing = @import("collapsing.zig");
+const failure = @import("failure.zig");
+const lookup = @import("lookup.zig");
+const origin_request = @import("origin_request.zig");
+const routing = @import("routing.zig");
+const slices = @import("slices/slices.zig");
+const staleness_budget = @import("learning/staleness_budget.zig");
+const Blob = @import("../proxy/request_events.zig").Blob;
+const CacheRequest = @import("../rules/origin/request_rules.zig").CacheRequest;
+const CacheUse = @import("state/cache_use.zig").CacheUse;
+const Context = @import("miss.zig").Context;
+const Headers = @import("../http/headers.zig").Headers;
+const Input = @import("state/input.zig").Input;
+const Scratch = @import("../http/scratch.zig").Scratch;
+
+pub const Result = struct {
+    request: CacheRequest,
+    is_image: bool,
+    /// Slab handles of the selected response or fill, and of the URL's Vary marker.
+    object: ?u64,
+    marker: ?u64,
+    plan: request_plan.Plan,
+    /// If the action is `reject`, the status of the node's response.
+    status: u16 = 504,
+    bypasses_cache: bool = false,
+    /// Whether the staleness budget would be queried before a revalidation.
+    may_use_budget: bool = false,
+    /// The preconditions of a revalidation.
+    validators: Headers = .{},
+};
+
+/// `is_direct_hit` says that proxy/hit.zig would serve the request, so that no miss routes it. The
+/// result points only into `scratch`.
+pub fn run(
+    context: *Context,
+    scratch: *Scratch,
+    event: *Blob,
+    is_direct_hit: bool,
+) Scratch.Error!Result {
+    var input = Input{
+        .context = context,
+        .id = 0,
+        .arena = .init(scratch.fixed.allocator()),
+        .event = event,
+        .snapshot = event.snapshot.?,
+        .is_background = false,
+    };
+    try origin_request.prepare(&input, scratch);
+    const found, const plan = try lookup.findAndDecide(&input, scratch);
+    const slab = input.loop().slab;
+    var result = Result{
+        .request = try copyRequest(scratch, input.request),
+        .is_image = input.is_image,
+        .object = if (found.object) |object| slab.handleOf(object) else null,
+        .marker = if (found.marker) |marker| slab.handleOf(marker) else null,
+        .plan = plan,
+    };
+    if (is_direct_hit and plan.action.serves()) return result;
+    const headers = try origin_request.clientHeaders(&input, scratch);
+    if (routing.findLocalResponse(&input, headers)) |response| {
+        result.plan = .{ .action = .reject, .reason = response.reason, .may_collapse = false };
+        result.status = response.status;
+    } else if (lookup.findBypassReason(&input)) |reason| {
+        result.plan = .{ .action = .fetch, .reason = reason, .may_collapse = false };
+        result.bypasses_cache = true;
+    } else if (plan.action == .fetch or plan.action == .revalidate) {
+        try planFetch(&input, scratch, &found, &result);
+    }
+    return result;
+}
+
+fn planFetch(
+    input: *Input,
+    scratch: *Scratch,
+    found: *const lookup.Found,
+    result: *Result,
+) Scratch.Error!void {
+    const plan = &result.plan;
+    const stale = if (plan.action == .fetch) null else found.object;
+    var cache = CacheUse{
+        .forward = plan.forward,
+        .reason = plan.reason,
+        .may_collapse = plan.may_collapse,
+    };
+    if (stale) |object| {
+        var background = cache;
+        result.may_use_budget = plan.forward == .stale and
+            try staleness_budget.isEligible(input, scratch, object) and
+            try staleness_budget.canRevalidateInBackground(input, &background, scratch);
+        const validators = try origin_request.listValidators(input, scratch, object, &found.meta);
+        result.validators = try copyHeaders(scratch, validators);
+        if (try failure.findHungOriginFallback(input, &cache, scratch, object)) |fallback| {
+            plan.action, plan.reason = .{ .serve_and_revalidate, fallback.reason };
+        }
+    }
+    try collapsing.setKey(input, &cache, scratch);
+    var slicing = slices.State{};
+    try slices.plan(&slicing, input, &cache, scratch, stale, found.meta.vary_names);
+    plan.may_collapse = cache.may_collapse;
+}
+
+fn copyRequest(scratch: *Scratch, request: CacheRequest) Scratch.Error!CacheRequest {
+    const unkeyed = try scratch.alloc([]const u8, request.unkeyed.len);
+    for (unkeyed, request.unkeyed) |*copy, name| copy.* = try scratch.concat(&.{name});
+    var message = request.message;
+    message.uri = try scratch.concat(&.{message.uri});
+    message.headers = try copyHeaders(scratch, message.headers);
+    const method = try scratch.concat(&.{request.method});
+    return .{ .method = method, .message = message, .unkeyed = unkeyed };
+}
+
+fn copyHeaders(scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
+    return .parse(scratch, try headers.serialize(scratch));
+}
