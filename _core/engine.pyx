@@ -492,6 +492,14 @@ cdef class Engine:
         """Close the HTTP/3 connections and release the UDP port. The engine must be paused."""
         check_status(api.close_http3(self.pointer), "closing HTTP/3")
 
+    def end_tunnels(self):
+        """Make a draining engine end its WebSockets with a Close frame."""
+        api.end_tunnels(self.pointer)
+
+    def probe_threads(self, uint32_t count):
+        """Probe each thread, and return the ID of one that missed the last `count` probes, or 0."""
+        return api.probe_threads(self.pointer, count)
+
     def stop(self):
         """Stop the threads and close all connections, so that the slab can be closed. Idempotent.
         """

@@ -26,6 +26,9 @@ def slice_key(manifest_key: bytes, nonce: int, number: int) -> bytes | None:
 def slice_nonce(key: bytes) -> int | None:
     """Return the manifest's nonce from a slice key, or None for any other key."""
 
+def enable_crash_reports(fd: int) -> None:
+    """Write a backtrace to `fd` on a fatal signal, and give this thread a signal stack."""
+
 def crc32c(data: bytes | bytearray | memoryview, value: int = 0) -> int:
     """Return the CRC-32C of `data`, continuing from the checksum `value`."""
 

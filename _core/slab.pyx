@@ -27,6 +27,7 @@ cdef extern from "neurocache.h" nogil:
     nc_status nc_caching_call(
         const char *, const nc_value *, uint64_t, uint8_t *, uint64_t, const nc_value **) noexcept
     uint32_t nc_abi_version() noexcept
+    void nc_crash_reports_enable(int32_t) noexcept
     uint32_t nc_crc32c(uint32_t, const uint8_t *, uint64_t) noexcept
     nc_status nc_slab_open(const nc_slab_options *, nc_slab **, int32_t *) noexcept
     nc_status nc_slab_close(nc_slab *) noexcept
@@ -542,6 +543,11 @@ def slice_nonce(bytes key not None):
     """Return the manifest's nonce from a slice key, or None for any other key."""
     cdef uint64_t nonce = 0
     return nonce if nc_slice_nonce(bytes_of(key), len(key), &nonce) else None
+
+
+def enable_crash_reports(int32_t fd):
+    """Write a backtrace to `fd` on a fatal signal, and give this thread a signal stack."""
+    nc_crash_reports_enable(fd)
 
 
 def crc32c(data, uint32_t value=0):

@@ -40,6 +40,10 @@ compiler numbers symbols in the order in which its threads finish.
 """
 DEBUG_FLAGS = ("-mcpu=native",)
 """Zig's debug backend cannot encode the `crc32` instruction for the baseline CPU."""
+BINDINGS_FLAGS = ("-fno-strip",)
+"""Zig keeps the function names that backtraces need unless every module is stripped. The C bindings
+have almost no code, so this avoids the time that debug information for the engine would take.
+"""
 
 
 def optimize_mode() -> str:
@@ -106,6 +110,7 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
     stamp.unlink(missing_ok=True)
     print("  compiling the engine, which takes 1 to 3 minutes", file=sys.stderr, flush=True)
     object_file = archive.with_name("neurocache_native.o")
+    *engine, bindings = translate_modules(SOURCES / "root.zig", archive.parent)
     run_zig(
         "build-obj",
         *OBJECT_FLAGS,
@@ -113,7 +118,7 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
         *("-O", mode),
         *("-target", zig_target()),
         f"-femit-bin={object_file.relative_to(ROOT)}",
-        *translate_modules(SOURCES / "root.zig", archive.parent),
+        *(*engine, *BINDINGS_FLAGS, bindings),
     )
     archive.unlink(missing_ok=True)
     run_zig("ar", "rcsD", str(archive.relative_to(ROOT)), str(object_file.relative_to(ROOT)))
@@ -169,7 +174,7 @@ def _inputs(mode: str) -> Iterator[bytes]:
         [*zig_command(), "version"], check=True, capture_output=True, env=zig_environment()
     )
     yield version.stdout
-    yield " ".join([mode, zig_target(), *OBJECT_FLAGS]).encode()
+    yield " ".join([mode, zig_target(), *OBJECT_FLAGS, *BINDINGS_FLAGS]).encode()
     for source in zig_sources():
         yield str(source.relative_to(ROOT)).encode()
         yield source.read_bytes()

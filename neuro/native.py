@@ -83,6 +83,7 @@ if TYPE_CHECKING:
         Simulator,
         Slab,
         crc32c,
+        enable_crash_reports,
         policy_defaults,
         poll_changes,
         purge_enforce,
@@ -94,7 +95,7 @@ if TYPE_CHECKING:
     )
     from neuro._core.wal_fsync_thread import SyncThread
 
-ABI_VERSION = 17
+ABI_VERSION = 18
 """The NC_ABI_VERSION of zig/include/neurocache.h that this package is written for."""
 
 _LINKED_MODULE = "neuro._core.slab"
@@ -111,7 +112,7 @@ _MODULE_OF_NAME = {
     "neuro._core.slab": (
         "ANY_COOKIE AUTHORIZED_OK BODILESS KEY_BYTES_MAX NO_DIRECT_HIT PAGE_BYTES PREFETCHED "
         "TIME_NEVER VARIANTS POLICIES Fill Object Simulator Slab SOFT_PURGED TAGGED crc32c "
-        "CompiledSite remove_dot_segments "
+        "CompiledSite remove_dot_segments enable_crash_reports "
         "policy_defaults purge_enforce purge_sweep watch_changes poll_changes "
         "CHANGE_STORED CHANGE_REMOVED CHANGE_REFRESHED slice_key slice_nonce"
     ),
@@ -156,6 +157,12 @@ def load(module_name: str) -> object:
     if module_name not in _UNLINKED_MODULES:
         check_abi_version()
     return _import(module_name)
+
+
+def load_all() -> None:
+    """Import every compiled module now, with the errors of `load`."""
+    for module_name in _MODULE_OF_NAME:
+        load(module_name)
 
 
 def check_abi_version() -> None:

@@ -139,6 +139,8 @@ cdef extern from "neurocache.h" nogil:
         nc_status (*resume)(nc_engine *) noexcept nogil
         int32_t (*open_http3)(nc_engine *) noexcept nogil
         nc_status (*close_http3)(nc_engine *) noexcept nogil
+        void (*end_tunnels)(nc_engine *) noexcept nogil
+        int32_t (*probe_threads)(nc_engine *, uint32_t) noexcept nogil
         nc_status (*stop)(nc_engine *) noexcept nogil
         void (*destroy)(nc_engine *) noexcept nogil
         uint32_t (*poll)(nc_engine *, nc_event **, uint32_t) noexcept nogil

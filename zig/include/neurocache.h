@@ -26,9 +26,12 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 17u
+#define NC_ABI_VERSION 18u
 
 uint32_t nc_abi_version(void);
+
+/* Write a backtrace to `fd` on a panic or fatal signal, and give the calling thread a signal stack. */
+void nc_crash_reports_enable(int32_t fd);
 
 /* Return the CRC-32C of `bytes`, continuing from the checksum `value` (0 to start). */
 uint32_t nc_crc32c(uint32_t value, const uint8_t *bytes, uint64_t length);
@@ -634,9 +637,13 @@ uint32_t nc_engine_port(const nc_engine *engine);
 int32_t nc_engine_event_fd(const nc_engine *engine);
 /* Stop accepting, close idle connections, and finish the rest with "Connection: close". */
 nc_status nc_engine_drain(nc_engine *engine);
+/* Make a draining engine end its WebSockets, each with a Close frame after the current frame. */
+void nc_engine_end_tunnels(nc_engine *engine);
+/* Send a heartbeat probe to each thread. Returns the ID of one that missed the last `count`, or 0. */
+int32_t nc_engine_probe_threads(nc_engine *engine, uint32_t count);
 /*
  * Stop the threads without closing anything, and start them again. In between, the engine does not
- * use the slab or close descriptors, as nc_slab_detach and starting a child process require.
+ * use the slab or close descriptors, as nc_slab_detach requires.
  */
 nc_status nc_engine_pause(nc_engine *engine);
 nc_status nc_engine_resume(nc_engine *engine);
@@ -1125,6 +1132,8 @@ typedef struct nc_engine_api {
     nc_status (*resume)(nc_engine *);
     int32_t (*open_http3)(nc_engine *);
     nc_status (*close_http3)(nc_engine *);
+    void (*end_tunnels)(nc_engine *);
+    int32_t (*probe_threads)(nc_engine *, uint32_t);
     nc_status (*stop)(nc_engine *);
     void (*destroy)(nc_engine *);
     uint32_t (*poll)(nc_engine *, nc_event **, uint32_t);

@@ -6,7 +6,10 @@
 
 /* The parts of libc that std.c does not declare. */
 #include <arpa/inet.h>
+#include <dlfcn.h>
+#include <elf.h>
 #include <errno.h>
+#include <execinfo.h>
 #include <fcntl.h>
 #include <linux/filter.h>
 #include <linux/sock_diag.h>

@@ -1,9 +1,10 @@
 //! Root of the native library: lists the modules that export the C ABI and sets the panic handler.
 
 const builtin = @import("builtin");
+const crash_report = @import("crash_report.zig");
 
-pub const panic = @import("panic.zig").panic;
-pub const abi_version: u32 = 17;
+pub const panic = crash_report.panic;
+pub const abi_version: u32 = 18;
 
 export fn nc_abi_version() u32 {
     return abi_version;
@@ -69,6 +70,7 @@ comptime {
     // Race tests and the slab benchmark skip the exports, which take a minute to compile.
     const is_bench = builtin.output_mode == .Exe and !builtin.is_test;
     if (!builtin.sanitize_thread and !is_bench) {
+        @export(&crash_report.enable, .{ .name = "nc_crash_reports_enable" });
         _ = @import("slab/slab_abi.zig");
         _ = @import("slab/purge_abi.zig");
         _ = @import("slab/change_feed_abi.zig");

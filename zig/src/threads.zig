@@ -1,5 +1,6 @@
 //! Thread creation and the mutex used throughout the native library.
 const std = @import("std");
+const crash_report = @import("crash_report.zig");
 
 /// Stack size of background threads. It also has to hold the process's static thread-local data.
 const stack_bytes = 1 << 20;
@@ -8,12 +9,13 @@ pub fn spawn(comptime function: anytype, arguments: anytype) std.Thread.SpawnErr
     return std.Thread.spawn(.{ .stack_size = stack_bytes }, function, arguments);
 }
 
-/// Name the calling thread for `top -H`, and block all signals so that Python's threads get them.
+/// Name the calling thread for `top -H`, and block the signals that Python's threads should get.
 pub fn begin(comptime name: [:0]const u8) void {
     comptime std.debug.assert(name.len < 16);
     var every: std.c.sigset_t = undefined;
     var previous: std.c.sigset_t = undefined;
     _ = std.c.sigfillset(&every);
+    for (crash_report.signals) |signal| _ = std.c.sigdelset(&every, signal);
     _ = std.c.pthread_sigmask(std.c.SIG.BLOCK, &every, &previous);
     _ = std.c.prctl(@backingInt(std.os.linux.PR.SET_NAME), name.ptr);
 }

@@ -79,8 +79,8 @@ pub fn prepare(worker: *Worker, exchange: *Exchange, upgrade: Upgrade) bool {
         to_client.append(link.memory, line[0..writer.length]) and
         to_client.append(link.memory, upgrade.headers) and
         to_client.append(link.memory, "\r\n") and
-        to_client.append(link.memory, upgrade.early_bytes) and
-        to_origin.append(link.memory, link.input.slice());
+        to_client.append(link.memory, tunnel.admit(.origin, upgrade.early_bytes)) and
+        to_origin.append(link.memory, tunnel.admit(.client, link.input.slice()));
     if (!is_stream) link.pending.deinit();
     link.input.skip(link.input.length());
     if (is_kept and !link.is_broken and worker.buffers.saveLeftover(link)) return true;
@@ -92,7 +92,6 @@ pub fn start(worker: *Worker, exchange: *Exchange) void {
     flush(worker, exchange, .client);
     flush(worker, exchange, .origin);
     renewDeadline(worker, exchange);
-    if (worker.loop.is_draining) return end(worker, exchange);
     settle(worker, exchange);
 }
 
@@ -110,25 +109,30 @@ pub fn serve(worker: *Worker, exchange: *Exchange, ready: u32, side: Side) void 
     settle(worker, exchange);
 }
 
-/// Close a tunnel gracefully: stop reading, and send each side its buffered bytes followed by EOF.
-pub fn end(worker: *Worker, exchange: *Exchange) void {
-    for (&exchange.tunnel.?.flows) |*flow| flow.is_ended = true;
-    renewDeadline(worker, exchange);
-    settle(worker, exchange);
+/// Close all tunnels gracefully. Each side gets the rest of its current frame, a Close frame and
+/// EOF.
+pub fn endAll(worker: *Worker) void {
+    for (0..worker.exchanges.used) |index| {
+        const exchange = worker.exchanges.at(index);
+        const tunnel = exchange.tunnel orelse continue;
+        tunnel.is_ending = true;
+        settle(worker, exchange);
+    }
 }
 
 // ---------------------------------------------------------------- HTTP/2 and HTTP/3 clients
 
 /// Forward bytes received on a stream to the origin.
-pub fn feed(worker: *Worker, stream: *Stream, bytes: []const u8) void {
+pub fn feed(worker: *Worker, stream: *Stream, received: []const u8) void {
     const exchange = stream.exchange;
+    const bytes = exchange.tunnel.?.admit(.client, received);
     const flow = exchange.tunnel.?.from(.client);
-    const is_waiting = flow.pending.slice().len > 0;
+    const is_waiting = bytes.len == 0 or flow.pending.slice().len > 0;
     const taken = if (is_waiting) 0 else send(worker, exchange, .origin, bytes) orelse bytes.len;
     if (!flow.pending.append(exchange.link.memory, bytes[taken..])) {
         return teardown.resetStream(worker, stream);
     }
-    stream.credit(taken);
+    stream.credit(taken + received.len - bytes.len);
     settle(worker, exchange);
 }
 
@@ -177,7 +181,7 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
         UpgradedSocket.of(exchange.tunnel.?).receive(worker.inbox[0..piece_bytes_max]);
     switch (received) {
         .bytes => |count| {
-            const piece = worker.inbox[0..count];
+            const piece = exchange.tunnel.?.admit(side, worker.inbox[0..count]);
             renewDeadline(worker, exchange);
             const is_pulled = side == .origin and exchange.link.carrier == .stream;
             const taken = if (is_pulled)
@@ -249,6 +253,7 @@ fn settle(worker: *Worker, exchange: *Exchange) void {
     const client = Socket.of(exchange.link);
     const to_origin = tunnel.from(.client);
     const to_client = tunnel.from(.origin);
+    if (tunnel.is_ending) tunnel.endAtBoundaries(exchange.link.memory);
     if (to_origin.isEndDue()) {
         UpgradedSocket.of(tunnel).shutDown();
         to_origin.is_closed = true;

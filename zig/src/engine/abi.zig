@@ -107,6 +107,14 @@ export fn nc_engine_close_http3(engine: *Engine) Status {
     return abi_types.ok;
 }
 
+export fn nc_engine_end_tunnels(engine: *Engine) void {
+    engine.shared.is_ending_tunnels.store(true, .release);
+}
+
+export fn nc_engine_probe_threads(engine: *Engine, count: u32) i32 {
+    return engine.probeThreads(count);
+}
+
 export fn nc_engine_stop(engine: *Engine) Status {
     engine.stop();
     return abi_types.ok;
@@ -222,6 +230,8 @@ const Api = extern struct {
     @"resume": *const @TypeOf(nc_engine_resume) = nc_engine_resume,
     open_http3: *const @TypeOf(nc_engine_open_http3) = nc_engine_open_http3,
     close_http3: *const @TypeOf(nc_engine_close_http3) = nc_engine_close_http3,
+    end_tunnels: *const @TypeOf(nc_engine_end_tunnels) = nc_engine_end_tunnels,
+    probe_threads: *const @TypeOf(nc_engine_probe_threads) = nc_engine_probe_threads,
     stop: *const @TypeOf(nc_engine_stop) = nc_engine_stop,
     destroy: *const @TypeOf(nc_engine_destroy) = nc_engine_destroy,
     poll: *const @TypeOf(nc_engine_poll) = nc_engine_poll,

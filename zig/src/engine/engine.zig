@@ -270,6 +270,19 @@ pub const Engine = struct {
         }
     }
 
+    /// Wake every thread, and return the ID of one that has missed the last `count` calls, or 0.
+    /// Counting calls instead of time ignores clock steps, and pauses of the whole process.
+    pub fn probeThreads(self: *Engine, count: u32) i32 {
+        if (self.state != .running) return 0;
+        var stalled: i32 = 0;
+        for (self.threads) |thread| {
+            const missed = thread.missed_probes.fetchAdd(1, .monotonic);
+            if (missed >= count) stalled = thread.id.load(.monotonic);
+            thread.commands.wake();
+        }
+        return stalled;
+    }
+
     /// Stop all threads and wait for them to exit. Idempotent.
     pub fn stop(self: *Engine) void {
         self.is_stopping.store(true, .release);

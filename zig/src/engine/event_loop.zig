@@ -65,6 +65,9 @@ pub const Thread = struct {
     owes_wake: bool = false,
     /// The HTTP/3 endpoint, which Python's thread sets when the first certificate is loaded.
     quic: std.atomic.Value(?*Endpoint) = .init(null),
+    /// The kernel's thread ID, and the heartbeat; see `Engine.probeThreads`.
+    id: std.atomic.Value(i32) = .init(0),
+    missed_probes: std.atomic.Value(u32) = .init(0),
     has_begun_drain: std.atomic.Value(bool) = .init(false),
     /// The generation of the cluster table in use, and of the one applied to the connections.
     cluster_seen: std.atomic.Value(u64) = .init(0),
@@ -80,6 +83,7 @@ pub const Thread = struct {
 
     pub fn run(self: *Thread) void {
         threads.begin("nc-edge");
+        self.id.store(linux.gettid(), .monotonic);
         const worker = &self.worker;
         var ready: [event_count_max]linux.epoll_event = undefined;
         while (!self.engine.is_stopping.load(.acquire)) {
@@ -187,6 +191,7 @@ pub const Thread = struct {
 
     fn runCommands(self: *Thread) void {
         self.commands.unsignal();
+        self.missed_probes.store(0, .monotonic);
         // Reload the tables. One that was published since the start of this iteration found the
         // queue still signaled, so nothing else would wake an idle thread for it.
         self.loadTables();
@@ -216,10 +221,6 @@ pub const Thread = struct {
         worker.loop.is_draining = true;
         self.acceptor.drain(worker);
         if (self.quic.load(.acquire)) |endpoint| endpoint.drain();
-        for (0..worker.exchanges.used) |index| {
-            const exchange = worker.exchanges.at(index);
-            if (exchange.tunnel != null) tunnel.end(worker, exchange);
-        }
         self.scan_interval_ms = @min(self.scan_interval_ms, drain_scan_interval_ms);
         self.next_scan_ms = 0;
         drainSockets(worker);
@@ -354,6 +355,7 @@ pub const Thread = struct {
 /// Send GOAWAY on HTTP/2 connections, and close idle HTTP/1.1 connections. This is repeated during
 /// a drain, because handshakes and responses that were in progress end later.
 fn drainSockets(worker: *Worker) void {
+    if (worker.loop.shared.is_ending_tunnels.load(.acquire)) tunnel.endAll(worker);
     for (0..worker.sockets.used) |index| {
         const socket = worker.sockets.at(index);
         switch (socket.phase) {

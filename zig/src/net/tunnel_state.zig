@@ -2,6 +2,8 @@
 //!
 //! downstream/tunnel.zig does the I/O.
 
+const websocket_frames = @import("websocket_frames.zig");
+const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Pending = @import("buffers.zig").Pending;
 
 pub const Side = enum(u1) {
@@ -16,6 +18,7 @@ pub const Side = enum(u1) {
 /// One direction of a tunnel.
 const Flow = struct {
     pending: Pending = .{},
+    frames: websocket_frames.Tracker = .{},
     /// Whether reading has stopped.
     is_ended: bool = false,
     /// Whether EOF was forwarded, or the receiver has disconnected.
@@ -42,10 +45,30 @@ pub const Pipe = struct {
     /// Total bytes sent to the client, and how many of them were response headers.
     sent: u64 = 0,
     head_bytes: u64 = 0,
+    /// Whether each direction ends after its current frame.
+    is_ending: bool = false,
     /// Indexed by the sending side.
     flows: [2]Flow = .{ .{}, .{} },
 
     pub fn from(self: *Pipe, side: Side) *Flow {
         return &self.flows[@backingInt(side)];
+    }
+
+    /// Record bytes that `side` has sent, and return the part to forward.
+    pub fn admit(self: *Pipe, side: Side, bytes: []const u8) []const u8 {
+        return bytes[0..self.from(side).frames.advance(bytes, self.is_ending)];
+    }
+
+    /// End each direction that is between two frames, with a Close frame unless it has had one.
+    pub fn endAtBoundaries(self: *Pipe, memory: *MemoryAccount) void {
+        const close_frames = [_][]const u8{
+            websocket_frames.close_to_origin,
+            websocket_frames.close_to_client,
+        };
+        for (&self.flows, close_frames) |*flow, frame| {
+            if (flow.is_ended or !flow.frames.isAtBoundary()) continue;
+            flow.is_ended = true;
+            if (!flow.frames.has_seen_close and !flow.pending.append(memory, frame)) flow.drop();
+        }
     }
 };

@@ -53,6 +53,8 @@ pub const Shared = struct {
     waiting: RequestQuota,
     responding: RequestQuota,
     tunnels: FairSlots = .{},
+    /// Set when the drain period is over.
+    is_ending_tunnels: std.atomic.Value(bool) = .init(false),
     /// Aborts a request of any thread. Thread-safe.
     abort: *const fn (*Shared, request: u64) void,
     /// Wakes every thread, or with a handle, those that have readers of that fill. Thread-safe.
