@@ -73,7 +73,7 @@ def node(folder: Path, site: RecordingOrigin) -> Iterator[ServedNode]:
 
 def read_heap_bytes(node: ServedNode) -> int:
     """Return the node's anonymous resident memory, which excludes the slab's file mapping."""
-    text = Path(f"/proc/{node.process.pid}/status").read_text()
+    text = Path(f"/proc/{node.process.worker_pid}/status").read_text()
     return int(text.split("RssAnon:")[1].split()[0]) * 1024
 
 
@@ -84,7 +84,9 @@ def fetch_site_twice(node: ServedNode) -> None:
 
 def test_major_faults_of_serving_threads(measure: Measure, node: ServedNode) -> None:
     def count_faults() -> int:
-        return sum(kernel.count_major_faults(node.process.pid, name) for name in ("nc-edge", None))
+        return sum(
+            kernel.count_major_faults(node.process.worker_pid, name) for name in ("nc-edge", None)
+        )
 
     # The limit allows for program pages. Reading bodies through the mapping would cause hundreds.
     measure(lambda: fetch_site_twice(node), count_faults, 8)

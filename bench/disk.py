@@ -32,6 +32,7 @@ from bench.hits.load import count_errors, count_nginx, fetch, run_wrk
 from bench.hits.run import TargetResult, choose_servers, print_progress
 from bench.hits.servers import CEILING, OURS, SERVERS, Nginx, Server
 from bench.results import PAGES
+from neuro.util.linux_process import find_worker_pid
 from tests.engine.disk.cgroup import cgroup_skip_reason, limit_memory
 from tests.engine.disk.kernel import count_major_faults
 
@@ -162,7 +163,9 @@ def measure(server: Server, origin_port: int, workload: Workload, seconds: float
     """Fill a running server's cache, then measure it under load."""
 
     def count_faults() -> int:
-        return count_major_faults(server.pid, "nc-edge") if server.name == OURS else 0
+        return (
+            count_major_faults(find_worker_pid(server.pid), "nc-edge") if server.name == OURS else 0
+        )
 
     fill(server.port, workload)
     subprocess.run(["sync", "--file-system", server.folder], check=True)

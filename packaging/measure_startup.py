@@ -20,6 +20,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
 from neuro.testbed.port_reservation import reserve_ports
+from neuro.util.linux_process import list_children
 
 RUN_COUNT = 9
 START_COUNT = 3
@@ -56,8 +57,11 @@ def time_ready(program: str, args: list[str], environment: dict[str, str]) -> st
                 if '"ready"' in line:
                     break
             clock.append(time.perf_counter() - started)
-            stat = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
-            processor.append(sum(map(int, stat[11:13])) / os.sysconf("SC_CLK_TCK"))
+            ticks = 0
+            for pid in (node.pid, *list_children(node.pid)):
+                stat = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+                ticks += sum(map(int, stat[11:13]))
+            processor.append(ticks / os.sysconf("SC_CLK_TCK"))
             node.terminate()
             node.stderr.read()
     shown = [f"{statistics.median(times) * 1_000:.0f} ms" for times in (clock, processor)]

@@ -23,6 +23,7 @@ from bench.hits.servers import START_TIMEOUT_S, Origin
 from bench.misses import miss_types
 from bench.misses.servers import BODY_BYTES, NeuroCache, Node, start
 from neuro.util.fd_limits import ORIGIN_DIVISOR
+from neuro.util.linux_process import find_worker_pid
 
 if TYPE_CHECKING:
     import argparse
@@ -115,7 +116,7 @@ def start_cluster(options: argparse.Namespace, origin: Server, stack: contextlib
                 leaders = [node for node in nodes if node.number == metrics[0]["store_leader"]]
     for node in nodes:
         if node is not leaders[0]:
-            words = ["taskset", "-apc", str(origin.core), str(node.pid)]
+            words = ["taskset", "-apc", str(origin.core), str(find_worker_pid(node.pid))]
             subprocess.run(words, capture_output=True, check=False)
     return leaders[0]
 

@@ -113,7 +113,7 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
                 fetch_until_hit(nodes[name].edge, path, headers=headers)
         for number in range(rounds):
             for name in random.Random(number).sample(list(nodes), len(nodes)):
-                port, pid = nodes[name].edge, nodes[name].process.pid
+                port, pid = nodes[name].edge, nodes[name].process.worker_pid
                 run_wrk(port, "/", CONNECTIONS, seconds / 4, None, replay=requests)  # Warm-up.
                 before = read_threads(pid)
                 load = run_wrk(port, "/", CONNECTIONS, seconds, None, replay=requests)

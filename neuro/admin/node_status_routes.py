@@ -16,9 +16,11 @@ from neuro.telemetry.schemas.status import Status
 router = Router()
 
 
-@router.route("GET", "/healthz", Access.PUBLIC)
-async def check_health() -> PlainTextResponse:
-    """Liveness check: the process is running and its event loop is responsive."""
+@router.route("GET", "/healthz", Access.PUBLIC, errors={503: "An engine thread is stalled"})
+async def check_health(services: Services) -> PlainTextResponse:
+    """Liveness check: the control plane and every engine thread are responsive."""
+    if services.readiness.is_engine_stalled:
+        raise ApiError(503, "an engine thread is not responding", "engine_stalled")
     return PlainTextResponse("ok\n")
 
 
@@ -89,9 +91,10 @@ async def reload(
     errors={409: "The restart failed, and the running process continues"},
 )
 async def restart(services: Services, by: Actor) -> Json[Restart]:
-    """Replace the node's process without refusing connections, like `neurocache ctl restart`.
+    """Replace the node's worker without refusing connections, like `neurocache ctl restart`.
 
-    Responds when the new process has loaded its configuration.
+    Responds when the new worker has loaded its configuration. If it fails later, the status has
+    the reason in `supervisor.restart_error`.
     """
     try:
         return Json({"pid": await services.restart(by)})

@@ -50,21 +50,21 @@ def unescaped(stream: TextIO) -> TextIO:
     return cast("TextIO", getattr(stream, "unescaped", stream))
 
 
-def _sanitize(text: object) -> str:
+def sanitize(text: object) -> str:
     """Hide secrets and escape control characters: errors repeat arguments and end up in logs."""
     return _SECRET.sub("***", str(text)).translate(_ESCAPED_CONTROLS)
 
 
 def print_error(message: str, hint: str = "") -> None:
     """Print `error: MESSAGE` on stderr, followed by `  try: HINT` if there is a hint."""
-    print(f"error: {_sanitize(message)}", file=sys.stderr)
+    print(f"error: {sanitize(message)}", file=sys.stderr)
     if hint:
-        print(f"  try: {_sanitize(hint)}", file=sys.stderr)
+        print(f"  try: {sanitize(hint)}", file=sys.stderr)
 
 
 def print_detail(text: str) -> None:
     """Print one detail line on stderr, below an error message."""
-    print(f"  {_sanitize(text)}", file=sys.stderr)
+    print(f"  {sanitize(text)}", file=sys.stderr)
 
 
 def print_warnings(warnings: Iterable[str]) -> None:

@@ -19,17 +19,18 @@ import typer
 from typer.core import TyperOption
 
 from neuro.cli import exit_codes
-from neuro.cli.error_output import escaping_output, print_detail, print_error
+from neuro.cli.error_output import escaping_output, print_detail, print_error, sanitize
 from neuro.cli.typer_extensions import App, Command, fail
 from neuro.config import OPTIONS, LoadedConfig, Option, load_config
-from neuro.config.load import EffectiveValue, find_key_error
+from neuro.config.load import EffectiveValue, find_key_error, load_node_values
 from neuro.config.option_declaration import COMMON
 from neuro.config.overrides import SET_FLAG, SITE_FLAG, render_sites
 from neuro.config.value_types import BOOLEAN, ORIGIN_URL
 from neuro.errors import ConfigError, NativeMissing, NeuroCacheError, StartError, UnitError
 
 if TYPE_CHECKING:
-    from neuro.server.handover import Launch
+    from neuro.server.supervisor.channel import Channel
+    from neuro.server.supervisor.supervisor import Launch
 
 _SETTINGS: Final = "neurocache.settings"
 """Key in `ctx.meta`: the settings on the command line, as the `flags` of `load_config`."""
@@ -211,24 +212,26 @@ def serve(
     (`--cache-size` is `NEUROCACHE_CACHE_SIZE`) or in `neurocache.toml`. Flags override the
     environment, which overrides the file.
     """
-    load = functools.partial(
-        load_config,
-        ctx.meta.get(_SETTINGS, {}),
-        dict(os.environ),
-        config_file=None if config_file is None else Path(config_file),
-        directory=Path.cwd(),
-    )
+    flags, file = ctx.meta.get(_SETTINGS, {}), None if config_file is None else Path(config_file)
     try:
-        loaded = load()
+        if not check_only:
+            raise typer.Exit(_run(flags, file))
+        loaded = load_config(flags, os.environ, config_file=file)
+        print(render_effective(loaded, is_terminal=sys.stdout.isatty()))
     except ConfigError as error:
         print_error(error.message)
-        for detail in error.faults:
-            print_detail(str(detail))
+        for detail in _list_details(error):
+            print_detail(detail)
         raise typer.Exit(exit_codes.USAGE) from error
-    if check_only:
-        print(render_effective(loaded, is_terminal=sys.stdout.isatty()))
-    else:
-        raise typer.Exit(_run(loaded, load))
+    except NeuroCacheError as error:
+        hint = "make build" if isinstance(error, NativeMissing) else getattr(error, "hint", "")
+        print_error(error.message, hint)
+        raise typer.Exit(exit_codes.FAILED) from error
+
+
+def _list_details(error: NeuroCacheError) -> list[str]:
+    faults = error.faults if isinstance(error, ConfigError) else ()
+    return [fault for fault in map(str, faults) if fault not in error.message]
 
 
 def read_flags(args: Sequence[str]) -> tuple[dict[str, str], Path | None, bool]:
@@ -259,7 +262,7 @@ def _loading() -> Iterator[None]:
 
 def _make_launch() -> "Launch":
     """Return how to start this node again, with the same arguments and settings."""
-    from neuro.server.handover import Launch  # noqa: PLC0415 (loads the server)
+    from neuro.server.supervisor.supervisor import Launch  # noqa: PLC0415
     from neuro.testbed import detached_processes  # noqa: PLC0415
 
     if getattr(sys, "frozen", False):
@@ -267,28 +270,57 @@ def _make_launch() -> "Launch":
     else:
         command = [sys.executable, *sys.orig_argv[1:]]
     settings = {name: text for name, text in os.environ.items() if name.startswith("NEUROCACHE_")}
-    environment = detached_processes.program_environment() | settings
-    environment.pop("WATCHDOG_PID", None)  # It names this process.
-    return Launch(command, environment)
+    return Launch(command, detached_processes.program_environment() | settings)
 
 
-def _run(loaded: LoadedConfig, load: Callable[[], LoadedConfig]) -> int:
+def _run(flags: dict[str, str], config_file: Path | None) -> int:
+    """Become the supervisor, or a template if a supervisor has started this process."""
+    from neuro.server.supervisor import channel as protocol  # noqa: PLC0415
+    from neuro.server.supervisor import supervisor  # noqa: PLC0415
+
+    fd, _, user = os.environ.pop(protocol.CHANNEL_VARIABLE, "").partition(":")
+    load = functools.partial(
+        load_config, flags, dict(os.environ), config_file=config_file, directory=Path.cwd()
+    )
+    values, file = load_node_values(flags, os.environ, config_file)
+    if fd:
+        channel = protocol.Channel(int(fd))
+    else:
+        channel, user = supervisor.fork_template(values, _make_launch), values["node.user"] or ""
     try:
-        with _loading():
-            from neuro.admin.server import AdminServer  # noqa: PLC0415 (loads FastAPI)
-            from neuro.server.lifecycle import run_node  # noqa: PLC0415 (loads the server)
+        if user:
+            from neuro.server.supervisor.privileges import switch_user  # noqa: PLC0415
 
-        return run_node(loaded, load, _make_launch(), AdminServer())
-    except ConfigError as error:
-        print_error(error.message)
-        return exit_codes.USAGE
-    except StartError as error:
-        print_error(error.message, error.hint)
-    except NativeMissing as error:
-        print_error(error.message, "make build")
-    except NeuroCacheError as error:
-        print_error(error.message)
-    return exit_codes.FAILED
+            # Without the setting, the file is invalid or has changed, so create no directory.
+            switch_user(
+                user, values["node.data_dir"] if values["node.user"] == user else None, file
+            )
+            channel.exit_with_supervisor()
+        loaded = load()
+        if (loaded.config.node.user or "") != user:
+            raise StartError("node.user: cannot be changed by a restart; stop and start the node")
+        return _run_template(loaded, load, channel)
+    except Exception as error:
+        reason = repr(error)
+        if isinstance(error, NeuroCacheError):
+            reason = "; ".join([error.message, *_list_details(error)])
+        channel.send(protocol.Kind.FAILED, reason=sanitize(reason)[: protocol.REASON_CHARS_MAX])
+        raise
+
+
+def _run_template(
+    loaded: LoadedConfig, load: Callable[[], LoadedConfig], channel: "Channel"
+) -> int:
+    with _loading():
+        from neuro.admin.server import AdminServer  # noqa: PLC0415 (loads FastAPI)
+        from neuro.server.lifecycle import run_node  # noqa: PLC0415 (loads the server)
+        from neuro.server.startup_resources import import_lazy_modules  # noqa: PLC0415
+        from neuro.server.supervisor.template import fork_workers  # noqa: PLC0415
+
+        import_lazy_modules(loaded.config)
+        admin = AdminServer()
+    fork_workers(channel)
+    return run_node(loaded, load, channel, admin)
 
 
 def render_effective(

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.key_lines import find_key_lines, find_nearest_line
 from neuro.config.overrides import (
     KNOWN_VARIABLES,
@@ -59,8 +60,6 @@ _CTL_VARIABLES = (
     "NEUROCACHE_TLS_CERT",
     "NEUROCACHE_TLS_KEY",
 )
-# A node sets this for the process that replaces it.
-_HANDOVER_VARIABLE = "NEUROCACHE_HANDOVER"
 # These are read by the build, the test suite and the processes of `neurocache test`. `make serve`
 # inherits the variables that were set for `make build`.
 _DEVELOPMENT_VARIABLES = (
@@ -149,6 +148,7 @@ class _LoadState:
     sites_source: str = ""
     sites_text: SitesText | None = None
     has_read_file: bool = False
+    skips_sites: bool = False
 
     def set(self, option: Option, value: Any, source: str) -> None:
         self.values[option.path] = value
@@ -185,6 +185,21 @@ def load_config(
         _read_file(state, file, base)
     _read_arguments(state, flags, environ, base)
     return _finish(state, file, _find_shared(state))
+
+
+def load_node_values(
+    flags: Mapping[str, str], environ: Mapping[str, str], config_file: Path | None
+) -> tuple[dict[str, Any], Path | None]:
+    """Return the node's own option values by path, and its file. Invalid values get their default.
+
+    Unlike `load_config`, this reads no other file, so root can use it before it switches users.
+    """
+    state, base = _LoadState(skips_sites=True), Path.cwd()
+    if (file := _find_file(state, environ, config_file, base)) is not None:
+        _read_file(state, file, base)
+    _read_arguments(state, flags, environ, base)
+    _fill_defaults(state)
+    return state.values, file
 
 
 def _find_shared(local: _LoadState) -> SharedText | None:
@@ -304,11 +319,11 @@ def _find_file(
         named = Path(environ[CONFIG_VARIABLE])
     if named is not None:
         path = base / named.expanduser()
-        if path.is_file():
+        if config_files.is_config_file(path):
             return path
         state.errors.append(f"{source}: file not found: `{named}`")
         return None
-    return next((path for path in default_files(environ, base) if path.is_file()), None)
+    return next(filter(config_files.is_config_file, default_files(environ, base)), None)
 
 
 def _read_file(state: _LoadState, file: Path, base: Path) -> None:
@@ -340,6 +355,8 @@ def _read_document(state: _LoadState, name: str, text: str, locate: PathResolver
         return f"{name}:{number}" if number else name
 
     for section, table in document.items():
+        if section == SITES_KEY and state.skips_sites:
+            continue
         if section == SITES_KEY:
             state.sites, errors = read_sites(table, where, locate)
             before, found, _ = f"\n{text}".partition(f"\n[[{SITES_KEY}")
@@ -427,7 +444,7 @@ def _check_variable_names(state: _LoadState, environ: Mapping[str, str]) -> None
     for name in sorted(environ.keys() - KNOWN_VARIABLES):
         if not name.startswith(_ENVIRONMENT_PREFIX) or name == CONFIG_VARIABLE:
             continue
-        is_ours = name in (*_CTL_VARIABLES, *_DEVELOPMENT_VARIABLES, _HANDOVER_VARIABLE)
+        is_ours = name in (*_CTL_VARIABLES, *_DEVELOPMENT_VARIABLES)
         if is_ours or _FOREIGN_VARIABLE.fullmatch(name):
             continue
         current = [option.environment_name for option in OPTIONS]

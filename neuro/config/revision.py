@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import ACME, AUTO, OFF
 from neuro.config.sites.site_loader import FILE_KEY_PATTERN, split_sites
 from neuro.errors import ConfigError
@@ -218,8 +219,7 @@ def read_text(file: Path) -> str:
         ConfigError: The file is unreadable, too large or not valid UTF-8.
     """
     try:
-        with file.open("rb") as stream:
-            data = stream.read(TEXT_BYTES_MAX + 1)
+        data = config_files.read(file, TEXT_BYTES_MAX + 1)
         if len(data) > TEXT_BYTES_MAX:
             raise make_config_error(f"the file exceeds the limit of {TEXT_BYTES_MAX >> 20} MiB")
         return data.decode("utf-8")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from neuro.config.file_snapshot import config_files
 from neuro.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -46,8 +47,7 @@ def read_secret(file: Path, *, bytes_min: int = SECRET_BYTES_MIN) -> Secret:
             without spaces.
     """
     try:
-        with file.open("rb") as stream:
-            data = stream.read(SECRET_BYTES_MAX + 1)
+        data = config_files.read(file, SECRET_BYTES_MAX + 1)
     except OSError as error:
         raise _make_error(file, f"cannot be read: {error.strerror}") from error
     text = data.strip()

@@ -9,6 +9,7 @@ import ipaddress
 import stat
 from typing import TYPE_CHECKING, Any
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import AUTO, OFF
 
 if TYPE_CHECKING:
@@ -212,7 +213,7 @@ def _find_file_errors(values: Values, *, format_error: Any) -> Iterator[str]:
         if file is None:
             continue
         try:
-            mode = file.stat().st_mode
+            mode = config_files.read_mode(file)
         except OSError as error:
             yield format_error(path, f"`{file}` cannot be read: {error.strerror}")
             continue

@@ -16,6 +16,8 @@ import struct
 from pathlib import Path
 from typing import Final
 
+from neuro.util.linux_process import Prctl, prctl
+
 MEMORY_BYTES_MAX: Final = 768 << 20
 _NICENESS: Final = 10
 
@@ -55,7 +57,7 @@ _CLONE3, _CLONE_THREAD = 435, 0x10000
 _LOAD, _IF_EQUAL, _IF_SET, _RETURN = 0x20, 0x15, 0x45, 0x06  # Classic BPF operations.
 _NUMBER, _ARCHITECTURE, _FIRST_ARGUMENT = 0, 4, 16  # Offsets in `struct seccomp_data`.
 _ALLOW, _FAIL, _KILL = 0x7FFF0000, 0x50000, 0x80000000
-_PR_SET_PDEATHSIG, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _SECCOMP_MODE_FILTER = 1, 22, 38, 2
+_SECCOMP_MODE_FILTER = 2
 
 
 def enter_sandbox() -> None:
@@ -76,9 +78,9 @@ def enter_sandbox() -> None:
     os.nice(_NICENESS)
     code = ctypes.create_string_buffer(b"".join(instructions))
     program = struct.pack("HP", len(instructions), ctypes.addressof(code))
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    _prctl(_PR_SET_NO_NEW_PRIVS, 1)
-    _prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, program)
+    prctl(Prctl.SET_PDEATHSIG, signal.SIGKILL)
+    prctl(Prctl.SET_NO_NEW_PRIVS, 1)
+    prctl(Prctl.SET_SECCOMP, _SECCOMP_MODE_FILTER, program)
 
 
 def _build_filter(machine: str) -> list[bytes]:
@@ -97,8 +99,3 @@ def _build_filter(machine: str) -> list[bytes]:
     steps += [(_IF_SET, 0, 1, _CLONE_THREAD), (_RETURN, 0, 0, _ALLOW)]
     steps += [(_RETURN, 0, 0, _FAIL | errno.EPERM)]
     return [struct.pack("HBBI", *step) for step in steps]
-
-
-def _prctl(option: int, value: int, pointer: bytes | None = None) -> None:
-    if ctypes.CDLL(None, use_errno=True).prctl(option, ctypes.c_ulong(value), pointer, None, None):
-        raise OSError(f"prctl option {option} failed: {os.strerror(ctypes.get_errno())}")

@@ -7,7 +7,6 @@ configuration files, and the caller owns the object store.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -51,9 +50,10 @@ from neuro.sites.site_origins import SiteOrigins
 from neuro.sites.site_policy_builder import make_policy
 from neuro.sites.site_table import SiteTable
 from neuro.telemetry.site_rollups import SiteCounts
+from neuro.util.tasks import wait_until
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
     from pathlib import Path
 
     from neuro.engine.access_log_feed import AccessSubscription
@@ -77,7 +77,8 @@ if TYPE_CHECKING:
     from neuro.util.units import Address
 
 _SETTLE_POLL_S: Final = 0.001
-_DRAIN_POLL_S: Final = 0.02
+_CLOSE_FRAME_S: Final = 2.0
+"""Time after the drain period for WebSockets to finish a frame and receive the Close frame."""
 # Larger than the capacity of the access log ring.
 _LOG_RECORDS_MAX: Final = 262_144
 _LOG_TEXT_POLLS_MAX: Final = 32
@@ -228,12 +229,18 @@ class EdgeService:
             excluded,
         )
 
-    async def start(self) -> None:
-        """Install the sites and start serving requests."""
-        error_headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"failure"))
-        self._install(self._settings, self._make_table(self._settings))
+    async def start(self, wait_for_cache: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Install the sites and start serving requests.
+
+        Args:
+            wait_for_cache: Awaited while purges are applied, but no connection is accepted yet.
+        """
         if self.purger is not None:
             self.purger.start()  # Must run before the first hit is served.
+        if wait_for_cache is not None:
+            await wait_for_cache()
+        error_headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"failure"))
+        self._install(self._settings, self._make_table(self._settings))
         if self.peers is not None:
             self.peers.start()
         self._bridge = Dispatcher(
@@ -295,24 +302,23 @@ class EdgeService:
         self._engine.drain()
         if self.peers is not None:
             self.peers.drain()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(deadline_s):
-                while self._engine.stats()["connections_open"]:
-                    await asyncio.sleep(_DRAIN_POLL_S)
-        return not self._engine.stats()["connections_open"]
+        return await wait_until(lambda: not self._engine.stats()["connections_open"], deadline_s)
+
+    async def finish(self, deadline_s: float) -> bool:
+        """Drain, then close the remaining WebSockets. Return whether all connections have ended."""
+        if await self.drain(deadline_s):
+            return True
+        has_tunnels = self._engine.stats()["tunnels_open"] > 0
+        self._engine.end_tunnels()
+        return has_tunnels and await self.drain(_CLOSE_FRAME_S)
+
+    def probe_threads(self, count: int) -> int:
+        """Probe the engine's threads. Return the ID of one that missed `count` probes, or 0."""
+        return self._engine.probe_threads(count)
 
     def list_listeners(self) -> list[int]:
         """Return the descriptors of the listening sockets, which the engine still owns."""
         return self._engine.list_listeners()
-
-    @contextlib.contextmanager
-    def paused(self) -> Iterator[None]:
-        """Stop the engine's threads within the context. Connections stay open."""
-        self._engine.pause()
-        try:
-            yield
-        finally:
-            self._engine.resume()
 
     async def release(self, copy_bytes_max: int) -> dict[str, int]:
         """Release the cache file, the other files and the ports, but keep serving open requests.
@@ -325,20 +331,25 @@ class EdgeService:
             await self.purger.stop()
         await self.agent.stop()
         await self.overload.stop_saving()
-        with self.paused():
+        self._engine.pause()
+        try:
             self._engine.close_http3()
             return self._store.detach(copy_bytes_max)
+        finally:
+            self._engine.resume()
 
     async def stop(self) -> None:
         """Stop immediately, aborting requests and fills and releasing all pins. Idempotent."""
+        self.access.stop()
         if self._bridge is None:
+            if self.purger is not None:
+                await self.purger.stop()
             self._buffer_monitor.stop()
             self._engine.stop()
             await self.overload.stop()
             if self.peers is not None:
                 await self.peers.stop()
             return
-        self.access.stop()
         if self.prediction is not None:
             await self.prediction.stop()
         await self._bridge.stop()

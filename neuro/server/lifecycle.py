@@ -1,9 +1,8 @@
-"""Process lifecycle of a node: event loop, signals, startup banner and systemd notification.
+"""Lifecycle of a worker process: event loop, signals, heartbeat and startup banner.
 
-The first SIGINT or SIGTERM starts a graceful shutdown, and the second exits immediately with status
-128 + signal. SIGHUP reloads the configuration file; without a file it means that the terminal
-closed, and stops the node. SIGUSR1 reopens the access log. SIGUSR2 hands the node over to a new
-process (`neuro.server.handover`).
+SIGINT and SIGTERM start a graceful shutdown. SIGHUP reloads the configuration file; without a file
+it means that the terminal closed, and stops the node. SIGUSR1 reopens the access log. A signal may
+arrive twice: from the terminal or systemd, and from `neuro.server.supervisor`.
 """
 
 from __future__ import annotations
@@ -14,33 +13,34 @@ import gc
 import logging
 import os
 import signal
-import socket
 import sys
-import time
 from typing import TYPE_CHECKING, Any
 
 import uvloop
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import AUTO
-from neuro.errors import NeuroCacheError, RestartFailed
-from neuro.server.handover import Inheritance, Launch, Successor
+from neuro.errors import NeuroCacheError
 from neuro.server.node import Node
+from neuro.server.reload import merge_reloadable
+from neuro.server.supervisor.channel import HEARTBEAT_S, SIGNALS, STOP_SIGNALS, Cause, Channel, Kind
+from neuro.server.supervisor.worker_link import WorkerLink
 from neuro.telemetry.logging_setup import LogPipe, start_logs
 from neuro.telemetry.span_export import SpanExporter
 from neuro.telemetry.spans import tracing
 from neuro.tls.internal_ca import get_local_ca_path
+from neuro.util.tasks import keep_running
 from neuro.util.units import format_duration_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, MutableMapping
+    from collections.abc import Callable, Iterator
 
     from neuro.config import Config, LoadedConfig
     from neuro.server.node import AdminPort
     from neuro.server.reload import ReloadReport
 
-_US_PER_S = 1_000_000
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
-_EXIT_SIGNAL_BASE = 128
+STALLED_PROBES = 10
+"""Heartbeats, 5 s in total, that an engine thread may miss before the node reports it."""
 _SITES_NAMED_MAX = 20
 GC_THRESHOLDS = (50_000, 20, 20)
 """Arguments of `gc.set_threshold`. With Python's defaults (700, 10, 10), repeatedly scanning
@@ -51,18 +51,24 @@ _log = logging.getLogger("neuro.server")
 
 
 def run_node(
-    loaded: LoadedConfig, load: Callable[[], LoadedConfig], launch: Launch, admin: AdminPort
+    loaded: LoadedConfig, load: Callable[[], LoadedConfig], channel: Channel, admin: AdminPort
 ) -> int:
     """Run a node until a signal stops it, and return the process exit code.
 
     Args:
         load: Reads the configuration again, for a reload.
-        launch: Starts the process that replaces this one, for a restart.
+        channel: The connection to the supervisor.
         admin: The admin server. It is built first, so that clients do not wait for it at a restart.
 
     Raises:
         NeuroCacheError: The node failed to start.
     """
+    link = WorkerLink(channel)
+    if (snapshot := link.take_config_snapshot()) is not None:
+        config_files.begin_replay(snapshot)
+    if link.cause == Cause.RECOVERY:
+        # Repeat the reloads and cluster revisions since the template has loaded its configuration.
+        loaded = merge_reloadable(loaded, load())
     config = loaded.config
     pipe = start_logs(
         config.log.level, config.log.format, node_id=config.node.id, stream=sys.stderr
@@ -72,46 +78,40 @@ def run_node(
             _tracing(config),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
-            return runner.run(_serve(loaded, load, launch, admin, pipe))
+            return runner.run(_serve(loaded, load, link, admin, pipe))
     finally:
         pipe.stop()
 
 
 class _Signals:
-    """Signal handlers. The first stop signal resolves `first`; the second exits the process."""
+    """Signal handlers. The first stop signal resolves `first`."""
 
-    def __init__(self, notifier: SystemdNotifier) -> None:
-        self._notifier = notifier
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
         self.first: asyncio.Future[signal.Signals] = asyncio.get_running_loop().create_future()
         self._reloads: set[asyncio.Task[ReloadReport]] = set()
 
-    def install(self) -> None:
+    def install(self, node: Node) -> None:
+        """Handle signals from now on, including those that have arrived during the start."""
         loop = asyncio.get_running_loop()
-        for number in (*_STOP_SIGNALS, signal.SIGHUP):
+        for number in (*STOP_SIGNALS, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_signal, number)
-        self.ignore(signal.SIGUSR2)
+        if node.reloader.has_file:
+            loop.add_signal_handler(signal.SIGHUP, self._reload, node)
+        assert node.access_log is not None
+        loop.add_signal_handler(signal.SIGUSR1, node.access_log.reopen)
+        self.ignore(signal.SIGUSR2)  # It is meant for the supervisor.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
 
     def ignore(self, number: signal.Signals) -> None:
-        """Log a signal instead of acting on it, while the process is starting or being replaced."""
+        """Log a signal instead of acting on it."""
         asyncio.get_running_loop().add_signal_handler(
             number, lambda: _log.warning("signal ignored", extra={"signal": number.name})
         )
 
-    def reload_with(self, node: Node) -> None:
-        """Make SIGHUP reload the configuration, if the node has a configuration file."""
-        if node.reloader.has_file:
-            loop = asyncio.get_running_loop()
-            loop.add_signal_handler(signal.SIGHUP, self._reload, node)
-
-    def reopen_with(self, node: Node) -> None:
-        """Make SIGUSR1 reopen the access log."""
-        loop = asyncio.get_running_loop()
-        if node.access_log is not None:
-            loop.add_signal_handler(signal.SIGUSR1, node.access_log.reopen)
-
     def _reload(self, node: Node) -> None:
         if not self.first.done():
-            self._notifier.notify_reloading()
+            self._channel.send(Kind.RELOADING)
             task = asyncio.get_running_loop().create_task(node.reloader.run(by="SIGHUP"))
             self._reloads.add(task)
             task.add_done_callback(self._end_reload)
@@ -119,85 +119,34 @@ class _Signals:
     def _end_reload(self, task: asyncio.Task[ReloadReport]) -> None:
         self._reloads.discard(task)
         has_failed = task.cancelled() or task.exception() is not None or bool(task.result().errors)
-        failure_status = "reload failed, serving with the previous configuration"
-        self._notifier.notify_ready(failure_status if has_failed else "serving")
+        self._channel.send(Kind.RELOADED, is_applied=not has_failed)
 
     def _on_signal(self, number: signal.Signals) -> None:
         if not self.first.done():
             self.first.set_result(number)
-            return
-        # The log thread may be stuck and the loop busy, so write to stderr directly and exit.
-        os.write(2, f"second signal ({number.name}): exiting immediately\n".encode("ascii"))
-        os._exit(_EXIT_SIGNAL_BASE + number)
 
 
-class _Restarter:
-    """Starts a new process on request, and hands the node over once that process has loaded."""
+async def _send_heartbeats(node: Node, channel: Channel) -> None:
+    """Probe the engine's threads, and report to the health checks and to the supervisor."""
+    assert node.services is not None
+    edge, readiness = node.services.edge, node.services.readiness
+    while True:
+        thread = edge.probe_threads(STALLED_PROBES)
+        if thread and not readiness.is_engine_stalled:
+            _log.error("engine thread stalled", extra={"thread_id": thread})
+        readiness.is_engine_stalled = bool(thread)
+        channel.send(Kind.HEARTBEAT, stalled_thread=thread)
+        await asyncio.sleep(HEARTBEAT_S)
 
-    def __init__(
-        self, node: Node, launch: Launch, signals: _Signals, notifier: SystemdNotifier
-    ) -> None:
-        self._node, self._signals, self._notifier = node, signals, notifier
-        self._launch = launch
-        self._attempt: asyncio.Task[Successor] | None = None
-        self.loaded: asyncio.Future[Successor] = asyncio.get_running_loop().create_future()
 
-    def install(self) -> None:
-        """Make SIGUSR2 and the admin API restart the node."""
-        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, self._begin, "SIGUSR2")
-        self._node.begin_restart = self._begin_and_wait
-
-    async def _begin_and_wait(self, by: str) -> int:
-        return (await asyncio.shield(self._begin(by))).pid
-
-    def _begin(self, by: str) -> asyncio.Task[Successor]:
-        """Start an attempt, or return the one that is in progress or has succeeded."""
-        if self._attempt is None:
-            self._attempt = asyncio.get_running_loop().create_task(self._load(by))
-            self._attempt.add_done_callback(self._end_attempt)
-        return self._attempt
-
-    async def _load(self, by: str) -> Successor:
-        if os.getpid() == 1:
-            raise RestartFailed("the node is process 1, so its exit would stop the container")
-        if self._signals.first.done():
-            raise RestartFailed("the node is shutting down")
-        successor = self._node.start_successor(self._launch)
-        _log.info("restarting", extra={"by": by, "new_pid": successor.pid})
-        await successor.wait_until_loaded()
-        if self._signals.first.done():
-            successor.close()
-            raise RestartFailed("the node is shutting down")
-        self.loaded.set_result(successor)
-        return successor
-
-    def _end_attempt(self, attempt: asyncio.Task[Successor]) -> None:
-        if not attempt.cancelled() and (error := attempt.exception()) is not None:
-            self._attempt = None
-            _log.error("restart failed, process continues", extra={"reason": str(error)})
-
-    async def hand_over(self, timeout_ms: int) -> int:
-        """Pass the node to the loaded process, drain, and return the exit code of this one."""
-        successor, signals = self.loaded.result(), self._signals
-        signals.ignore(signal.SIGHUP)
-        try:
-            await self._node.release()
-            # A stop signal is meant for the node, which the new process is about to become.
-            signals.first.add_done_callback(forward := lambda _: successor.terminate())
-            await successor.start_serving()
-            signals.first.remove_done_callback(forward)
-        except (NeuroCacheError, MemoryError) as error:
-            # Exit at once with a failure, so that the service manager starts the node again.
-            _log.error("restart failed, stopping", extra={"reason": str(error)})
-            successor.close()
-            await self._node.finish(0)
-            return 1
-        self._notifier.hand_over(successor.pid)
-        successor.close()
-        timeout = format_duration_ms(timeout_ms)
-        _log.info("handed over", extra={"new_pid": successor.pid, "timeout": timeout})
-        _log_stopped(self._node, is_complete=await self._node.finish(timeout_ms))
-        return 0
+async def _hand_over(node: Node, link: WorkerLink, timeout_ms: int) -> int:
+    """Release the node for the new worker, and drain. After a failure, the exit releases it."""
+    await node.release()
+    link.channel.send(Kind.RELEASED)
+    timeout = format_duration_ms(timeout_ms)
+    _log.info("handed over", extra={"new_pid": link.successor_pid, "timeout": timeout})
+    _log_stopped(node, is_complete=await node.finish(timeout_ms))
+    return 0
 
 
 @contextlib.contextmanager
@@ -218,24 +167,16 @@ def _tracing(config: Config) -> Iterator[None]:
 async def _serve(
     loaded: LoadedConfig,
     load: Callable[[], LoadedConfig],
-    launch: Launch,
+    link: WorkerLink,
     admin: AdminPort,
     pipe: LogPipe,
 ) -> int:
     config = loaded.config
-    notifier = SystemdNotifier(os.environ)
-    signals = _Signals(notifier)
-    signals.install()
-    inheritance = Inheritance.from_environment(os.environ, config)
-    node = Node(
-        loaded, load, admin, log_records_dropped=lambda: pipe.dropped, inheritance=inheritance
-    )
+    node = Node(loaded, load, admin, log_records_dropped=lambda: pipe.dropped, link=link)
     await node.start()
-    await inheritance.report_serving()
-    restarter = _Restarter(node, launch, signals, notifier)
-    restarter.install()
-    signals.reload_with(node)
-    signals.reopen_with(node)
+    signals = _Signals(link.channel)
+    signals.install(node)
+    heartbeat = keep_running(lambda: _send_heartbeats(node, link.channel), "heartbeat")
     # Objects created at startup live until exit, so exclude them from garbage collection.
     gc.collect()
     gc.freeze()
@@ -252,18 +193,32 @@ async def _serve(
             "threads": config.edge.threads,
             "cache_size_bytes": config.node.cache_size_bytes,
             "cache": node.capacity_monitor.sizes if node.capacity_monitor else None,
-            "pid": os.getpid(),
+            "pid": link.state["pid"],
+            "worker_pid": os.getpid(),
         },
     )
-    notifier.notify_ready("serving")
-    _print_banner(make_banner(node.reloader.loaded.config, node))
+    if link.cause == Cause.FIRST:
+        _print_banner(make_banner(node.reloader.loaded.config, node))
+    try:
+        return await _run_until_stopped(node, config, link, signals)
+    finally:
+        heartbeat.cancel()
+        # Closing the loop restores the default actions, and a signal may still be repeated.
+        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+
+
+async def _run_until_stopped(
+    node: Node, config: Config, link: WorkerLink, signals: _Signals
+) -> int:
+    replaced = asyncio.create_task(link.must_release.wait())
     # The edge outlives a failed Raft member. A witness has no edge, so it exits to be restarted.
     ended = node.control.ended if node.control and config.cluster.witness else signals.first
-    endings: set[asyncio.Future[Any]] = {signals.first, ended, restarter.loaded}
+    endings: set[asyncio.Future[Any]] = {signals.first, ended, replaced}
     await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
-    if restarter.loaded.done():
-        return await restarter.hand_over(config.node.shutdown_timeout_ms)
-    notifier.notify_stopping()
+    if replaced.done():
+        signals.ignore(signal.SIGHUP)
+        return await _hand_over(node, link, config.node.shutdown_timeout_ms)
+    link.report_stopping()
     timeout = format_duration_ms(config.node.shutdown_timeout_ms)
     is_healthy = signals.first.done()
     if is_healthy:
@@ -343,63 +298,3 @@ def make_banner(config: Config, node: Node) -> str:
         "stop with Ctrl-C",
     ]
     return "\n".join(lines)
-
-
-# -- systemd notifications: ready, reloading, stopping, and watchdog pings from the event loop.
-#
-# Source: sd_notify(3), sd_watchdog_enabled(3).
-
-
-class SystemdNotifier:
-    """Client of systemd's notification protocol. Does nothing without `NOTIFY_SOCKET`."""
-
-    def __init__(self, environment: MutableMapping[str, str]) -> None:
-        """Read systemd's variables and remove them, so that child processes do not inherit them."""
-        self._path = environment.pop("NOTIFY_SOCKET", "")
-        interval_us = environment.pop("WATCHDOG_USEC", "0")
-        pid = environment.pop("WATCHDOG_PID", str(os.getpid()))
-        is_watched = interval_us.isdigit() and pid == str(os.getpid())
-        # Ping at half the interval, as the manual advises, so that one late ping is not fatal.
-        self._ping_interval_s = int(interval_us) / _US_PER_S / 2 if is_watched else 0.0
-        self._timer: asyncio.TimerHandle | None = None
-        self._is_reached = True  # Used to log only the first of consecutive failures.
-
-    def notify_ready(self, status: str) -> None:
-        """Notify systemd that the node is ready, and start the watchdog pings."""
-        self._notify("READY=1", f"STATUS={status}")
-        if self._ping_interval_s > 0 and self._timer is None:
-            self._ping_watchdog()
-
-    def notify_reloading(self) -> None:
-        """Notify systemd that a reload has begun. `notify_ready` reports its end."""
-        self._notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1_000}")
-
-    def notify_stopping(self) -> None:
-        """Notify systemd that shutdown has begun. Its stop timeout then covers a hung loop."""
-        self._notify("STOPPING=1")
-
-    def hand_over(self, pid: int) -> None:
-        """Make another process the service's main process, and send nothing from now on."""
-        self._notify(f"MAINPID={pid}")
-        self._path = ""
-
-    def _ping_watchdog(self) -> None:
-        self._notify("WATCHDOG=1")
-        self._timer = asyncio.get_running_loop().call_later(
-            self._ping_interval_s, self._ping_watchdog
-        )
-
-    def _notify(self, *lines: str) -> None:
-        if not self._path:
-            return
-        # A leading @ denotes the abstract socket namespace.
-        address = "\0" + self._path[1:] if self._path.startswith("@") else self._path
-        try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as end:
-                end.setblocking(False)
-                end.sendto("\n".join(lines).encode(), address)
-            self._is_reached = True
-        except OSError as error:
-            if self._is_reached:
-                _log.warning("systemd notification failed", extra={"reason": str(error)})
-            self._is_reached = False

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import neuro
 from neuro.cluster.service.membership_admin import MembershipAdmin
+from neuro.config.file_snapshot import config_files
 from neuro.dns.service import DnsService
 from neuro.engine.storage.data_format import check_data_format
 from neuro.errors import ConfigError, RestartFailed, StartError
@@ -27,7 +28,6 @@ from neuro.server.access_log_controller import AccessLogController
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_service import EdgeService
 from neuro.server.edge_settings import EdgeSettingsBuilder
-from neuro.server.handover import Inheritance, Successor
 from neuro.server.reload import Reloader
 from neuro.server.reports.capacity_monitor import CapacityMonitor
 from neuro.server.reports.member_monitor import MemberMonitor
@@ -47,21 +47,24 @@ from neuro.server.startup_resources import (
     probe_addresses,
     warn_about_limits,
 )
+from neuro.server.supervisor.channel import Cause, Kind
+from neuro.server.supervisor.inherited_sockets import InheritedSockets
 from neuro.telemetry.cluster_metrics import EtcdCollector, MemberCollector, PurgeCollector
 from neuro.telemetry.loop_lag import LoopLag
 from neuro.telemetry.metrics import NodeMetrics
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
+from neuro.telemetry.supervisor_metrics import SupervisorCollector
 from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
 from neuro.tls.certificate_store import create_ca_early
 from neuro.tls.metrics import CertificateCollector
 from neuro.tls.service import HttpsService
 from neuro.util.clock import SystemClock
 from neuro.util.listener import describe_bind_error
-from neuro.util.tasks import keep_running
+from neuro.util.tasks import keep_running, wait_until
 from neuro.util.units import Address
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Container
+    from collections.abc import Container
 
     from neuro.cluster.service.membership_admin import Control
     from neuro.config import Config
@@ -82,7 +85,9 @@ if TYPE_CHECKING:
     from neuro.rollout.revision_admin_commands import RevisionCommands
     from neuro.server.auth_token_loader import NodeTokens
     from neuro.server.cache_sharing_service import SharedCache
-    from neuro.server.handover import Launch
+    from neuro.server.supervisor.worker_link import WorkerLink
+    from neuro.telemetry.schemas.status import SupervisorState
+    from neuro.tls.certificate_store import PreparedCertificates
 
 _log = logging.getLogger("neuro.server")
 
@@ -90,6 +95,10 @@ HANDOVER_GRACE_S = 0.5
 """How long requests in flight keep the cache at a restart, while new connections wait."""
 HANDOVER_COPY_BYTES_MAX = 1 << 30
 """Most cached data to copy for downloads in flight at a restart, while new connections wait."""
+RESTORE_WAIT_S = 1.0
+"""How long a replacement worker lets connections wait for the recovery scan of the cache."""
+CATCH_UP_WAIT_S = 5.0
+"""How long it lets them wait for purge catch-up. Enough for an election, if there is a quorum."""
 
 
 class AdminPort(Protocol):
@@ -107,7 +116,10 @@ class AdminPort(Protocol):
 
 
 class Node:
-    """One NeuroCache node with all its components. Call `start` once, then `stop` once."""
+    """One NeuroCache node with all its components. Call `start` once, then `stop` once.
+
+    `link` is None for a node that is embedded in another program, without a supervisor.
+    """
 
     def __init__(
         self,
@@ -116,9 +128,12 @@ class Node:
         admin: AdminPort,
         *,
         log_records_dropped: Callable[[], int],
-        inheritance: Inheritance | None = None,
+        link: WorkerLink | None = None,
     ) -> None:
-        self._inheritance = inheritance or Inheritance()
+        self._link = link
+        self._cause = Cause.FIRST if link is None else link.cause
+        self._inherited = InheritedSockets({} if link is None else link.fds, loaded.config)
+        self._certificates: PreparedCertificates | None = None
         self._loaded = loaded
         config = self._config = loaded.config
         self._admin_names = get_admin_names(config)
@@ -136,7 +151,6 @@ class Node:
         self._store: ObjectStore | None = None
         self.access_log: AccessLogController | None = None
         self.services: NodeServices | None = None
-        self.begin_restart: Callable[[str], Awaitable[int]] | None = None
         self.capacity_monitor: CapacityMonitor | None = None
         self.control: Control | None = None
         self.shared: SharedCache | None = None
@@ -162,15 +176,24 @@ class Node:
             stack.callback(self._failures.stop)
             await self._start_components(stack)
             self._stack = stack.pop_all()
+        config_files.end_replay()
+        self.reloader.keep_files()
+        if self._link is not None and self._edge is not None:
+            self._link.report_serving(
+                edge=self._edge.list_listeners(), admin=self._admin.list_listeners()
+            )
 
     async def _start_components(self, stack: contextlib.AsyncExitStack) -> None:
         config = self._config
         check_data_format(config.node.data_dir)
-        probe_addresses(config, self._inheritance)
+        if self._cause != Cause.RESTART:
+            await self._directory.wait_until_unlocked()
+        probe_addresses(config, self._inherited)
         warn_about_limits(config)
-        if self._inheritance.is_handover:
-            prepare_takeover(config)
-            await self._inheritance.wait_for_release()
+        if self._cause == Cause.RESTART:
+            self._certificates = prepare_takeover(config)
+        if self._link is not None:
+            await self._link.wait_for_takeover()
         self._directory.open()
         stack.callback(self._directory.close)
         self._settings_factory = EdgeSettingsBuilder(self._directory.read_name())
@@ -199,12 +222,13 @@ class Node:
         self.policy = TuningService(config, edge, store, self._clock)
         self.edge_address = Address(config.edge.bind.host, edge.port)
         self.https = https = HttpsService(edge, config)
-        await https.install(config, await https.prepare(config))
+        await https.install(config, self._certificates or await https.prepare(config))
+        self._certificates = None
         stack.push_async_callback(https.close)
 
         stack.push_async_callback(self._admin.stop)
         try:
-            self.admin_address = self._admin.bind(config.admin.bind, self._inheritance.admin)
+            self.admin_address = self._admin.bind(config.admin.bind, self._inherited.admin)
         except OSError as error:
             raise describe_bind_error(error, config.admin.bind, "--admin") from error
         identity, lag, access_log = self._make_identity(), LoopLag(), AccessLogController(edge)
@@ -228,6 +252,7 @@ class Node:
             access_log=access_log,
             reloader=self.reloader,
             restart=self._restart,
+            describe_supervisor=self._describe_supervisor,
         )
         await self._admin.start(self.services, tokens.for_purges, lambda: self._admin_names)
 
@@ -235,16 +260,28 @@ class Node:
         stack.callback(lag.stop)
         await https.wait_for_cluster()
         edge.overload.start(edge.access, config.node.data_dir)
-        await edge.start()
+        self._start_access_log(edge, access_log)
+        await edge.start(partial(self._wait_for_cache, store))
         self.policy.start()
         stack.push_async_callback(self.policy.stop)
         monitors.sampler.start(edge)
         stack.push_async_callback(monitors.sampler.stop)
-        self._start_access_log(edge, access_log)
         if self.shared is not None:
             self.shared.start()
             stack.push_async_callback(self.shared.stop)
         readiness.is_edge_listening = True
+
+    async def _wait_for_cache(self, store: ObjectStore) -> None:
+        """Delay the connections that have waited for this worker until they can be hits."""
+        if self._cause != Cause.FIRST:
+            await wait_until(lambda: not store.restore_status().is_scanning, RESTORE_WAIT_S)
+            if (shared := self.shared) is not None:
+                await wait_until(
+                    lambda: not shared.purge_stats()["catchup_active"], CATCH_UP_WAIT_S
+                )
+
+    def _describe_supervisor(self) -> SupervisorState | None:
+        return None if self._link is None else self._link.state
 
     def _make_identity(self) -> Identity:
         return Identity(
@@ -257,9 +294,9 @@ class Node:
         )
 
     async def _restart(self, by: str) -> int:
-        if self.begin_restart is None:
-            raise RestartFailed("the node is still starting")
-        return await self.begin_restart(by)
+        if self._link is None:
+            raise RestartFailed("the node has no supervisor")
+        return await self._link.restart(by)
 
     async def _join_cluster(
         self,
@@ -353,7 +390,7 @@ class Node:
         self._store = store = open_store(self._config)
         stack.callback(close_store, store)
         self._directory.check_usable(self._config, store)
-        report = RestoreLogger(store, is_handover=self._inheritance.is_handover)
+        report = RestoreLogger(store, is_handover=self._cause == Cause.RESTART)
         report.start()
         stack.callback(report.stop)
         self.capacity_monitor = CapacityMonitor(self._config.node, store)
@@ -482,19 +519,6 @@ class Node:
         await asyncio.sleep(delay_ms / 1_000)
         return await self.finish(timeout_ms)
 
-    def start_successor(self, launch: Launch) -> Successor:
-        """Start a new process that inherits the listening sockets.
-
-        Raises:
-            RestartFailed: The program cannot be executed.
-        """
-        edge, admin = self._edge, self._admin
-        assert edge is not None
-        # Until the child executes, it shares all descriptors. A connection that the engine closed
-        # in that time would stay in its epoll set, and report events for another connection.
-        with edge.paused():
-            return Successor(launch, edge=edge.list_listeners(), admin=admin.list_listeners())
-
     async def release(self) -> None:
         """Stop accepting, and release everything that a new process needs. Follow with `finish`.
 
@@ -526,7 +550,9 @@ class Node:
 
     async def finish(self, timeout_ms: int) -> bool:
         """Drain requests for up to `timeout_ms` and stop. Return whether all of them finished."""
-        is_complete = self._edge is None or await self._edge.drain(timeout_ms / 1_000)
+        is_complete = self._edge is None or await self._edge.finish(timeout_ms / 1_000)
+        if self._link is not None:
+            self._link.channel.send(Kind.CLOSING)
         self.last_summary = self.last_summary or self._summarize()
         await self._stack.aclose()
         return is_complete
@@ -558,12 +584,12 @@ class Node:
                 clock=self._clock,
                 purge_log=purge_log,
                 data_dir=self._config.node.data_dir,
-                inherited=self._inheritance.edge,
+                inherited=self._inherited.edge,
             )
         except OSError as error:
             raise describe_bind_error(error, self._config.edge.bind, "--edge") from error
         finally:
-            self._inheritance.close_edge()
+            self._inherited.close_edge()
 
     def _make_metrics(
         self,
@@ -584,6 +610,7 @@ class Node:
             peer_stats=lambda: None if edge.peers is None else edge.peers.stats(),
             failure_count=lambda: self._failures.count,
         )
+        metrics.registry.register(SupervisorCollector(self._describe_supervisor))
         metrics.registry.register(EtcdCollector(self._find_etcd_stats))
         metrics.registry.register(OverloadCollector(edge.overload.describe))
         metrics.registry.register(PurgeCollector(lambda: self.shared))

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.revision import make_config_error
 from neuro.config.sites.site_loader import hide_credentials
 from neuro.errors import ConfigError
@@ -100,6 +101,11 @@ class Reloader:
         async with self._lock:
             await self._put(await asyncio.to_thread(self._loaded.with_shared, shared))
 
+    def keep_files(self) -> None:
+        """Record the files that were just applied as the ones to use after a crash."""
+        named = [file for file, _ in self._files.values()]
+        config_files.keep("settings", filter(None, (self._loaded.file, *named)))
+
     def describe(self) -> dict[str, str]:
         """Return the active option values by path, with origin credentials redacted."""
         found = self._loaded.describe()
@@ -151,6 +157,7 @@ class Reloader:
             await self._put(loaded)
         except (ConfigError, OSError) as error:
             return ReloadReport(False, changes, fixed, errors=(str(error),))
+        self.keep_files()
         return ReloadReport(True, changes, fixed)
 
     def _read(self) -> tuple[LoadedConfig, tuple[tuple[str, str, str], ...]]:
@@ -166,17 +173,22 @@ class Reloader:
         return new, (*changes, *find_replaced_files(self._files, digest_named_files(new)))
 
     async def _put(self, loaded: LoadedConfig) -> None:
-        merged = _merge(self._loaded.config, loaded.config)
+        merged = merge_reloadable(self._loaded, loaded)
         files = await asyncio.to_thread(digest_named_files, loaded)
-        await self._apply(merged)
-        # Keep the old value of options that need a restart, so later reloads still report them.
-        values = tuple(
-            new if _is_live(new.option.path) else old
-            for old, new in zip(self._loaded.values, loaded.values, strict=True)
-        )
-        self._loaded = replace(loaded, config=merged, values=values)
+        await self._apply(merged.config)
+        self._loaded = merged
         fixed = {path: file for path, file in self._files.items() if not _is_live(path)}
         self._files = {path: file for path, file in files.items() if _is_live(path)} | fixed
+
+
+def merge_reloadable(active: LoadedConfig, loaded: LoadedConfig) -> LoadedConfig:
+    """Return the configuration that is in effect after a reload of `loaded`."""
+    # Keep the old value of options that need a restart, so later reloads still report them.
+    values = tuple(
+        new if _is_live(new.option.path) else old
+        for old, new in zip(active.values, loaded.values, strict=True)
+    )
+    return replace(loaded, config=_merge(active.config, loaded.config), values=values)
 
 
 def _is_live(path: str) -> bool:

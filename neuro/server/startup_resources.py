@@ -17,22 +17,24 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from neuro import native
 from neuro.config.cache_sizing import ARENA_FILE_NAME, choose_memory_bytes, read_memory_limit_bytes
-from neuro.config.sections.https import AUTO, OFF, certificate_names
+from neuro.config.sections.https import ACME, AUTO, OFF, certificate_names
 from neuro.engine.storage import ObjectStore
 from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
 from neuro.errors import SlabError, StartError
 from neuro.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.edge_settings import EdgeSettingsBuilder
-from neuro.tls.certificate_store import check_certificate_files
+from neuro.tls.certificate_store import PreparedCertificates, preload_certificates
 from neuro.util.fd_limits import ORIGIN_DIVISOR, RESERVED_FDS, cap_clients, cap_tunnels, raise_limit
 from neuro.util.listener import bind_listener, describe_bind_error
+from neuro.util.tasks import wait_until
 from neuro.util.units import Address, format_size_bytes
 
 if TYPE_CHECKING:
     from neuro.config import Config
-    from neuro.server.handover import Inheritance
+    from neuro.server.supervisor.inherited_sockets import InheritedSockets
 
 SCRUB_BYTES_PER_S = 4 << 20
 """Rate of background checksum verification: 256 MiB per minute, for under 0.1% of a CPU."""
@@ -40,7 +42,12 @@ RESTORE_POLL_S = 0.05
 RESTORE_FIRST_US = 1_000_000
 RESTORE_AGAIN_US = 5_000_000
 """Interval of restore progress logs. The first is logged after `RESTORE_FIRST_US`."""
-_CLUSTER_MODULES = ("neuro.server.cache_sharing_service", "neuro.rollout.revision_admin_commands")
+UNLOCK_WAIT_S = 3.0
+"""How long the worker of a killed node may take to exit, and to free its lock and ports."""
+_CLUSTER_MODULES = (
+    *("neuro.server.cache_sharing_service", "neuro.rollout.revision_admin_commands"),
+    *("neuro.peers.listener", "neuro.peers.access_log_relay", "neuro.peers.warmup_scheduler"),
+)
 _log = logging.getLogger("neuro.server")
 
 
@@ -55,6 +62,18 @@ class DataDirectory:
         self.path = path
         self.is_read_only = False
         self._lock_fd = -1
+
+    async def wait_until_unlocked(self) -> None:
+        """Wait up to `UNLOCK_WAIT_S` while another process has the lock."""
+        await wait_until(lambda: not self._is_locked(), UNLOCK_WAIT_S)
+
+    def _is_locked(self) -> bool:
+        try:
+            with (self.path / LOCK_FILE_NAME).open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
 
     def open(self) -> None:
         """Create the directory if necessary, and lock it exclusively.
@@ -135,7 +154,7 @@ class DataDirectory:
 
 
 def warn_about_limits(config: Config) -> None:
-    """Raise the open file limit. Warn if it is too low, or if a public listener lacks TLS."""
+    """Raise the open file limit. Warn if it is too low, or if a public listener is unsafe."""
     edge = config.edge
     wanted = edge.connections_max + edge.tunnels_max + RESERVED_FDS
     limit = raise_limit(max(wanted, ORIGIN_DIVISOR * config.origin.connections_max))
@@ -150,6 +169,12 @@ def warn_about_limits(config: Config) -> None:
                 f"nofile={wanted} for a container",
             },
         )
+    binds = (edge.bind, *edge.extra_binds, config.admin.bind)
+    if os.geteuid() == 0 and not all(address.is_loopback for address in binds):
+        _log.warning(
+            "listening on a non-loopback address as root",
+            extra={"fix": "set `node.user` to an unprivileged user"},
+        )
     has_tls = config.https.certificates not in (AUTO, OFF)
     has_tls |= config.cluster.shared_config and not config.sites  # TLS arrives with the sites.
     for path, address in (("edge.bind", edge.bind), ("admin.bind", config.admin.bind)):
@@ -160,32 +185,44 @@ def warn_about_limits(config: Config) -> None:
             )
 
 
-def probe_addresses(config: Config, inheritance: Inheritance) -> None:
+def probe_addresses(config: Config, inherited: InheritedSockets) -> None:
     """Fail early if a configured port is in use, unless this process has inherited its socket."""
     extra = dict.fromkeys(config.edge.extra_binds, "edge.extra_binds")
     for address, option in ({config.edge.bind: "--edge"} | extra).items():
-        if address not in inheritance.edge:
+        if address not in inherited.edge:
             probe_address(address, option)
-    if inheritance.admin is None:
+    if inherited.admin is None:
         probe_address(config.admin.bind, "--admin")
 
 
-def prepare_takeover(config: Config) -> None:
-    """Do the part of a start that is possible while the old process is still serving.
+def prepare_takeover(config: Config) -> PreparedCertificates | None:
+    """Do the part of a start that is possible while the old worker is still serving.
 
-    A file that turned out to be unusable later would cause an outage, and connections would wait
-    for each module that was imported later.
+    Returns:
+        The certificates, if they come from files.
 
     Raises:
         ConfigError: A token, certificate or other file that the configuration names is unusable.
     """
     EdgeSettingsBuilder("").make(config, load_tokens(config))
-    check_certificate_files(config)
-    if config.cluster.enabled:
-        is_etcd = bool(config.cluster.control_plane)
-        backend = "etcd_control_plane" if is_etcd else "raft_member_lifecycle"
-        for name in (f"neuro.cluster.service.{backend}", *_CLUSTER_MODULES):
-            importlib.import_module(name)
+    return preload_certificates(config)
+
+
+def import_lazy_modules(config: Config) -> None:
+    """Import what a start would import, so that a new worker does not need the files on disk."""
+    native.load_all()
+    names = ["encodings.ascii", "encodings.idna"]
+    if config.cluster.enabled and config.cluster.control_plane:
+        names += [*_CLUSTER_MODULES, "neuro.cluster.service.etcd_control_plane"]
+    elif config.cluster.enabled:
+        names += [*_CLUSTER_MODULES, "neuro.cluster.service.raft_member_lifecycle"]
+        names += [f"neuro.cluster.transport.{config.cluster.transport}"]
+    if config.https.certificates == ACME or config.cluster.shared_config:
+        names += ["neuro.tls.acme_issuer"]
+    if config.dns.geo_file:
+        names += ["maxminddb"]
+    for name in names:
+        importlib.import_module(name)
 
 
 def probe_address(address: Address, option: str) -> None:

@@ -13,6 +13,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.sites.origins import OriginsConfig
 
 if TYPE_CHECKING:
@@ -74,5 +75,5 @@ def _to_plain(value: Any) -> Any:
         return [_to_plain(each) for each in value]
     if isinstance(value, Path):  # Hash the content, because paths differ by node.
         with contextlib.suppress(OSError):
-            return blake2b(value.read_bytes(), digest_size=_DIGEST_BYTES).hexdigest()
+            return blake2b(config_files.read(value), digest_size=_DIGEST_BYTES).hexdigest()
     return _non_default_settings(value) if dataclasses.is_dataclass(value) else str(value)

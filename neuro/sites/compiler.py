@@ -14,6 +14,7 @@ import mimetypes
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.secret import read_secret
 from neuro.config.sites.access import (
     PAGE_LOAD_BURST,
@@ -225,7 +226,7 @@ def _error_pages(site: SiteConfig) -> Iterator[Row]:
         media_type = mimetypes.guess_type(page.file.name)[0] or "text/html"
         media_type += "; charset=utf-8" if media_type.startswith("text/") else ""
         replaces = {None: "gateway_failures", True: "all", False: "none"}[page.replace_origin]
-        action = ("error_page", replaces, media_type.encode("ascii"), page.file.read_bytes())
+        action = ("error_page", replaces, media_type.encode("ascii"), config_files.read(page.file))
         yield Row("error_page", index, page, action, PathMode.DECODED, is_shared=True)
 
 

@@ -83,10 +83,11 @@ class ConsoleFormatter(logging.Formatter):
         level = f"{record.levelname:<7}"
         if self._is_colored:
             level = f"\033[{_COLORS.get(record.levelname, '0')}m{level}\033[0m"
-        fields = "".join(
-            f" {name}={_format_value(value)}" for name, value in fields_of(record).items()
-        )
+        values = fields_of(record)
+        values.pop("backtrace", None)
+        fields = "".join(f" {name}={_format_value(value)}" for name, value in values.items())
         line = f"{time} {level} {_printable(record.getMessage())}{fields}"
+        line += "".join(f"\n  {_printable(each)}" for each in getattr(record, "backtrace", ()))
         return f"{line}\n{record.exc_text}" if record.exc_text else line
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from neuro.testbed.errors import LocalClusterError
+from neuro.util.linux_process import TEMPLATE_NAME, WORKER_NAME, list_children, signal_with_children
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -44,20 +46,21 @@ class ProcessId:
         return self.pid > 0 and _find_started_ticks(self.pid) == self.started_ticks
 
     def signal(self, number: signal.Signals) -> bool:
-        """Send a signal to this process only, not its group. Return False if it has exited."""
+        """Signal this process, or return False. SIGSTOP and SIGCONT also go to its children."""
         if not self.is_running():
             return False
         with contextlib.suppress(ProcessLookupError):
-            os.kill(self.pid, number)
+            is_pause = number in (signal.SIGSTOP, signal.SIGCONT)
+            (signal_with_children if is_pause else os.kill)(self.pid, number)
             return True
         return False
 
     def kill(self) -> None:
-        """Send SIGKILL to the process group, and wait for the process to exit."""
+        """Send SIGKILL to the process group, and wait for the process and its children to exit."""
         if self.is_running():
-            with contextlib.suppress(ProcessLookupError):
+            with awaiting_children(self.pid), contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGKILL)  # It may not lead a group.
                 os.killpg(self.pid, signal.SIGKILL)
-            self.signal(signal.SIGKILL)  # After `ctl restart`, a node does not lead its group.
             self.wait(STOP_DEADLINE_S)
 
     def stop(self) -> bool:
@@ -83,6 +86,18 @@ class ProcessId:
 NO_PROCESS: Final = ProcessId()
 
 
+@contextlib.contextmanager
+def awaiting_children(pid: int) -> Iterator[None]:
+    """After the block, which kills a node, wait until its children have freed their ports."""
+    with contextlib.ExitStack() as stack:
+        for child in list_children(pid):
+            with contextlib.suppress(OSError):
+                stack.callback(os.close, fd := os.pidfd_open(child))
+                (exited := select.poll()).register(fd, select.POLLIN)
+                stack.callback(exited.poll, 1_000 * STOP_DEADLINE_S)
+        yield
+
+
 def spawn(
     args: Sequence[str], *, directory: Path, log: Path, environment: Mapping[str, str]
 ) -> ProcessId:
@@ -91,7 +106,10 @@ def spawn(
     Raises:
         LocalClusterError: The process could not be started.
     """
-    with log.open("ab") as output:
+    # The node's user may own the directory, and could have planted a link for root to write to.
+    with open(
+        log, "ab", opener=lambda path, flags: os.open(path, flags | os.O_NOFOLLOW, 0o644)
+    ) as output:
         try:
             process = subprocess.Popen(
                 list(args),
@@ -113,7 +131,8 @@ def program_command() -> list[str]:
     if getattr(sys, "frozen", False):
         # Prefer the single binary's launcher, which tracks that its unpacked files are in use.
         return [os.environ.get("NEUROCACHE_PROGRAM", sys.executable)]
-    return [sys.executable, "-m", "neuro.cli.main"]
+    # Without -P, root would import from the working directory, which the node can write.
+    return [sys.executable, "-P", "-m", "neuro.cli.main"]
 
 
 def program_environment() -> dict[str, str]:
@@ -148,9 +167,10 @@ def find_orphans(directory: Path, mark: str) -> Iterator[ProcessId]:
         try:
             cwd = (entry / "cwd").readlink()
             args = (entry / "cmdline").read_bytes().split(b"\0")
+            is_child = (entry / "comm").read_bytes().strip() in (TEMPLATE_NAME, WORKER_NAME)
         except OSError:
             continue
-        if cwd.is_relative_to(directory) and mark.encode() in args:
+        if cwd.is_relative_to(directory) and mark.encode() in args and not is_child:
             ticks = _find_started_ticks(int(entry.name))
             if ticks is not None:
                 yield ProcessId(int(entry.name), ticks)

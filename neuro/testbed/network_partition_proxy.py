@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.testbed.errors import LocalClusterError, NotReady
+from neuro.util.linux_process import list_children
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -133,7 +134,10 @@ class _Senders:
         except LocalClusterError:
             return UNKNOWN_SENDER
         for node in nodes:
-            if node.process.pid and _holds_one_of(node.process.pid, inodes):
+            if any(
+                _holds_one_of(pid, inodes)
+                for pid in (node.process.pid, *list_children(node.process.pid))
+            ):
                 return node.id
         return UNKNOWN_SENDER
 

@@ -12,6 +12,7 @@ import contextlib
 import logging
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
@@ -20,16 +21,16 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from neuro.cluster.pki.ca import CertificateError
 from neuro.cluster.pki.cert_renewal import read_validity_periods
 from neuro.cluster.service.cert_expiry import ExpiryWarner, describe_expiry
+from neuro.config.file_snapshot import config_files
 from neuro.config.sections.https import ACME, OFF, REQUIRED, certificate_names
 from neuro.engine.settings import ClientVerification
 from neuro.errors import ConfigError
 from neuro.tls import internal_ca
-from neuro.tls.pem import FILE_BYTES_MAX, list_files, read_certificates
+from neuro.tls.pem import FILE_BYTES_MAX, SNAPSHOT_GROUP, list_files, read_certificates
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
-    from pathlib import Path
 
     from neuro.config import Config
     from neuro.config.sections.https import HttpsConfig, Source
@@ -61,17 +62,25 @@ class PreparedCertificates:
         return OFF if self.config is None else self.config.certificates
 
 
-def check_certificate_files(config: Config) -> None:
-    """Read the configured certificates and client CAs without serving them.
+def preload_certificates(config: Config) -> PreparedCertificates | None:
+    """Load the certificates without the data directory, or return None unless they are files.
 
     Raises:
         ConfigError: They are unusable.
     """
-    source = config.https.certificates
-    if source != OFF:
-        load_client_verification(config.https)
-    if isinstance(source, tuple):
-        tuple(read_certificates(source))
+    https = config.https
+    if isinstance(https.certificates, tuple):
+        return _read_files(https, https.certificates, certificate_names(https.names, config.sites))
+    if https.certificates != OFF:
+        load_client_verification(https)
+    return None
+
+
+def _read_files(
+    config: HttpsConfig, paths: Sequence[Path], names: tuple[str, ...]
+) -> PreparedCertificates:
+    stamp, clients = _stamp(config), load_client_verification(config)
+    return PreparedCertificates(config, names, tuple(read_certificates(paths)), clients, stamp)
 
 
 def create_ca_early(config: Config) -> None:
@@ -137,6 +146,10 @@ class CertificateStore:
             self._current = before
             raise
         self._error, self._rejected_stamp = "", ()
+        client_cas = prepared.config and prepared.config.client_ca_file
+        files = [Path(name) for name, *_ in prepared.stamp]
+        config_files.keep(SNAPSHOT_GROUP, [file for file in files if file != client_cas])
+        config_files.keep("client CAs", [client_cas] if client_cas else [])
         for certificate in prepared.certificates:
             for remark in certificate.remarks:
                 _log.warning("clients may reject certificate", extra={"reason": remark})
@@ -215,12 +228,9 @@ class CertificateStore:
         source = config.certificates
         if source == OFF:
             return PreparedCertificates(config, names, ())
-        stamp = _stamp(config)
-        clients = load_client_verification(config)
         if isinstance(source, tuple):
-            return PreparedCertificates(
-                config, names, tuple(read_certificates(source)), clients, stamp
-            )
+            return _read_files(config, source, names)
+        stamp, clients = _stamp(config), load_client_verification(config)
         try:
             # With ACME, this serves until the first issuance, and for local names afterward.
             own = internal_ca.issue_local(self._data_dir, names)
@@ -318,6 +328,9 @@ def _stamp(config: HttpsConfig) -> _Stamp:
     files = list_files(source) if isinstance(source, tuple) else []
     stamps = []
     for file in files if client_cas is None else [*files, client_cas]:
+        if config_files.is_replaying:  # The next poll then reads the files on disk.
+            stamps.append((str(file), 0, 0, 0))
+            continue
         try:
             stat = file.stat()
         except OSError:
@@ -346,8 +359,7 @@ def load_client_verification(config: HttpsConfig) -> ClientVerification | None:
 
 def _read_client_cas(file: Path) -> list[x509.Certificate]:
     try:
-        with file.open("rb") as stream:
-            data = stream.read(FILE_BYTES_MAX)
+        data = config_files.read(file, FILE_BYTES_MAX)
         found = x509.load_pem_x509_certificates(data)
     except OSError as error:
         raise _make_config_error(f"cannot read `{file}`: {error.strerror}") from error

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import AuthorityInformationAccessOID, ExtensionOID, SignatureAlgorithmOID
 
+from neuro.config.file_snapshot import config_files
 from neuro.engine.settings import Certificate
 from neuro.errors import ConfigError
 
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 FILE_BYTES_MAX: Final = 1 << 20
 """Size limit of a PEM file: several hundred certificates, or four bundles of all public CAs."""
+SNAPSHOT_GROUP: Final = "certificates"
 FILE_COUNT_MAX: Final = 10_000
 CHAIN_LENGTH_MAX: Final = 10
 RSA_BITS_MIN: Final = 2_048  # The minimum at OpenSSL's usual security level.
@@ -153,6 +155,8 @@ def find_names(certificate: x509.Certificate) -> tuple[str, ...]:
 
 def _list_files(path: Path, errors: list[str]) -> list[Path]:
     """Return `path` if it is a file, or else the PEM files in it and its direct subdirectories."""
+    if replayed := config_files.list_replayed(SNAPSHOT_GROUP, path):
+        return replayed
     try:
         if not path.is_dir():
             return [path]
@@ -170,9 +174,8 @@ def _list_files(path: Path, errors: list[str]) -> list[Path]:
 
 def _read_file(file: Path, found: _Found) -> None:
     try:
-        with file.open("rb") as stream:
-            data = stream.read(FILE_BYTES_MAX + 1)
-        is_public = bool(file.stat().st_mode & 0o004)
+        data = config_files.read(file, FILE_BYTES_MAX + 1)
+        is_public = bool(config_files.read_mode(file) & 0o004)
     except OSError as error:
         hint = "; give the node's user read access" if isinstance(error, PermissionError) else ""
         found.errors.append(f"cannot read `{file}`: {error.strerror}{hint}")

@@ -6,6 +6,7 @@ A loop that died silently would leave a node that looks healthy but has stopped 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro")
 _T = TypeVar("_T")
 
+_POLL_S: Final = 0.02
 RESTART_DELAY_S: Final = 1.0
 """Delay before a failed loop restarts, so that a persistent error does not flood the log."""
 
@@ -40,6 +42,15 @@ async def finish_in_thread(call: Callable[[], _T]) -> _T:
     finally:
         if not running.done():
             await asyncio.wait((running,))
+
+
+async def wait_until(condition: Callable[[], object], timeout_s: float) -> bool:
+    """Poll a condition for up to `timeout_s`, and return whether it holds."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while not condition():
+                await asyncio.sleep(_POLL_S)
+    return bool(condition())
 
 
 async def _repeat(

@@ -148,13 +148,16 @@ def test_only_the_tunnel_idle_timeout_ends_a_tunnel() -> None:
         assert proxy.engine.stats()["timeouts_idle"] == 1
 
 
-def test_a_stop_delivers_what_has_arrived_and_ends_both(proxy: ProxyDriver) -> None:
+def test_a_close_frame_waits_for_the_end_of_the_current_frame(proxy: ProxyDriver) -> None:
+    """RFC 6455 sections 5.4 and 7.4.1."""
     client, far = join(proxy)
-    far.sendall(b"before")
-    assert client.read_exactly(6) == b"before"
+    far.sendall(b"\x81\x06bef")
+    assert client.read_exactly(5) == b"\x81\x06bef"
     proxy.engine.drain()
-    assert read_to_end(far) == b""
-    assert client.read_rest() == b""
+    proxy.engine.end_tunnels()
+    assert read_to_end(far)[:2] == b"\x88\x82"
+    far.sendall(b"ore\x81\x05after")
+    assert client.read_rest() == b"ore\x88\x02\x03\xe9"
     far.close()
     client.close()
     proxy.wait_for_stat("tunnels_open", 0)

@@ -12,7 +12,7 @@ import pytest
 from tests.support.repository import ROOT
 
 SAMPLE_TESTS = """\
-import os, resource, subprocess, sys
+import os, resource, signal, subprocess, sys
 
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 
@@ -22,6 +22,11 @@ def run_node(directory, code):
 
 def test_crash(tmp_path):
     run_node(tmp_path, "os.write(2, b'assertion failed'.upper()); os.abort()")
+
+def test_replaced_worker(tmp_path):
+    from tests.support.node_process import served
+    with served(tmp_path, "--no-cluster") as node:
+        node.replace_worker(signal.SIGBUS)
 
 def test_exit(tmp_path):
     run_node(tmp_path, "sys.exit('cannot bind'.upper())")
@@ -57,6 +62,7 @@ def test_crashes_and_undeclared_programs_fail_with_their_evidence(tmp_path: Path
 
     assert "crashed with SIGABRT" in done.stdout and "ASSERTION FAILED" in done.stdout
     assert "has exited with status 1" in done.stdout and "CANNOT BIND" in done.stdout
+    assert "killed by SIGBUS" in done.stdout and "in run_node" in done.stdout
     assert "test_kill" not in done.stdout
     assert 'add @pytest.mark.needs("varnishd")' in done.stdout
     assert done.stderr.count("ENGINE PANIC") == 1

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from tests.support.node_process import NodeProcess
 from tests.support.ports import reserve_port
 
 _CONFIG: Final = """
@@ -57,7 +57,7 @@ class CacheNode:
             ),
             *("--admin", f"127.0.0.1:{admin_port}", *_WORDS, *words),
         ]
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: NodeProcess | None = None
 
     async def start(self) -> None:
         """Returns when it accepts connections."""
@@ -75,15 +75,15 @@ class CacheNode:
                 await hang_up([writer])
                 return
 
-    def _spawn(self, log: BinaryIO) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(self._command, stdout=log, stderr=log)
+    def _spawn(self, log: BinaryIO) -> NodeProcess:
+        return NodeProcess(self._command, stdout=log, stderr=log)
 
     def resident_bytes(self, kind: str = "VmRSS") -> int:
         """Memory as the kernel counts it: `VmRSS` with what was touched of the slab, `RssAnon`
         without."""
         assert self._process is not None
         assert self._process.poll() is None, f"the node ended: {self.log()}"
-        for line in Path(f"/proc/{self._process.pid}/status").read_text().splitlines():
+        for line in Path(f"/proc/{self._process.worker_pid}/status").read_text().splitlines():
             if line.startswith(f"{kind}:"):
                 return int(line.split()[1]) * 1024
         raise AssertionError(f"no {kind}")

@@ -23,7 +23,7 @@ from neuro.cluster.pki.ca import TlsFiles
 from neuro.cluster.protocol.errors import ClientError
 from tests.soak.networks import Network
 from tests.support.failure_report import describe_cluster, find_ended
-from tests.support.node_process import clean_environment
+from tests.support.node_process import NodeProcess, clean_environment
 from tests.support.program import SOURCES
 
 SMALL_DISK_BYTES = 192 << 20
@@ -48,7 +48,7 @@ class Cluster:
     ) -> None:
         self.network = network
         self.nodes = tuple(range(1, count + 1))
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.processes: dict[int, NodeProcess] = {}
         self.paused: set[int] = set()
         self.has_small_disks = small_disks
         self._directory = directory
@@ -126,7 +126,7 @@ class Cluster:
             environment["LD_PRELOAD"] = str(self._preload)
             environment["SOAK_SYNC_CONTROL"] = str(self._sync_control(node))
         with (directory / "log.jsonl").open("ab") as log:
-            self.processes[node] = subprocess.Popen(
+            self.processes[node] = NodeProcess(
                 [*self.network.command(node), *self._program, "serve", *words],
                 cwd=directory,
                 env=environment,

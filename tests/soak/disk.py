@@ -242,7 +242,7 @@ class Soak:
     def _count_faults(self) -> None:
         """Adds those since the last call; the first one of a process leaves out its start."""
         for what, name in _THREADS.items():
-            count = kernel.count_major_faults(self.node.process.pid, name)
+            count = kernel.count_major_faults(self.node.process.worker_pid, name)
             self._faults[what] += count - self._faults_seen.get(what, count)
             self._faults_seen[what] = count
 

@@ -26,7 +26,7 @@ from typing import Any
 from neuro.cluster.pki import ca
 from tests.soak.networks import NamespaceNetwork
 from tests.soak.sharing_workload import CLIENT_COUNT, HOST, PAGE_COUNT, Reply, World, fetch
-from tests.support.node_process import clean_environment
+from tests.support.node_process import NodeProcess, clean_environment
 
 NODES = (1, 2, 3, 4, 5)
 CALM_S = 0.5
@@ -286,7 +286,7 @@ class SharingNodes:
         self, directory: Path, network: NamespaceNetwork, nodes: tuple[int, ...], origin: str
     ) -> None:
         self.nodes = nodes
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.processes: dict[int, NodeProcess] = {}
         self._directory, self._network = directory, network
         authority = directory / "ca"
         ca.init_ca(authority)
@@ -334,7 +334,7 @@ class SharingNodes:
             *("--set", f"cluster.tls_key_file={tls.key}", *self._words),
         ]
         with (directory / "log.jsonl").open("ab") as log:
-            self.processes[node] = subprocess.Popen(
+            self.processes[node] = NodeProcess(
                 words, cwd=directory, env=clean_environment(), stdout=subprocess.DEVNULL, stderr=log
             )
 

@@ -31,6 +31,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from neuro.dns.zone import messages
 from neuro.testbed.detached_processes import find_orphans
+from neuro.util.linux_process import find_worker_pid
 from tests.cluster.dns.dns_client import WWW, ZONE, pack_query, read_values, send_query
 from tests.cluster.dns.sample_zone import break_queries
 from tests.soak.join import Machines, Site, find_lines
@@ -176,7 +177,7 @@ def drill(world: World, machines: Machines, trusted: ssl.SSLContext) -> dict[str
     browse(world, visit(world, trusted) or b"")
     stats |= check_zone(world)
     (node,) = find_orphans(world.place / "3", "serve")
-    stats["cpu_us"] = measure(world, node.pid, world.dns(3))
+    stats["cpu_us"] = measure(world, find_worker_pid(node.pid), world.dns(3))
     stats["powerdns_cpu_us"] = measure(world, world.powerdns_pid, (world.address(PEERS), 54))
     status = json.loads(machines.type(3, "neurocache ctl status -o jsonl"))
     assert not status["failures"], status["failures"]

@@ -29,6 +29,7 @@ _nodes: dict[subprocess.Popen[Any], TextIO | None] = {}
 
 The files stay open, because a fixture may delete its directory before the report is made.
 """
+_reported_crashes: set[str] = set()
 _undeclared_programs: set[str] = set()
 log_directories: set[Path] = set()
 """Directories other than `tmp_path` in which `up` or `test start` keeps the logs of its nodes."""
@@ -53,6 +54,11 @@ def _watch_child_processes() -> Iterator[None]:
         yield
 
 
+@pytest.fixture
+def crashes_expected() -> None:
+    """Allow the test to crash the workers of its nodes."""
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item,
@@ -75,6 +81,15 @@ def _find_faults(item: pytest.Item) -> Iterator[str]:
     for process in _nodes:
         if (number := -(process.poll() or 0)) in CRASH_SIGNALS:
             yield f"the node with PID {process.pid} crashed with {signal.Signals(number).name}"
+    # The supervisor replaces a crashed worker, so only the log shows the crash.
+    texts = [log.read() for log in _nodes.values() if log]
+    texts += [file.read_text(errors="replace") for file in _list_other_logs(item)]
+    for line in (line for text in texts for line in text.splitlines() if "worker crashed" in line):
+        if line not in _reported_crashes and "crashes_expected" not in getattr(
+            item, "fixturenames", ()
+        ):
+            yield line.replace('","', '",\n  "')
+        _reported_crashes.add(line)
     if not item.get_closest_marker("extended"):
         for program in sorted(_undeclared_programs):
             yield f'the test runs a system program: add @pytest.mark.needs("{program}")'
@@ -86,9 +101,13 @@ def _describe_nodes(item: pytest.Item) -> Iterator[str]:
         if log:
             log.seek(0)
             yield from log.read().splitlines()[-TAIL_LINE_COUNT:]
-    # Nodes that another process has started are known only by their logs.
+    for file in _list_other_logs(item):
+        yield str(file)
+        yield from read_tail(file)
+
+
+def _list_other_logs(item: pytest.Item) -> Iterator[Path]:
+    """Yield the logs of nodes that another process has started."""
     tmp_path = getattr(item, "funcargs", {}).get("tmp_path")
     for directory in filter(None, (tmp_path, *log_directories)):
-        for log in sorted(directory.rglob("node*.log")):
-            yield str(log)
-            yield from read_tail(log)
+        yield from sorted(directory.rglob("node*.log"))

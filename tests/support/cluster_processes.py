@@ -27,7 +27,7 @@ from neuro.testbed.http_client import fetch
 from neuro.testbed.network_partition_proxy import Relay
 from tests.support.balancer import HOST, Page
 from tests.support.failure_report import describe_cluster, find_ended
-from tests.support.node_process import clean_environment, wait_until
+from tests.support.node_process import NodeProcess, clean_environment, wait_until
 from tests.support.ports import reserve_port
 
 NODES = (1, 2, 3)
@@ -51,7 +51,7 @@ class ProcessCluster:
         self.raft_ports = {node: reserve_port() for node in (*NODES, 4)}
         self.client_ports = {node: reserve_port() for node in (*NODES, 4)}
         self.relays: dict[int, Relay] = {}
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.processes: dict[int, NodeProcess] = {}
         self._killed: set[int] = set()
 
     async def start(self) -> None:
@@ -90,7 +90,7 @@ class ProcessCluster:
             args += ["--set", f"cluster.tls_key_file={tls.key}"]
         with (directory / "log.jsonl").open("ab") as log:
             self._killed.discard(node)
-            self.processes[node] = subprocess.Popen(
+            self.processes[node] = NodeProcess(
                 [sys.executable, "-m", "neuro.cli.main", "serve", *args],
                 cwd=directory,
                 env=clean_environment(),

@@ -10,18 +10,20 @@ import http.client
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
+from neuro.testbed.detached_processes import awaiting_children
+from neuro.util.linux_process import find_worker_pid, signal_with_children
 from neuro.util.units import Address, parse_address
 from tests.support.program import SOURCES
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 
 if TYPE_CHECKING:
-    import signal
     from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
@@ -37,6 +39,27 @@ def wait_until(is_true: Callable[[], object], what: str) -> None:
     while not is_true():
         assert time.monotonic() < deadline, f"not within {DEADLINE_S:.0f} s: {what}"
         time.sleep(_POLL_S)
+
+
+class NodeProcess(subprocess.Popen[bytes]):
+    """A `neurocache serve` process. `pid` is its supervisor, which does none of the work."""
+
+    @property
+    def worker_pid(self) -> int:
+        """The process to measure, limit or crash."""
+        return find_worker_pid(self.pid)
+
+    def send_signal(self, sig: int) -> None:
+        """Signal the node. SIGSTOP, SIGCONT and SIGKILL take effect on all of its processes."""
+        if self.poll() is not None:
+            return
+        if sig in (signal.SIGSTOP, signal.SIGCONT):
+            signal_with_children(self.pid, sig)
+        elif sig == signal.SIGKILL:
+            with awaiting_children(self.pid):
+                super().send_signal(sig)
+        else:
+            super().send_signal(sig)
 
 
 class ServedNode:
@@ -74,7 +97,7 @@ class ServedNode:
         if open_files:
             command = ["prlimit", f"--nofile={open_files}:{open_files}", *command]
         with self.log_file.open("wb") as log, self.output_file.open("wb") as output:
-            self.process = subprocess.Popen(
+            self.process = NodeProcess(
                 command, cwd=directory, env=clean_environment(), stdout=output, stderr=log
             )
         self.edge = self.admin = Address("127.0.0.1", 0)
@@ -97,6 +120,16 @@ class ServedNode:
     def find(self, event: str) -> dict[str, Any] | None:
         """Return the first log record of an event, or None."""
         return next((line for line in self.log() if line["event"] == event), None)
+
+    def find_all(self, event: str) -> list[dict[str, Any]]:
+        """Return all log records of an event."""
+        return [line for line in self.log() if line["event"] == event]
+
+    def replace_worker(self, number: signal.Signals = signal.SIGUSR2) -> None:
+        """Restart the node, or crash its worker with another signal, and wait for the next one."""
+        before = len(self.find_all("ready"))
+        os.kill(self.process.pid if number == signal.SIGUSR2 else self.process.worker_pid, number)
+        wait_until(lambda: len(self.find_all("ready")) > before, "the new worker is ready")
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to the node."""

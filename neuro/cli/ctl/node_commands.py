@@ -125,19 +125,27 @@ def drain(
 def restart(*, node: Node, output: Output) -> None:
     """Restart a node without refusing connections, to upgrade it or apply any setting.
 
-    The node starts its program again and passes its listening sockets on. The old process finishes
-    its requests and exits. If the new program or configuration does not load, the old process
-    continues. Waits up to 5 minutes, or `--timeout` if that is longer, until the node is ready.
+    The supervisor starts a new worker from the program on disk, and the old worker finishes its
+    requests. If the new one fails to start, the node continues with the previous program and
+    configuration.
+
+    Waits up to 5 minutes, or `--timeout` if that is longer, until the node is ready.
     """
     node = replace(node, timeout_ms=max(node.timeout_ms, _RESTART_TIMEOUT_MS))
     started_s = time.monotonic()
-    pid = node.post(admin_endpoints.RESTART, {})["pid"]
+    node.post(admin_endpoints.RESTART, {})
     while (left_s := started_s + node.timeout_ms / 1_000 - time.monotonic()) > 0:
         status = _read_status(replace(node, timeout_ms=int(left_s * 1_000) + 1))
         # The old process may still respond. It started before this command did.
-        if status and status["ready"] and status["uptime_s"] < time.monotonic() - started_s:
-            print_one(output, ("pid", "version"), {"pid": pid, "version": status["version"]})
-            return
+        is_new = status and status["uptime_s"] < time.monotonic() - started_s
+        if status and is_new and (state := status.get("supervisor")):
+            if reason := state["restart_error"]:
+                text = f"the restart failed, and the node continues as before: {reason}"
+                fail(text, code=exit_codes.FAILED)
+            if status["ready"]:
+                row = {"pid": state["pid"], "version": status["version"]}
+                print_one(output, ("pid", "version"), row)
+                return
         time.sleep(_RESTART_POLL_S)
     fail("the node has restarted, but is not ready", "neurocache ctl health", exit_codes.UNHEALTHY)
 

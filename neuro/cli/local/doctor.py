@@ -23,7 +23,7 @@ from neuro.cli import exit_codes
 from neuro.cli.admin_client import fetch
 from neuro.cli.error_output import unescaped
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS, JsonFlag, load_running
-from neuro.cli.local.doctor_checks import CheckResult, run_checks
+from neuro.cli.local.doctor_checks import CheckResult, read_last_backtrace, run_checks
 from neuro.cli.typer_extensions import App, fail
 from neuro.config import OPTIONS
 from neuro.config.sites.site_loader import SITES_KEY, hide_credentials
@@ -38,6 +38,7 @@ _COLORS: Final = {"ok": "32", "warn": "33", "fail": "31"}
 _TIMEOUT_MS: Final = 5_000
 _ADMIN_PATHS: Final = {"status.json": "/api/v1/status", "metrics.txt": "/metrics"}
 _SYSTEM_FILES: Final = ("/etc/os-release", "/proc/meminfo", "/proc/self/limits", "/proc/loadavg")
+_BACKTRACE_NAME: Final = "backtrace.txt"
 _TEXT_BYTES_MAX: Final = 1 << 20
 
 _LOGIN: Final = re.compile(r"://[^/@\s]+@")
@@ -133,6 +134,10 @@ def _print(results: Sequence[CheckResult]) -> None:
 # The diagnostic bundle. Tokens and keys are stored in separate files, which it never reads.
 
 
+def _hide_home(text: str) -> str:
+    return text.replace(str(Path.home()), "~") if Path.home() != Path("/") else text
+
+
 class Redactor:
     """Removes identifying data from text. Each host is always replaced by the same `host-N`."""
 
@@ -141,7 +146,7 @@ class Redactor:
 
     def clean(self, text: str) -> str:
         """Redact credentials, query strings, host names, addresses and the home directory."""
-        text = text.replace(str(Path.home()), "~") if Path.home() != Path("/") else text
+        text = _hide_home(text)
         host = f'"{socket.gethostname().lower()}"'  # As in the node's own certificate.
         if host in text and host != '"localhost"':
             text = text.replace(host, f'"{self._number(host)}"')
@@ -168,7 +173,9 @@ def write_bundle(file: Path, results: Sequence[CheckResult], loaded: LoadedConfi
     file.touch(mode=0o600)
     with tarfile.open(file, "w:gz") as archive:
         for name, text in _gather(results, loaded):
-            data = redactor.clean(text).encode()[:_TEXT_BYTES_MAX]
+            # A backtrace has no host names, but its function names look like them.
+            clean = _hide_home if name == _BACKTRACE_NAME else redactor.clean
+            data = clean(text).encode()[:_TEXT_BYTES_MAX]
             entry = tarfile.TarInfo(f"neurocache-report/{name}")
             entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
             archive.addfile(entry, io.BytesIO(data))
@@ -188,6 +195,8 @@ def _gather(
     if loaded is None:
         return
     yield "configuration.txt", "".join(_describe(loaded))
+    if backtrace := read_last_backtrace(loaded.config):
+        yield _BACKTRACE_NAME, backtrace
     for name, admin_path in _ADMIN_PATHS.items():
         try:
             _, body = fetch(loaded.config.admin.bind, admin_path, timeout_ms=_TIMEOUT_MS)

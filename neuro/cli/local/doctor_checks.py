@@ -6,6 +6,7 @@ that they write is a temporary one for measuring disk latency.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import resource
 import shutil
@@ -25,7 +26,7 @@ from neuro.config import cache_sizing
 from neuro.config.sites.bucket import read_credentials
 from neuro.dns.peer_probes import is_local_address
 from neuro.errors import AdminError, ConfigError, StartError
-from neuro.server.reports.alerts import describe_member
+from neuro.server.reports.alerts import check_supervisor, describe_member
 from neuro.util.fd_limits import RESERVED_FDS
 from neuro.util.units import format_size_rounded
 
@@ -45,6 +46,7 @@ _OPERATIONS_GUIDE: Final = "docs/guides/cluster/cluster-operations.md"
 _FIXES: Final = {
     "store_no_leader": "start the members that are down, or check the log for connection errors; "
     f"if quorum is permanently lost, see {_OPERATIONS_GUIDE}",
+    "engine_stalled": "wait until the supervisor has replaced the worker, then report a bug",
     "store_starting": "wait until the node has caught up with the leader",
     "unregistered": "check that this node reaches etcd or the Raft leader",
     "config_missing": "wait for the cluster configuration; `neurocache ctl config history` shows "
@@ -94,7 +96,7 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
     yield node or CheckResult("ok", "node", f"not running at {config.admin.bind}")
     checks: list[Callable[[Config], Iterator[CheckResult]]] = [
         *(check_data, check_cache, check_files, check_disk, check_origins, check_buckets),
-        *(check_certificates, check_https, check_members, check_zone),
+        *(check_worker, check_certificates, check_https, check_members, check_zone),
     ]
     if node is None:
         checks.insert(0, check_ports)
@@ -110,6 +112,21 @@ def run_checks(config: Config) -> Iterator[CheckResult]:
 
 def _fetch_status(config: Config) -> Status:
     return fetch_document(config.admin.bind, admin_endpoints.STATUS, timeout_ms=TIMEOUT_MS)
+
+
+def check_worker(config: Config) -> Iterator[CheckResult]:
+    """Check the running node for a recent crash or a failed restart."""
+    with contextlib.suppress(AdminError, ValueError, KeyError, TypeError):
+        for _, text, command in check_supervisor(_fetch_status(config)):
+            yield CheckResult("warn", "worker", text, f"see the node's log, then run `{command}`")
+
+
+def read_last_backtrace(config: Config) -> str:
+    """Return the backtrace of the running node's last crash, or an empty string."""
+    with contextlib.suppress(AdminError, ValueError, KeyError, TypeError):
+        if (state := _fetch_status(config)["supervisor"]) and (crash := state["last_crash"]):
+            return "\n".join([*crash["backtrace"], ""])
+    return ""
 
 
 def _is_disk_unwritable(config: Config) -> bool:

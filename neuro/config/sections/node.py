@@ -10,7 +10,7 @@ from pathlib import Path
 
 from neuro.config.cache_sizing import SIZE_BYTES_MAX, SIZE_BYTES_MIN, choose_size_bytes
 from neuro.config.option_declaration import option
-from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE
+from neuro.config.value_types import BOOLEAN, DURATION, INTEGER, NAME, PATH, SIZE, TEXT
 
 _HOUR_MS = 3_600_000
 NODE_ID_MAX = 255
@@ -61,6 +61,12 @@ class NodeConfig:
         "`~/.local/share/neurocache` for other users",
         flag="--data",
         derive=lambda values: default_data_home(os.environ) / f"node-{values['node.id']}",
+    )
+    user: str | None = option(
+        TEXT,
+        "Unprivileged user that handles requests if the node is started as root. The user becomes "
+        "the owner of the data directory, and needs read access to the configuration and its files",
+        default_text="the user that starts the node",
     )
     cache_size_bytes: int = option(
         SIZE,

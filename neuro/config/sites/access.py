@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.option_declaration import option, tables
 from neuro.config.secret import read_secret
 from neuro.config.sites.conditions import (
@@ -108,7 +109,7 @@ def check_password_file(file: Path) -> str | None:
     """Return an error message if `file` is not a valid basic auth password file, otherwise None."""
     try:
         text = read_secret(file, bytes_min=PASSWORD_BYTES_MIN).reveal()
-        mode = file.stat().st_mode
+        mode = config_files.read_mode(file)
     except ConfigError as error:
         return error.message
     except OSError as error:
@@ -137,7 +138,7 @@ class SigningKey:
         """Yield (key, message) if the key file is invalid, unreadable or world-readable."""
         try:
             read_secret(self.file)
-            mode = self.file.stat().st_mode
+            mode = config_files.read_mode(self.file)
         except ConfigError as error:
             yield "file", error.message
         except OSError as error:

@@ -13,6 +13,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
+from neuro.config.file_snapshot import config_files
 from neuro.config.option_declaration import option, tables
 from neuro.config.sites.conditions import (
     PATHS,
@@ -480,8 +481,7 @@ class ErrorPage(ResponseRule):
         if any(item.low < 400 for item in self.status):
             yield "status", "a status below 400 cannot have an error page; list only 4xx and 5xx"
         try:
-            with self.file.open("rb") as stream:
-                if len(stream.read(ERROR_PAGE_BYTES_MAX + 1)) > ERROR_PAGE_BYTES_MAX:
-                    yield "file", f"`{self.file}` is larger than 1 MiB"
+            if len(config_files.read(self.file, ERROR_PAGE_BYTES_MAX + 1)) > ERROR_PAGE_BYTES_MAX:
+                yield "file", f"`{self.file}` is larger than 1 MiB"
         except OSError as error:
             yield "file", f"`{self.file}` cannot be read: {error.strerror}"

@@ -6,6 +6,7 @@ condition.
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TYPE_CHECKING, Final, Literal
 
 from neuro.util.units import format_age
@@ -27,11 +28,14 @@ SYNC_S_MAX: Final = 0.1
 """Limit for the p99 of WAL fsync. A slower disk causes leader changes."""
 FAILURE_S: Final = 3_600.0
 """How long an unhandled exception stays visible as an alert, so that it is not missed."""
+CRASH_S: Final = 86_400.0
+"""How long a crash stays visible as an alert."""
 _DAYS_MIN: Final = 2.0
 """Shorter remaining validity is shown in hours, because some certificates last only a day."""
 
 _REASONS: Final = {
     "edge_not_listening": ("the edge is not listening yet", "neurocache ctl health"),
+    "engine_stalled": ("an engine thread is not responding", "neurocache doctor"),
     "store_starting": (
         "the KV store is still catching up with the leader after the restart",
         "neurocache ctl members list",
@@ -90,6 +94,7 @@ def evaluate_alerts(
         Rows with `level` (`error` or `warning`), `text` and `command`.
     """
     rows = [*_check_node(status), *_check_members(status), *_check_error_rate(minutes)]
+    rows += check_supervisor(status)
     rows += [
         _make_overload_alert(overload)
         for overload in overloads
@@ -186,6 +191,22 @@ def _check_node(status: Status) -> Iterator[Row]:
     if shared is not None and shared.get("purge_catchup") and status.get("ready"):
         text = "objects cached before the restart are not served until missed purges are applied"
         yield "warning", text, "neurocache ctl health"
+
+
+def check_supervisor(status: Status) -> Iterator[Row]:
+    """Report a recent crash, and a restart that has failed."""
+    if not (state := status.get("supervisor")):
+        return
+    now_s = datetime.fromisoformat(status["started_at"]).timestamp() + status["uptime_s"]
+    if (crash := state["last_crash"]) and (age_s := max(0, now_s - crash["at_s"])) < CRASH_S:
+        text = (
+            f"crashes on this node: {state['crashes']}, most recently {format_age(age_s)} ago: "
+            f"{crash['reason']}; please report a bug"
+        )
+        yield "warning", text, "neurocache doctor --bundle report.tar.gz"
+    if error := state["restart_error"]:
+        text = f"the last restart failed, so the previous program and configuration run: {error}"
+        yield "warning", text, "neurocache ctl restart"
 
 
 def _check_members(status: Status) -> Iterator[Row]:

@@ -56,6 +56,7 @@ class NodeReadiness:
         self._is_unregistered = is_unregistered
         self.is_edge_listening = False
         self.is_draining = False
+        self.is_engine_stalled = False
 
     def get_unready_reasons(self) -> list[str]:
         """Return the codes of the reasons why the node is not ready; empty if it is ready.
@@ -65,6 +66,8 @@ class NodeReadiness:
         reasons = []
         if not self.is_edge_listening:
             reasons.append("edge_not_listening")
+        if self.is_engine_stalled:
+            reasons.append("engine_stalled")
         store = self._cluster.store
         if (shared := self._cluster.shared) is not None:
             reasons += shared.find_unready_reasons()

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from neuro.server.reports.site_analytics import SiteAnalytics
     from neuro.server.reports.stats_sampler import StatsSampler
     from neuro.telemetry.metrics import NodeMetrics
+    from neuro.telemetry.schemas.status import SupervisorState
     from neuro.telemetry.unhandled_exception_counter import UnhandledErrorCounter
     from neuro.tls.service import HttpsService
     from neuro.util.clock import Clock
@@ -71,5 +72,6 @@ class NodeServices:
     readiness: NodeReadiness
     access_log: AccessLogController
     reloader: Reloader
+    describe_supervisor: Callable[[], SupervisorState | None]
     restart: Callable[[str], Awaitable[int]]
     """Given the requester, begins a restart and returns the new PID, or raises `RestartFailed`."""

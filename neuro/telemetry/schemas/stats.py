@@ -210,7 +210,7 @@ class Reload(TypedDict):
 class Restart(TypedDict):
     """A restart that has begun."""
 
-    pid: Annotated[int, "ID of the new process"]
+    pid: Annotated[int, "ID of the new worker process"]
 
 
 class LogLine(TypedDict):

@@ -164,6 +164,23 @@ class Shared(TypedDict):
     patterns: PatternStats
 
 
+class Crash(TypedDict):
+    """A worker process that crashed or froze."""
+
+    at_s: Annotated[float, "Unix time"]
+    reason: str
+    backtrace: Annotated[list[str], "Empty if the process could not write one, as after SIGKILL"]
+
+
+class SupervisorState(TypedDict):
+    """The crashes and restarts since `neurocache serve` was started."""
+
+    pid: Annotated[int, "Process ID of the supervisor, which a restart does not change"]
+    crashes: int
+    last_crash: Crash | None
+    restart_error: Annotated[str | None, "Why the last restart failed; null if it did not"]
+
+
 class Status(TypedDict):
     """The current state of a node."""
 
@@ -180,6 +197,7 @@ class Status(TypedDict):
     ]
     alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
     failures: NotRequired[Failures | None]
+    supervisor: NotRequired[SupervisorState | None]
     edge: Edge
     https: NotRequired[Https | None]
     dns: NotRequired[Annotated[Dns | None, "Null if no DNS zone is configured"]]

@@ -25,6 +25,7 @@ from neuro.testbed.monitoring.prometheus_grafana import (
     run_tools,
 )
 from neuro.testbed.port_reservation import reserve_port
+from neuro.util.linux_process import find_worker_pid
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -142,9 +143,10 @@ def _write(location: ClusterLocation, rows: Sequence[dict[str, Any]], summary: S
 
 
 def _read_resident(pid: int | None) -> int:
-    """Return the resident set size of a process in bytes, or 0 if it has exited."""
+    """Return the resident set size of a node's worker in bytes, or 0 if it has exited."""
     try:
-        found = _RESIDENT.search(Path(f"/proc/{pid}/status").read_text(encoding="utf-8"))
+        worker = find_worker_pid(pid or 0)
+        found = _RESIDENT.search(Path(f"/proc/{worker}/status").read_text(encoding="utf-8"))
     except OSError:
         return 0
     return 1_024 * int(found[1]) if found else 0

@@ -97,7 +97,10 @@ class ImageSite:
     def worker_pid(self) -> int:
         for file in Path("/proc").glob("[0-9]*/stat"):
             with contextlib.suppress(OSError):
-                if int(file.read_text().rpartition(")")[2].split()[1]) == self.node.process.pid:
+                if (
+                    int(file.read_text().rpartition(")")[2].split()[1])
+                    == self.node.process.worker_pid
+                ):
                     return int(file.parent.name)
         raise AssertionError("the node has no worker")
 

@@ -65,7 +65,7 @@ def test_hundred_spellings_of_accept_cause_three_conversions(site: ImageSite) ->
     assert site.metric(CONVERSIONS) - before == 3
     sent = [(r.target, r.get(b"accept")) for r in site.origin.requests if b"accept" in r.target]
     assert sent == [(b"/uploads/accept.jpg", b"*/*")] * 3
-    assert "libvips" not in Path(f"/proc/{site.node.process.pid}/maps").read_text()
+    assert "libvips" not in Path(f"/proc/{site.node.process.worker_pid}/maps").read_text()
     assert "libvips" in Path(f"/proc/{site.worker_pid}/maps").read_text()
 
 

@@ -151,12 +151,15 @@ async def test_largest_holder_is_evicted_when_all_slots_are_taken(
             assert (stats["tunnels_open"], stats["tunnels_dropped"]) == (2, 1)
 
 
-async def test_a_drain_ends_connections_at_once(site: Edge, chat: Chat) -> None:
+async def test_connections_get_the_drain_period_and_a_close_frame(site: Edge, chat: Chat) -> None:
     async with enter(site) as client:
         await say(client, "here")
-        assert await site.service.drain(WAIT_S)
-        await client.wait_closed()
-        assert await chat.closed.get() == 1_006
+        assert not await site.service.drain(0.1)
+        await say(client, "still here")
+        await site.service.finish(0)
+        async with asyncio.timeout(WAIT_S):
+            await client.wait_closed()
+            assert (client.close_code, await chat.closed.get()) == (1_001, 1_001)
 
 
 @pytest.mark.needs("openssl")

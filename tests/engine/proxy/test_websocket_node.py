@@ -75,7 +75,8 @@ def test_rules_hold_and_a_reload_keeps_what_a_stop_ends(tmp_path: Path, origin_p
     (tmp_path / "key").write_text("a-secret-of-more-than-thirty-two-characters\n")
     file = tmp_path / "neurocache.toml"
     file.write_text(SITE.format(port=origin_port, in_flight_max=2))
-    with served(tmp_path, "--config", str(file), "--no-cluster") as node, enter(node) as first:
+    args = ("--config", str(file), "--no-cluster", "--set", "node.shutdown_timeout=100ms")
+    with served(tmp_path, *args) as node, enter(node) as first:
         with enter(node):
             assert rejection_status(node, "/chat") == 429
         wait_until(lambda: node.get_json("/api/v1/status")[1]["edge"]["tunnels_open"] == 1, "one")
@@ -87,9 +88,10 @@ def test_rules_hold_and_a_reload_keeps_what_a_stop_ends(tmp_path: Path, origin_p
         node.signal(signal.SIGTERM)
         with pytest.raises(ConnectionClosed):
             first.recv(DEADLINE_S)
+        assert first.close_code == 1_001
         assert node.wait() == 0
     lines = [json.loads(line) for line in (tmp_path / "access.log").read_text().splitlines()]
     joined = [line for line in lines if line["status"] == 101]
     assert [(line["cache"], line["reason"]) for line in joined] == [("BYPASS", "upgrade")] * 2
-    assert joined[-1]["bytes"] == 12  # one frame
+    assert joined[-1]["bytes"] == 12 + 4  # The echo and the Close frame.
     assert joined[-1]["duration_s"] > joined[0]["duration_s"] > 0

@@ -278,7 +278,7 @@ def test_purges_resume_once_the_disk_has_space(
         def fill_disk(is_full: bool) -> None:
             """Prevent files from growing, as on a full disk."""
             limit = 64 if is_full else resource.RLIM_INFINITY
-            resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (limit, -1))
+            resource.prlimit(node.process.worker_pid, resource.RLIMIT_FSIZE, (limit, -1))
 
         for _ in range(2):
             get(node, "/a")

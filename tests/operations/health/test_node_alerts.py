@@ -210,7 +210,7 @@ def test_the_cache_disk_reads_slowly(filled: ServedNode) -> None:
         check(node, LARGE[0])
     with contextlib.ExitStack() as stack:
         try:
-            stack.enter_context(limit_reads(node.process.pid, node.log_file, 16))
+            stack.enter_context(limit_reads(node.process.worker_pid, node.log_file, 16))
         except OSError as error:
             pytest.skip(f"disk reads cannot be limited here: {error}")
         with observe(node) as faulty, ThreadPoolExecutor(4) as clients:
@@ -227,7 +227,7 @@ def test_the_cache_file_is_corrupted_and_then_not_writable(filled: ServedNode) -
     with observe(node, is_sustained=False) as faulty:
         change_in_memory(str(arena), body_at(small)[:32])
         check(node, small)
-        resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+        resource.prlimit(node.process.worker_pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
         with contextlib.suppress(OSError, HTTPException):  # The response may be cut off.
             check(node, "/plain/3000000/new")
         wait_until(lambda: not has_metric(node, "neurocache_cache_disk_errors_total", 0), "errors")

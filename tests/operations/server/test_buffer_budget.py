@@ -114,7 +114,7 @@ def node(tmp_path_factory: pytest.TempPathFactory, origin: RecordingOrigin) -> I
 
 def read_heap_bytes(node: ServedNode) -> int:
     """Return the anonymous resident memory of the engine's process. The cache is a file."""
-    status = Path(f"/proc/{node.process.pid}/status").read_text()
+    status = Path(f"/proc/{node.process.worker_pid}/status").read_text()
     return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) << 10
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import os
 import random
 import signal
 import socket
@@ -74,27 +73,11 @@ def origin() -> Iterator[RecordingOrigin]:
         yield origin
 
 
-@contextlib.contextmanager
-def restartable(directory: Path, *args: str, **options: Any) -> Iterator[ServedNode]:
-    """Yield a ready node in its own process group, which is killed afterward."""
-    args = (*args, "--set", "node.shutdown_timeout=30m")
-    with served(directory, *args, memory="64MiB", launcher=("setsid",), **options) as node:
-        try:
-            yield node
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(node.process.pid, signal.SIGKILL)
-
-
-def find_all(node: ServedNode, event: str) -> list[dict[str, Any]]:
-    return [line for line in node.log() if line["event"] == event]
-
-
-def restart(node: ServedNode) -> None:
-    """Send SIGUSR2 to the newest process, and wait until its successor is ready."""
-    before = find_all(node, "ready")
-    os.kill(before[-1]["pid"], signal.SIGUSR2)
-    wait_until(lambda: len(find_all(node, "ready")) > len(before), "the new process is ready")
+def restartable(
+    directory: Path, *args: str, **options: Any
+) -> contextlib.AbstractContextManager[ServedNode]:
+    """Return a ready node whose old workers wait for every download."""
+    return served(directory, *args, "--set", "node.shutdown_timeout=30m", memory="64MiB", **options)
 
 
 def run_ctl_restart(node: ServedNode) -> subprocess.CompletedProcess[str]:
@@ -185,13 +168,13 @@ def test_a_restart_finishes_requests_in_flight_and_keeps_the_cache(
     with restartable(tmp_path, "--origin", origin.url) as node:
         assert get(node, "/video") == VIDEO
         with download(node, "/video") as hit, download(node, "/slow") as miss:
-            restart(node)
+            node.replace_worker()
             assert get(node, "/video") == VIDEO
             assert origin.count(b"/video") == 1
-            assert node.process.poll() is None
+            assert not node.find("stopped")
             may_finish.set()
             assert (hit.read(), miss.read()) == (VIDEO, VIDEO[:500_000])
-        assert node.wait() == 0
+        wait_until(lambda: node.find("stopped"), "the old worker has drained")
         assert node.get_json("/readyz")[0] == 200
         assert [line for line in node.log() if line["level"] == "error"] == []
 
@@ -212,7 +195,7 @@ def test_ten_restarts_and_an_upgrade_under_load_fail_no_request(
             received = b""
             try:
                 for _ in range(10):
-                    restart(node)
+                    node.replace_worker()
                     received += video.read(400_000)
                 program.write_text(PROGRAM.format(version="2.0.0"))
                 upgrade = run_ctl_restart(node)
@@ -222,7 +205,7 @@ def test_ten_restarts_and_an_upgrade_under_load_fail_no_request(
                 load.result()
             assert received + video.read() == VIDEO
         assert upgrade.stdout.split()[-1:] == ["2.0.0"], upgrade.stderr
-        wait_until(lambda: len(find_all(node, "stopped")) == 11, "the old processes have drained")
+        wait_until(lambda: len(node.find_all("stopped")) == 11, "the old processes have drained")
         origin.responses.clear()
         assert (get(node, "/page"), get(node, "/video")) == (PAGE, VIDEO)
         assert origin.count(b"/video") == 1
@@ -247,7 +230,7 @@ def test_downloads_that_need_more_cache_space_continue_from_the_origin(
             headers = {"Host": HOST, "Range": f"bytes={first}-{first + 9}"}
             assert request(node.edge, "GET", "/video", headers=headers)[0] == 206
         with download(node, "/video") as sliced, download(node, "/chunks") as chunked:
-            restart(node)
+            node.replace_worker()
             may_finish.set()
             assert chunked.read() == VIDEO[:500_000]
             assert sliced.read() == VIDEO
@@ -259,7 +242,7 @@ def test_an_upload_to_the_old_process_is_not_acknowledged(tmp_path: Path) -> Non
         connection = http.client.HTTPConnection(*node.edge, timeout=DEADLINE_S)
         with contextlib.closing(connection):
             connection.request("PUT", "/cache/late", b"half", {"Content-Length": "8"})
-            restart(node)
+            node.replace_worker()
             connection.send(b"half")
             assert connection.getresponse().status in (503, 507)
 
@@ -275,7 +258,7 @@ def test_the_old_process_continues_if_the_new_one_cannot_load(
         config.write_text(f'[edge]\nextra_binds = ["127.0.0.1:{taken.getsockname()[1]}"]')
         failed = run_ctl_restart(node)
         assert failed.returncode == 1
-        assert "the new process exited with status 1" in failed.stderr
+        assert "is in use by pid" in failed.stderr
         assert get(node, "/page") == PAGE
         assert node.process.poll() is None
 
@@ -283,7 +266,7 @@ def test_the_old_process_continues_if_the_new_one_cannot_load(
         added = Address(*taken.getsockname())
         taken.close()
         config.write_text(config.read_text() + "\nthreads = 17")
-        restart(node)
+        node.replace_worker()
         assert request(added, "GET", "/page", headers={"Host": HOST})[2] == PAGE
         assert (get(node, "/page"), origin.count(b"/page")) == (PAGE, 1)
 
@@ -300,7 +283,7 @@ def test_http3_clients_are_closed_and_can_reconnect(
             assert before.get("/page").body == PAGE
             before.begin("/upload", method="POST", is_end=False)
             assert before.get("/page").body == PAGE
-            restart(node)
+            node.replace_worker()
             assert before.read_close() == H3_NO_ERROR
             for _ in range(6):
                 with contextlib.closing(QuicClient(node.edge.port)) as after:
@@ -328,14 +311,14 @@ def test_restart_disables_and_enables_http3(tmp_path: Path, origin: RecordingOri
         with socket.socket(type=socket.SOCK_DGRAM) as other:
             other.bind(node.edge)
         config.write_text("")
-        restart(node)
+        node.replace_worker()
         assert is_advertised()
         with contextlib.closing(QuicClient(node.edge.port)) as client:
             assert client.get("/page").body == PAGE
 
 
 @pytest.mark.slow
-def test_systemd_learns_the_new_main_process_before_it_reports(
+def test_systemd_sees_one_main_process_across_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
@@ -343,12 +326,11 @@ def test_systemd_learns_the_new_main_process_before_it_reports(
         systemd.settimeout(DEADLINE_S)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
         with restartable(tmp_path) as node:
-            restart(node)
+            node.replace_worker()
+            heard = [systemd.recv(4_096).decode().split()[0] for _ in range(2)]
+            node.signal(signal.SIGTERM)
             assert node.wait() == 0
-            pid = find_all(node, "ready")[-1]["pid"]
-            os.kill(pid, signal.SIGTERM)
-            heard = [systemd.recv(4_096).decode().split()[0] for _ in range(4)]
-    assert heard == ["READY=1", f"MAINPID={pid}", "READY=1", "STOPPING=1"]
+            assert [*heard, systemd.recv(4_096).decode()] == ["READY=1", "READY=1", "STOPPING=1"]
 
 
 @contextlib.contextmanager

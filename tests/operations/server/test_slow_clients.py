@@ -115,7 +115,7 @@ class Site:
         return [entry for entry in entries if entry["target"] == path]
 
     def list_deleted_files(self) -> list[str]:
-        targets = map(os.path.realpath, Path(f"/proc/{self.node.process.pid}/fd").iterdir())
+        targets = map(os.path.realpath, Path(f"/proc/{self.node.process.worker_pid}/fd").iterdir())
         return [each for each in targets if re.search(r"/(\.spill-|#)\w+ \(deleted\)", each)]
 
 
@@ -183,7 +183,7 @@ def test_one_body_and_one_client_leave_space_for_others(site: Site, kind: str) -
 
 
 def test_failed_writes_lose_no_bytes(site: Site) -> None:
-    pid, errors = site.node.process.pid, site.read_metric("spill_errors_total")
+    pid, errors = site.node.process.worker_pid, site.read_metric("spill_errors_total")
     limits = resource.prlimit(pid, resource.RLIMIT_FSIZE)
     resource.prlimit(pid, resource.RLIMIT_FSIZE, (MIB + 1, limits[1]))
     try:

@@ -27,6 +27,7 @@ from neuro.telemetry.metrics_docs_generator import render_metrics_reference
 from neuro.telemetry.schemas.counters import EdgeStats, OriginStats, SlabStats
 from neuro.telemetry.site_metrics import DnsCollector, SiteCollector
 from neuro.telemetry.site_rollups import SiteCounts
+from neuro.telemetry.supervisor_metrics import SupervisorCollector
 from neuro.tls.metrics import CertificateCollector
 
 
@@ -204,6 +205,8 @@ def collect_all() -> list[Metric]:
     registry.register(SiteCollector(lambda: SiteCounts({"": 0}, {}, bytes(128))))
     dns: Any = {"is_listening": True, "queries": {"udp": 1}, "nodes": [{"state": "live"}]}
     registry.register(DnsCollector(lambda: dns))
+    supervisor: Any = {"crashes": 0, "restart_error": None}
+    registry.register(SupervisorCollector(lambda: supervisor))
     registry.register(OverloadCollector(overload_state))
     registry.register(PurgeCollector(PurgeStats))
     view = ClusterView(own=1, roles={1: "leader"}, reports={})

@@ -172,6 +172,15 @@ export interface Costly {
   cacheable: number;
 }
 
+/** A worker process that crashed or froze. */
+export interface Crash {
+  /** Unix time */
+  at_s: number;
+  reason: string;
+  /** Empty if the process could not write one, as after SIGKILL */
+  backtrace: string[];
+}
+
 /** How the request would be handled, and which rule decides it. */
 export interface Decision {
   /** Cache status as in the access log, or `REVALIDATE` if the result depends on the origin's response */
@@ -1095,7 +1104,7 @@ export interface RequestCounts {
 
 /** A restart that has begun. */
 export interface Restart {
-  /** ID of the new process */
+  /** ID of the new worker process */
   pid: number;
 }
 
@@ -1415,6 +1424,7 @@ export interface Status {
   /** Current problems of this node and the cluster, errors first */
   alerts: Alert[];
   failures?: Failures | null;
+  supervisor?: SupervisorState | null;
   edge: Edge;
   https?: Https | null;
   /** Null if no DNS zone is configured */
@@ -1570,6 +1580,16 @@ export interface Successor {
 export interface Successors {
   url: string;
   successors: Successor[];
+}
+
+/** The crashes and restarts since `neurocache serve` was started. */
+export interface SupervisorState {
+  /** Process ID of the supervisor, which a restart does not change */
+  pid: number;
+  crashes: number;
+  last_crash: Crash | null;
+  /** Why the last restart failed; null if it did not */
+  restart_error: string | null;
 }
 
 /** A leader change. */

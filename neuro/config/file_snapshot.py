@@ -1,0 +1,91 @@
+"""Access to the configuration file and the files that it names, with a snapshot for recovery.
+
+When a configuration has been applied, the content that was read for it is kept. A worker that
+replaces a crashed one starts from that content, whatever has happened to the files since. Files
+outside the snapshot are always read from disk.
+"""
+
+from __future__ import annotations
+
+import marshal
+import os
+import stat
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+_Files = dict[str, tuple[bytes, int]]
+"""Content and `st_mode` by path."""
+
+
+class ConfigFiles:
+    """The configuration files that one process has read."""
+
+    def __init__(self) -> None:
+        self.on_change: Callable[[], None] = lambda: None
+        self._latest: _Files = {}
+        self._kept: dict[str, _Files] = {}
+        self._replayed: _Files = {}
+        self.is_replaying = False
+
+    def read(self, file: Path, bytes_max: int = -1) -> bytes:
+        """Return up to `bytes_max` bytes of a file, or raise `OSError`."""
+        if (entry := self._replayed.get(str(file))) is None:
+            with file.open("rb") as stream:
+                entry = stream.read(bytes_max), os.fstat(stream.fileno()).st_mode
+        self._latest[str(file)] = entry
+        return entry[0]
+
+    def read_mode(self, file: Path) -> int:
+        """Return a file's `st_mode`, or raise `OSError`."""
+        entry = self._replayed.get(str(file))
+        return file.stat().st_mode if entry is None else entry[1]
+
+    def is_config_file(self, file: Path) -> bool:
+        """Whether a candidate for the main file exists. A replay ignores one that is new."""
+        if self.is_replaying:
+            return str(file) in self._replayed
+        try:
+            return stat.S_ISREG(file.stat().st_mode)
+        except OSError:
+            return False
+
+    def list_replayed(self, group: str, path: Path) -> list[Path]:
+        """Return a group's files at or below `path` during a replay, and otherwise none."""
+        names = self._kept.get(group, ()) if self.is_replaying else ()
+        return [Path(name) for name in names if f"{name}/".startswith(f"{path}/")]
+
+    def keep(self, group: str, files: Iterable[Path]) -> None:
+        """Replace one group of the snapshot with the content last read from `files`."""
+        before = self._kept.get(group, {})
+        self._kept[group] = {
+            name: self._latest[name] for name in map(str, files) if name in self._latest
+        }
+        for name in before.keys() - self._kept[group].keys():
+            self._latest.pop(name, None)
+        for other in self._kept.values():  # A file can be in two groups.
+            other.update({name: each for name, each in self._kept[group].items() if name in other})
+        if self._kept[group] != before:
+            self.on_change()
+
+    def dump(self) -> bytes:
+        """Serialize the snapshot, for a process that runs the same program."""
+        return marshal.dumps(self._kept)
+
+    def begin_replay(self, snapshot: bytes) -> None:
+        """Read from the result of `dump` until `end_replay`."""
+        self._kept = marshal.loads(snapshot)  # noqa: S302 (from a worker with the same privileges)
+        self._replayed = {
+            name: each for group in self._kept.values() for name, each in group.items()
+        }
+        self._latest |= self._replayed
+        self.is_replaying = True
+
+    def end_replay(self) -> None:
+        """Read from disk again."""
+        self._replayed, self.is_replaying = {}, False
+
+
+config_files: Final = ConfigFiles()

@@ -1,0 +1,189 @@
+"""The supervisor's event loop: signals, and the messages, deadlines and exits of its children."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import selectors
+import signal
+import time
+from collections import defaultdict
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from neuro.server.supervisor.channel import SIGNALS, Channel, Message, close_all
+from neuro.util.linux_process import call_libc
+
+EXIT_SIGNAL_BASE: Final = 128
+_STEP_S_MAX: Final = 1.0
+"""Most time that one iteration adds to the clock. After a longer one, the container or the host was
+paused, and the children could not run either.
+"""
+_BACKTRACE_S: Final = 1.0
+"""Time between SIGABRT, which makes a frozen worker write its backtrace, and SIGKILL."""
+_KILL_S: Final = 3.0
+"""How long to wait for a killed child. A debugger or a failed disk can delay its exit forever."""
+_REPORT_BYTES_MAX: Final = 12_000
+_MESSAGES_PER_POLL_MAX: Final = 1_000
+"""More than a socket buffer holds, so only a child that floods its channel reaches it."""
+
+
+@dataclass(eq=False, slots=True)
+class Child:
+    """A template or a worker."""
+
+    pid: int
+    channel: Channel
+    report_fd: int = field(default_factory=lambda: os.memfd_create("crash-report"))
+    deadline_s: float = math.inf
+    """When the process counts as frozen, on the clock of `Children`."""
+    stalled_thread: int = 0
+    received: dict[str, Message] = field(default_factory=dict)
+    """The latest message of each known kind."""
+    fds: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
+    """Descriptors that it has sent, by kind. They are closed when it ends."""
+    is_discarded: bool = False
+    signal_sent: signal.Signals | None = None
+    returncode: int | None = None
+    """As in `subprocess`: None while it runs, and negative for a signal."""
+    reason: str = ""
+    """Why it has failed."""
+    backtrace: list[str] = field(default_factory=list)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the process has exited, or was killed and is no longer awaited."""
+        return self.returncode is not None
+
+    @property
+    def exit_code(self) -> int:
+        """The exit status as a shell reports it."""
+        code = self.returncode or 0
+        return code if code >= 0 else EXIT_SIGNAL_BASE - code
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal, unless the process has ended and its ID may have been reused."""
+        if not self.has_ended:
+            os.kill(self.pid, number)
+
+
+class Events(Protocol):
+    """The receiver of the loop's events. Descriptors that it leaves in a message are closed."""
+
+    def on_signal(self, number: signal.Signals) -> None: ...
+    def on_message(self, child: Child, message: Message) -> None: ...
+    def on_end(self, child: Child) -> None: ...
+
+
+class Children:
+    """The running children. `now_s` is a clock that stands still while this process is paused."""
+
+    def __init__(self, events: Events) -> None:
+        self.running: dict[int, Child] = {}
+        self.now_s = 0.0
+        self._events = events
+        self._polled_s = time.monotonic()
+        self._selector = selectors.PollSelector()
+        self._signal_fd, wakeup_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._selector.register(self._signal_fd, selectors.EVENT_READ)
+        signal.set_wakeup_fd(wakeup_fd)
+        for number in (*SIGNALS, signal.SIGCHLD):
+            signal.signal(number, lambda *_: None)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, (*SIGNALS, signal.SIGCHLD))
+
+    def add(self, pid: int, channel: Channel) -> Child:
+        """Watch a child of this process.
+
+        Raises:
+            OSError: `pid` is not a new child. A template could name any process.
+        """
+        if pid in self.running or not 0 < pid < 1 << 31:
+            raise ChildProcessError(f"invalid process ID {pid}")
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        self.running[pid] = child = Child(pid, channel)
+        self._selector.register(channel.socket, selectors.EVENT_READ, child)
+        return child
+
+    def discard(self, child: Child) -> None:
+        """Kill a child that is no longer needed. It ends in a later `poll`."""
+        child.is_discarded = True
+        self._kill(child)
+
+    def _kill(self, child: Child) -> None:
+        child.send_signal(signal.SIGKILL)
+        child.signal_sent, child.deadline_s = signal.SIGKILL, self.now_s + _KILL_S
+
+    def poll(self, timeout_s: float) -> None:
+        """Wait for events for up to `timeout_s`, and deliver them."""
+        ready = self._selector.select(timeout_s)
+        before_s, self._polled_s = self._polled_s, time.monotonic()
+        self.now_s += min(self._polled_s - before_s, _STEP_S_MAX)
+        for key, _ in ready:
+            if key.data is not None:
+                self._read(key.data)
+                continue
+            for number in os.read(self._signal_fd, 256):
+                if number in SIGNALS:
+                    self._events.on_signal(signal.Signals(number))
+        self._reap()
+        for child in tuple(self.running.values()):
+            if child.deadline_s <= self.now_s:
+                self._escalate(child)
+
+    def _read(self, child: Child) -> None:
+        try:
+            for _ in range(_MESSAGES_PER_POLL_MAX):
+                if (message := child.channel.receive()) is None:
+                    return
+                if child.signal_sent is None:
+                    self._events.on_message(child, message)
+                close_all(message.fds)
+        except EOFError:
+            self._unwatch(child)
+
+    def _unwatch(self, child: Child) -> None:
+        with contextlib.suppress(KeyError):
+            self._selector.unregister(child.channel.socket)
+
+    def _reap(self) -> None:
+        """Reap every exited child, including the orphans that process 1 inherits."""
+        with contextlib.suppress(ChildProcessError):
+            while (exited := os.waitpid(-1, os.WNOHANG))[0]:
+                if (child := self.running.get(exited[0])) is not None:
+                    self._end(child, os.waitstatus_to_exitcode(exited[1]))
+
+    def _escalate(self, child: Child) -> None:
+        if child.signal_sent == signal.SIGKILL:
+            self._end(child, -signal.SIGKILL)
+        elif child.signal_sent == signal.SIGABRT:
+            self._kill(child)
+        else:
+            subject = "an engine thread" if child.stalled_thread else "the process"
+            child.reason = child.reason or f"{subject} stopped responding"
+            # The kernel checks that the thread belongs to this child.
+            with contextlib.suppress(OSError):
+                call_libc("tgkill", child.pid, child.stalled_thread or child.pid, signal.SIGABRT)
+            child.signal_sent, child.deadline_s = signal.SIGABRT, self.now_s + _BACKTRACE_S
+
+    def _end(self, child: Child, returncode: int) -> None:
+        child.returncode = returncode
+        self._read(child)
+        self._unwatch(child)
+        child.channel.socket.close()
+        report = os.pread(child.report_fd, _REPORT_BYTES_MAX, 0).decode("ascii", "replace")
+        # faulthandler ends with a long list that is the same for every crash.
+        lines = report.partition("\nExtension modules:")[0].splitlines()
+        child.backtrace = [line for line in lines if line]
+        child.reason = child.reason or _describe_exit(returncode)
+        for fds in ([child.report_fd], *child.fds.values()):
+            close_all(fds)
+        del self.running[child.pid]
+        self._events.on_end(child)
+
+
+def _describe_exit(returncode: int) -> str:
+    if returncode >= 0:
+        return f"the process exited with status {returncode}"
+    names = {each.value: each.name for each in signal.Signals}
+    return f"the process was killed by {names.get(-returncode, f'signal {-returncode}')}"

@@ -1,0 +1,62 @@
+"""Process-related system calls that Python lacks, and the lookup of a node's worker process."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import enum
+import os
+from pathlib import Path
+from typing import Final
+
+WORKER_NAME: Final = b"nc-worker"
+TEMPLATE_NAME: Final = b"nc-template"
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class Prctl(enum.IntEnum):
+    """Options of prctl(2)."""
+
+    SET_PDEATHSIG = 1
+    SET_DUMPABLE = 4
+    SET_KEEPCAPS = 8
+    SET_NAME = 15
+    SET_SECCOMP = 22
+    SET_CHILD_SUBREAPER = 36
+    SET_NO_NEW_PRIVS = 38
+
+
+def call_libc(function: str, *args: int | bytes | None) -> None:
+    """Call a function that returns 0 or sets `errno`, and raise `OSError` if it fails."""
+    if getattr(_libc, function)(*(ctypes.c_long(a) if isinstance(a, int) else a for a in args)):
+        code = ctypes.get_errno()
+        raise OSError(code, f"{function} failed: {os.strerror(code)}")
+
+
+def prctl(option: Prctl, value: int | bytes, pointer: bytes | None = None) -> None:
+    """Set an attribute of the calling thread or process, or raise `OSError`."""
+    call_libc("prctl", option, value, pointer, None, None)
+
+
+def list_children(pid: int) -> list[int]:
+    """Return the children of a process's main thread, oldest first; none if it has exited."""
+    try:
+        return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split()))
+    except (FileNotFoundError, ProcessLookupError):
+        return []
+
+
+def find_worker_pid(supervisor_pid: int) -> int:
+    """Return the newest worker of a `neurocache serve` process, or raise `ProcessLookupError`."""
+    for child in reversed(list_children(supervisor_pid)):
+        with contextlib.suppress(OSError):
+            if Path(f"/proc/{child}/comm").read_bytes().strip() == WORKER_NAME:
+                return child
+    raise ProcessLookupError(f"process {supervisor_pid} has no worker")
+
+
+def signal_with_children(pid: int, number: int) -> None:
+    """Send a signal that a supervisor cannot forward, such as SIGSTOP, to it and its children."""
+    for each in (pid, *list_children(pid)):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(each, number)
