@@ -141,6 +141,8 @@ class Http2(Session):
 
     def cancel(self, stream: int) -> None:
         self.http.reset_stream(stream, h2.errors.ErrorCodes.CANCEL)
+        # This discards closed streams. Until then, h2 rejects a 103 that was already in flight.
+        _ = self.http.open_outbound_streams
 
     async def poll(self) -> None:
         if self.writer.is_closing() or self.reader.at_eof():
@@ -208,9 +210,11 @@ class Http3(Session):
         return len(part)
 
     def cancel(self, stream: int) -> None:
-        self.quic.stop_stream(stream, ErrorCode.H3_REQUEST_CANCELLED)
-        if self.run.chance(0.5):
-            self.quic.reset_stream(stream, ErrorCode.H3_REQUEST_CANCELLED)
+        # The QUIC stream may have ended while its headers wait for the QPACK table.
+        with contextlib.suppress(ValueError):
+            self.quic.stop_stream(stream, ErrorCode.H3_REQUEST_CANCELLED)
+            if self.run.chance(0.5):
+                self.quic.reset_stream(stream, ErrorCode.H3_REQUEST_CANCELLED)
 
     def flush(self, *, loss: float) -> None:
         packets = [data for data, _ in self.quic.datagrams_to_send(time.monotonic())]
