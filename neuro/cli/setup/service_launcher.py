@@ -2,6 +2,7 @@
 
 If root sets up the system-wide configuration, the node runs as a systemd unit under a dedicated
 user. Otherwise it runs as a detached process, with a warning that it does not survive a reboot.
+If root starts that process, `node.user` makes it unprivileged.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from neuro.cli.admin_client import fetch_document
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.dns_delegation import list_records
 from neuro.cli.setup.install_layout import write_file
+from neuro.cli.setup.service_user import configure_user, give_data_to
 from neuro.config.load import load_values
 from neuro.config.sections.dns import is_in_zone
 from neuro.errors import AdminError, StartError
@@ -91,6 +93,8 @@ class Service:
                     raise StartError(f"`systemctl {action}` failed", hint=self.log_hint)
             print(f"started {UNIT} and enabled it at boot")
             return
+        if os.geteuid() == 0:
+            configure_user(self._file, self.values, USER if self._prepare_user() else "nobody")
         command = (*program_command(), "serve", "--config", str(self._file))
         directory, self.log_hint = self._log.parent, f"tail {self._log}"
         self._process = spawn(
@@ -178,13 +182,20 @@ class Service:
                     f"https://{each['name']} has no certificate yet: {reason}\n{_ACME_REQUIREMENTS}"
                 )
 
+    def _prepare_user(self) -> pwd.struct_passwd | None:
+        """Return the dedicated user, if any. Only the system-wide configuration creates it."""
+        if self._file == SYSTEM_FILE:
+            self._file.parent.chmod(0o755)  # Regardless of root's umask.
+            _run("useradd", "--system", "--home-dir", str(STATE), "--shell", "/bin/false", USER)
+        try:
+            return pwd.getpwnam(USER)
+        except KeyError:
+            return None
+
     def _prepare_unit(self) -> bool:
         """Create the user and unit if missing. Return False if that user cannot run the node."""
         data_dir: Path = self.values["node.data_dir"]
-        _run("useradd", "--system", "--home-dir", str(STATE), "--shell", "/bin/false", USER)
-        try:
-            user = pwd.getpwnam(USER)
-        except KeyError:
+        if (user := self._prepare_user()) is None:
             return False
         program = program_command()
         is_hidden = Path(program[0]).parts[1] in _HIDDEN
@@ -195,12 +206,10 @@ class Service:
                 [f"cannot use {UNIT}: it needs {needs}, and the data directory in {STATE}"]
             )
             return False
-        self._file.parent.chmod(0o755)  # Regardless of root's umask.
         if (first := self.values["cluster.initial_config"]) is not None:
             let_group_read(first, user.pw_gid)
+        give_data_to(user, data_dir)
         os.chown(STATE, user.pw_uid, user.pw_gid)
-        # Do not follow symlinks: an attacker who compromised the node could have planted one.
-        _run("chown", "-hR", f"{user.pw_uid}:{user.pw_gid}", str(data_dir))
         if _run("systemctl", "cat", UNIT) != 0:
             text = resources.files(__package__).joinpath(UNIT).read_text(encoding="utf-8")
             text = text.replace(_PACKAGED, " ".join(program))

@@ -30,17 +30,22 @@ _CLONE_NEWNS: Final = 0x20000
 _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
 
 
+def find_user(name: str) -> pwd.struct_passwd:
+    """Look up the value of `node.user`, or raise `StartError`."""
+    try:
+        return pwd.getpwnam(name)
+    except KeyError:
+        hint = f"useradd --system {name}"
+        raise StartError(f"node.user: there is no user `{name}`", hint=hint) from None
+
+
 def switch_user(name: str, data_dir: Path | None, config_file: Path | None) -> None:
     """Give the data directory to a user, and become that user. The process must have one thread.
 
     Raises:
         StartError: The user does not exist, or could not run the node safely.
     """
-    try:
-        user = pwd.getpwnam(name)
-    except KeyError:
-        hint = f"useradd --system {name}"
-        raise StartError(f"node.user: there is no user `{name}`", hint=hint) from None
+    user = find_user(name)
     if user.pw_uid == os.geteuid():
         return
     if os.geteuid() != 0:

@@ -11,12 +11,14 @@ import re
 import socket
 import subprocess
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from neuro.cli.setup.install_layout import write_file
 from neuro.cli.setup.service_launcher import let_group_read
+from neuro.util.linux_process import find_worker_pid
 from tests.operations.cli.hosts import HOST, Host, find_tokens, new_host
 from tests.support.node_process import wait_until
 from tests.support.program import SOURCES
@@ -42,6 +44,8 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         assert "; hit" in first.get("/before")
         said = second.run("join", for_second, "--region", "us")
         assert "node 2 is a voter" in said
+        worker = find_worker_pid(second.get_json()["supervisor"]["pid"])
+        assert "Uid:\t0\t" not in Path(f"/proc/{worker}/status").read_text(), said
         assert not second.get_json()["report_pending"]
         assert "--witness" in said
         assert "used by another host, as node 2" in spare.run("join", for_second, code=1)
@@ -52,6 +56,12 @@ def test_cluster_of_two_nodes_and_a_witness_survives_the_first_node(
         )
         second.get("/page")
         assert "; hit" in second.get("/before")
+        # A connection that waits for the new worker must not overtake its purge catch-up.
+        with ThreadPoolExecutor() as threads:
+            restart = threads.submit(second.run, "ctl", "restart")
+            while not restart.done():
+                assert "; hit" in second.get("/before")
+            restart.result()
         said = second.run("ctl", "top", "--cluster", "--once", "--interval", "1s")
         assert "not included" not in said, "node 1 relays its log over mutual TLS"
 
@@ -143,3 +153,11 @@ def test_service_gid_may_read_but_not_write_a_secret_file(tmp_path: Path) -> Non
     let_group_read(file, cluster)
     found = file.stat()
     assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (os.geteuid(), cluster, 0o640)
+
+
+@pytest.mark.root
+def test_up_warns_if_only_root_can_read_the_files(new_host: Callable[[], Host]) -> None:
+    host = new_host()
+    host.place.mkdir(0o700)
+    assert "the node runs as root" in host.up("http://127.0.0.1:9")
+    assert {file.stat().st_uid for file in (host.place / "data/tls").iterdir()} == {0}

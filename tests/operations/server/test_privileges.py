@@ -1,0 +1,87 @@
+"""Tests of `node.user`. Only root can enter the parents of `tmp_path`, as with /root."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import signal
+from pathlib import Path
+
+import pytest
+
+from neuro.cli.main import main
+from neuro.util.linux_process import list_children
+from tests.engine.images.samples import PHOTO, SITE, ImageSite, decode
+from tests.support.node_process import ServedNode, served, wait_until
+from tests.support.recording_origin import RecordingOrigin
+
+pytestmark = [pytest.mark.root, pytest.mark.slow]
+
+NOBODY = pwd.getpwnam("nobody")
+USER = 'node.user = "nobody"\n'
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Path:
+    (tmp_path / "etc").mkdir()
+    (file := tmp_path / "etc/node.toml").write_text(USER)
+    return file
+
+
+def assert_unprivileged(pid: int, capabilities: int) -> None:
+    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    status = {name: values for name, *values in map(str.split, lines)}
+    assert set(status["Uid:"]) == {str(NOBODY.pw_uid)}
+    assert "0" not in status["Gid:"] + status["Groups:"]
+    assert (int(status["CapPrm:"][0], 16), status["NoNewPrivs:"]) == (capabilities, ["1"])
+
+
+@pytest.mark.usefixtures("crashes_expected")
+def test_an_unprivileged_node_reloads_restarts_and_recovers(tmp_path: Path, config: Path) -> None:
+    edge = f"127.{1 + os.getpid() % 250}.4.43:443"
+    (tmp_path / "private").write_text("")
+    with (
+        RecordingOrigin() as origin,
+        served(tmp_path, "--config", str(config), "--edge", edge) as node,
+    ):
+        sites = SITE.format(host=node.edge.host, origin=origin.url, timeout="60s")
+        config.write_text(USER + sites)
+        for command in (["config", "reload"], ["restart"]):
+            assert main(["ctl", *command, f"--admin={node.admin}", "--timeout=60s"]) == 0
+        config.write_text(sites)  # Not even an edit of the file brings root back.
+        assert main(["ctl", "restart", f"--admin={node.admin}"]) == 1
+        node.replace_worker(signal.SIGSEGV)
+        assert node.get_json("/api/v1/status")[1]["https"]["http3_error"] is None
+        site = ImageSite(node, origin)
+        site.put("/uploads/a.jpg", PHOTO)
+        assert decode(site.get("/uploads/a.jpg?width=100")[1]) == ("AVIF", 100, 67)
+        assert_unprivileged(node.process.worker_pid, 1 << 10)  # CAP_NET_BIND_SERVICE.
+        assert_unprivileged(site.worker_pid, 0)
+        assert not Path(f"/proc/{node.process.worker_pid}/root/{tmp_path}/private").exists()
+        others = [site.worker_pid, *list_children(node.process.pid)]
+        node.signal(signal.SIGSTOP)
+        os.kill(node.process.pid, signal.SIGKILL)
+        wait_until(lambda: not any(Path(f"/proc/{pid}/cwd").exists() for pid in others), "exit")
+
+
+@pytest.mark.parametrize("reason", ["can change", "contains other files", "is a symbolic link"])
+def test_a_layout_that_endangers_root_is_rejected(
+    tmp_path: Path, config: Path, reason: str
+) -> None:
+    if reason == "can change":
+        config.chmod(0o666)
+    else:
+        (tmp_path / "data").symlink_to(config.parent)
+        os.lchown(tmp_path / "data", NOBODY.pw_uid if "link" in reason else 0, -1)
+    node = ServedNode(tmp_path, "--config", str(config))
+    try:
+        assert node.wait() == 1
+    finally:
+        node.process.kill()
+    assert reason in node.log_file.read_text()
+    assert config.stat().st_uid == config.parent.stat().st_uid == 0
+
+
+def test_root_is_warned_about_a_public_listener(tmp_path: Path) -> None:
+    with served(tmp_path, "--no-cluster", "--edge", "0.0.0.0:0", "--insecure") as node:
+        assert node.find("listening on a non-loopback address as root")
