@@ -71,6 +71,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} found corrupt cached objects: check its disk and memory"
           command: neurocache doctor
+      - alert: NeuroCacheCrashed
+        expr: increase(neurocache_crashes_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A worker process crashed or froze on {{ $labels.instance }}"
+          command: neurocache doctor
       - alert: NeuroCacheDiskErrors
         expr: increase(neurocache_cache_disk_errors_total[10m]) > 0
         labels: { severity: warning }

@@ -6,6 +6,7 @@ import contextlib
 import json
 import re
 import resource
+import signal
 import socket
 import subprocess
 import tempfile
@@ -242,3 +243,14 @@ def test_the_file_system_is_frozen(tmp_path: Path) -> None:
         with frozen(disk), observe(node) as faulty:
             wait_until(lambda: has_metric(node, "neurocache_cache_disk_frozen", 1), "the freeze")
     assert_fires("NeuroCacheDiskNotWritable", healthy=healthy, faulty=faulty)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("crashes_expected")
+def test_a_killed_worker_is_reported_as_a_crash(tmp_path: Path) -> None:
+    with served(tmp_path, "--no-cluster") as node:
+        with observe(node, is_sustained=False) as healthy:
+            node.get("/")
+        with observe(node, is_sustained=False) as faulty:
+            node.replace_worker(signal.SIGKILL)
+    assert_fires("NeuroCacheCrashed", healthy=healthy, faulty=faulty)

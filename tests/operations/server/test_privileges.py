@@ -57,7 +57,7 @@ def test_an_unprivileged_node_reloads_restarts_and_recovers(tmp_path: Path, conf
         assert decode(site.get("/uploads/a.jpg?width=100")[1]) == ("AVIF", 100, 67)
         assert_unprivileged(node.process.worker_pid, 1 << 10)  # CAP_NET_BIND_SERVICE.
         assert_unprivileged(site.worker_pid, 0)
-        assert not Path(f"/proc/{node.process.worker_pid}/root/{tmp_path}/private").exists()
+        assert not Path(f"/proc/{node.process.worker_pid}/root{tmp_path}/private").exists()
         others = [site.worker_pid, *list_children(node.process.pid)]
         node.signal(signal.SIGSTOP)
         os.kill(node.process.pid, signal.SIGKILL)

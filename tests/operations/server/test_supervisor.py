@@ -25,7 +25,7 @@ from neuro.util.linux_process import call_libc, find_worker_pid, list_children
 from tests.support.node_process import DEADLINE_S, ServedNode, running_origin, served, wait_until
 from tests.support.recording_origin import RecordingOrigin
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("crashes_expected")]
+pytestmark = pytest.mark.usefixtures("crashes_expected")
 
 PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_ALL = 0x4206, 0x4207, 0x40000000
 SHORT_LIMITS = """
@@ -88,6 +88,7 @@ def ctl(node: ServedNode, *args: str) -> int:
     return main(["ctl", *args, "--admin", str(node.admin), "--timeout", "60s"])
 
 
+@pytest.mark.slow
 def test_ten_crashes_under_load_refuse_no_connection(
     tmp_path: Path, origin: RecordingOrigin, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -127,6 +128,7 @@ def test_ten_crashes_under_load_refuse_no_connection(
         assert file and file.read().decode().splitlines() == crashes[-1]["backtrace"]
 
 
+@pytest.mark.slow
 def test_a_stack_overflow_in_a_thread_of_the_first_start_is_reported(tmp_path: Path) -> None:
     patch = """
 import json, threading
@@ -187,6 +189,7 @@ def write_certificate(directory: Path) -> None:
     (directory / "site.pem").write_bytes(issued.chain_pem + issued.key_pem)
 
 
+@pytest.mark.slow
 def test_a_restart_that_fails_at_any_stage_keeps_the_previous_version(
     tmp_path: Path, origin: RecordingOrigin, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -215,7 +218,7 @@ def test_a_restart_that_fails_at_any_stage_keeps_the_previous_version(
         wait_until(lambda: len(list_children(node.process.pid)) == 2, "no old process is left")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_restart_that_hangs_after_the_takeover_is_rolled_back(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -227,7 +230,7 @@ def test_a_restart_that_hangs_after_the_takeover_is_rolled_back(
         assert node.get("/cache/none")[0] == 404
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(tmp_path: Path) -> None:
     with served(tmp_path, program=install(tmp_path, SHORT_LIMITS)) as node:
         node.signal(signal.SIGSTOP)
@@ -240,7 +243,7 @@ def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(tmp_path: Path) ->
         assert not node.find("engine thread stalled")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_one_frozen_engine_thread_fails_the_health_checks(tmp_path: Path) -> None:
     with served(tmp_path, "--threads", "2", program=install(tmp_path, SHORT_LIMITS)) as node:
         thread = find_engine_thread(node)
@@ -258,6 +261,7 @@ def test_one_frozen_engine_thread_fails_the_health_checks(tmp_path: Path) -> Non
         assert node.get("/healthz", admin=True)[0] == 200
 
 
+@pytest.mark.slow
 def test_a_killed_supervisor_leaves_no_process(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster") as node:
         # Without its template, the supervisor recovers from the files on disk.
@@ -274,6 +278,18 @@ def test_a_killed_supervisor_leaves_no_process(tmp_path: Path) -> None:
             assert not [each for each in children if (each / "cwd").exists()]
 
 
+@pytest.mark.slow
+def test_clients_wait_while_no_worker_can_start(tmp_path: Path) -> None:
+    with served(tmp_path, "--no-cluster") as node:
+        moved = (tmp_path / "data/format").rename(tmp_path / "format")
+        os.kill(node.process.worker_pid, signal.SIGKILL)
+        wait_until(lambda: node.find("worker failed to start, retrying"), "a start has failed")
+        with socket.create_connection(node.edge, DEADLINE_S) as client:
+            client.sendall(b"GET /cache/none HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            moved.rename(tmp_path / "data/format")
+            assert client.recv(12) == b"HTTP/1.1 404"
+
+
 def test_a_signal_to_the_whole_process_group_counts_once(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster", launcher=("setsid",)) as node:
         os.killpg(node.process.pid, signal.SIGINT)
@@ -283,6 +299,7 @@ def test_a_signal_to_the_whole_process_group_counts_once(tmp_path: Path) -> None
 
 @pytest.mark.needs("unshare")
 @pytest.mark.root
+@pytest.mark.slow
 def test_process_1_restarts_recovers_and_stops(tmp_path: Path) -> None:
     launcher = ("unshare", "--pid", "--kill-child", "sh", "-c", 'sleep 0 & exec "$@"', "sh")
     with served(tmp_path, launcher=launcher) as node:
