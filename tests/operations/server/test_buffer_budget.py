@@ -18,7 +18,7 @@ import pytest
 from neuro.config.cache_sizing import choose_buffer_bytes
 from tests.engine.engine_driver import HOST
 from tests.engine.images.samples import PHOTO
-from tests.engine.protocols.http2_client import Http2Client, block, request_headers
+from tests.engine.protocols.http2_client import DATA, Http2Client, block, frame, request_headers
 from tests.engine.protocols.quic_client import QuicClient
 from tests.support.node_process import DEADLINE_S, ServedNode, request, served, wait_until
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
@@ -186,6 +186,17 @@ def expand_headers(port: int, address: str) -> socket.socket:
     return client.socket
 
 
+def upload_over_http2(port: int, address: str) -> socket.socket:
+    """Send the start of many forms, which the node buffers before it contacts the origin."""
+    client = Http2Client(port, address=address)
+    headers = ("content-length", "1000000"), ("content-type", "multipart/form-data")
+    with contextlib.suppress(OSError):
+        for _ in range(100):
+            stream = client.send_request("/up", *headers, method="POST", is_end=False)
+            client.send(frame(DATA, 0, stream, bytes(16_000)) * 4)
+    return client.socket
+
+
 def request_new_url(path: str, header: str, *, leaves: bool = False) -> Attack:
     def attack(port: int, address: str) -> socket.socket:
         client = connect(port, address)
@@ -219,7 +230,7 @@ ATTACKS: dict[str, tuple[int, Attack]] = {
     "brotli": (100, send_and_stall(head("/text", "Accept-Encoding: br"))),
     "zstd": (100, send_and_stall(head("/text", "Accept-Encoding: zstd"))),
     "gzip": (100, send_and_stall(head("/text", "Accept-Encoding: gzip"))),
-    "tls": (150, send_and_stall(head("/large"), is_tls=True)),
+    "tls": (100, send_and_stall(head("/large"), is_tls=True)),
     "http2": (50, stall_http2("/large", 4)),
     "http3": (40, stall_http3),
     "hit": (600, send_and_stall(head("/cached"))),
@@ -232,7 +243,9 @@ ATTACKS: dict[str, tuple[int, Attack]] = {
     "partial-head": (800, send_and_stall(head("/small", PADDING)[:-2])),
     "upload": (200, send_and_stall(UPLOAD)),
     "waiting": (600, send_and_stall(head("/silent", PADDING, method="DELETE"))),
-    "header-expansion": (30, expand_headers),
+    "header-expansion": (12, expand_headers),
+    "http2-upload": (12, upload_over_http2),
+    "control-plane": (20, stall_http2("/.well-known/neurocache-ready", 100, ("x-a", "x" * 15_000))),
     "rule-page": (20, stall_http2("/denied", 128)),
     "node-page": (10, stall_http2("/", 128, method="TRACE")),
     "origin-page": (5, stall_http2("/forbidden", 64)),
@@ -240,7 +253,7 @@ ATTACKS: dict[str, tuple[int, Attack]] = {
     "abandoned-fills": (120, request_new_url("/endless", "Accept-Encoding: zstd", leaves=True)),
 }
 """The number of connections, and what each does."""
-HARMLESS = {"rule-page", "node-page", "origin-page", "images", "abandoned-fills"}
+HARMLESS = {"control-plane", "rule-page", "node-page", "origin-page", "images", "abandoned-fills"}
 """The attacks that the node can withstand without closing a connection."""
 
 

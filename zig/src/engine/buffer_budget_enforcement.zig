@@ -246,9 +246,10 @@ pub const BudgetEnforcer = struct {
         // Far above the budget, a thread with more than its part does not wait for the others.
         const overdue_bytes = @min(
             used -| (budget.bytes_max + budget.bytes_max / 4),
-            ownBytes(thread) -| target / threads.len,
+            own.totalBytes() -| target / threads.len,
         );
-        var excess = @max(own.shareOf(&others, used - target -| unranked_bytes), overdue_bytes);
+        const share = own.shareOf(&others, used - target -| unranked_bytes, budget.bytes_max / 4);
+        var excess = @max(share, overdue_bytes);
         if (excess == 0) return false;
         std.mem.sortUnstable(Candidate, candidates.items, {}, Candidate.isAbove);
         for (candidates.items) |candidate| {

@@ -121,7 +121,11 @@ pub fn advance(miss: *Miss) void {
 pub fn cancel(miss: *Miss) void {
     std.debug.assert(!miss.hasClient());
     miss.is_cancelled = true;
-    if (miss.isInThreadPool()) return;
+    if (miss.isInThreadPool()) {
+        // The job does not use the connection, whose kernel queue may be long.
+        const fetch = miss.fetch orelse return;
+        return if (fetch.phase == .exchanging) fetch.fail(.closed);
+    }
     if (miss.stage == .filling) miss.stage.filling.abort() else miss.finish();
     miss.destroyIfDone();
 }

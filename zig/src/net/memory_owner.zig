@@ -9,6 +9,8 @@ const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const backlog_bytes_min = 16384;
 /// Backlogged connections up to this size are ranked by their data rate alone.
 const ranked_bytes_min = 4 << 20;
+/// A new backlog has no data rate yet, so its size counts more, in addition to this weight.
+const new_backlog_bytes = 512 << 10;
 /// Closing an idle or waiting connection frees little, so its size counts by this fraction.
 const idle_divisor = 8;
 /// The data rate is averaged over at most this time, so an earlier fast transfer does not protect a
@@ -76,10 +78,13 @@ pub const MemoryOwner = struct {
     /// The rank for closing, highest first: about the milliseconds needed to transfer the sample
     /// at the recent rate.
     pub fn slowness(self: *const MemoryOwner) u64 {
-        const weight = if (self.sample.isBacklogged())
+        var weight = if (self.sample.isBacklogged())
             @max(self.sample.bytes, ranked_bytes_min)
         else
             self.sample.bytes / idle_divisor;
+        if (self.window_ms < uncredited_ms) {
+            weight = @min(weight, new_backlog_bytes + 2 * self.sample.bytes);
+        }
         const duration_ms = self.window_ms + rate_offset_ms;
         return weight *| duration_ms / (self.window_bytes + rate_offset_bytes);
     }
@@ -104,4 +109,10 @@ test "a stalled connection ranks above a slow download and an idle connection" {
     try std.testing.expect(stalled > simulate(&owners[2], 4096, 0, 60));
     _ = simulate(&owners[3], 100_000, 1 << 20, 60);
     try std.testing.expect(simulate(&owners[3], 100_000, 0, 120) > download);
+}
+
+test "of two new backlogs, the larger one ranks higher" {
+    var owners: [2]MemoryOwner = @splat(.{});
+    const large = simulate(&owners[0], 2 << 20, 0, 0);
+    try std.testing.expect(large > 2 * simulate(&owners[1], 300_000, 0, 0));
 }

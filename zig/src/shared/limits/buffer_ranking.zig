@@ -53,6 +53,12 @@ pub const Ranking = struct {
         return @min(self.by_client[first].raw, self.by_client[second].raw);
     }
 
+    pub fn totalBytes(self: *const Ranking) u64 {
+        var sum: u64 = 0;
+        for (&self.by_class) |bytes| sum += bytes.raw;
+        return sum;
+    }
+
     fn indexesOf(hash: u64) [2]usize {
         return .{ hash % row_length, row_length + (hash >> 32) % row_length };
     }
@@ -69,8 +75,16 @@ pub const Ranking = struct {
     }
 
     /// Return this thread's part of the node's `excess_bytes` with the highest ranks.
-    pub fn shareOf(self: *const Ranking, others: *const Ranking, excess_bytes: u64) u64 {
-        var left = excess_bytes;
+    ///
+    /// The `spared_bytes` with the lowest ranks are exempt. An excess that reaches them is memory
+    /// that Python or the thread pool is about to free, and closing more would not help.
+    pub fn shareOf(
+        self: *const Ranking,
+        others: *const Ranking,
+        excess_bytes: u64,
+        spared_bytes: u64,
+    ) u64 {
+        var left = @min(excess_bytes, self.totalBytes() + others.totalBytes() -| spared_bytes);
         var share: u64 = 0;
         for (1..class_count + 1) |distance| {
             const own = self.by_class[class_count - distance].raw;
@@ -90,11 +104,11 @@ test "buffer ranking: a thread frees nothing while another has enough with a hig
     own.addRank(.{ .level = 0, .slowness = 1 << 40 }, 900);
     other.addRank(.{ .level = 1, .slowness = 1 }, 100);
     other.addRank(.{ .level = Rank.level_without_client, .slowness = 0 }, 100);
-    try testing.expectEqual(0, own.shareOf(&other, 200));
-    try testing.expectEqual(200, other.shareOf(&own, 200));
+    try testing.expectEqual(0, own.shareOf(&other, 200, 0));
+    try testing.expectEqual(200, other.shareOf(&own, 200, 0));
     other.addRank(.{ .level = 0, .slowness = 1 << 40 }, 100);
-    try testing.expectEqual(90, own.shareOf(&other, 300));
-    try testing.expectEqual(210, other.shareOf(&own, 300));
+    try testing.expectEqual(90, own.shareOf(&other, 300, 0));
+    try testing.expectEqual(210, other.shareOf(&own, 300, 0));
 }
 
 test "buffer ranking: small connections of one client add up across threads" {
@@ -104,4 +118,10 @@ test "buffer ranking: small connections of one client add up across threads" {
     for (0..3) |_| sum.merge(&thread);
     try testing.expectEqual(2, Rank.levelOf(sum.clientBytes(7), 1000));
     try testing.expectEqual(0, sum.clientBytes(1 << 32 | 7));
+}
+
+test "buffer ranking: memory without an owner does not close the last connections" {
+    var own = Ranking{};
+    own.addRank(.{ .level = 0, .slowness = 1 }, 300);
+    try testing.expectEqual(50, own.shareOf(&.{}, 1000, 250));
 }
