@@ -30,6 +30,7 @@ LARGE = Random(1).randbytes(6 * MIB)
 """More than the kernel accepts for one connection, and incompressible."""
 CACHED = LARGE[:300_000]
 """The kernel accepts all of it at once."""
+CHUNKED = b"%x\r\n%b\r\n0\r\n\r\n" % (len(LARGE), LARGE)
 IMAGE = PHOTO + LARGE[: 2 * MIB]
 PAGE = LARGE[: 100 << 10].hex().encode()
 OTHER_HOST = "other.test"
@@ -40,6 +41,7 @@ CONFIG = """
 [edge]
 buffer_bytes_max = "16MiB"
 threads = 2
+spill_bytes_max = "64MiB"
 send_timeout = "1h"
 header_timeout = "1h"
 body_timeout = "1h"
@@ -84,7 +86,7 @@ def respond(request: RecordedRequest) -> None:
         status, lines = b"101 Switching Protocols", [b"Connection: Upgrade", b"Upgrade: websocket"]
     elif path == b"/chunked":
         lines = [*headers, b"Transfer-Encoding: chunked"]
-        body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+        body = CHUNKED
     else:
         lines = [*headers, b"Content-Length: %d" % len(body)]
     request.send(b"\r\n".join((b"HTTP/1.1 " + status, *lines, b"", b"")))

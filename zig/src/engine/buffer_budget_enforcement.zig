@@ -131,6 +131,8 @@ pub const BudgetEnforcer = struct {
     due_ms: u64 = 0,
     due_traffic_bytes: u64 = 0,
     due_heap_bytes: u64 = 0,
+    /// The largest size of the account since the heap was last trimmed.
+    peak_heap_bytes: u64 = 0,
     round: usize = 0,
 
     // Other threads use the remaining fields.
@@ -150,12 +152,24 @@ pub const BudgetEnforcer = struct {
             trafficBytes(thread) >= self.due_traffic_bytes or self.is_requested.load(.monotonic))
         {
             self.run(thread);
+            while (loop.local_events.first != null) self.run(thread);
         }
     }
 
     /// Whether the thread may sleep without another check, once it has no connections.
     pub fn isSettled(self: *const BudgetEnforcer) bool {
         return self.kernel_bytes.raw == 0 and self.ranked_bytes.raw == 0;
+    }
+
+    fn trimHeap(self: *BudgetEnforcer) void {
+        sys.trimHeap();
+        self.peak_heap_bytes = 0;
+    }
+
+    /// Return the size to which the thread's account may grow until the next check.
+    fn nextHeapBytes(thread: *const Thread) u64 {
+        const step_bytes = thread.worker.options.buffer_bytes_max / 8 / thread.engine.threads.len;
+        return thread.worker.loop.memory.usedBytes() + step_bytes;
     }
 
     fn trafficBytes(thread: *const Thread) u64 {
@@ -175,11 +189,14 @@ pub const BudgetEnforcer = struct {
         } else if (used < bytes_max / 4 and budget.isUnderPressure()) {
             // Freed heap memory would otherwise stay charged to the cgroup, and kernel buffers
             // cannot reuse it.
-            if (budget.under_pressure.swap(false, .monotonic)) sys.trimHeap();
+            if (budget.under_pressure.swap(false, .monotonic)) self.trimHeap();
         }
         if (budget.isUnderPressure()) {
             // The misses of a closed connection may continue, and are then first in the next round.
             while (self.reclaim(thread) catch false) used = self.sample(thread);
+            // malloc keeps what one thread has freed from the others.
+            const freed_bytes = self.peak_heap_bytes -| loop.memory.usedBytes();
+            if (freed_bytes > bytes_max / 2 / threads.len) self.trimHeap();
         } else if (self.ranked_bytes.swap(0, .monotonic) != 0) {
             Ranking.publish(&.{}, &self.ranking);
         }
@@ -192,7 +209,7 @@ pub const BudgetEnforcer = struct {
         const next_threshold = if (budget.isUnderPressure()) bytes_max else bytes_max / 2;
         self.due_traffic_bytes = trafficBytes(thread) +
             @max(next_threshold -| used, bytes_max / 8) / threads.len;
-        self.due_heap_bytes = loop.memory.usedBytes() + bytes_max / 8 / threads.len;
+        self.due_heap_bytes = nextHeapBytes(thread);
         self.due_ms = loop.now_ms +
             interval_ms * (1 + loop.stats.connections_open / connections_per_interval);
     }
@@ -200,8 +217,13 @@ pub const BudgetEnforcer = struct {
     /// Sample the kernel queues and data rates of this thread. Returns the node's bytes in use.
     fn sample(self: *BudgetEnforcer, thread: *Thread) u64 {
         const loop = &thread.worker.loop;
-        // Pending events have no owner yet, and may end a miss.
-        fetch_phases.processEvents(&thread.misses);
+        // Pending events have no owner yet, and may end a miss. One read can start many misses, so
+        // they get a limited amount of memory per check.
+        const heap_bytes_max = nextHeapBytes(thread);
+        while (loop.memory.usedBytes() <= heap_bytes_max) {
+            if (!fetch_phases.processEvent(&thread.misses)) break;
+        }
+        self.peak_heap_bytes = @max(self.peak_heap_bytes, loop.memory.usedBytes());
         self.round +%= 1;
         var kernel_bytes: u64 = 0;
         var owners = Owners.of(thread);

@@ -114,7 +114,7 @@ pub const Thread = struct {
         }
         self.cluster_checked = self.cluster_seen.raw;
         // Clients were served first to keep hits fast. Now do a bounded amount of origin work.
-        fetch_phases.processEvents(&self.misses);
+        while (fetch_phases.processEvent(&self.misses)) self.budget.runIfDue(self);
         self.fetches.work();
         fetch_phases.runQueues(&self.misses);
         worker.followers.wake(worker, response_commands.proceed);
@@ -130,7 +130,7 @@ pub const Thread = struct {
         self.budget.runIfDue(self);
         self.flushSessions();
         while (loop.local_events.first != null) {
-            fetch_phases.processEvents(&self.misses);
+            while (fetch_phases.processEvent(&self.misses)) self.budget.runIfDue(self);
             self.flushSessions();
         }
         loop.slab.leave(self.reader);

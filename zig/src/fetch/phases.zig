@@ -155,22 +155,27 @@ pub fn onFetchProgress(fetch: *Fetch) void {
 
 /// Process the thread's request events, in order.
 pub fn processEvents(context: *Context) void {
-    while (request_events.popLocal(&context.worker.loop)) |blob| {
-        if (blob.event.kind == abi_types.EventKind.request) {
-            start(context, blob);
-            continue;
-        }
-        const exchange = blob.exchange.?;
-        if (blob.event.kind == abi_types.EventKind.body and
-            exchange.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max)
-        {
-            response_commands.resumeBody(context.worker, exchange);
-        }
-        const owner = if (exchange.request == blob.event.request) exchange.miss else blob.miss;
-        if (owner) |miss| consume(@ptrCast(@alignCast(miss)), blob);
-        blob.slot.release();
-        blob.destroy();
+    while (processEvent(context)) {}
+}
+
+/// Process the oldest event, or return false if there is none.
+pub fn processEvent(context: *Context) bool {
+    const blob = request_events.popLocal(&context.worker.loop) orelse return false;
+    if (blob.event.kind == abi_types.EventKind.request) {
+        start(context, blob);
+        return true;
     }
+    const exchange = blob.exchange.?;
+    if (blob.event.kind == abi_types.EventKind.body and
+        exchange.seen.bodies_out.fetchSub(1, .seq_cst) == proxy_exchange.bodies_out_max)
+    {
+        response_commands.resumeBody(context.worker, exchange);
+    }
+    const owner = if (exchange.request == blob.event.request) exchange.miss else blob.miss;
+    if (owner) |miss| consume(@ptrCast(@alignCast(miss)), blob);
+    blob.slot.release();
+    blob.destroy();
+    return true;
 }
 
 /// Create the miss for a REQUEST event, unless its client has already left.
