@@ -196,8 +196,12 @@ check-pythons: $(TOOLS_STAMP) ## run quick compatibility checks with the other P
 bench: tools ## run the pytest-benchmark suites, or the benchmark NAME; NAME=list shows the names
 	@bench/run.sh $(or $(NAME),micro)
 
-sim: tools ## simulate the KV store with injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
+sim: tools ## simulate the KV store, or with NAME=engine the engine, under injected faults; SIM_ARGS="--seed 7 --trace" replays one seed
+ifeq ($(NAME),engine)
+	@$(PYTHON) -m tests.engine.sim $(SIM_ARGS)
+else
 	@$(PYTHON) -m tests.cluster.sim $(or $(SIM_ARGS),--count 200)
+endif
 
 soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
 	@UPGRADE_FROM=$(UPGRADE_FROM) tests/soak/run.sh $(or $(NAME),kv)

@@ -1,4 +1,4 @@
-//! Checks, tests, benchmark and fuzzer of the engine. `zig build --help` lists steps and options.
+//! Checks, tests, benchmark, fuzzer and simulation of the engine; see `zig build --help`.
 //!
 //! build/zig_archive.py compiles the archive for the Python extension, so that a first start need
 //! not compile the build runner; see docs/development/decisions/0002-build-chain.md.
@@ -34,6 +34,9 @@ pub fn build(b: *Build) void {
     addInstall(bench, "slab_bench", slab_bench);
 
     addInstall(b.step("fuzzer", "Build bin/fuzz"), "fuzz", createFuzzer(project));
+
+    const sim = project.createLinked("sim.zig", .{ .optimize = optimize });
+    addInstall(b.step("sim", "Build bin/sim-MODE"), b.fmt("sim-{t}", .{optimize}), sim);
 }
 
 const Variant = struct {
@@ -88,7 +91,11 @@ const Project = struct {
     }
 
     fn createEngine(self: Project, variant: Variant) *Module {
-        const module = self.createWithBindings("src/root.zig", variant);
+        return self.createLinked("src/root.zig", variant);
+    }
+
+    fn createLinked(self: Project, root: []const u8, variant: Variant) *Module {
+        const module = self.createWithBindings(root, variant);
         var paths = std.mem.tokenizeScalar(u8, self.libraries, '\n');
         while (paths.next()) |path| module.addObjectFile(self.b.graph.cwdRelativePath(path));
         return module;
@@ -107,7 +114,7 @@ fn addChecks(project: Project, step: *Build.Step) void {
     const engine = project.createWithBindings("src/root.zig", .{ .optimize = .debug });
     step.dependOn(&b.addObject(.{ .name = "engine", .root_module = engine }).step);
 
-    const paths = b.pathList(&.{ "bench", "build.zig", "fuzz.zig", "launcher", "src", "test" });
+    const paths = b.pathList(&.{"."});
     step.dependOn(&b.addFmt(.{ .paths = paths, .check = true }).step);
 
     const abi = project.createModule(null, .{});

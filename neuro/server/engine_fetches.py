@@ -261,4 +261,6 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
 def _to_encodable(value: object, *, is_optional: bool) -> object:
     if is_optional:
         return [] if value is None else [value]
-    return list(value) if isinstance(value, tuple | frozenset) else value
+    if isinstance(value, frozenset):
+        return sorted(value)
+    return list(value) if isinstance(value, tuple) else value

@@ -11,7 +11,7 @@ const linux = std.os.linux;
 /// Whether this is the deterministic simulation, whose root file replaces the kernel and the heap.
 pub const is_simulated = @hasDecl(root, "simulated_os");
 
-/// The libc functions for sockets, epoll, eventfds, clocks, sleeping and random bytes.
+/// The libc functions for sockets, epoll, eventfds, clocks, mutexes, sleeping and random bytes.
 pub const os = if (is_simulated) root.simulated_os else std.c;
 
 /// The source of all heap memory of the engine.
@@ -28,6 +28,14 @@ pub fn allocateBytes(count: usize) ?[]align(16) u8 {
 /// Free a whole result of `allocateBytes`. An empty slice is ignored.
 pub fn freeBytes(bytes: []const u8) void {
     if (bytes.len > 0) allocator.rawFree(@constCast(bytes), .@"16", @returnAddress());
+}
+
+/// It is not ASCII, and eight of them are not a valid pointer.
+pub const poison_byte = 0xaa;
+
+/// In the simulation, overwrite memory that must not be read any more.
+pub inline fn poison(bytes: []u8) void {
+    if (is_simulated) @memset(bytes, poison_byte);
 }
 
 /// The flags of every socket that the engine opens or accepts.
@@ -337,7 +345,7 @@ pub fn isLoopback(family: u8, address: *const [16]u8) bool {
 
 /// Duplicate a descriptor with close-on-exec set. Returns -1 and sets errno on failure.
 pub fn duplicate(fd: c_int) c_int {
-    return std.c.fcntl(fd, std.c.F.DUPFD_CLOEXEC, @as(c_int, 0));
+    return os.fcntl(fd, std.c.F.DUPFD_CLOEXEC, @as(c_int, 0));
 }
 
 pub fn accept(listener: c_int, address: *Address) c_int {

@@ -1,5 +1,6 @@
 //! Thread creation and the mutex used throughout the native library.
 const std = @import("std");
+const sys = @import("sys.zig");
 const crash_report = @import("crash_report.zig");
 
 /// Stack size of background threads. It also has to hold the process's static thread-local data.
@@ -24,10 +25,10 @@ pub const Mutex = struct {
     word: std.c.pthread_mutex_t = .{},
 
     pub fn lock(self: *Mutex) void {
-        _ = std.c.pthread_mutex_lock(&self.word);
+        _ = sys.os.pthread_mutex_lock(&self.word);
     }
 
     pub fn unlock(self: *Mutex) void {
-        _ = std.c.pthread_mutex_unlock(&self.word);
+        _ = sys.os.pthread_mutex_unlock(&self.word);
     }
 };

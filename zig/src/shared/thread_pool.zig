@@ -101,19 +101,23 @@ pub const ThreadPool = struct {
         self.mutex.lock();
         defer self.mutex.unlock();
         while (true) {
-            const node = self.queued.popFirst() orelse {
-                if (self.is_stopping) return;
-                _ = std.c.pthread_cond_wait(&self.has_work, &self.mutex.word);
-                continue;
-            };
-            self.mutex.unlock();
-            const job: *Job = @fieldParentPtr("pool_node", node);
-            job.run(job);
-            job.completions.queue.push(&job.completion_node);
-            self.mutex.lock();
-            self.job_count -= 1;
-            if (self.job_count == 0) _ = std.c.pthread_cond_broadcast(&self.is_idle);
+            if (self.runNext()) continue;
+            if (self.is_stopping) return;
+            _ = std.c.pthread_cond_wait(&self.has_work, &self.mutex.word);
         }
+    }
+
+    /// Run the first queued job, or return false if there is none. The caller holds the mutex,
+    /// which is released meanwhile.
+    pub fn runNext(self: *ThreadPool) bool {
+        const job: *Job = @fieldParentPtr("pool_node", self.queued.popFirst() orelse return false);
+        self.mutex.unlock();
+        job.run(job);
+        job.completions.queue.push(&job.completion_node);
+        self.mutex.lock();
+        self.job_count -= 1;
+        if (self.job_count == 0) _ = std.c.pthread_cond_broadcast(&self.is_idle);
+        return true;
     }
 };
 

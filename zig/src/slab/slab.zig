@@ -15,6 +15,7 @@
 //! - Every slot of a head page starts with an object header.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const Atomic = std.atomic.Value;
 const Mutex = @import("../threads.zig").Mutex;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
@@ -319,6 +320,7 @@ pub const Slab = struct {
     /// Return the LIVE object for a key, or null if there is none or a purge rule matches it. Call
     /// between `enter` and `leave`. Performs no atomic read-modify-write.
     pub fn find(self: *Slab, hash: Hash, key: []const u8) ?*Object {
+        if (sys.is_simulated) sys.os.preempt(key);
         const found = self.findMatch(hash, key) orelse return null;
         const object = self.pages.object(found.ref);
         return if (self.purge.match(object) == .none) object else null;

@@ -584,9 +584,10 @@ pub const Fetch = struct {
         self.step_ms = never;
         self.dropDial();
         const connection = self.connection orelse return;
+        const fd = connection.transport.fd; // -1 if a tunnel has taken the socket.
         // The kernel would keep an abandoned upload for as long as the origin does not read it.
-        if (self.reading.state != .done and sys.hasLongSendQueue(connection.transport.fd)) {
-            sys.dropOnClose(connection.transport.fd);
+        if (fd >= 0 and self.reading.state != .done and sys.hasLongSendQueue(fd)) {
+            sys.dropOnClose(fd);
         }
         self.fetches.pool.all.destroy(connection);
         self.connection = null;

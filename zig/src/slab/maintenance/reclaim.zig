@@ -122,6 +122,7 @@ pub fn freeSlots(slab: *Slab, object: *Object) void {
             table = previous;
         }
     }
+    if (sys.is_simulated) sys.poison(bytesOf(slab, own)[@sizeOf(Object)..]);
     object.close();
     slab.pages.freeSlot(own);
 }
@@ -132,6 +133,7 @@ fn freeExtentOf(slab: *Slab, owner: u32, ref: u32) void {
 
 pub fn freeExtent(slab: *Slab, ref: u32) void {
     slab.arena.residency.releaseHold(bytesOf(slab, ref));
+    if (sys.is_simulated) sys.poison(bytesOf(slab, ref));
     ownerOf(slab, ref).store(0, .release);
     slab.pages.freeSlot(ref);
 }

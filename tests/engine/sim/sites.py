@@ -1,0 +1,110 @@
+"""The site configurations of the engine simulation, compiled by the product's own compiler."""
+
+from __future__ import annotations
+
+import functools
+import random
+import tempfile
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, cast
+
+from neuro.config.load import load_config
+from neuro.engine.abi_constants import encode
+from neuro.server.edge_settings import make_edge_settings
+from neuro.server.engine_fetches import build_fetch_settings
+from neuro.sites.host_routing import encode_sites
+from neuro.sites.site_policy_builder import make_policy, make_rules
+
+if TYPE_CHECKING:
+    from neuro.sites.site import Site
+
+CONFIGURATION_COUNT = 16
+NODE_NAMES = (b"node-1", b"node-2")
+SET_PLACEHOLDERS = (b"<set #0>", b"<set #1>", b"<set #2>")
+"""zig/sim/control_plane.zig replaces these with the addresses of its origin sets."""
+
+TEMPLATE = """
+[edge]
+request_buffering = "{buffering}"
+
+[cache]
+request_directives = {directives}
+
+[[site]]
+hosts = ["site.test"]
+origins = ["http://a.test", "http://b.test"]
+x_cache = true
+early_hints = true
+compression = {{ encodings = ["zstd", "gzip"] }}
+images = {{ path = ["*.png"], widths = [16], formats = ["webp"], timeout = "1s" }}
+cors = {{ origins = ["https://app.test"] }}
+limits = {{ client_in_flight_max = 1000 }}
+route = [
+  {{ cookies = ["preview=1"], origins = ["http://b.test"], cache = false }},
+  {{ path = ["/routed/*"], origins = ["http://b.test"], base_path = "/base" }},
+]
+rewrite = [{{ path = "/old/*", to = "/new/$1" }}]
+redirect = [{{ path = "/moved/*", to = "/a/$1", status = 301 }}]
+access = [{{ path = ["/denied/*"], deny = ["192.0.2.0/24"] }}]
+ttl = [{{ path = ["/ttl/*"], ttl = "1s", mode = "cap", stale_while_revalidate = "3s" }}]
+stale = [{{ path = ["/stale/*"], outdated_max = "1/10" }}]
+response_headers = [{{ set = {{ X-Added = "{added}" }} }}]
+error_page = [{{ status = [403, 404, 502, 503], file = "{page}", replace_origin = {replaces} }}]
+
+[site.cache]
+profile = "{profile}"
+slice_bytes = "{slice_bytes}"
+object_bytes_max = "{object_bytes_max}"
+set_cookie = "{set_cookie}"
+variants_max = {variants_max}
+"""
+CHOICES = {
+    "buffering": ("auto", "always", "off"),
+    "directives": ("true", "false"),
+    "added": ("short", "long" * 100),
+    "page": ("small.html", "large.html"),
+    "replaces": ("true", "false"),
+    "profile": ("strict", "permissive"),
+    "slice_bytes": ("64KiB", "64KiB", "100KiB"),
+    "object_bytes_max": ("100KiB", "100KiB", "2MiB"),
+    "set_cookie": ("no-store", "strip"),
+    "variants_max": ("2", "32"),
+}
+
+
+@functools.cache
+def compile_sites() -> bytes:
+    """Return the same list of `Configuration` (zig/sim/control_plane.zig) on every call."""
+    generator = random.Random(0)
+    compiled = []
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        (directory / "small.html").write_text("Sorry")
+        (directory / "large.html").write_text("Sorry" * 4000)
+        for _ in range(CONFIGURATION_COUNT):
+            values = {key: generator.choice(options) for key, options in CHOICES.items()}
+            (directory / "neurocache.toml").write_text(TEMPLATE.format_map(values))
+            compiled.append(_compile_site(directory))
+    return encode(compiled)
+
+
+def _compile_site(directory: Path) -> tuple[bytes, list[bytes]]:
+    settings = make_edge_settings(load_config({}, {}, directory=directory).config, "node")
+    (site_settings,) = settings.sites
+    rules = make_rules(site_settings)
+    numbers = [int.from_bytes(text, "little") for text in SET_PLACEHOLDERS]
+    sets = [SimpleNamespace(native=SimpleNamespace(number=number)) for number in numbers]
+    fetch_settings = []
+    for name in NODE_NAMES:
+        site = SimpleNamespace(
+            rules=rules,
+            policy=make_policy(site_settings, rules),
+            origins=SimpleNamespace(sets=sets),
+            has_staleness_budget=True,
+            cdn_id=name,
+        )
+        members = build_fetch_settings(cast("Site", site), settings)
+        members["tunnels_max"] = 1000  # The default depends on the host's descriptor limit.
+        fetch_settings.append(encode((list(rules.hosts), *members.values())))
+    return encode_sites([rules], text_every=8), fetch_settings

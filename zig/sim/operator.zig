@@ -1,0 +1,137 @@
+//! What happens to the nodes besides client requests: purges, reloads and prefetches.
+
+const std = @import("std");
+const sys = @import("../src/sys.zig");
+const slab_purge = @import("../src/slab/purge.zig");
+const content = @import("content.zig");
+const control_plane = @import("control_plane.zig");
+const node = @import("node.zig");
+const request = @import("request.zig");
+const world = @import("world.zig");
+const Resource = content.Resource;
+const must = world.must;
+
+/// Performs one random action when it is woken.
+pub var task = world.Task{ .run = act };
+var purge = Purge{};
+
+fn act(_: *world.Task) void {
+    const resource = Resource.pickPopular(request.count);
+    switch (world.below(8)) {
+        0 => reload(),
+        1, 2, 3 => prefetch(resource),
+        else => purge.begin(resource),
+    }
+}
+
+pub fn reload() void {
+    const index = world.below(control_plane.configurations.len);
+    world.trace("configuration {d} is loaded", .{index});
+    world.count("reloads", 1);
+    for (node.all) |*each| each.control_plane.reload(control_plane.configurations[index]);
+}
+
+/// Purge the resource of a cache key, with no other task running between the phases.
+pub fn purgeAtOnce(key: []const u8) void {
+    purge.begin(Resource.find(key) orelse return);
+    while (purge.phase != .done) purge.advance();
+}
+
+fn writeKey(resource: *const Resource, buffer: []u8) []const u8 {
+    return must(std.fmt.bufPrint(buffer, "http://" ++ content.host ++ "{s}", .{resource.path}));
+}
+
+fn prefetch(resource: *const Resource) void {
+    var buffers: [2][128]u8 = undefined;
+    const key = writeKey(resource, &buffers[0]);
+    const format = "GET {s} HTTP/1.1\r\nhost: " ++ content.host ++ "\r\n\r\n";
+    const head = must(std.fmt.bufPrint(&buffers[1], format, .{resource.path}));
+    const kind = world.pickText(&.{ "fill", "prefetch", "refresh_ahead", "peer_copy" });
+    world.trace("background fetch ({s}) of {s}", .{ kind, key });
+    world.count("prefetches", 1);
+    const python = &node.pick().control_plane;
+    const skipped_tags: u64 = 0;
+    python.background_count += 1;
+    python.send(.start_background, 1 + request.count, .{ kind, "http", key, head, skipped_tags });
+}
+
+/// A change at the origins and its purge, in the phases that Python goes through.
+const Purge = struct {
+    task: world.Task = .of(Purge, advance),
+    phase: enum { recorded, enforced, done } = .done,
+    /// The position in the cluster's purge log.
+    position: u64 = 0,
+    resource: *Resource = undefined,
+    new_version: u64 = 0,
+    selector: Selector = .keys,
+    is_soft: bool = false,
+    text: []const u8 = "",
+    buffer: [128]u8 = undefined,
+    /// The rule of each node.
+    rules: [2]slab_purge.Rule = undefined,
+
+    const Selector = enum { keys, prefixes, tags };
+
+    /// Record the purge, unless another one is in progress.
+    fn begin(self: *Purge, resource: *Resource) void {
+        if (self.phase != .done) return;
+        resource.version += @intFromBool(!world.oneIn(4));
+        self.resource, self.new_version = .{ resource, resource.version };
+        self.selector, self.is_soft = .{ world.pickTag(Selector), world.oneIn(5) };
+        const key = writeKey(resource, &self.buffer);
+        self.text = if (self.selector == .tags) std.fs.path.basename(key) else key;
+        self.position += 1;
+        var lists: [4][]const []const u8 = @splat(&.{});
+        lists[@backingInt(self.selector)] = (&self.text)[0..1];
+        for (node.all, self.rules[0..node.all.len]) |*each, *rule| {
+            each.control_plane.control(.set_known_position, self.position, "");
+            each.control_plane.send(.begin_purge, 0, lists);
+            rule.* = std.mem.zeroes(slab_purge.Rule);
+            rule.length = @intCast(self.text.len);
+            (if (self.is_soft) &rule.soft else &rule.hard).* = each.engine.slab.generation.raw;
+        }
+        world.count("purges", 1);
+        self.enter(.recorded);
+    }
+
+    fn advance(self: *Purge) void {
+        switch (self.phase) {
+            .recorded => {
+                for (node.all) |*each| {
+                    must(slab_purge.enforce(each.engine.slab, &self.rulesOf(each)));
+                    each.control_plane.control(.set_pending_purges, std.math.maxInt(u64), "");
+                    each.control_plane.control(.set_applied_position, self.position, "");
+                }
+                if (!self.is_soft) self.resource.unpurged_version = self.new_version;
+                self.enter(.enforced);
+            },
+            .enforced => {
+                for (node.all) |*each| {
+                    var report = slab_purge.Report{ .sample = &.{} };
+                    slab_purge.sweep(each.engine.slab, &self.rulesOf(each), false, &report);
+                    must(slab_purge.enforce(each.engine.slab, &.{}));
+                }
+                self.enter(.done);
+            },
+            .done => {},
+        }
+    }
+
+    fn enter(self: *Purge, phase: @FieldType(Purge, "phase")) void {
+        const details = .{ self.selector, self.text, self.new_version, phase };
+        world.trace("purge by {t} of {s} before version {d} is {t}", details);
+        self.phase = phase;
+        if (phase != .done) self.task.pause(world.below(20 * world.scenario.latency_us));
+    }
+
+    fn rulesOf(self: *const Purge, target: *const node.Node) slab_purge.Rules {
+        var rules = slab_purge.Rules{
+            .text = self.text,
+            .wall_s = @intCast(sys.wallMicroseconds() / world.second),
+        };
+        switch (self.selector) {
+            inline else => |list| @field(rules, @tagName(list)) = self.rules[target.id - 1 ..][0..1],
+        }
+        return rules;
+    }
+};
