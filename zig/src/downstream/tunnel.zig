@@ -188,8 +188,10 @@ fn receive(worker: *Worker, exchange: *Exchange, side: Side) void {
                 0
             else
                 send(worker, exchange, side.other(), piece) orelse return;
-            if (!flow.pending.append(exchange.link.memory, piece[taken..])) flow.drop();
-            return;
+            if (flow.pending.append(exchange.link.memory, piece[taken..])) return;
+            // Bytes are lost, so both sides must get EOF.
+            for (&exchange.tunnel.?.flows) |*each| each.is_ended = true;
+            return renewDeadline(worker, exchange);
         },
         .nothing => return,
         .end => {},

@@ -79,7 +79,7 @@ pub fn recheck(worker: *Worker, fetches: *Fetches) void {
         } else if (authenticate(worker, socket)) {
             socket.phase = .http1;
             _ = pipeline.serveRequests(worker, socket);
-            output.proceed(worker, socket);
+            if (socket.isOpen()) output.proceed(worker, socket);
         }
     }
     var next = fetches.all.first;

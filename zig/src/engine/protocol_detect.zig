@@ -43,7 +43,7 @@ pub fn receive(worker: *Worker, socket: *Socket) void {
             .tls => if (!beginTls(worker, socket)) return teardown.closeSocket(worker, socket),
         };
         _ = pipeline.serveRequests(worker, socket);
-        return output.proceed(worker, socket);
+        return if (socket.isOpen()) output.proceed(worker, socket);
     }
     input.take(worker, socket, received);
 }

@@ -18,6 +18,7 @@ const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
 const peers_serving = @import("peers/serving.zig");
 const request_events = @import("../proxy/request_events.zig");
+const Blob = @import("../proxy/request_events.zig").Blob;
 const Error = @import("miss.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
@@ -43,8 +44,9 @@ pub const Admission = struct {
     // The rest describes the latest attempt.
     origin: *Origin = undefined,
     slot: ?SlotKind = null,
-    /// Whether Python has received a request and awaits its release.
-    has_claim: bool = false,
+    /// Set while Python has a request and awaits its release. It is allocated in advance, because
+    /// losing it would leak Python's slot.
+    release_message: ?*Blob = null,
     /// Whether Python has granted the slot. It then measures the latency itself.
     is_granted: bool = false,
     is_head_reported: bool = false,
@@ -62,7 +64,7 @@ const Reply = union(enum) { go: struct { was_queued: bool }, shed: ShedResponse,
 /// Start the fetch with a slot at the origin, now or later. Without one, respond and finish.
 pub fn acquire(miss: *Miss, scratch: *Scratch, origin: *Origin) Error!void {
     const self = &miss.admission;
-    std.debug.assert(self.slot == null and !self.has_claim);
+    std.debug.assert(self.slot == null and self.release_message == null);
     self.origin = origin;
     self.is_granted = false;
     self.is_head_reported = false;
@@ -84,8 +86,8 @@ pub fn release(miss: *Miss) void {
             requestSynchronization(&miss.input, self.origin);
         }
     }
-    if (self.has_claim) control_plane.notifyAlways(&miss.input, "slot-release", "");
-    self.has_claim = false;
+    if (self.release_message) |message| control_plane.post(&miss.input, message);
+    self.release_message = null;
 }
 
 /// Report the response headers once they have arrived. Overload protection counts a request until
@@ -93,7 +95,7 @@ pub fn release(miss: *Miss) void {
 pub fn recordHead(miss: *Miss) void {
     const self = &miss.admission;
     const fetch = miss.fetch.?;
-    if (!self.has_claim or self.is_head_reported or !fetch.hasHead()) return;
+    if (self.release_message == null or self.is_head_reported or !fetch.hasHead()) return;
     self.is_head_reported = true;
     control_plane.notifyAlways(
         &miss.input,
@@ -151,9 +153,11 @@ fn tryTakeSlot(miss: *Miss) bool {
 
 fn wait(miss: *Miss, scratch: *Scratch) Error!void {
     const self = &miss.admission;
-    if (!self.has_claim and control_plane.isResponsive(&miss.input)) {
-        self.has_claim =
-            sendRequest(miss, try failure.mayServeStale(&miss.input, &miss.cache, scratch));
+    if (self.release_message == null and control_plane.isResponsive(&miss.input)) {
+        const has_fallback = try failure.mayServeStale(&miss.input, &miss.cache, scratch);
+        const message = control_plane.createMessage(&miss.input, "slot-release", 0, &.{}) orelse
+            return error.OutOfMemory;
+        if (sendRequest(miss, has_fallback)) self.release_message = message else message.destroy();
     }
     try control_plane.awaitReply(miss, miss.stage.queued.query_id, poll_interval_ms, onReply);
 }
@@ -197,7 +201,7 @@ fn onReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) Error!void {
     // Even a granted slot may be unavailable, if other misses took slots during a stall.
     const may_start = self.is_granted or isPythonStalled(&miss.input, self.origin);
     if (may_start and tryTakeSlot(miss)) return origin_request.startFetch(miss);
-    const is_timed_by_python = self.has_claim and !may_start;
+    const is_timed_by_python = self.release_message != null and !may_start;
     if (!is_timed_by_python and
         miss.loop().now_ms - miss.stage.queued.since_ms >= self.origin.options.first_byte_ms)
     {

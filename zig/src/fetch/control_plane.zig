@@ -101,15 +101,29 @@ pub fn send(
     query_id: u64,
     payload: []const []const u8,
 ) bool {
+    post(input, createMessage(input, topic, query_id, payload) orelse return false);
+    return true;
+}
+
+/// Allocate a message for `post`, or return null if out of memory.
+pub fn createMessage(
+    input: *const Input,
+    topic: []const u8,
+    query_id: u64,
+    payload: []const []const u8,
+) ?*request_events.Blob {
     var length = 2 * @sizeOf(u64) + @sizeOf(u32) + topic.len;
     for (payload) |part| length += part.len;
     const message, const buffer = input.event.copyRequest(abi_types.EventKind.report, length) orelse
-        return false;
+        return null;
     var text = Text{ .out = buffer };
     for ([_]u64{ input.id, query_id }) |id| text.putWide(id) catch unreachable;
     text.putText(topic) catch unreachable;
     for (payload) |part| text.put(part) catch unreachable;
+    return message;
+}
+
+pub fn post(input: *const Input, message: *request_events.Blob) void {
     _ = input.loop().shared.unread_events.fetchAdd(1, .monotonic);
     request_events.sendToPython(input.loop(), message);
-    return true;
 }

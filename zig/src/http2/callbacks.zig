@@ -168,7 +168,7 @@ fn onData(
     user_data: ?*anyopaque,
 ) callconv(.c) c_int {
     const self = selfOf(user_data);
-    _ = c.nghttp2_session_consume_connection(self.library, length);
+    self.checkMemory(c.nghttp2_session_consume_connection(self.library, length));
     if (self.streamOf(id)) |stream| stream_input.takeBody(stream, bytes[0..length]);
     return 0;
 }

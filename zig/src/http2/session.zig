@@ -206,7 +206,7 @@ pub const Session = struct {
         self.parent.assertNotInCallback();
         if (self.is_closing) return;
         self.is_closing = true;
-        _ = c.nghttp2_submit_shutdown_notice(self.library);
+        self.checkMemory(c.nghttp2_submit_shutdown_notice(self.library));
         // A client that is still reading a response keeps its send deadline.
         if (!self.socket.link.is_blocked) {
             self.own_deadline_ms = null;
@@ -235,7 +235,9 @@ pub const Session = struct {
         if (!self.is_closing) abi_types.bump(&worker.loop.stats.timeouts_idle, 1);
         self.is_closing = true;
         const last = c.nghttp2_session_get_last_proc_stream_id(self.library);
-        _ = c.nghttp2_submit_goaway(self.library, 0, last, c.NGHTTP2_NO_ERROR, null, 0);
+        self.checkMemory(
+            c.nghttp2_submit_goaway(self.library, 0, last, c.NGHTTP2_NO_ERROR, null, 0),
+        );
         self.parent.scheduleFlush();
     }
 
@@ -378,6 +380,14 @@ pub const Session = struct {
         self.parent.scheduleFlush();
     }
 
+    /// Close the connection if the library could not queue a frame, for which the client would
+    /// wait forever.
+    pub fn checkMemory(self: *Session, result: c_int) void {
+        if (result != c.NGHTTP2_ERR_NOMEM) return;
+        self.socket.link.is_broken = true;
+        self.parent.scheduleFlush();
+    }
+
     /// Schedule GOAWAY with ENHANCE_YOUR_CALM, and ignore further input.
     pub fn closeForFlood(self: *Session) void {
         if (self.flood != .none) return;
@@ -391,13 +401,15 @@ pub const Session = struct {
         self.parent.assertNotInCallback();
         if (self.flood == .detected) {
             self.flood = .terminated;
-            _ = c.nghttp2_session_terminate_session(self.library, c.NGHTTP2_ENHANCE_YOUR_CALM);
+            self.checkMemory(
+                c.nghttp2_session_terminate_session(self.library, c.NGHTTP2_ENHANCE_YOUR_CALM),
+            );
         }
         if (self.resets_due.items.len == 0) return;
         for (self.resets_due.items) |due| {
             // The client may have reset the stream meanwhile (RFC 9113 section 5.4.2).
             if (c.nghttp2_session_get_stream_remote_close(self.library, due.id) < 0) continue;
-            _ = c.nghttp2_submit_rst_stream(self.library, 0, due.id, due.code);
+            self.checkMemory(c.nghttp2_submit_rst_stream(self.library, 0, due.id, due.code));
         }
         self.resets_due.clearAndFree(self.parent.memory.allocator());
     }
@@ -448,7 +460,8 @@ fn respond(
 }
 
 fn wake(parent: *BaseSession, stream: *Stream) void {
-    _ = c.nghttp2_session_resume_data(sessionOf(parent).library, @intCast(stream.id));
+    const self = sessionOf(parent);
+    self.checkMemory(c.nghttp2_session_resume_data(self.library, @intCast(stream.id)));
     parent.scheduleFlush();
 }
 
@@ -464,17 +477,15 @@ fn reset(parent: *BaseSession, stream: *Stream, reason: multiplexed_session.Rese
 }
 
 fn credit(parent: *BaseSession, stream: *Stream, count: usize) void {
-    _ = c.nghttp2_session_consume_stream(sessionOf(parent).library, @intCast(stream.id), count);
+    const self = sessionOf(parent);
+    self.checkMemory(c.nghttp2_session_consume_stream(self.library, @intCast(stream.id), count));
 }
 
 fn widen(parent: *BaseSession, stream: *Stream) void {
     const size = multiplexed_session.reading_window_bytes;
-    _ = c.nghttp2_session_set_local_window_size(
-        sessionOf(parent).library,
-        0,
-        @intCast(stream.id),
-        size,
-    );
+    const self = sessionOf(parent);
+    const id: i32 = @intCast(stream.id);
+    self.checkMemory(c.nghttp2_session_set_local_window_size(self.library, 0, id, size));
 }
 
 fn flush(parent: *BaseSession) void {

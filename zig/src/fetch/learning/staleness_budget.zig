@@ -214,12 +214,13 @@ pub fn beginFetch(
     state.has_waited = try coversClient(input, scratch);
     state.has_unkeyed_headers = input.request.unkeyed.len > 0;
     const memory = input.arena.allocator();
+    const content_type = response_parser.Lines.find(stale.headers(), "content-type");
+    // An error within the initializer would leave `previous` half written.
+    const kept_key = try memory.dupe(u8, stale.key());
+    const kept_type = try memory.dupe(u8, if (content_type) |line| line.value else "");
     state.previous = .{
-        .key = try memory.dupe(u8, stale.key()),
-        .content_type = if (response_parser.Lines.find(stale.headers(), "content-type")) |line|
-            try memory.dupe(u8, line.value)
-        else
-            "",
+        .key = kept_key,
+        .content_type = kept_type,
         .handle = loop.slab.handleOf(stale),
         .born_s = stale.born(),
         .expires_s = stale.expires(),
