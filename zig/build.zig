@@ -35,7 +35,9 @@ pub fn build(b: *Build) void {
 
     addInstall(b.step("fuzzer", "Build bin/fuzz"), "fuzz", createFuzzer(project));
 
-    const sim = project.createLinked("sim.zig", .{ .optimize = optimize });
+    // Symbols would double the time of an optimized build. The debug build replays its seeds.
+    const variant = Variant{ .optimize = optimize, .strip = optimize != .debug };
+    const sim = project.createLinked("sim.zig", variant);
     addInstall(b.step("sim", "Build bin/sim-MODE"), b.fmt("sim-{t}", .{optimize}), sim);
 }
 

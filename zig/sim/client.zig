@@ -84,7 +84,8 @@ const Client = struct {
         if (!session.receive()) return false;
         const unsent_bytes = self.output.unsent().len;
         const pauses = self.pause_count > 0 and world.oneIn(2) and session.oldest() != null;
-        _ = self.output.flush(self.socket.?, if (pauses) world.below(unsent_bytes) else unsent_bytes);
+        const bytes_max = if (pauses) world.below(unsent_bytes) else unsent_bytes;
+        _ = self.output.flush(self.socket.?, bytes_max);
         const oldest = session.oldest() orelse {
             self.think();
             return !world.oneIn(20);

@@ -20,6 +20,17 @@ var typical: Properties = undefined;
 pub fn init() void {
     world.generator.fill(&noise);
     typical = .draw();
+    switch (world.scenario.theme) {
+        .mixed => {},
+        .large_files => {
+            typical.extension, typical.supports_ranges = .{ .mp4, true };
+            typical.size_bytes = pick(usize, &.{ 70_000, 140_000, 200_000 });
+        },
+        .images => {
+            typical.extension, typical.cache_control = .{ .png, "max-age=1" };
+            typical.supports_ranges = world.oneIn(2);
+        },
+    }
 }
 
 /// Return the bytes that belong to a seed.

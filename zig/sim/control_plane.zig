@@ -30,6 +30,9 @@ pub var configurations: []const Configuration = &.{};
 const set_placeholders = [_]*const [8]u8{ "<set #0>", "<set #1>", "<set #2>" };
 const peer_port_base = 7000;
 
+/// The messages that need more than counting.
+const Topic = enum { @"open-site", @"slot-acquire", @"slot-release", @"serve-stale", image };
+
 pub const ControlPlane = struct {
     task: world.Task = .of(ControlPlane, step),
     engine: *Engine,
@@ -207,9 +210,13 @@ pub const ControlPlane = struct {
         }
         var events: [32]*Event = undefined;
         for (events[0..self.engine.poll(&events)]) |event| {
-            if (world.oneIn(8)) must(self.postponed.append(allocator, event)) else self.handle(event);
+            if (world.oneIn(8)) {
+                must(self.postponed.append(allocator, event));
+            } else {
+                self.handle(event);
+            }
         }
-if (kernel.fileOf(self.engine.shared.events.event_fd).is_signaled) self.task.wake();
+        if (kernel.fileOf(self.engine.shared.events.event_fd).is_signaled) self.task.wake();
         if (self.postponed.items.len > 0) self.task.wakeAt(world.now_us + 20 * world.ms);
         if (world.oneIn(10 * world.scenario.faults.python)) {
             self.task.pause(world.below(5 * world.second));
@@ -258,7 +265,6 @@ if (kernel.fileOf(self.engine.shared.events.event_fd).is_signaled) self.task.wak
 
     /// Handle a message of fetch/control_plane.zig.
     fn reply(self: *ControlPlane, message: []const u8) void {
-        const Topic = enum { @"open-site", @"slot-acquire", @"slot-release", @"serve-stale", image };
         var reader = Reader{ .bytes = message, .at = @sizeOf(u64) };
         const query = must(reader.wide());
         const name = must(reader.text());
@@ -286,7 +292,7 @@ if (kernel.fileOf(self.engine.shared.events.event_fd).is_signaled) self.task.wak
         }
         if (world.oneIn(2)) return self.send(.reply, query, .{"busy"});
         const no_headers: []const []const u8 = &.{};
-        self.send(.reply, query, .{ "shed", "overload-shed", no_headers, "Please wait", "sandbox" });
+        self.send(.reply, query, .{ "shed", "overload-shed", no_headers, "Wait", "sandbox" });
     }
 
     fn convertImage(self: *ControlPlane, query: u64, payload: []const u8) void {

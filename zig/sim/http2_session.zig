@@ -191,8 +191,9 @@ fn onFrame(library: Library, frame: Frame, context: ?*anyopaque) callconv(.c) c_
         text.add("\r\n");
         world.trace("request {d} gets over HTTP/2:\n{s}", .{ exchange.request.id, text.unsent() });
         const head = http1.Head.parse(text.unsent());
-        const is_tunnel = exchange.request.is_tunnel and head.status() == 200;
-        if (head.status() >= 200) exchange.receiveHead(if (is_tunnel) 101 else head.status(), &head);
+        const status = head.status();
+        const is_tunnel = exchange.request.is_tunnel and status == 200;
+        if (status >= 200) exchange.receiveHead(if (is_tunnel) 101 else status, &head);
         _ = c.nghttp2_session_resume_data(library, stream.id);
     }
     if (header.flags & c.NGHTTP2_FLAG_END_STREAM == 0) return 0;

@@ -90,7 +90,7 @@ pub const Node = struct {
         expectNone("tunnel slots", stats.tunnels_open);
         expectNone("spill space", stats.spill_bytes + shared.spill_space.files.taken.raw);
         expectNone("background fetches", shared.background_count.raw);
-expectNone("image bytes", shared.buffer_budget.image_bytes.raw);
+        expectNone("image bytes", shared.buffer_budget.image_bytes.raw);
         expectNone("bytes of messages", shared.buffer_budget.messages.usedBytes());
         expectNone("client shares", shared.client_counts.counts.count());
         expectNone("fills", shared.active_fills.count.raw + shared.active_fills.charged_bytes.raw);
@@ -190,7 +190,8 @@ const EventLoop = struct {
         self.thread.iterate(events);
         preemption.is_in_engine = false;
 
-        self.idle_iterations = if (moved_bytes == network.moved_bytes) self.idle_iterations + 1 else 0;
+        self.idle_iterations += 1;
+        if (moved_bytes != network.moved_bytes) self.idle_iterations = 0;
         if (self.idle_iterations > idle_iterations_max) world.fail("busy loop", .{});
         const sleep_ms = std.math.cast(u64, self.thread.timeoutMs()) orelse world.never;
         self.deadline_us = world.now_us +| sleep_ms *| world.ms;

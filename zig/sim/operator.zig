@@ -129,8 +129,9 @@ const Purge = struct {
             .text = self.text,
             .wall_s = @intCast(sys.wallMicroseconds() / world.second),
         };
+        const own = self.rules[target.id - 1 ..][0..1];
         switch (self.selector) {
-            inline else => |list| @field(rules, @tagName(list)) = self.rules[target.id - 1 ..][0..1],
+            inline else => |list| @field(rules, @tagName(list)) = own,
         }
         return rules;
     }

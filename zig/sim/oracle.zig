@@ -40,7 +40,8 @@ pub const Exchange = struct {
         const request = &self.request;
         self.status = status;
         if (head.get("x-cache")) |outcome| world.count(outcome, 1);
-        if (status < 400) self.require(status == request.local_status orelse status, "rule ignored");
+        const is_allowed = status >= 400 or status == request.local_status orelse status;
+        self.require(is_allowed, "a rule was ignored");
         switch (status) {
             101 => self.expected = request.payload,
             200, 206 => self.checkRepresentation(head),

@@ -45,6 +45,15 @@ const odd_headers = [_][]const u8{
 /// The IDs of the POST requests that have arrived. None may arrive twice.
 var posts: std.AutoHashMapUnmanaged(u64, void) = .empty;
 
+/// Half of the faults of a run are of this kind.
+var frequent_fault: ?Fault = null;
+
+fn pickFault() Fault {
+    if (!world.oneIn(world.scenario.faults.origin)) return .none;
+    if (frequent_fault == null) frequent_fault = world.pickTag(Fault);
+    return if (world.oneIn(2)) frequent_fault.? else world.pickTag(Fault);
+}
+
 /// Complete the handshake of a connecting socket after a delay, and then serve it.
 pub fn accept(dialer: *File) void {
     const self = world.must(world.allocator.create(Connection));
@@ -151,7 +160,7 @@ const Connection = struct {
     fn handleRequest(self: *Connection, text: []const u8) void {
         const request = Head.parse(text);
         const resource = Resource.find(request.start_line).?;
-        self.fault = if (world.oneIn(world.scenario.faults.origin)) world.pickTag(Fault) else .none;
+        self.fault = pickFault();
         world.trace("origin fd {d}, fault {t}:\n{s}", .{ self.socket.fd, self.fault, text });
         world.count("origin requests", 1);
         // A background fetch has no client.

@@ -24,6 +24,8 @@ const Faults = struct {
 };
 
 pub const Scenario = struct {
+    /// What the site mostly serves. Slices and image conversion have the most states.
+    theme: enum { mixed, large_files, images },
     node_count: u16,
     thread_count: u32,
     client_count: u32,
@@ -53,7 +55,8 @@ pub const Scenario = struct {
     faults: Faults,
 
     pub fn draw() Scenario {
-        return .{
+        var self = Scenario{
+            .theme = if (!world.oneIn(5)) .mixed else if (world.oneIn(2)) .large_files else .images,
             .node_count = pick(u16, &.{ 1, 1, 1, 2 }),
             .thread_count = pick(u32, &.{ 1, 2, 2, 3, 4 }),
             .client_count = pick(u32, &.{ 4, 16, 48 }),
@@ -85,6 +88,8 @@ pub const Scenario = struct {
                 .is_overloaded = world.oneIn(2),
             },
         };
+        if (self.theme != .mixed) self.range, self.slow_origin = .{ 2, 2 };
+        return self;
     }
 
     pub fn hasFaults(self: *const Scenario) bool {

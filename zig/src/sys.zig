@@ -38,6 +38,11 @@ pub inline fn poison(bytes: []u8) void {
     if (is_simulated) @memset(bytes, poison_byte);
 }
 
+/// In the simulation, check that borrowed text has not been freed.
+pub inline fn assertNotPoisoned(text: []const u8) void {
+    if (is_simulated and text.len > 0 and text[0] == poison_byte) @panic("use of freed text");
+}
+
 /// The flags of every socket that the engine opens or accepts.
 pub const socket_flags = linux.SOCK.CLOEXEC | linux.SOCK.NONBLOCK;
 

@@ -25,7 +25,6 @@ TIMEOUT_S = 120
 class Result:
     """The outcome of one seed."""
 
-    mode: str
     seed: int
     summary: dict[str, int]
     """The trace hash and the counters of a run that has passed."""
@@ -34,7 +33,7 @@ class Result:
 
     def describe_failure(self) -> str:
         """Return the failure and the command that replays it."""
-        command = f'make sim NAME=engine SIM_ARGS="--mode {self.mode} --seed {self.seed} --trace"'
+        command = f'make sim NAME=engine SIM_ARGS="--seed {self.seed} --trace"'
         return f"seed {self.seed} failed: {self.failure}\nReplay it with: {command}"
 
 
@@ -48,7 +47,6 @@ def build(mode: str, sources: Path = ROOT / "zig", prefix: Path = OUT) -> Path:
 
 def run_seed(program: Path, seed: int, *, mutant: str = "", trace: bool = False) -> Result:
     """Run one seed. With `trace`, its events and its failure go to standard error."""
-    mode = program.name.removeprefix("sim-")
     try:
         done = subprocess.run(
             [program, str(seed), str(REQUESTS_PER_SEED), *(["trace"] if trace else [])],
@@ -61,8 +59,8 @@ def run_seed(program: Path, seed: int, *, mutant: str = "", trace: bool = False)
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return Result(mode, seed, {}, f"no result after {TIMEOUT_S} s")
+        return Result(seed, {}, f"no result after {TIMEOUT_S} s")
     if done.returncode == 0:
-        return Result(mode, seed, json.loads(done.stdout))
+        return Result(seed, json.loads(done.stdout))
     message = (done.stderr or b"").decode(errors="replace").strip()
-    return Result(mode, seed, {}, message or f"exit status {done.returncode}")
+    return Result(seed, {}, message or f"exit status {done.returncode}")

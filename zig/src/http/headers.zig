@@ -4,6 +4,7 @@
 //! Every name that is passed to a lookup must be lowercase.
 
 const std = @import("std");
+const sys = @import("../sys.zig");
 const date = @import("date.zig");
 const char_scan = @import("char_scan.zig");
 const Lines = @import("response_parser.zig").Lines;
@@ -183,6 +184,7 @@ pub const ValueIterator = struct {
         while (self.rest.len > 0) {
             const line = self.rest[0];
             self.rest = self.rest[1..];
+            sys.assertNotPoisoned(line.value);
             if (std.ascii.eqlIgnoreCase(line.name, self.name)) return line.value;
         }
         return null;
