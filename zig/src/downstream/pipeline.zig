@@ -47,5 +47,7 @@ pub fn serveRequests(worker: *Worker, socket: *Socket) bool {
         }
         is_taken = true;
     }
+    // Otherwise the responses to its earlier requests would go to the next client.
+    if (!socket.isOpen()) loop.out_length = 0;
     return is_taken;
 }

@@ -143,10 +143,11 @@ const Ranking = struct {
     }
 
     fn add(self: *Ranking, slot: *Slot, shares: []Share) error{OutOfMemory}!void {
+        var added_count: usize = 0;
+        errdefer self.remove(shares[0..added_count]);
         try self.entries.ensureUnusedCapacity(allocator, shares.len);
         try self.ranks.ensureUnusedCapacity(allocator, 2);
-        for (shares, 0..) |*share, index| {
-            errdefer self.remove(shares[0..index]);
+        for (shares) |*share| {
             const entry = self.entries.get(share.holder) orelse created: {
                 const created = try allocator.create(Entry);
                 created.* = .{ .size = share.holder.size };
@@ -156,6 +157,7 @@ const Ranking = struct {
             share.slot = slot;
             entry.shares.append(&share.node);
             self.setCount(entry, entry.count + 1);
+            added_count += 1;
         }
     }
 
