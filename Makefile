@@ -162,7 +162,7 @@ test-torch: $(TOOLS_STAMP)
 	@flock $(VENV) packaging/train_packages.sh
 
 test-zig: $(COMPILERS_STAMP) libraries
-	@NEUROCACHE_ZIG_OPTIMIZE=debug $(PYTHON) build/zig_archive.py test --summary line
+	@NEUROCACHE_ZIG_OPTIMIZE=debug $(PYTHON) build/zig_archive.py test sim --summary line
 
 # The same tests, optimized as in a release. They take several times as long to compile.
 test-zig-release: $(COMPILERS_STAMP) libraries

@@ -4,6 +4,7 @@
 //! runs it. It prints a JSON summary, or panics at the first violation.
 
 const std = @import("std");
+const builtin = @import("builtin");
 const client = @import("sim/client.zig");
 const content = @import("sim/content.zig");
 const control_plane = @import("sim/control_plane.zig");
@@ -32,6 +33,8 @@ fn reportFailure(message: []const u8, address: ?usize) noreturn {
 
 /// Longer than any fetch or connection may outlive its client.
 const settle_us = 180 * world.second;
+/// Ends an endless loop within one task. It is several times what the slowest seeds take.
+const cpu_s_max = if (builtin.mode == .debug) 300 else 30;
 
 pub fn main(init: std.process.Init) !void {
     const arguments = init.minimal.args.vector;
@@ -40,6 +43,8 @@ pub fn main(init: std.process.Init) !void {
     request.count_max = try std.fmt.parseInt(u64, std.mem.span(arguments[2]), 10);
     world.is_tracing = arguments.len > 3;
     if (world.is_tracing) std.debug.attachSegfaultHandler();
+
+    try std.posix.setrlimit(.CPU, .{ .cur = cpu_s_max, .max = cpu_s_max + 1 });
 
     var input = std.Io.File.stdin().readerStreaming(init.io, &.{});
     var sites = Reader{ .bytes = try input.interface.allocRemaining(world.allocator, .unlimited) };

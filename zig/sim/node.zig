@@ -190,6 +190,7 @@ const EventLoop = struct {
         self.thread.iterate(events);
         preemption.is_in_engine = false;
 
+        expectNone("output for no client", self.thread.worker.loop.out_length);
         self.idle_iterations += 1;
         if (moved_bytes != network.moved_bytes) self.idle_iterations = 0;
         if (self.idle_iterations > idle_iterations_max) world.fail("busy loop", .{});

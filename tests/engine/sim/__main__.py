@@ -73,7 +73,8 @@ def main() -> bool:
     options = parser.parse_args()
     seeds = range(options.seed, options.seed + math.ceil(options.requests / REQUESTS_PER_SEED))
     if options.trace:
-        return not run_seed(build("debug"), options.seed, trace=True).failure
+        request_count = min(options.requests, REQUESTS_PER_SEED)
+        return not run_seed(build("debug"), options.seed, request_count, trace=True).failure
     if options.mutants:
         program = build_mutants(options.mode)
         return sum(find_mutant(program, seeds, each.name) for each in MUTANTS) == len(MUTANTS)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -17,8 +19,6 @@ if TYPE_CHECKING:
 
 OUT = ROOT / "build" / "out"
 REQUESTS_PER_SEED = 4000
-TIMEOUT_S = 120
-"""Ends an endless loop within one task. A seed takes about a second in a debug build."""
 
 
 @dataclass(frozen=True)
@@ -26,6 +26,7 @@ class Result:
     """The outcome of one seed."""
 
     seed: int
+    request_count: int
     summary: dict[str, int]
     """The trace hash and the counters of a run that has passed."""
     failure: str | None = None
@@ -33,34 +34,41 @@ class Result:
 
     def describe_failure(self) -> str:
         """Return the failure and the command that replays it."""
-        command = f'make sim NAME=engine SIM_ARGS="--seed {self.seed} --trace"'
+        options = f"--seed {self.seed} --requests {self.request_count} --trace"
+        command = f'make sim NAME=engine SIM_ARGS="{options}"'
         return f"seed {self.seed} failed: {self.failure}\nReplay it with: {command}"
 
 
 def build(mode: str, sources: Path = ROOT / "zig", prefix: Path = OUT) -> Path:
     """Compile the simulation in the mode `debug` or `safe`, and return the program."""
-    command = ["env", f"NEUROCACHE_ZIG_OPTIMIZE={mode}", sys.executable, "build/zig_archive.py"]
+    command = [sys.executable, "build/zig_archive.py", "sim"]
     options = ["--build-file", str(sources / "build.zig"), "--prefix", str(prefix)]
-    subprocess.run([*command, "sim", *options], cwd=ROOT, check=True)
+    environment = os.environ | {"NEUROCACHE_ZIG_OPTIMIZE": mode}
+    subprocess.run([*command, *options], cwd=ROOT, env=environment, check=True)
     return prefix / "bin" / f"sim-{mode}"
 
 
-def run_seed(program: Path, seed: int, *, mutant: str = "", trace: bool = False) -> Result:
+def run_seed(
+    program: Path,
+    seed: int,
+    request_count: int = REQUESTS_PER_SEED,
+    *,
+    mutant: str = "",
+    trace: bool = False,
+) -> Result:
     """Run one seed. With `trace`, its events and its failure go to standard error."""
-    try:
-        done = subprocess.run(
-            [program, str(seed), str(REQUESTS_PER_SEED), *(["trace"] if trace else [])],
-            input=compile_sites(),
-            stdout=subprocess.PIPE,
-            stderr=None if trace else subprocess.PIPE,
-            cwd=tempfile.gettempdir(),  # The engine creates and unlinks its spill files there.
-            env={"MUTANT": mutant},
-            timeout=None if trace else TIMEOUT_S,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        return Result(seed, {}, f"no result after {TIMEOUT_S} s")
+    done = subprocess.run(
+        [program, str(seed), str(request_count), *(["trace"] if trace else [])],
+        input=compile_sites(),
+        stdout=subprocess.PIPE,
+        stderr=None if trace else subprocess.PIPE,
+        cwd=tempfile.gettempdir(),  # The engine creates and unlinks its spill files there.
+        env={"MUTANT": mutant},
+        check=False,
+    )
     if done.returncode == 0:
-        return Result(seed, json.loads(done.stdout))
+        return Result(seed, request_count, json.loads(done.stdout))
     message = (done.stderr or b"").decode(errors="replace").strip()
-    return Result(seed, {}, message or f"exit status {done.returncode}")
+    return Result(
+        seed, request_count, {}, message or f"signal: {signal.strsignal(abs(done.returncode))}"
+    )

@@ -1,0 +1,48 @@
+"""A short run of the engine simulation. `make sim NAME=engine` runs many more seeds."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.engine.sim.mutants import MUTANTS, Mutant
+from tests.engine.sim.runner import build, run_seed
+from tests.support.repository import ROOT
+from tests.support.seeds import choose_seed
+
+REACHED = (
+    *("HIT", "MISS", "COLLAPSED", "REVALIDATED", "STALE", "BYPASS"),
+    *("HTTP/2 requests", "uploads", "tunnels", "multipart", "image", "peer responses"),
+    *("purges", "prefetches", "slot-acquire", "allocation failures", "abandoned", "broken"),
+)
+"""Counters that show that the workload still reaches each feature."""
+
+
+def check_seeds(seeds: range, request_count: int) -> Counter[str]:
+    """Run the seeds, and the first two a second time. Return the sum of the counters."""
+    program = build("debug")
+    totals: Counter[str] = Counter()
+    for seed in seeds:
+        result = run_seed(program, seed, request_count)
+        assert not result.failure, result.describe_failure()
+        if seed in seeds[:2]:
+            assert run_seed(program, seed, request_count) == result
+        totals.update(result.summary)
+    return totals
+
+
+def test_short_runs_pass_and_repeat_exactly() -> None:
+    totals = check_seeds(range(1, 17), 250)
+    assert not [name for name in REACHED if not totals[name]]
+
+
+@pytest.mark.slow
+def test_more_seeds_pass() -> None:
+    first = choose_seed(100)
+    check_seeds(range(first, first + 80), 400)
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_mutant_applies_to_the_source(mutant: Mutant) -> None:
+    assert mutant.name in mutant.apply((ROOT / "zig/src" / mutant.file).read_text())
