@@ -36,8 +36,11 @@ pub fn build(b: *Build) void {
     addInstall(b.step("fuzzer", "Build bin/fuzz"), "fuzz", createFuzzer(project));
 
     // Symbols would double the time of an optimized build. The debug build replays its seeds.
-    const variant = Variant{ .optimize = optimize, .strip = optimize != .debug };
-    const sim = project.createLinked("sim.zig", variant);
+    const sim = project.createLinked("sim.zig", .{
+        .optimize = optimize,
+        .strip = optimize != .debug,
+        .is_for_host_cpu = true,
+    });
     addInstall(b.step("sim", "Build bin/sim-MODE"), b.fmt("sim-{t}", .{optimize}), sim);
 }
 
@@ -46,6 +49,7 @@ const Variant = struct {
     sanitize_thread: bool = false,
     fuzz: bool = false,
     strip: bool = false,
+    is_for_host_cpu: bool = false,
 };
 
 /// The C libraries and their translated headers, which all modules share.
@@ -72,11 +76,12 @@ const Project = struct {
 
     fn createModule(self: Project, root: ?[]const u8, variant: Variant) *Module {
         const b = self.b;
+        // The debug backend cannot encode the `crc32` instruction for the baseline CPU.
+        const is_native = variant.is_for_host_cpu or variant.optimize == .debug;
         return b.createModule(.{
             .root_source_file = if (root) |path| b.path(path) else null,
-            // The debug backend cannot encode the `crc32` instruction for the baseline CPU.
             .target = b.resolveTargetQuery(.{
-                .cpu_model = if (variant.optimize == .debug) .native else .baseline,
+                .cpu_model = if (is_native) .native else .baseline,
             }),
             .optimize = variant.optimize,
             .sanitize_thread = variant.sanitize_thread,

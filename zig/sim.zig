@@ -31,10 +31,12 @@ fn reportFailure(message: []const u8, address: ?usize) noreturn {
     std.process.exit(1);
 }
 
+/// Ends a run with large bodies early, so that each seed takes a similar time.
+const moved_bytes_max = 128 << 20;
 /// Longer than any fetch or connection may outlive its client.
 const settle_us = 180 * world.second;
 /// Ends an endless loop within one task. It is several times what the slowest seeds take.
-const cpu_s_max = if (builtin.mode == .debug) 300 else 30;
+const cpu_s_max = if (builtin.mode == .debug) 300 else 20;
 
 pub fn main(init: std.process.Init) !void {
     const arguments = init.minimal.args.vector;
@@ -72,7 +74,10 @@ fn start() void {
 }
 
 fn run() void {
-    while (request.count < request.count_max) std.debug.assert(world.runNext(world.never));
+    while (request.count < request.count_max and network.moved_bytes < moved_bytes_max) {
+        std.debug.assert(world.runNext(world.never));
+    }
+    request.count_max = request.count;
     if (world.scenario.stops_under_load) return;
     while (client.active_count > 0) std.debug.assert(world.runNext(world.never));
     // Check before the engines stop, because stopping also frees what a running node would keep.

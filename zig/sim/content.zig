@@ -24,11 +24,14 @@ pub fn init() void {
         .mixed => {},
         .large_files => {
             typical.extension, typical.supports_ranges = .{ .mp4, true };
-            typical.size_bytes = pick(usize, &.{ 70_000, 140_000, 200_000 });
+            typical.size_bytes = pick(usize, &.{ 20_000, 40_000, 40_000, 140_000 });
+            typical.cache_control = world.pickText(&.{ "max-age=1", "max-age=600" });
+            if (world.oneIn(2)) typical.vary = .@"accept-encoding";
         },
         .images => {
             typical.extension, typical.cache_control = .{ .png, "max-age=1" };
             typical.supports_ranges = world.oneIn(2);
+            if (world.oneIn(2)) typical.validator = .none;
         },
     }
 }

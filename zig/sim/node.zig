@@ -2,6 +2,7 @@
 
 const std = @import("std");
 const abi_types = @import("../src/shared/abi_types.zig");
+const reclaim = @import("../src/slab/maintenance/reclaim.zig");
 const kernel = @import("kernel.zig");
 const network = @import("network.zig");
 const preemption = @import("preemption.zig");
@@ -37,6 +38,7 @@ pub const Node = struct {
         var errno: i32 = 0;
         const slab = must(Slab.open(.{
             .arena_bytes = if (world.scenario.faults.is_overloaded) 8 << 20 else 96 << 20,
+            .reader_count_max = 8,
             .hash_key = .{ world.generator.next(), world.generator.next() },
         }, &errno));
         const engine = must(Engine.create(slab, &drawOptions(), &errno));
@@ -53,6 +55,14 @@ pub const Node = struct {
 
     pub fn clientPort(self: *const Node) u16 {
         return 80 + self.id;
+    }
+
+    /// Any thread may do this at any time. Doing it early exposes a missing pin.
+    fn freeRemovedObjects(self: *Node) void {
+        const slab = self.engine.slab;
+        slab.lock();
+        defer slab.unlock();
+        _ = reclaim.reclaim(slab, 8);
     }
 
     fn runPools(self: *Node) void {
@@ -190,6 +200,7 @@ const EventLoop = struct {
         self.thread.iterate(events);
         preemption.is_in_engine = false;
 
+        if (world.oneIn(2)) self.node.freeRemovedObjects();
         expectNone("output for no client", self.thread.worker.loop.out_length);
         self.idle_iterations += 1;
         if (moved_bytes != network.moved_bytes) self.idle_iterations = 0;

@@ -70,7 +70,8 @@ pub const Exchange = struct {
 
     fn checkRepresentation(self: *Exchange, head: *const Head) void {
         const request = &self.request;
-        const name = head.get(content.name_header) orelse self.fail("a header is missing");
+        const name = head.get(content.name_header) orelse
+            return self.require(request.method == .HEAD, "a header is missing");
         const received = content.Representation.parse(name);
         var wanted = request.resource.select(request.language, request.id);
         wanted.version = @min(wanted.version, received.version);

@@ -50,7 +50,11 @@ var frequent_fault: ?Fault = null;
 
 fn pickFault() Fault {
     if (!world.oneIn(world.scenario.faults.origin)) return .none;
-    if (frequent_fault == null) frequent_fault = world.pickTag(Fault);
+    if (frequent_fault == null) frequent_fault = switch (world.scenario.theme) {
+        .mixed => world.pickTag(Fault),
+        .large_files => world.pick(Fault, &.{ .ignored_range, .short_range }),
+        .images => world.pick(Fault, &.{ .truncated, .stalled }),
+    };
     return if (world.oneIn(2)) frequent_fault.? else world.pickTag(Fault);
 }
 
@@ -240,10 +244,15 @@ const Connection = struct {
             out.add("HTTP/1.1 200 OK\r\n");
         }
         self.writeCachingHeaders(resource, etag);
-        if (!is_unchanged) self.writeContentHeaders(resource, selected, body);
+        if (!is_unchanged) self.writeContentHeaders(resource, body);
+        // Without a validator, a HEAD may update any stored version (RFC 9111 section 4.3.5).
+        const is_head = std.mem.startsWith(u8, request.start_line, "HEAD");
+        if (!is_unchanged and !(is_head and properties.validator == .none)) {
+            out.print(content.name_header ++ ": {f}\r\n", .{selected});
+        }
         out.add("\r\n");
         world.trace("origin fd {d} responds:\n{s}", .{ self.socket.fd, out.unsent() });
-        if (is_unchanged or std.mem.startsWith(u8, request.start_line, "HEAD")) return;
+        if (is_unchanged or is_head) return;
         if (properties.framing == .chunked) out.addChunked(body) else out.add(body);
         if (properties.framing == .close) self.after_response = .closing;
     }
@@ -277,14 +286,8 @@ const Connection = struct {
         if (self.fault == .odd_header) out.print("{s}\r\n", .{world.pickText(&odd_headers)});
     }
 
-    fn writeContentHeaders(
-        self: *Connection,
-        resource: *const Resource,
-        selected: content.Representation,
-        body: []const u8,
-    ) void {
+    fn writeContentHeaders(self: *Connection, resource: *const Resource, body: []const u8) void {
         const out = &self.output;
-        out.print(content.name_header ++ ": {f}\r\n", .{selected});
         out.print("content-type: {s}\r\n", .{resource.mediaType()});
         if (resource.properties.supports_ranges) out.add("accept-ranges: bytes\r\n");
         if (resource.properties.has_digest) {

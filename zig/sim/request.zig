@@ -113,7 +113,7 @@ pub const Request = struct {
             self.method = .HEAD;
         } else if (oneIn(world.scenario.range)) {
             var value = self.print("bytes={s}", .{self.drawRange()});
-            if (oneIn(5)) value = self.print("{s},{s}", .{ value, self.drawRange() });
+            if (oneIn(3)) value = self.print("{s},{s}", .{ value, self.drawRange() });
             self.ranges = value["bytes=".len..];
             self.add("range", value);
             if (oneIn(8)) self.add("if-range", self.print("\"{f}\"", .{known}));

@@ -74,7 +74,7 @@ pub const Scenario = struct {
             .slow_client = pick(Period, &.{ 0, 20, 4 }),
             .aborting_client = pick(Period, &.{ 0, 20, 3 }),
             .http2 = pick(Period, &.{ 0, 8, 2 }),
-            .compression = pick(Period, &.{ 0, 50, 50, 4 }),
+            .compression = pick(Period, &.{ 0, 100, 100, 10 }),
             .range = pick(Period, &.{ 0, 8, 2 }),
             .upload = pick(Period, &.{ 0, 50, 8 }),
             .tunnel = pick(Period, &.{ 0, 200, 30 }),
@@ -89,6 +89,7 @@ pub const Scenario = struct {
             },
         };
         if (self.theme != .mixed) self.range, self.slow_origin = .{ 2, 2 };
+        if (self.theme == .large_files and world.oneIn(2)) self.purge_during_lookup = 20;
         return self;
     }
 

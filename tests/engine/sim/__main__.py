@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import functools
-import math
+import itertools
 import os
 import resource
 import sys
@@ -24,10 +24,21 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def run_seeds(program: Path, seeds: range, mutant: str = "") -> Generator[Result, None, None]:
-    """Run seeds on all CPUs, and yield their results in order."""
+BATCH_SEED_COUNT = 100
+
+
+def run_seeds(
+    program: Path, first_seed: int, request_count: int, mutant: str = ""
+) -> Generator[Result, None, None]:
+    """Run seeds on all CPUs and yield their results in order, until the requests are made."""
+    run = functools.partial(run_seed, program, mutant=mutant)
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
-        yield from pool.map(functools.partial(run_seed, program, mutant=mutant), seeds)
+        for start in itertools.count(first_seed, BATCH_SEED_COUNT):
+            for result in pool.map(run, range(start, start + BATCH_SEED_COUNT)):
+                yield result
+                request_count -= result.summary.get("requests", REQUESTS_PER_SEED)
+                if request_count <= 0:
+                    return
 
 
 def read_child_cpu_s() -> float:
@@ -35,12 +46,12 @@ def read_child_cpu_s() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def check_engine(program: Path, seeds: range) -> bool:
+def check_engine(program: Path, first_seed: int, request_count: int) -> bool:
     """Print the failures and the summed counters, and return whether all seeds have passed."""
     totals: Counter[str] = Counter()
     failure_count, started_s = 0, read_child_cpu_s()
-    for result in run_seeds(program, seeds):
-        totals.update(result.summary)
+    for result in run_seeds(program, first_seed, request_count):
+        totals.update(result.summary, seeds=1)
         if result.failure:
             failure_count += 1
             print(result.describe_failure(), flush=True)
@@ -48,18 +59,18 @@ def check_engine(program: Path, seeds: range) -> bool:
     for name, count in sorted(totals.items()):
         print(f"{count:12,} {name}")
     rate = totals["requests"] / (read_child_cpu_s() - started_s)
-    print(f"{failure_count} of {len(seeds)} seeds failed; {rate:,.0f} requests per CPU second")
+    print(f"{failure_count} seeds failed; {rate:,.0f} requests per CPU second")
     return failure_count == 0
 
 
-def find_mutant(program: Path, seeds: range, name: str) -> bool:
+def find_mutant(program: Path, first_seed: int, request_count: int, name: str) -> bool:
     """Search for a seed that fails with the mutant and passes without it."""
-    with contextlib.closing(run_seeds(program, seeds, name)) as results:
+    with contextlib.closing(run_seeds(program, first_seed, request_count, name)) as results:
         for result in results:
             if result.failure and not run_seed(program, result.seed).failure:
                 print(f"{name}: seed {result.seed}: {result.failure.splitlines()[0]}", flush=True)
                 return True
-    print(f"{name}: NOT FOUND in {len(seeds)} seeds", flush=True)
+    print(f"{name}: NOT FOUND in {request_count:,} requests", flush=True)
     return False
 
 
@@ -71,14 +82,14 @@ def main() -> bool:
     parser.add_argument("--mutants", action="store_true", help="search for each planted fault")
     parser.add_argument("--mode", choices=("safe", "debug"), default="safe", help="the build mode")
     options = parser.parse_args()
-    seeds = range(options.seed, options.seed + math.ceil(options.requests / REQUESTS_PER_SEED))
+    extent = options.seed, options.requests
     if options.trace:
         request_count = min(options.requests, REQUESTS_PER_SEED)
         return not run_seed(build("debug"), options.seed, request_count, trace=True).failure
     if options.mutants:
         program = build_mutants(options.mode)
-        return sum(find_mutant(program, seeds, each.name) for each in MUTANTS) == len(MUTANTS)
-    return check_engine(build(options.mode), seeds)
+        return sum(find_mutant(program, *extent, each.name) for each in MUTANTS) == len(MUTANTS)
+    return check_engine(build(options.mode), *extent)
 
 
 if __name__ == "__main__":

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from neuro.sites.site import Site
 
 CONFIGURATION_COUNT = 16
+SLICE_BYTES = (8 << 10, 8 << 10, 64 << 10)
+"""Mostly below the minimum of the setting, so that small bodies have several slices."""
 NODE_NAMES = (b"node-1", b"node-2")
 SET_PLACEHOLDERS = (b"<set #0>", b"<set #1>", b"<set #2>")
 """zig/sim/control_plane.zig replaces these with the addresses of its origin sets."""
@@ -54,7 +56,6 @@ error_page = [{{ status = [403, 404, 502, 503], file = "{page}", replace_origin 
 
 [site.cache]
 profile = "{profile}"
-slice_bytes = "{slice_bytes}"
 object_bytes_max = "{object_bytes_max}"
 set_cookie = "{set_cookie}"
 variants_max = {variants_max}
@@ -66,7 +67,6 @@ CHOICES = {
     "page": ("small.html", "large.html"),
     "replaces": ("true", "false"),
     "profile": ("strict", "permissive"),
-    "slice_bytes": ("64KiB", "64KiB", "100KiB"),
     "object_bytes_max": ("100KiB", "100KiB", "2MiB"),
     "set_cookie": ("no-store", "strip"),
     "variants_max": ("2", "32"),
@@ -85,11 +85,11 @@ def compile_sites() -> bytes:
         for _ in range(CONFIGURATION_COUNT):
             values = {key: generator.choice(options) for key, options in CHOICES.items()}
             (directory / "neurocache.toml").write_text(TEMPLATE.format_map(values))
-            compiled.append(_compile_site(directory))
+            compiled.append(_compile_site(directory, generator.choice(SLICE_BYTES)))
     return encode(compiled)
 
 
-def _compile_site(directory: Path) -> tuple[bytes, list[bytes]]:
+def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]]:
     settings = make_edge_settings(load_config({}, {}, directory=directory).config, "node")
     (site_settings,) = settings.sites
     rules = make_rules(site_settings)
@@ -105,6 +105,7 @@ def _compile_site(directory: Path) -> tuple[bytes, list[bytes]]:
             cdn_id=name,
         )
         members = build_fetch_settings(cast("Site", site), settings)
+        members["slice_bytes"] = slice_bytes
         members["tunnels_max"] = 1000  # The default depends on the host's descriptor limit.
         fetch_settings.append(encode((list(rules.hosts), *members.values())))
     return encode_sites([rules], text_every=8), fetch_settings
