@@ -126,10 +126,12 @@ def read_kernel_queue_bytes(node: ServedNode) -> int:
     return sum(each.unsent_bytes + each.unread_bytes for each in sockets)
 
 
-def assert_served(node: ServedNode) -> None:
-    for path, body in (("/cached", CACHED), ("/small", b"hello")):
-        status, _, received = request(node.edge, "GET", path, headers={"Host": OTHER_HOST})
-        assert (status, received) == (200, body)
+def assert_served(node: ServedNode, hit_bytes: int = len(CACHED)) -> None:
+    headers = {"Host": OTHER_HOST}
+    assert request(node.edge, "GET", "/small", headers=headers)[::2] == (200, b"hello")
+    if hit_bytes < len(CACHED):
+        headers["Range"] = f"bytes=0-{hit_bytes - 1}"
+    assert request(node.edge, "GET", "/cached", headers=headers)[2] == CACHED[:hit_bytes]
 
 
 def head(path: str, *headers: str, method: str = "GET") -> bytes:
@@ -294,7 +296,8 @@ def test_attack_stays_within_twice_the_budget_while_others_are_served(
     heap_bytes = [read_heap_bytes(node)]
     with (
         contextlib.ExitStack() as clients,
-        repeating(lambda: assert_served(node)),
+        # With a long response, this client would be a stalled one whenever it is not scheduled.
+        repeating(lambda: assert_served(node, hit_bytes=8000)),
         repeating(lambda: heap_bytes.append(read_heap_bytes(node))),
     ):
         for number in range(count):
@@ -311,6 +314,7 @@ def test_attack_stays_within_twice_the_budget_while_others_are_served(
             ),
             "buffers are within the budget",
         )
+        assert_served(node)
     growth_bytes = max(heap_bytes) - heap_bytes[0]
     print(f"{kind}: the heap grew by {growth_bytes / MIB:.1f} MiB to {max(heap_bytes) / MIB:.1f}")
     wait_until_idle(node)
