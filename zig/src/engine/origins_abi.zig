@@ -160,6 +160,7 @@ pub export fn nc_engine_control(
     const shared = &engine.shared;
     const cache_locks = &shared.cache_locks;
     const learned = &shared.learned;
+    const budget = &shared.buffer_budget;
     // The slab may already be closed, and no thread is running.
     if (engine.state == .stopped) return -1;
     const text = key_start[0..@intCast(length)];
@@ -194,16 +195,8 @@ pub export fn nc_engine_control(
             engine.slab.hashKey(text),
             if (number == 0) "" else text,
         ),
-        .start_background => engine.threads[@intCast(number % engine.threads.len)].commands.push(
-            &(background.createCommand(
-                &shared.buffer_budget.messages,
-                number,
-                text,
-            ) orelse return -1).node,
-        ),
-        .release_image_bytes => {
-            return @bitCast(shared.buffer_budget.image_bytes.fetchSub(number, .monotonic));
-        },
+        .start_background => return startBackground(engine, number, text),
+        .release_image_bytes => return @bitCast(budget.image_bytes.fetchSub(number, .monotonic)),
         .set_preload_links => return setLearned(engine, &learned.preload_links, text, number),
         .set_hit_count => return setLearned(engine, &learned.hit_counts, text, number),
         .count_early_hints => return @intCast(learned.early_hints_sent.load(.monotonic)),
@@ -222,6 +215,13 @@ pub export fn nc_engine_control(
         .count_waiters => return cache_locks.countWaiters(key) orelse return -1,
         .uncacheable_for => return @intCast(cache_locks.uncacheableForMs(key, now_ms)),
     }
+    return 0;
+}
+
+fn startBackground(engine: *Engine, id: u64, encoded: []const u8) i64 {
+    const account = &engine.shared.buffer_budget.messages;
+    const command = background.createCommand(account, id, encoded) orelse return -1;
+    engine.threads[@intCast(id % engine.threads.len)].commands.push(&command.node);
     return 0;
 }
 

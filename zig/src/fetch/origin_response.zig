@@ -446,10 +446,9 @@ fn update(
         described,
         &miss.input.snapshot.settings.policy,
     );
+    const input = &miss.input;
     const is_storable = updated.storability.is_allowed;
-    if (response.unstripped != null and
-        !(is_storable and isReusable(&miss.input, &updated.entry)))
-    {
+    if (response.unstripped != null and !(is_storable and isReusable(input, &updated.entry))) {
         return update(miss, fetch, scratch, &try response.withCookies(scratch), stored, reason);
     }
     if (!is_storable and miss.input.is_background) return background.reject(miss);
@@ -466,15 +465,9 @@ fn update(
     };
     if (is_superseded and miss.cache.store_attempts == 0) deleteStale(&miss.input, &miss.cache);
 
-    const objects, const is_head_changed = try cache_entry.update(
-        &miss.input,
-        &miss.cache,
-        scratch,
-        described,
-        &updated.entry,
-        &meta,
-        stored,
-    );
+    const entry = &updated.entry;
+    const objects, const is_head_changed =
+        try cache_entry.update(input, &miss.cache, scratch, described, entry, &meta, stored);
     const spec = &objects.response;
     const headers = updated.entry.headers;
     const head = try headOfRevalidated(miss, scratch, response, headers, spec.born, is_storable);

@@ -80,10 +80,7 @@ pub fn begin(
         miss.execute(command);
         if (is_inline) return;
         const is_page = response.body == .replaced and miss.image.result == null and body.len > 0;
-        if (!is_page) return write(miss, body, true);
-        const page = miss.pageCommand(body) catch return miss.abortResponse();
-        page.is_last = true;
-        return miss.execute(page);
+        return if (is_page) writePage(miss, body) else write(miss, body, true);
     }
     miss.enter(.passing);
     if (is_live) miss.releaseOriginSlot();
@@ -156,6 +153,12 @@ fn write(miss: *Miss, bytes: []const u8, is_last: bool) void {
         return miss.abortResponse();
     };
     command.is_last = is_last;
+    miss.execute(command);
+}
+
+fn writePage(miss: *Miss, page: []const u8) void {
+    const command = miss.pageCommand(page) catch return miss.abortResponse();
+    command.is_last = true;
     miss.execute(command);
 }
 
