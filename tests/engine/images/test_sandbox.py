@@ -37,7 +37,7 @@ def test_sandbox_allows_only_threads() -> None:
 
 def test_worker_takes_no_job_without_the_sandbox() -> None:
     code = (
-        "from neuro.images import sandbox, worker; sandbox._PR_SET_SECCOMP = 0; exit(worker.main())"
+        "from neuro.images import sandbox, worker; sandbox._SECCOMP_MODE_FILTER = 0; exit(worker.main())"
     )
     ended = subprocess.run(
         [sys.executable, "-c", code], input=b"", capture_output=True, check=False
