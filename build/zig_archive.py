@@ -44,6 +44,8 @@ BINDINGS_FLAGS = ("-fno-strip",)
 """Zig keeps the function names that backtraces need unless every module is stripped. The C bindings
 have almost no code, so this avoids the time that debug information for the engine would take.
 """
+STRIP_SCRIPT = "SECTIONS { /DISCARD/ : { *(.debug_*) } }"
+"""Linker script that removes the remaining debug information, which contains paths."""
 
 
 def optimize_mode() -> str:
@@ -110,6 +112,7 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
     stamp.unlink(missing_ok=True)
     print("  compiling the engine, which takes 1 to 3 minutes", file=sys.stderr, flush=True)
     object_file = archive.with_name("neurocache_native.o")
+    unstripped = archive.with_name("unstripped.o").relative_to(ROOT)
     *engine, bindings = translate_modules(SOURCES / "root.zig", archive.parent)
     run_zig(
         "build-obj",
@@ -117,9 +120,11 @@ def _compile_if_outdated(archive: Path, mode: str) -> None:
         *(DEBUG_FLAGS if mode == "debug" else ()),
         *("-O", mode),
         *("-target", zig_target()),
-        f"-femit-bin={object_file.relative_to(ROOT)}",
+        f"-femit-bin={unstripped}",
         *(*engine, *BINDINGS_FLAGS, bindings),
     )
+    (script := archive.with_name("strip.ld")).write_text(STRIP_SCRIPT)
+    run_zig("ld.lld", "--relocatable", f"--script={script}", str(unstripped), f"-o{object_file}")
     archive.unlink(missing_ok=True)
     run_zig("ar", "rcsD", str(archive.relative_to(ROOT)), str(object_file.relative_to(ROOT)))
     stamp.write_text(state)
@@ -174,7 +179,7 @@ def _inputs(mode: str) -> Iterator[bytes]:
         [*zig_command(), "version"], check=True, capture_output=True, env=zig_environment()
     )
     yield version.stdout
-    yield " ".join([mode, zig_target(), *OBJECT_FLAGS, *BINDINGS_FLAGS]).encode()
+    yield " ".join([mode, zig_target(), *OBJECT_FLAGS, *BINDINGS_FLAGS, STRIP_SCRIPT]).encode()
     for source in zig_sources():
         yield str(source.relative_to(ROOT)).encode()
         yield source.read_bytes()

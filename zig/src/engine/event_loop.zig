@@ -81,7 +81,8 @@ pub const Thread = struct {
     fetches: Fetches,
     misses: MissContext,
 
-    pub fn run(self: *Thread) void {
+    /// This and `serve` are not inlined, so that a backtrace names them.
+    pub noinline fn run(self: *Thread) void {
         threads.begin("nc-edge");
         self.id.store(linux.gettid(), .monotonic);
         const worker = &self.worker;
@@ -173,7 +174,7 @@ pub const Thread = struct {
         return if (sleep_ms == never) -1 else sleep_ms;
     }
 
-    fn serve(self: *Thread, ready: u32, tag: EpollTag) void {
+    noinline fn serve(self: *Thread, ready: u32, tag: EpollTag) void {
         const worker = &self.worker;
         switch (tag.kind) {
             .listener => self.acceptor.acceptClients(worker),
