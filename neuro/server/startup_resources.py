@@ -211,14 +211,14 @@ def prepare_takeover(config: Config) -> PreparedCertificates | None:
 def import_lazy_modules(config: Config) -> None:
     """Import what a start would import, so that a new worker does not need the files on disk."""
     native.load_all()
-    names = ["encodings.ascii", "encodings.idna"]
+    names = ["encodings.ascii", "encodings.idna", "uvicorn.lifespan.off"]
     if config.cluster.enabled and config.cluster.control_plane:
         names += [*_CLUSTER_MODULES, "neuro.cluster.service.etcd_control_plane"]
     elif config.cluster.enabled:
         names += [*_CLUSTER_MODULES, "neuro.cluster.service.raft_member_lifecycle"]
         names += [f"neuro.cluster.transport.{config.cluster.transport}"]
     if config.https.certificates == ACME or config.cluster.shared_config:
-        names += ["neuro.tls.acme_issuer"]
+        names += ["neuro.tls.acme_issuer", "netrc"]  # Its HTTP client imports the latter.
     if config.dns.geo_file:
         names += ["maxminddb"]
     for name in names:

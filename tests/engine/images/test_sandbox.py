@@ -36,11 +36,9 @@ def test_sandbox_allows_only_threads() -> None:
 
 
 def test_worker_takes_no_job_without_the_sandbox() -> None:
-    code = (
-        "from neuro.images import sandbox, worker; sandbox._SECCOMP_MODE_FILTER = 0; exit(worker.main())"
-    )
+    code = "from neuro.images import sandbox, worker; sandbox._SECCOMP_MODE_FILTER = 0; exit(worker.main())"
     ended = subprocess.run(
         [sys.executable, "-c", code], input=b"", capture_output=True, check=False
     )
     assert ended.returncode == 1
-    assert b"prctl option 0 failed" in ended.stdout
+    assert b"prctl failed" in ended.stdout

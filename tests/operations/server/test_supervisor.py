@@ -34,10 +34,10 @@ supervisor.FROZEN_S = 5.0
 supervisor.START_TIME_FACTOR = 1
 """
 NO_LATE_IMPORTS = """
-def check(event, args):
-    if event == "import" and args[0].startswith("neuro"):
-        assert open("/proc/self/comm").read().strip() != "nc-worker", f"{args[0]} may be replaced"
-sys.addaudithook(check)
+class Finder:
+    def find_spec(name, *_):
+        assert open("/proc/self/comm").read().strip() != "nc-worker", f"{name} may be replaced"
+sys.meta_path.insert(0, Finder)
 """
 FAULT = """
 from neuro.server.node import Node

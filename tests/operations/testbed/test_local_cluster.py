@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from neuro.cli.main import main
 from tests.operations.web.browser import (
     PAGES,
     VIEWS,
@@ -89,6 +90,14 @@ def test_status_has_a_row_for_each_node_and_one_leader(shell: Shell) -> None:
     assert [row["id"] for row in rows] == [1, 2, 3]
     assert sorted(row["role"] for row in rows) == ["follower", "follower", "leader"]
     assert {row["health"] for row in rows} == {"ok"}
+
+
+@pytest.mark.slow
+def test_status_follows_a_node_through_a_restart(shell: Shell) -> None:
+    node = shell.state()["nodes"][0]
+    assert main(["ctl", "restart", "--admin", f"127.0.0.1:{node['admin']}"]) == 0
+    shell.wait_until_healthy()
+    assert json.loads(shell.run("status", "-o", "json"))[0]["pid"] == node["process"]["pid"]
 
 
 def test_the_checks_pass_on_a_healthy_cluster(shell: Shell) -> None:
