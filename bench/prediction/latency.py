@@ -29,6 +29,7 @@ from neuro.testbed.cluster import running_cluster
 from neuro.testbed.http_client import fetch_json, fetch_until_hit
 from neuro.testbed.load.workload import HOST_HEADER, Workload
 from neuro.testbed.prefetch_replay_comparison import make_client_headers
+from neuro.util.linux_process import find_worker_pid
 
 PAGES = 500
 CLIENTS = 256
@@ -113,7 +114,7 @@ def measure(rounds: int, seconds: float, ttl_s: int) -> dict[str, Any]:
                 fetch_until_hit(nodes[name].edge, path, headers=headers)
         for number in range(rounds):
             for name in random.Random(number).sample(list(nodes), len(nodes)):
-                port, pid = nodes[name].edge, nodes[name].process.worker_pid
+                port, pid = nodes[name].edge, find_worker_pid(nodes[name].process.pid)
                 run_wrk(port, "/", CONNECTIONS, seconds / 4, None, replay=requests)  # Warm-up.
                 before = read_threads(pid)
                 load = run_wrk(port, "/", CONNECTIONS, seconds, None, replay=requests)
