@@ -209,7 +209,8 @@ fn flush(worker: *Worker, exchange: *Exchange, side: Side) void {
     if (socketOf(exchange, side)) |socket| {
         if (socket.tls) |channel| {
             if (!channel.push()) {
-                return exchange.tunnel.?.from(.origin).drop();
+                exchange.tunnel.?.from(.origin).drop();
+                return renewDeadline(worker, exchange);
             }
         }
     }
@@ -231,6 +232,7 @@ fn send(worker: *Worker, exchange: *Exchange, side: Side, bytes: []const u8) ?us
         UpgradedSocket.of(tunnel).send(bytes);
     const count = sent orelse {
         tunnel.from(side.other()).drop();
+        renewDeadline(worker, exchange);
         return null;
     };
     if (count == 0) return 0;
