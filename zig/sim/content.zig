@@ -26,10 +26,12 @@ pub fn init() void {
             typical.extension, typical.supports_ranges = .{ .mp4, true };
             typical.size_bytes = pick(usize, &.{ 20_000, 40_000, 40_000, 140_000 });
             typical.cache_control = world.pickText(&.{ "max-age=1", "max-age=600" });
-            if (world.oneIn(2)) typical.vary = .@"accept-encoding";
+            typical.vary = if (world.oneIn(3)) .none else .@"accept-encoding";
+            typical.framing, typical.change_period = .{ .length, pick(u32, &.{ 0, 20 }) };
         },
         .images => {
             typical.extension, typical.cache_control = .{ .png, "max-age=1" };
+            typical.size_bytes = pick(usize, &.{ 5000, 20_000 });
             typical.supports_ranges = world.oneIn(2);
             if (world.oneIn(2)) typical.validator = .none;
         },
@@ -107,6 +109,7 @@ pub const Resource = struct {
     version: u64 = 0,
     /// All versions before this one have been purged.
     unpurged_version: u64 = 0,
+    request_count: u64 = 0,
 
     pub fn get(number: u64) *Resource {
         while (resources.items.len <= number) {

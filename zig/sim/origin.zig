@@ -126,7 +126,9 @@ const Connection = struct {
         self.bytes_until_pause -= self.output.flush(self.socket, self.bytes_until_pause);
         if (self.output.unsent().len == 0) {
             self.state = self.after_response;
-            return true;
+            if (self.fault != .truncated or world.oneIn(2)) return true;
+            self.task.pause(world.below(2 * world.second));
+            return false;
         }
         if (self.bytes_until_pause > 0) return false;
         self.pause_count -= 1;

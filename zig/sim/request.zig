@@ -109,11 +109,16 @@ pub const Request = struct {
         const extension = self.resource.properties.extension;
         var known = self.resource.select(self.language, self.id);
         known.version -|= world.below(2);
+        // Players begin with a range, which makes the engine slice the file.
+        const is_player = world.scenario.theme == .large_files and self.resource.request_count == 0;
+        self.resource.request_count += 1;
         if (oneIn(15)) {
             self.method = .HEAD;
-        } else if (oneIn(world.scenario.range)) {
+        } else if (is_player or oneIn(world.scenario.range)) {
             var value = self.print("bytes={s}", .{self.drawRange()});
             if (oneIn(3)) value = self.print("{s},{s}", .{ value, self.drawRange() });
+            // An invalid member makes a server ignore the whole header.
+            if (oneIn(8)) value = self.print("{s},9-1", .{value});
             self.ranges = value["bytes=".len..];
             self.add("range", value);
             if (oneIn(8)) self.add("if-range", self.print("\"{f}\"", .{known}));
@@ -128,7 +133,7 @@ pub const Request = struct {
         }
         // A range of a compressed body could not be checked.
         const is_text = extension == .html or extension == .events;
-        if (if (is_text) self.ranges == null and oneIn(world.scenario.compression) else !oneIn(3)) {
+        if (if (is_text) self.ranges == null and oneIn(world.scenario.compression) else !oneIn(8)) {
             self.coding = if (oneIn(10)) "gzip" else "zstd";
             self.add("accept-encoding", self.coding.?);
         }

@@ -88,7 +88,11 @@ pub const Scenario = struct {
                 .is_overloaded = world.oneIn(2),
             },
         };
-        if (self.theme != .mixed) self.range, self.slow_origin = .{ 2, 2 };
+        if (self.theme != .mixed) {
+            // The engine soon stops slicing or collapsing a URL whose origin misbehaves.
+            self.turnover_count = 5;
+            self.range, self.slow_origin = .{ 2, 2 };
+        }
         if (self.theme == .large_files and world.oneIn(2)) self.purge_during_lookup = 20;
         return self;
     }
