@@ -159,7 +159,8 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
 /// has ended without being stored.
 pub fn recordBrokenBody(miss: *const Miss, primary_key: []const u8) void {
     tracing.endStore(miss, false);
-    const fetch = miss.fetch.?;
+    // Starting the response may have failed, which has finished the miss.
+    const fetch = miss.fetch orelse return;
     const failure = if (fetch.phase == .failed) @tagName(fetch.failure) else "";
     if (control_plane.isResponsive(&miss.input)) {
         request_events.pushFetchEvent(miss.loop(), .{
