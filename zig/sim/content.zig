@@ -30,7 +30,8 @@ pub fn init() void {
             typical.framing, typical.change_period = .{ .length, pick(u32, &.{ 0, 20 }) };
         },
         .images => {
-            typical.extension, typical.cache_control = .{ .png, "max-age=1" };
+            typical.extension = .png;
+            typical.cache_control = world.pickText(&.{ "max-age=1", "public" });
             typical.size_bytes = pick(usize, &.{ 5000, 20_000 });
             typical.supports_ranges = world.oneIn(2);
             if (world.oneIn(2)) typical.validator = .none;
@@ -60,6 +61,7 @@ const Properties = struct {
     directory: []const u8,
     extension: enum { html, mp4, png, events },
     size_bytes: usize,
+    /// With `public` alone, Expires sets the lifetime.
     cache_control: []const u8,
     validator: enum { strong, weak, none },
     framing: enum { length, chunked, close },
@@ -76,7 +78,7 @@ const Properties = struct {
             .size_bytes = pickSize(),
             .cache_control = world.pickText(&.{
                 "max-age=1",
-                "max-age=1",
+                "public",
                 "max-age=600",
                 "public, max-age=600",
                 "max-age=1, stale-while-revalidate=5",

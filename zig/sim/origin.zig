@@ -2,6 +2,8 @@
 
 const std = @import("std");
 const c = @import("c");
+const sys = @import("../src/sys.zig");
+const date = @import("../src/http/date.zig");
 const content = @import("content.zig");
 const http1 = @import("http1.zig");
 const world = @import("world.zig");
@@ -276,6 +278,11 @@ const Connection = struct {
         const out = &self.output;
         const properties = &resource.properties;
         out.print("cache-control: {s}\r\n", .{properties.cache_control});
+        if (std.mem.eql(u8, properties.cache_control, "public")) {
+            var expires: [date.imf_length]u8 = undefined;
+            date.format(&expires, sys.wallMicroseconds() / world.second + 1 + world.below(2));
+            out.print("expires: {s}\r\n", .{&expires});
+        }
         out.print("surrogate-key: {s}\r\n", .{std.fs.path.basename(resource.path)});
         switch (properties.validator) {
             .strong => out.print("etag: {s}\r\n", .{etag}),
