@@ -77,7 +77,7 @@ def find_mutant(program: Path, first_seed: int, request_count: int, name: str) -
 def main() -> bool:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
-    parser.add_argument("--requests", type=int, default=2_000_000, help="the total of all seeds")
+    parser.add_argument("--requests", type=int, default=10_000_000, help="the total of all seeds")
     parser.add_argument("--trace", action="store_true", help="replay one seed and print its events")
     parser.add_argument("--mutants", action="store_true", help="search for each planted fault")
     parser.add_argument("--mode", choices=("safe", "debug"), default="safe", help="the build mode")
