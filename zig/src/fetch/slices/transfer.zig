@@ -224,8 +224,11 @@ pub const Transfer = struct {
         }
         if (self.isBurstUsed()) return miss.setTimer(1);
         if (self.retry_at_ms > now_ms) return miss.setTimer(self.retry_at_ms - now_ms);
-        if (miss.deadline_ms == null and (self.stream != null or self.awaited != null)) {
-            miss.setTimer(poll_interval_ms);
+        if (self.stream != null or self.awaited != null) {
+            if (miss.deadline_ms == null) miss.setTimer(poll_interval_ms);
+        } else if (self.head != null or self.isWritable()) {
+            // Another thread has added the slice between `send` and `receive`, so no event follows.
+            miss.setTimer(1);
         }
     }
 
