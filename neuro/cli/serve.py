@@ -292,9 +292,8 @@ def _run(flags: dict[str, str], config_file: Path | None) -> int:
             from neuro.server.supervisor.privileges import switch_user  # noqa: PLC0415
 
             # Without the setting, the file is invalid or has changed, so create no directory.
-            switch_user(
-                user, values["node.data_dir"] if values["node.user"] == user else None, file
-            )
+            data_dir = values["node.data_dir"] if values["node.user"] == user else None
+            switch_user(user, data_dir, file, is_restart=bool(fd))
             channel.exit_with_supervisor()
         loaded = load()
         if (loaded.config.node.user or "") != user:

@@ -211,7 +211,7 @@ async def _run_until_stopped(
     node: Node, config: Config, link: WorkerLink, signals: _Signals
 ) -> int:
     replaced = asyncio.create_task(link.must_release.wait())
-    # The edge outlives a failed Raft member. A witness has no edge, so it exits to be restarted.
+    # The edge outlives a failed Raft member. A witness has no edge, so the whole node exits.
     ended = node.control.ended if node.control and config.cluster.witness else signals.first
     endings: set[asyncio.Future[Any]] = {signals.first, ended, replaced}
     await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)

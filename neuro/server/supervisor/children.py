@@ -129,7 +129,7 @@ class Children:
         self._reap()
         for child in tuple(self.running.values()):
             if child.deadline_s <= self.now_s:
-                self._escalate(child)
+                self.abort(child)
 
     def _read(self, child: Child) -> None:
         try:
@@ -153,7 +153,8 @@ class Children:
                 if (child := self.running.get(exited[0])) is not None:
                     self._end(child, os.waitstatus_to_exitcode(exited[1]))
 
-    def _escalate(self, child: Child) -> None:
+    def abort(self, child: Child) -> None:
+        """Take the next step to end a frozen child: SIGABRT for its backtrace, then SIGKILL."""
         if child.signal_sent == signal.SIGKILL:
             self._end(child, -signal.SIGKILL)
         elif child.signal_sent == signal.SIGABRT:

@@ -10,11 +10,14 @@ paths, like systemd's `ProtectHome=tmpfs` with `BindPaths=`.
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import os
 import pwd
 import stat
 import struct
 import sys
+import termios
 from pathlib import Path
 from typing import Final
 
@@ -39,8 +42,12 @@ def find_user(name: str) -> pwd.struct_passwd:
         raise StartError(f"node.user: there is no user `{name}`", hint=hint) from None
 
 
-def switch_user(name: str, data_dir: Path | None, config_file: Path | None) -> None:
+def switch_user(
+    name: str, data_dir: Path | None, config_file: Path | None, *, is_restart: bool = False
+) -> None:
     """Give the data directory to a user, and become that user. The process must have one thread.
+
+    A restart changes no owner: a compromised worker can request it, and may have planted the file.
 
     Raises:
         StartError: The user does not exist, or could not run the node safely.
@@ -59,8 +66,9 @@ def switch_user(name: str, data_dir: Path | None, config_file: Path | None) -> N
     try:
         os.initgroups(name, user.pw_gid)
         os.setgid(user.pw_gid)
-        data = [_claim_data_directory(data_dir, user)] if data_dir else []
+        data = [_claim_data_directory(data_dir, user, is_restart)] if data_dir else []
         _make_reachable([*trusted, *data], user)
+        _leave_terminal()
         _set_user(user)
     except OSError as error:
         raise StartError(f"node.user: cannot switch to the user `{name}`: {error}") from error
@@ -90,15 +98,19 @@ def _list_program_paths() -> list[Path]:
     return [Path(sys.prefix), Path(sys.base_prefix), Path(neuro.__file__).parent.parent]
 
 
-def _claim_data_directory(path: Path, user: pwd.struct_passwd) -> Path:
+def _claim_data_directory(path: Path, user: pwd.struct_passwd, is_restart: bool) -> Path:
     """Return the first part of `path` that the user owns. Root must not touch anything below it."""
     for part in (*reversed(path.parents), path):
         if not os.path.lexists(part):
+            if is_restart:
+                break
             part.mkdir(0o700 if part == path else 0o755)
         if part.lstat().st_uid == user.pw_uid and part.is_symlink():
             raise StartError(f"node.user: `{part}` is a symbolic link that the user can change")
         if part.stat().st_uid == user.pw_uid:
             return part
+    if is_restart:
+        raise StartError(f"node.user: the user does not own `{path}`; stop and start the node")
     names = {each.name for each in path.iterdir()} - {"lost+found"}
     if names and not names >= {FORMAT_FILE_NAME, NODE_NAME_FILE_NAME}:
         raise StartError(
@@ -143,6 +155,12 @@ def _find_closed_ancestor(path: Path, user: pwd.struct_passwd) -> Path | None:
         return next((each for each in parents if not os.access(each, os.X_OK)), None)
     finally:
         os.setresuid(0, -1, -1)
+
+
+def _leave_terminal() -> None:
+    """Give up the controlling terminal, through which TIOCSTI could type into root's shell."""
+    with contextlib.suppress(OSError), Path("/dev/tty").open("rb", buffering=0) as terminal:
+        fcntl.ioctl(terminal, termios.TIOCNOTTY)
 
 
 def _set_user(user: pwd.struct_passwd) -> None:

@@ -48,6 +48,8 @@ LOAD_S: Final = 120.0
 """Base time limit for each step of a start that happens while the old worker can still serve."""
 START_TIME_FACTOR: Final = 4
 """A start's time limits grow by this multiple of the previous start, for large configurations."""
+RELEASE_S: Final = 60.0
+"""Time limit for the old worker to release the data directory, even if it sends heartbeats."""
 CLOSE_S: Final = 600.0
 """Time limit for a stopping worker to write its cache to disk."""
 STABLE_S: Final = 10.0
@@ -135,7 +137,7 @@ class Supervisor:
     ) -> None:
         self._launch, self._user, self._notifier = launch, user, notifier
         self._children = Children(self)
-        self._template = self._children.add(pid, channel)  # That of the last worker that served.
+        self._template = self._children.add(pid, channel)  # The last working version.
         self._worker: Child | None = None  # The last one that was given the data directory.
         self._kept: dict[Kind, list[int]] = {}
         self._state: SupervisorState = {
@@ -206,6 +208,7 @@ class Supervisor:
                     self._start_worker(self._template, Cause.RECOVERY)
             except _StartFailed as error:
                 _log.error("worker failed to start, retrying", extra={"reason": str(error)})
+                self._notifier.notify_status("no worker can start; see the log")
                 self._start_allowance_s += FROZEN_S  # The limit may have been too short.
                 self._back_off(RETRY_DELAYS_S, attempt)
                 attempt += 1
@@ -248,7 +251,12 @@ class Supervisor:
         prepare_s = self._children.now_s - began_s
         if old := self._serving:
             old.channel.send(Kind.RELEASE, pid=worker.pid)
-            self._wait(lambda: self._serving is None)
+            due_s = self._children.now_s + RELEASE_S
+            self._wait(lambda: self._serving is None or self._children.now_s >= due_s, due_s)
+            if self._serving is not None:
+                self._children.abort(old)
+                self._wait(lambda: self._serving is None)
+        if cause == Cause.RESTART:
             self._restart_by = ""
         self._worker = worker
         worker.channel.send(Kind.TAKE_OVER)
@@ -271,14 +279,19 @@ class Supervisor:
             raise _StartFailed(f"cannot start a worker: {error}") from error
 
     def _expect(self, child: Child, kind: Kind, timeout_s: float) -> None:
-        """Wait for a step of a start. If the old worker crashes, its recovery comes first."""
+        """Wait for a step of a start.
+
+        The step continues if the old worker crashes, because the new version may fix that crash.
+        Clients are then waiting, so it gets the time limit of a recovery.
+        """
         old = self._serving
         child.deadline_s = self._children.now_s + timeout_s + self._start_allowance_s
         self._wait(lambda: kind in child.received or child.has_ended or (old and old.has_ended))
-        if kind not in child.received:
-            self._children.discard(child)
-            reason = child.reason or "the running worker crashed during the restart"
-            raise _StartFailed(reason, child.exit_code)
+        if kind in child.received:
+            return
+        if child.has_ended:
+            raise _StartFailed(child.reason, child.exit_code)
+        self._expect(child, kind, FROZEN_S)
 
     def _stop(self) -> int:
         self._is_stopping = True

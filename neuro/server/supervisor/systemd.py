@@ -62,6 +62,10 @@ class SystemdNotifier:
         self._notify("READY=1", f"STATUS={status}")
         self._ping_due_s = time.monotonic() + self.ping_interval_s
 
+    def notify_status(self, status: str) -> None:
+        """Set the line that `systemctl status` shows."""
+        self._notify(f"STATUS={status}")
+
     def notify_reloading(self) -> None:
         """Notify systemd that a reload has begun. `notify_ready` reports its end."""
         self._notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1_000}")

@@ -45,7 +45,7 @@ class WorkerLink:
         self.successor_pid = 0
         self._may_take_over = asyncio.Event()
         self._restart: asyncio.Future[str] | None = None  # The reason of a failure, or empty.
-        self._restart_refusal = "the node is still starting"
+        self._restart_rejection = "the node is still starting"
 
     def take_config_snapshot(self) -> bytes | None:
         """Return the files that the previous worker used, if it had the same template."""
@@ -68,13 +68,13 @@ class WorkerLink:
         self.channel.send(Kind.ADMIN_SOCKETS, admin)
         self._send_config_snapshot(Kind.SERVING)
         config_files.on_change = lambda: self._send_config_snapshot(Kind.CONFIG_SNAPSHOT)
-        self._restart_refusal = ""
+        self._restart_rejection = ""
 
     def report_stopping(self) -> None:
         """Report that this worker exits on purpose, so that it is not replaced."""
         self.channel.send(Kind.STOPPING)
-        self._restart_refusal = "the node is shutting down"
-        self._end_restart(self._restart_refusal)
+        self._restart_rejection = "the node is shutting down"
+        self._end_restart(self._restart_rejection)
 
     async def restart(self, by: str) -> int:
         """Request a restart, and return the ID of the new worker once it has loaded.
@@ -82,8 +82,8 @@ class WorkerLink:
         Raises:
             RestartFailed: This worker continues.
         """
-        if self._restart_refusal:
-            raise RestartFailed(self._restart_refusal)
+        if self._restart_rejection:
+            raise RestartFailed(self._restart_rejection)
         if self._restart is None and not self.must_release.is_set():
             self._restart = asyncio.get_running_loop().create_future()
             self.channel.send(Kind.RESTART, by=by)

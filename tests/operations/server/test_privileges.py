@@ -82,6 +82,30 @@ def test_a_layout_that_endangers_root_is_rejected(
     assert config.stat().st_uid == config.parent.stat().st_uid == 0
 
 
+def test_a_restart_gives_the_user_no_new_directory(tmp_path: Path, config: Path) -> None:
+    with served(tmp_path, "--config", str(config), "--no-cluster") as node:
+        (tmp_path / "data").rename(tmp_path / "moved")
+        node.signal(signal.SIGUSR2)
+        wait_until(lambda: node.read_metric("restart_failed"), "the restart fails")
+        assert not (tmp_path / "data").exists()
+
+
+def test_the_worker_cannot_control_the_terminal_of_root(tmp_path: Path, config: Path) -> None:
+    def has_terminal(pid: int) -> bool:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[4] != "0"
+
+    primary, secondary = os.openpty()
+    launcher = ("sh", "-c", f'exec setsid --ctty "$@" <>{os.ttyname(secondary)}', "sh")
+    with (
+        os.fdopen(primary, "wb", buffering=0) as terminal,
+        os.fdopen(secondary, "rb"),
+        served(tmp_path, "--config", str(config), "--no-cluster", launcher=launcher) as node,
+    ):
+        assert has_terminal(node.process.pid) and not has_terminal(node.process.worker_pid)
+        terminal.write(b"\x03")  # Ctrl-C
+        assert node.wait() == 0
+
+
 def test_root_is_warned_about_a_public_listener(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster", "--edge", "0.0.0.0:0", "--insecure") as node:
         assert node.find("listening on a non-loopback address as root")

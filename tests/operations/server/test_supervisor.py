@@ -30,7 +30,7 @@ pytestmark = pytest.mark.usefixtures("crashes_expected")
 PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_ALL = 0x4206, 0x4207, 0x40000000
 SHORT_LIMITS = """
 from neuro.server.supervisor import supervisor
-supervisor.FROZEN_S = 5.0
+supervisor.FROZEN_S = supervisor.RELEASE_S = 5.0
 supervisor.START_TIME_FACTOR = 1
 """
 NO_LATE_IMPORTS = """
@@ -231,6 +231,23 @@ def test_a_restart_that_hangs_after_the_takeover_is_rolled_back(
 
 
 @pytest.mark.slow
+def test_an_upgrade_continues_if_the_old_worker_crashes(tmp_path: Path) -> None:
+    with served(tmp_path, "--no-cluster", program=install(tmp_path)) as node:
+        install(tmp_path, f"os.kill({node.process.worker_pid}, 9)")
+        node.replace_worker()
+        assert (node.read_metric("crashes_total"), node.read_metric("restart_failed")) == (1, 0)
+        assert len(node.find_all("restarting")) == 1
+
+
+@pytest.mark.slow
+def test_an_old_worker_that_never_releases_the_node_is_killed(tmp_path: Path) -> None:
+    patch = "import asyncio" + FAULT.format(step="release", fault="asyncio.sleep(600)")
+    with served(tmp_path, "--no-cluster", program=install(tmp_path, SHORT_LIMITS + patch)) as node:
+        node.replace_worker()
+        assert "stopped responding" in str(node.find("worker crashed"))
+
+
+@pytest.mark.slow
 def test_a_frozen_worker_is_replaced_but_a_paused_node_is_not(tmp_path: Path) -> None:
     with served(tmp_path, program=install(tmp_path, SHORT_LIMITS)) as node:
         node.signal(signal.SIGSTOP)
@@ -251,11 +268,13 @@ def test_one_frozen_engine_thread_fails_the_health_checks(tmp_path: Path) -> Non
             call_libc("ptrace", PTRACE_SEIZE, thread, None, None)
         except PermissionError:
             pytest.skip("ptrace is not permitted")
+        os.kill(node.process.pid, signal.SIGSTOP)  # The worker must outlive the health checks.
         call_libc("ptrace", PTRACE_INTERRUPT, thread, None, None)
         os.waitpid(thread, WAIT_ALL)
         threading.Thread(target=os.waitpid, args=(thread, WAIT_ALL), daemon=True).start()
         wait_until(lambda: node.get("/healthz", admin=True)[0] == 503, "the node is unhealthy")
         assert node.get_json("/readyz")[1]["reasons"] == ["engine_stalled"]
+        os.kill(node.process.pid, signal.SIGCONT)
         wait_for_workers(node, 2)
         assert "an engine thread stopped responding" in str(node.find("worker crashed"))
         assert node.get("/healthz", admin=True)[0] == 200
