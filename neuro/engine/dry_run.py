@@ -1,4 +1,4 @@
-"""What the engine would do with a request. Wraps zig/src/engine/dry_run.zig."""
+"""Predicts how the engine handles a request. Wraps zig/src/engine/dry_run.zig."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ class DryRun(NamedTuple):
     """The result of a dry run.
 
     Attributes:
-        handler: Who responds. `status` and `reason` apply to a rejection and to a rule.
+        handler: The source of the response. `status` and `reason` describe a rejection or a rule.
         is_miss: Whether the rules for misses were applied.
         request: The request as the engine has identified it, or as it was given for a rejection.
-        lookup: The state of the cache, whoever responds. None unless the site is open.
+        lookup: The state of the cache, for any handler. None unless the site is open.
     """
 
     handler: Literal["rejection", "rule", "control-plane", "cache"]

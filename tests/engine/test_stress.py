@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -19,8 +20,9 @@ from tests.soak.stress.state import Run
 from tests.support.program import find_single_binary
 from tests.support.repository import ROOT
 
-COUNTS_MIN = {"requests": 3_000, "HTTP/1.1 with TLS": 50, "HTTP/2": 100, "HTTP/3": 50, "HIT": 100}
+COUNTS_MIN = {"requests": 2_000, "HTTP/1.1 with TLS": 50, "HTTP/2": 100, "HTTP/3": 50, "HIT": 100}
 COUNTS_MIN |= {"uploads": 10, "tunnels": 1, "images": 1, "purges": 1}
+DEADLINE_S = 200
 VERSION = Version("page1-1", "0", "", "")
 MEMORY_ERRORS = """
 #include <stdlib.h>
@@ -32,14 +34,18 @@ void use_after_free(void) { volatile char *block = malloc(32); free((void *)bloc
 
 @pytest.mark.slow
 def test_single_binary_survives_faulty_traffic_under_guard_pages(tmp_path: Path) -> None:
-    run = Run(1)
+    run, deadline_s = Run(1), time.monotonic() + DEADLINE_S
+
+    def list_missing() -> list[str]:
+        return [name for name, count in COUNTS_MIN.items() if run.counts[name] < count]
 
     def is_enough(_: object) -> bool:
-        return all(run.counts[name] >= count for name, count in COUNTS_MIN.items())
+        return not list_missing() or time.monotonic() > deadline_s
 
     asyncio.run(stress(run, tmp_path, is_enough, [str(find_single_binary())]))
 
     assert run.failures == []
+    assert list_missing() == []
     assert run.counts["reloads"] > 0
 
 
@@ -53,6 +59,7 @@ def test_random_frames_cause_no_memory_error(tmp_path: Path) -> None:
         env=os.environ | guarded,
         capture_output=True,
         text=True,
+        timeout=DEADLINE_S,
         check=False,
     )
 

@@ -26,7 +26,7 @@ const Query = struct {
     has_tls: bool,
 };
 
-/// Who responds to the request.
+/// The part of the node that responds to the request.
 const Handler = enum {
     /// The request is invalid, or exceeds a limit.
     rejection,

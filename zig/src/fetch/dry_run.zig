@@ -1,4 +1,4 @@
-//! What a miss would do with a request. It calls the decisions of routing.zig and lookup.zig, and
+//! Predicts how a miss handles a request. It calls the decisions of routing.zig and lookup.zig, and
 //! takes no lock, pin or slot. engine/dry_run.zig runs the earlier phases.
 
 const request_plan = @import("../http/caching/request_plan.zig");

@@ -81,7 +81,7 @@ pub fn handleRequest(loop: *LoopContext, exchange: *Exchange, request: *Request)
     }
 }
 
-/// Run the phases up to the choice of who responds, and serve a common hit. In a dry run
+/// Run the phases up to the choice of a handler, and serve a common hit. In a dry run
 /// (engine/dry_run.zig), nothing is served or counted toward a limit.
 pub fn route(
     loop: *LoopContext,
