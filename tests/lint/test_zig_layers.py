@@ -18,13 +18,15 @@ ENTRY = "root.zig"
 """The library's root file. It collects the exports, so it is above every directory."""
 BASE = ""
 """The pseudo-directory of all other files directly in zig/src."""
+FEATURES = ("fetch/peers", "fetch/slices")
+"""Directories that return decisions, which fetch/drivers applies to a miss."""
 
 LAYERS = (
     ({ENTRY},),
     ({"engine"},),
     ({"http3"},),
     ({"http2"},),
-    ({"fetch", "fetch/learning", "fetch/peers", "fetch/slices", "fetch/state", "fetch/storing"},),
+    ({"fetch", "fetch/drivers", "fetch/learning", "fetch/state", "fetch/storing", *FEATURES},),
     ({"downstream"},),
     ({"upstream"},),
     ({"proxy"}, {"tls"}, {"compression"}),
@@ -98,6 +100,32 @@ def test_imports_point_downward() -> None:
 )
 def test_upward_or_sideways_import_is_reported(name: str, path: str, is_allowed: bool) -> None:
     assert (not forbidden_imports(name, f'const a = @import("{path}").A;')) == is_allowed
+
+
+def uses_miss(text: str) -> bool:
+    """Return whether code outside of tests names a miss or imports a driver."""
+    code = re.sub(r'^test "(?s:.*?)^}|//.*', "", text, flags=re.MULTILINE)
+    return bool(re.search(r"\b[Mm]iss\b(?!\.zig)|drivers/(?!transfer_io\.zig)", code))
+
+
+def test_features_do_not_use_the_miss() -> None:
+    names = [name for name in FILES if directory_of(name) in FEATURES and uses_miss(FILES[name])]
+    assert not names, "return a decision, and apply it in fetch/drivers"
+
+
+@pytest.mark.parametrize(
+    ("text", "is_allowed"),
+    [
+        ('const Error = @import("../miss.zig").Error; // Ends the miss.', True),
+        ('const TransferIo = @import("../drivers/transfer_io.zig").TransferIo;', True),
+        ('const Owner = @import("../miss.zig").Miss;', False),
+        ('const slicing = @import("../drivers/slicing.zig");', False),
+        ("const owner = io.client().?.miss;", False),
+        ('test "a" {\n}\nfn run(miss: anytype) void {\n}', False),
+    ],
+)
+def test_use_of_the_miss_is_reported(text: str, is_allowed: bool) -> None:
+    assert uses_miss(text) != is_allowed
 
 
 def test_directories_are_small() -> None:

@@ -37,7 +37,7 @@ const Header = extern struct {
     }
 };
 
-/// It must not move while anything is charged to it.
+/// An account must not move while anything is charged to it.
 pub const MemoryAccount = struct {
     /// Includes the accounts whose parent this is.
     bytes: std.atomic.Value(u64) = .init(0),

@@ -43,7 +43,7 @@ class Mutant:
 FORMER_BUGS = (
     Mutant(
         "refetched-image-keeps-its-offset",
-        "fetch/slices/serving.zig",
+        "fetch/drivers/slicing.zig",
         "miss.image.reset(loop);",
         "if (PLANTED) { miss.image.result = null; miss.image.verifier = null; } else ORIGINAL",
     ),
@@ -56,7 +56,7 @@ FORMER_BUGS = (
     Mutant(
         "purge-sends-body-before-head",
         "fetch/slices/transfer.zig",
-        "if (!is_stored and self.head != null) return true;",
+        "if (!is_stored and self.head != null) return .progressed;",
     ),
 )
 LIFETIME_FAULTS = (

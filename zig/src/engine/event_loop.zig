@@ -28,8 +28,8 @@ const Command = @import("../shared/python_command.zig").Command;
 const Endpoint = @import("../http3/endpoint.zig").Endpoint;
 const anonymous_mappings = @import("../anonymous_mappings.zig");
 const peer_connections = @import("peer_connections.zig");
-const peers_serving = @import("../fetch/peers/serving.zig");
 const miss_scratch_bytes = @import("../fetch/miss.zig").scratch_bytes;
+const peer_client = @import("../fetch/drivers/peer_client.zig");
 const Engine = @import("engine.zig").Engine;
 const MissContext = @import("../fetch/miss.zig").Context;
 const Fetches = @import("../upstream/fetch.zig").Fetches;
@@ -123,7 +123,7 @@ pub const Thread = struct {
         if (loop.now_ms >= self.next_scan_ms) {
             self.next_scan_ms = loop.now_ms + self.scan_interval_ms;
             timeout_scan.scan(worker);
-            peers_serving.checkWaiting(&self.misses);
+            peer_client.checkWaiting(&self.misses);
             if (loop.is_draining) drainSockets(worker);
         }
         self.pin_limit.enforce(worker, self.engine.threads);

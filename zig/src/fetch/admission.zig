@@ -16,8 +16,8 @@ const control_plane = @import("control_plane.zig");
 const failure = @import("failure.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
-const peers_serving = @import("peers/serving.zig");
 const request_events = @import("../proxy/request_events.zig");
+const peer_client = @import("drivers/peer_client.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Error = @import("miss.zig").Error;
 const Input = @import("state/input.zig").Input;
@@ -237,7 +237,7 @@ fn shed(miss: *Miss, scratch: *Scratch, response: *const ShedResponse) Error!voi
         );
     }
     synthetic.lines = try headers.serialize(scratch);
-    if (!miss.admission.is_from_peer) peers_serving.setResult(miss, .plain);
+    if (!miss.admission.is_from_peer) peer_client.setResult(miss, .plain);
     try failure.send(miss, scratch, synthetic);
 }
 

@@ -16,8 +16,8 @@ const cache_entry = @import("storing/cache_entry.zig");
 const report = @import("report.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const slices = @import("slices/slices.zig");
-const peers_serving = @import("peers/serving.zig");
-const slices_serving = @import("slices/serving.zig");
+const peer_client = @import("drivers/peer_client.zig");
+const slicing = @import("drivers/slicing.zig");
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("miss.zig").Error;
 const Headers = http_headers.Headers;
@@ -71,7 +71,7 @@ pub fn head(
     const lines = try all.serialize(scratch);
     if (lines.len > head_bytes_max) return error.OutOfMemory;
     const command = try miss.command(.respond, lines);
-    peers_serving.recordResponse(miss);
+    peer_client.recordResponse(miss);
     command.response = std.mem.zeroInit(abi_types.Response, .{
         .length = abi_types.length_unknown,
         .status = status,
@@ -144,7 +144,7 @@ pub fn conditionalHead(
     for (parts) |*part| part.framing = try miss.input.keep(part.framing);
     miss.multipart = parts;
     if (outcome == .MISS or outcome == .REVALIDATED) {
-        try peers_serving.keepPrivateHeaders(miss, scratch, stored.headers);
+        try peer_client.keepPrivateHeaders(miss, scratch, stored.headers);
     }
     const command = try head(miss, scratch, outcome, reply.status, reply.headers, parameter);
     command.response.offset = reply.offset;
@@ -186,7 +186,7 @@ pub fn sendCached(
     const loop = miss.loop();
     const length = knownLength(slices.completeLength(object));
     var command = try headOfCached(miss, scratch, object, length, options);
-    if (options.outcome == .HIT and slices_serving.lacksFirstSlice(miss, object, command)) {
+    if (options.outcome == .HIT and slicing.lacksFirstSlice(miss, object, command)) {
         command.destroy();
         miss.cache.forward = .partial;
         command = try headOfCached(miss, scratch, object, length, .{ .outcome = .MISS });
@@ -250,7 +250,7 @@ fn attachBody(input: *const Input, command: *Command, object: *Object) void {
 /// Execute a command from `conditionalHead` that has its object.
 fn sendWithBody(miss: *Miss, command: *Command) void {
     const object = command.object.?;
-    if (SliceLayout.of(object) != null) return slices_serving.respond(miss, command);
+    if (SliceLayout.of(object) != null) return slicing.respond(miss, command);
     if (miss.multipart.len == 0) return miss.execute(command);
     defer miss.loop().slab.unpin(object);
     command.object = null;

@@ -14,7 +14,8 @@ const lookup = @import("lookup.zig");
 const passthrough = @import("passthrough.zig");
 const report = @import("report.zig");
 const origin_request = @import("origin_request.zig");
-const peers_serving = @import("peers/serving.zig");
+const peer_client = @import("drivers/peer_client.zig");
+const slicing = @import("drivers/slicing.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Error = @import("miss.zig").Error;
 const Input = @import("state/input.zig").Input;
@@ -34,7 +35,7 @@ pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, null);
     share(miss, cause);
     if (fallback == .serve) return serve(miss, scratch, fallback.serve);
-    if (!cause.isUnreachable() and cause.status != 503) peers_serving.setResult(miss, .failed);
+    if (!cause.isUnreachable() and cause.status != 503) peer_client.setResult(miss, .failed);
     const reason: Reason = if (cause.status == 504) .origin_timeout else .origin_failed;
     try send(miss, scratch, .{
         .status = if (fallback == .must_revalidate and cause.status != 503) 504 else cause.status,
@@ -192,12 +193,12 @@ pub fn reject(miss: *Miss, scratch: *Scratch, comptime reason: Reason) Error!voi
 /// Send an uncacheable response of the node, and finish.
 pub fn send(miss: *Miss, scratch: *Scratch, response: Synthetic) Error!void {
     if (miss.slices.transfer) |transfer| {
-        if (transfer.onFailure(response.reason)) return;
+        if (slicing.onFailure(miss, transfer, response.reason)) return;
     }
     const exchange = miss.client() orelse return miss.finish();
     if (exchange.state != .dispatched) return passthrough.abort(miss);
     if (miss.fetch) |fetch| {
-        if (fetch.sent > 0 and !fetch.flags.is_repeatable) peers_serving.setResult(miss, .failed);
+        if (fetch.sent > 0 and !fetch.flags.is_repeatable) peer_client.setResult(miss, .failed);
     }
     var pages = miss.input.snapshot.decision.actions(.error_page, .{
         .status = response.status,

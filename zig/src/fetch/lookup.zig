@@ -22,8 +22,8 @@ const verification = @import("storing/verification.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
-const peers_serving = @import("peers/serving.zig");
 const peers_writes = @import("peers/writes.zig");
+const peer_client = @import("drivers/peer_client.zig");
 const Error = @import("miss.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
@@ -54,7 +54,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
     if (findBypassReason(&miss.input)) |reason| {
         miss.cache.reason = reason;
         miss.cache.forward = if (reason == .method) .method else .bypass;
-        return if (try peers_serving.declineIfCacheOnly(miss)) .handled else .fetch;
+        return if (try peer_client.declineIfCacheOnly(miss)) .handled else .fetch;
     }
     for (0..attempts_max) |_| {
         if (try tryPlan(miss, scratch)) |result| {
@@ -72,7 +72,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
 fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     const found, const decision = try findAndDecide(&miss.input, scratch);
     if (peers_writes.isOutdated(&miss.input, &found)) {
-        if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
+        if (try peer_client.declineIfCacheOnly(miss)) return .handled;
         peers_writes.adopt(&miss.input);
         const shared = miss.loop().shared;
         miss.cache.purge_sequence, miss.cache.enforced_purge_sequence =
@@ -80,7 +80,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
         return null;
     }
     // Serving a sliced file may need the origin.
-    if (found.meta.slice_bytes > 0 and try peers_serving.declineIfCacheOnly(miss)) return .handled;
+    if (found.meta.slice_bytes > 0 and try peer_client.declineIfCacheOnly(miss)) return .handled;
     const stale = if (decision.action == .fetch) null else found.object;
     if (stale) |object| {
         if (try verification.mustWait(miss, object)) return .handled;
@@ -103,7 +103,7 @@ fn tryPlan(miss: *Miss, scratch: *Scratch) Error!?Plan {
     if (stale != null and decision.forward == .stale and try serveByBudget(miss, scratch, &found)) {
         return .handled;
     }
-    if (try peers_serving.declineIfCacheOnly(miss)) return .handled;
+    if (try peer_client.declineIfCacheOnly(miss)) return .handled;
     miss.cache.forward = if (miss.input.is_background and decision.forward == .request)
         .stale
     else

@@ -22,9 +22,9 @@ const staleness_budget = @import("learning/staleness_budget.zig");
 const slices_module = @import("slices/slices.zig");
 const tracing = @import("tracing.zig");
 const peers_request = @import("peers/request.zig");
-const peers_serving = @import("peers/serving.zig");
 const teardown = @import("../downstream/teardown.zig");
 const memory_account = @import("../memory_account.zig");
+const peer_client = @import("drivers/peer_client.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Input = @import("state/input.zig").Input;
 const MemoryOwner = @import("../net/memory_owner.zig").MemoryOwner;
@@ -163,7 +163,7 @@ pub const Miss = struct {
         self.memory.account.adopt(self);
         event.moveTo(&self.memory.account);
         if (event.exchange) |exchange| exchange.miss = self;
-        peers_serving.init(self);
+        peer_client.init(self);
         context.all.append(&self.in_all);
         return self;
     }
@@ -280,7 +280,7 @@ pub const Miss = struct {
 
     /// Destroy the fetch and release its slot at the origin.
     pub fn endFetch(self: *Miss) void {
-        peers_request.endFetch(self);
+        peers_request.endAttempt(&self.peer, &self.input, self.fetch);
         tracing.endAttempt(self);
         if (self.fetch) |fetch| fetch.destroy();
         self.fetch = null;

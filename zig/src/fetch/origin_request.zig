@@ -17,8 +17,8 @@ const upload = @import("upload.zig");
 const slices = @import("slices/slices.zig");
 const tracing = @import("tracing.zig");
 const failure = @import("failure.zig");
-const peers_request = @import("peers/request.zig");
 const phases = @import("phases.zig");
+const peering = @import("drivers/peering.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = @import("miss.zig").Error;
 const Headers = http_headers.Headers;
@@ -123,7 +123,7 @@ pub fn retry(miss: *Miss, scratch: *Scratch) Error!void {
         return if (fetch.hasHead())
             miss.setTimer(0)
         else
-            peers_request.fallBack(miss, scratch, fetch.cause());
+            peering.fallBack(miss, scratch, fetch.cause());
     miss.endFetch();
     try sendTo(miss, scratch, member);
 }

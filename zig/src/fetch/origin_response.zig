@@ -27,8 +27,8 @@ const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const passthrough = @import("passthrough.zig");
 const slices = @import("slices/slices.zig");
-const slices_serving = @import("slices/serving.zig");
 const control_plane = @import("control_plane.zig");
+const slicing = @import("drivers/slicing.zig");
 const CacheUse = @import("state/cache_use.zig").CacheUse;
 const Command = @import("../shared/python_command.zig").Command;
 const Error = @import("miss.zig").Error;
@@ -77,7 +77,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     else
         null;
     var response = try applySiteRules(miss, fetch, scratch, received, stored);
-    if (miss.slices.transfer) |transfer| return transfer.onResponse(scratch, response.evaluated);
+    if (miss.slices.transfer != null) return slicing.onResponse(miss, scratch, response.evaluated);
     try image.adaptResponse(&miss.input, fetch, scratch, &response, stored);
     if (!miss.cache.is_used or miss.cache.forward == .method) {
         return invalidateAndPass(miss, fetch, scratch, &response);
@@ -280,7 +280,7 @@ fn pass(
     is_hit_for_miss: bool,
 ) Error!void {
     if (miss.input.is_background) return background.reject(miss);
-    if (try slices_serving.tryRefetch(miss, scratch, response.headers)) return;
+    if (try slicing.tryRefetch(miss, scratch, response.headers)) return;
     if (is_hit_for_miss) {
         miss.loop().shared.cache_locks.rememberUncacheable(miss.cache.key, miss.loop().now_ms);
     }

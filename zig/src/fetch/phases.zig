@@ -23,13 +23,14 @@ const staleness_budget = @import("learning/staleness_budget.zig");
 const upload = @import("upload.zig");
 const collapsing = @import("collapsing.zig");
 const routing = @import("routing.zig");
-const peers_request = @import("peers/request.zig");
 const peers_serving = @import("peers/serving.zig");
 const Context = fetch_miss.Context;
-const slices_serving = @import("slices/serving.zig");
 const proxy_exchange = @import("../proxy/exchange.zig");
 const response_commands = @import("../downstream/response_commands.zig");
 const teardown = @import("../downstream/teardown.zig");
+const peer_client = @import("drivers/peer_client.zig");
+const peering = @import("drivers/peering.zig");
+const slicing = @import("drivers/slicing.zig");
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = fetch_miss.Error;
 const Miss = fetch_miss.Miss;
@@ -47,11 +48,11 @@ fn runPhase(miss: *Miss) Error!void {
         .routing => if (try routing.route(miss, &scratch)) try checkRequest(miss, &scratch),
         .waiting => if (!collapsing.keepsWaiting(miss)) try checkRequest(miss, &scratch),
         .looking_up => try checkRequest(miss, &scratch),
-        .peering => try peers_request.advance(miss, &scratch),
+        .peering => try peering.advance(miss, &scratch),
         .fetching, .buffering => try receiveResponse(miss, &scratch),
         .filling => |fill| try fill.advance(),
         .passing => passthrough.advance(miss),
-        .slicing => try miss.slices.transfer.?.advance(),
+        .slicing => try slicing.advance(miss, miss.slices.transfer.?),
         // The end of a job or a reply from Python continues these.
         .verifying, .invalidating, .queued, .converting => {},
         .tunneling, .finished => {},
@@ -60,7 +61,7 @@ fn runPhase(miss: *Miss) Error!void {
 
 /// Reject or suspend a request that cannot proceed, or else look it up. Runs again after each wait.
 fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
-    if (peers_serving.disagrees(&miss.input)) return peers_serving.decline(miss);
+    if (peers_serving.disagrees(&miss.input)) return peer_client.decline(miss);
     if (!try upload.buffer(miss)) return;
     if (long_lived.exceedsTunnelLimit(miss)) return long_lived.rejectTunnel(miss, scratch);
     try lookUpCache(miss, scratch);
@@ -69,7 +70,7 @@ fn checkRequest(miss: *Miss, scratch: *Scratch) Error!void {
 /// Serve a stored response, wait for the fetch of another request, or start a fetch.
 fn lookUpCache(miss: *Miss, scratch: *Scratch) Error!void {
     try origin_request.prepare(&miss.input, scratch);
-    if (slices_serving.tryResumeHit(miss)) return;
+    if (slicing.tryResumeHit(miss)) return;
     const plan = try lookup.plan(miss, scratch);
     if (plan != .handled and !try client_limit.tryEnter(miss)) {
         return failure.reject(miss, scratch, .rate_limited);
@@ -87,7 +88,7 @@ fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
         try adaptive_ttl.findRequestRate(&miss.input, &miss.cache, scratch);
     try staleness_budget.beginFetch(&miss.staleness, &miss.input, &miss.cache, scratch);
     try hints.sendEarlyHints(miss, scratch);
-    try peers_request.begin(miss, scratch);
+    try peering.begin(miss, scratch);
 }
 
 /// Retry a failed attempt, or decide what to do with the origin's response once enough has arrived.
@@ -199,7 +200,7 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
         abi_types.EventKind.writable => if (miss.stage == .passing)
             passthrough.onWritable(miss)
         else if (miss.slices.transfer) |transfer|
-            transfer.onWritable(),
+            slicing.onWritable(miss, transfer),
         else => {
             // Other requests may be waiting for this fetch, or reading this fill.
             if (!miss.isStoring()) {
@@ -216,7 +217,7 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
 /// Resume waiting requests and do a bounded amount of compression. Call once per iteration.
 pub fn runQueues(context: *Context) void {
     collapsing.wakeWaiters(context);
-    slices_serving.resumeWaiting(context);
+    slicing.resumeWaiting(context);
     runTimers(context);
     for (0..compression_steps_max) |_| {
         const miss = Miss.firstIn(&context.compressing) orelse break;

@@ -1,5 +1,5 @@
-//! Sends a miss to the peers that sources.zig chooses, one after another, and then to the origin.
-//! response.zig handles what a peer sends.
+//! Decides which peer a miss tries next, what it sends there, and how long it waits.
+//! drivers/peering.zig acts on the decisions.
 //!
 //! A peer gets the client's own request and applies the site's rules itself. Requests whose
 //! response cannot be shared go to a peer only if this node cannot reach the origin.
@@ -16,24 +16,20 @@ const hop_by_hop = @import("../../http/hop_by_hop.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
 const change_feed = @import("../../slab/change_feed.zig");
 const request_rules = @import("../../rules/origin/request_rules.zig");
-const upstream_fetch = @import("../../upstream/fetch.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
-const control_plane = @import("../control_plane.zig");
 const failure = @import("../failure.zig");
 const long_lived = @import("../long_lived.zig");
 const origin_request = @import("../origin_request.zig");
-const phases = @import("../phases.zig");
 const report = @import("../report.zig");
 const upload = @import("../upload.zig");
 const response = @import("response.zig");
 const peers_sources = @import("sources.zig");
-const tracing = @import("../tracing.zig");
 const writes = @import("writes.zig");
 const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Error = @import("../miss.zig").Error;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
-const Miss = @import("../miss.zig").Miss;
+const Origin = @import("../../upstream/origin_state.zig").Origin;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLayout = @import("../../slab/slice_layout.zig").Layout;
 
@@ -58,7 +54,7 @@ pub const State = struct {
     /// Why the origin has failed, if that is the reason for trying peers.
     origin_failure: ?failure.Cause = null,
 
-    /// The peer to which `miss.fetch` goes. The remaining members describe that fetch.
+    /// The peer to which the fetch goes. The remaining members describe that fetch.
     source: ?peers_sources.Source = null,
     /// The code for `Reason.peer`, which includes the node ID.
     name: []const u8 = "",
@@ -67,43 +63,34 @@ pub const State = struct {
     progress: response.Progress = .{},
 };
 
-/// Start the fetch that lookup.zig has planned, at a peer or at the origin.
-pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
-    if (!mayUsePeers(&miss.input)) return origin_request.send(miss, scratch);
-    try origin_request.keepRequest(&miss.input);
+/// Return how long to wait for the object directory, or null if a query would be useless.
+pub fn findDirectoryTimeoutMs(
+    self: *const State,
+    input: *const Input,
+    cache: *const CacheUse,
+) ?u64 {
     // Peers revalidate against the owner, so no holder has a newer copy.
-    if (!isShareable(&miss.peer, &miss.input, &miss.cache) or miss.cache.stale != null or
-        !mayBeListed(&miss.input))
-    {
-        return chooseSources(miss, scratch, null);
-    }
-    const rules = &miss.loop().cluster.rules;
-    const timeout_ms = if (miss.input.is_background)
-        background_directory_timeout_ms
-    else
-        rules.directory_timeout_ms;
-    try control_plane.query(miss, "directory", "", timeout_ms, chooseSources);
+    if (!isShareable(self, input, cache) or cache.stale != null or !mayBeListed(input)) return null;
+    if (input.is_background) return background_directory_timeout_ms;
+    return input.loop().cluster.rules.directory_timeout_ms;
 }
 
-/// Try the peers that may reach an origin that this node does not. Without any, respond with the
-/// error.
-pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void {
-    const self = &miss.peer;
-    const may_resend = if (miss.fetch) |fetch|
-        fetch.flags.is_repeatable or fetch.sent == 0
-    else
-        true;
-    if (!cause.isUnreachable() or !may_resend or self.has_used_fallbacks or
-        miss.input.isForPeer() or
-        miss.slices.transfer != null or !mayUsePeers(&miss.input))
-    {
-        return failure.respond(miss, scratch, cause);
-    }
-    miss.endFetch();
+/// Whether peers may reach the origin after this failure.
+pub fn mayFallBack(self: *const State, input: *const Input, cause: failure.Cause) bool {
+    return cause.isUnreachable() and !self.has_used_fallbacks and !input.isForPeer() and
+        mayUsePeers(input);
+}
+
+/// Replace the sources with the peers that may reach the origin.
+pub fn chooseFallbacks(
+    self: *State,
+    input: *const Input,
+    cache: *const CacheUse,
+    cause: failure.Cause,
+) void {
     self.origin_failure = cause;
     self.sources = .{};
-    addFallbacks(&miss.peer, &miss.input, &miss.cache);
-    try sendToNext(miss, scratch);
+    addFallbacks(self, input, cache);
 }
 
 pub fn routeOf(input: *const Input) *const cluster.Route {
@@ -115,7 +102,7 @@ pub fn routeOf(input: *const Input) *const cluster.Route {
 
 /// Whether there are peers, and this node knows of all purges. A peer may have missed the same
 /// ones.
-fn mayUsePeers(input: *const Input) bool {
+pub fn mayUsePeers(input: *const Input) bool {
     const loop = input.loop();
     if (loop.cluster.peers.len == 0 or loop.slab.revalidation.isActive()) return false;
     return loop.shared.cluster.known_position.load(.seq_cst) != cluster.position_unknown;
@@ -150,48 +137,47 @@ fn mayBeListed(input: *const Input) bool {
     return @atomicLoad(u8, &counts[index], .monotonic) != 0;
 }
 
-fn chooseSources(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!void {
-    const self = &miss.peer;
-    const loop = miss.loop();
-    const route = routeOf(&miss.input);
-    const is_warming = miss.background.kind == .peer_copy;
+/// Choose the peers to try. `listing` is the reply of the object directory.
+pub fn chooseSources(
+    self: *State,
+    input: *Input,
+    cache: *const CacheUse,
+    listing: ?[]const u8,
+    options: struct { is_warming: bool, is_body_streamed: bool },
+) Error!void {
+    const loop = input.loop();
+    const route = routeOf(input);
+    const is_warming = options.is_warming;
     var reader = binary_reader.Reader{
-        .bytes = try miss.input.arena.allocator().dupe(u8, listing orelse ""),
+        .bytes = try input.arena.allocator().dupe(u8, listing orelse ""),
     };
-    self.listing = reader.value(peers_sources.Listing, miss.input.arena.allocator()) catch .{};
-    self.sources = if (!isShareable(&miss.peer, &miss.input, &miss.cache)) .{} else .choose(&.{
-        .key = miss.input.primaryKey(),
+    self.listing = reader.value(peers_sources.Listing, input.arena.allocator()) catch .{};
+    self.sources = if (!isShareable(self, input, cache)) .{} else .choose(&.{
+        .key = input.primaryKey(),
         .own = loop.cluster.own,
         .route = route,
         .holders = self.listing.holders,
-        .requester = miss.input.from_peer.node,
+        .requester = input.from_peer.node,
         // A range may be part of a huge file, which this node fetches in slices.
-        .may_fetch = !is_warming and !isForRange(&miss.input),
-        .is_new = miss.cache.stale == null and
+        .may_fetch = !is_warming and !isForRange(input),
+        .is_new = cache.stale == null and
             loop.shared.cluster.previous_owners.areQueried(loop.now_ms),
         .accepts_slow = is_warming,
     });
     const origins: *origin_set.OriginSet =
-        @ptrFromInt(origin_request.routeOf(&miss.input).origin_set);
+        @ptrFromInt(origin_request.routeOf(input).origin_set);
     // A streamed upload could not go to the origin after a peer has failed.
     const prefers_peers = route.is_origin_unreachable or
-        (miss.upload.inlineBody() != null and origins.isCutOff(loop.now_ms));
-    if (prefers_peers and !is_warming and !miss.input.isForPeer()) {
-        addFallbacks(&miss.peer, &miss.input, &miss.cache);
+        (!options.is_body_streamed and origins.isCutOff(loop.now_ms));
+    if (prefers_peers and !is_warming and !input.isForPeer()) {
+        addFallbacks(self, input, cache);
     }
-    try sendToNext(miss, scratch);
 }
 
 fn addFallbacks(self: *State, input: *const Input, cache: *const CacheUse) void {
     self.has_used_fallbacks = true;
-    const operation: peer_protocol.Operation = if (isShareable(
-        self,
-        input,
-        cache,
-    ) and !isForRange(input))
-        .fallback
-    else
-        .relay;
+    const wants_entry = isShareable(self, input, cache) and !isForRange(input);
+    const operation: peer_protocol.Operation = if (wants_entry) .fallback else .relay;
     if (operation == .fallback or !input.is_background) {
         self.sources.addFallbacks(routeOf(input), operation);
     }
@@ -199,91 +185,81 @@ fn addFallbacks(self: *State, input: *const Input, cache: *const CacheUse) void 
 
 // ---------------------------------------------------------------- sending
 
-fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
-    const self = &miss.peer;
-    const state = &miss.loop().shared.cluster;
+/// Begin an attempt at the next available peer and set `source`. Returns null if none is left.
+pub fn beginNextAttempt(self: *State, input: *const Input) ?*Origin {
+    const state = &input.loop().shared.cluster;
     while (self.sources.next()) |source| {
-        if (try trySend(miss, scratch, source)) return;
+        if (beginAttempt(self, input, source)) |peer| return peer;
         state.count(.sent_skipped, 1);
     }
     if (self.sources.are_previous_owners and self.sources.count > 0) {
         state.previous_owners.record(false);
     }
-    if (self.origin_failure) |cause| return failure.respond(miss, scratch, cause);
-    try origin_request.send(miss, scratch);
+    return null;
 }
 
-/// Returns false if the peer is gone, has failed too often, or has no connection left.
-fn trySend(miss: *Miss, scratch: *Scratch, source: peers_sources.Source) Error!bool {
-    const self = &miss.peer;
-    const loop = miss.loop();
-    const set_address = loop.cluster.findPeer(source.node) orelse return false;
+/// Returns null if the peer is gone, has failed too often, or has no connection left.
+fn beginAttempt(self: *State, input: *const Input, source: peers_sources.Source) ?*Origin {
+    const loop = input.loop();
+    const set_address = loop.cluster.findPeer(source.node) orelse return null;
     const set: *origin_set.OriginSet = @ptrFromInt(set_address);
     const origin = set.members[0].origin;
-    if (origin.countBusyConnections() >= origin.options.connections_max) return false;
+    if (origin.countBusyConnections() >= origin.options.connections_max) return null;
     self.attempt = .{ .set = set, .key = "", .is_retryable = false, .has_passed_nodes = false };
-    _ = self.attempt.first(loop.now_ms) orelse return false;
+    _ = self.attempt.first(loop.now_ms) orelse return null;
     self.source, self.progress = .{ source, .{} };
-    self.name = try miss.input.keep(try scratch.print("peer-{d}", .{source.node}));
-    self.is_body_streamed = miss.upload.inlineBody() == null;
-
-    const method = if (source.operation == .relay) miss.input.request.method else "GET";
-    const fetch =
-        try miss.input.context.fetches.create(&miss.memory.account, origin, phases.onFetchProgress);
-    errdefer fetch.destroy();
-    try fetch.write(try serialize(miss, scratch, method, source.operation));
-    try fetch.write(miss.upload.inlineBody() orelse "");
-    origin_request.start(miss, fetch, method, false);
-    fetch.setAlarm(findDeadlineMs(miss, fetch) -| loop.now_ms);
-    return true;
+    return origin;
 }
 
-fn serialize(
-    miss: *Miss,
+/// Return the request head for `source`. `trace_line` replaces the client's traceparent, if set.
+pub fn serialize(
+    self: *State,
+    input: *Input,
     scratch: *Scratch,
     method: []const u8,
-    operation: peer_protocol.Operation,
+    trace_line: []const u8,
 ) Error![]const u8 {
-    const request = &miss.input.snapshot.request;
-    const settings = miss.input.snapshot.settings;
-    const loop = miss.loop();
+    const operation = self.source.?.operation;
+    const request = &input.snapshot.request;
+    const settings = input.snapshot.settings;
+    const loop = input.loop();
     var value = std.Io.Writer.fixed(try scratch.alloc(u8, peer_header_bytes_max));
     var header = peer_protocol.Request{
         .operation = operation,
         .node = loop.cluster.own,
         .purge_position = loop.shared.cluster.known_position.load(.seq_cst),
-        .digest = peer_protocol.digest(settings.rules_digest, miss.input.primaryKey()),
+        .digest = peer_protocol.digest(settings.rules_digest, input.primaryKey()),
         .scheme = request.scheme,
-        .is_relayed = !miss.input.is_background and
-            miss.input.event.event.flags & abi_types.EventFlag.relayed != 0,
-        .client_address = if (miss.input.is_background)
+        .is_relayed = !input.is_background and
+            input.event.event.flags & abi_types.EventFlag.relayed != 0,
+        .client_address = if (input.is_background)
             request_rules.anonymous_address
         else
-            try origin_request.clientAddress(&miss.input, scratch),
+            try origin_request.clientAddress(input, scratch),
     };
-    writes.describe(&miss.peer.writes, &miss.input, &header);
+    writes.describe(&self.writes, input, &header);
     peer_protocol.write(header, &value) catch unreachable;
 
-    var headers = if (miss.input.is_background)
-        miss.input.request.message.headers
+    var headers = if (input.is_background)
+        input.request.message.headers
     else
-        try hop_by_hop.remove(scratch, try origin_request.clientHeaders(&miss.input, scratch));
+        try hop_by_hop.remove(scratch, try origin_request.clientHeaders(input, scratch));
     headers = try headers.without(scratch, .{replaced_headers});
     if (operation != .relay) {
         headers = try headers.without(scratch, .{origin_request.client_conditionals});
     }
     // The peer's origin may be this node, as its shield.
-    if (!miss.input.is_background) {
+    if (!input.is_background) {
         headers = try headers.extend(
             scratch,
             &.{.{ .name = "CDN-Loop", .value = settings.cdn_id }},
         );
     }
     if (request.is_upgrade) headers = try headers.extend(scratch, &long_lived.upgrade_headers);
-    if (miss.trace != null) {
+    if (trace_line.len > 0) {
         headers = try headers.without(scratch, .{http_headers.staticNames(&.{"traceparent"})});
     }
-    headers = try upload.addFraming(&miss.input, scratch, method, headers);
+    headers = try upload.addFraming(input, scratch, method, headers);
     return scratch.print(
         "{s} {s} HTTP/1.1\r\nHost: {s}\r\n" ++ peer_protocol.header_name ++ ":{s}\r\n{s}{s}\r\n",
         .{
@@ -292,38 +268,30 @@ fn serialize(
             request.authority.slice(),
             value.buffered(),
             try headers.serialize(scratch),
-            try tracing.beginAttempt(miss),
+            trace_line,
         },
     );
 }
 
 // ---------------------------------------------------------------- waiting
 
-/// Continue a miss that waits for a peer.
-pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
-    const fetch = miss.fetch.?;
-    while (fetch.reading.interims.items.len > 0) fetch.reading.dropInterim();
-    if (fetch.phase == .failed and !miss.peer.progress.is_accepted) {
-        return fail(miss, scratch, @tagName(fetch.failure));
-    }
-    fetch.alarm_ms = upstream_fetch.never;
-    if (fetch.hasHead() and try response.handle(miss, scratch)) return;
-    const left_ms = findDeadlineMs(miss, fetch) -| miss.loop().now_ms;
-    if (left_ms > 0) fetch.setAlarm(left_ms) else try fail(miss, scratch, "timeout");
-}
-
 /// Return when the peer counts as dead unless it sends something.
-fn findDeadlineMs(miss: *const Miss, fetch: *const Fetch) u64 {
-    const rules = &miss.loop().cluster.rules;
+pub fn findDeadlineMs(
+    self: *const State,
+    input: *const Input,
+    fetch: *const Fetch,
+    is_warming: bool,
+) u64 {
+    const rules = &input.loop().cluster.rules;
     const started_ms = fetch.started_us / std.time.us_per_ms;
-    const is_lookup = miss.peer.source.?.operation == .lookup;
-    if (is_lookup and !fetch.hasHead() and miss.background.kind != .peer_copy) {
+    const is_lookup = self.source.?.operation == .lookup;
+    if (is_lookup and !fetch.hasHead() and !is_warming) {
         return started_ms + rules.lookup_timeout_ms;
     }
     if (fetch.received_bytes == 0) return started_ms + rules.silent_timeout_ms;
     // A request that cannot go to another source gains nothing from an early failure.
     const site_ms =
-        if (fetch.flags.is_repeatable) 0 else findSiteTimeoutMs(&miss.input, "first_byte_ms");
+        if (fetch.flags.is_repeatable) 0 else findSiteTimeoutMs(input, "first_byte_ms");
     return fetch.moved_ms + @max(rules.silent_timeout_ms, site_ms);
 }
 
@@ -335,37 +303,27 @@ pub fn findSiteTimeoutMs(input: *const Input, comptime name: []const u8) u64 {
     return longest_ms;
 }
 
-/// Record that the peer has failed, and try the next source if the request may be sent again.
-pub fn fail(miss: *Miss, scratch: *Scratch, detail: []const u8) Error!void {
-    const self = &miss.peer;
-    const fetch = miss.fetch.?;
+/// Record that the peer has failed.
+pub fn recordFailure(
+    self: *State,
+    input: *const Input,
+    fetch: *const Fetch,
+    detail: []const u8,
+) void {
     // After a heartbeat or the headers, the origin or the client is the more likely cause.
     if (fetch.reading.interim_count == 0 and !fetch.hasHead() and self.attempt.is_open) {
-        self.attempt.fail(miss.loop().now_ms);
+        self.attempt.fail(input.loop().now_ms);
     }
-    miss.loop().shared.cluster.count(.sent_failed, 1);
-    report.send(&miss.input, "peer-failed", &.{self.source.?.node}, &.{detail});
-    if (fetch.flags.is_repeatable or fetch.sent == 0) return tryNext(miss, scratch);
-    try failure.respond(miss, scratch, .invalid);
-}
-
-/// Discard the peer's response, and try the next source.
-pub fn tryNext(miss: *Miss, scratch: *Scratch) Error!void {
-    if (miss.peer.is_body_streamed and miss.upload.state != .connecting) {
-        return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
-    }
-    miss.body.deinit();
-    miss.endFetch();
-    try sendToNext(miss, scratch);
+    input.loop().shared.cluster.count(.sent_failed, 1);
+    report.send(input, "peer-failed", &.{self.source.?.node}, &.{detail});
 }
 
 /// Call before the fetch of a miss is destroyed.
-pub fn endFetch(miss: *Miss) void {
-    const self = &miss.peer;
+pub fn endAttempt(self: *State, input: *const Input, fetch: ?*const Fetch) void {
     if (self.source == null) return;
     self.attempt.cancel();
-    if (self.progress.is_accepted and miss.fetch.?.phase == .failed) {
-        miss.loop().shared.cluster.count(.sent_failed, 1);
+    if (self.progress.is_accepted and fetch.?.phase == .failed) {
+        input.loop().shared.cluster.count(.sent_failed, 1);
     }
     self.source, self.progress = .{ null, .{} };
 }

@@ -1,4 +1,4 @@
-//! Verifies a peer's response, and stores a copy of it or passes it to the client.
+//! Verifies a peer's response, and decides whether to store a copy, pass it on or discard it.
 //!
 //! The peer has already applied the site's rules and the caching rules. A copy keeps the headers,
 //! the times and the tags of the original, so it expires at the same moment and matches the same
@@ -10,34 +10,28 @@
 
 const std = @import("std");
 const crc32c = @import("../../crc32c.zig");
-const abi_types = @import("../../shared/abi_types.zig");
 const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
 const metadata = @import("../../http/caching/metadata.zig");
 const vary = @import("../../http/caching/vary.zig");
 const object_layout = @import("../../arena/object_layout.zig");
-const background = @import("../background.zig");
 const cache_entry = @import("../storing/cache_entry.zig");
-const cache_fill = @import("../storing/cache_fill.zig");
-const client_response = @import("../client_response.zig");
 const failure = @import("../failure.zig");
-const invalidation = @import("../storing/invalidation.zig");
-const long_lived = @import("../long_lived.zig");
-const passthrough = @import("../passthrough.zig");
 const report = @import("../report.zig");
 const request = @import("request.zig");
 const sources = @import("sources.zig");
 const writes = @import("writes.zig");
 const Audience = @import("../../http/caching/sharing.zig").Audience;
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Counter = @import("../../shared/cluster.zig").Counter;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
-const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
+const Spec = @import("../../slab/fill.zig").Spec;
 
 const small_bytes_max = 256 << 10;
 /// Smaller differences between two clocks may be ticks during the transfer, and do not shift any
@@ -58,7 +52,7 @@ pub const Progress = struct {
 };
 
 /// A peer's cached response, with the times of `meta` by this node's clock.
-const Copy = struct {
+pub const Copy = struct {
     entry: peer_protocol.Entry,
     meta: metadata.Metadata,
     headers: Headers,
@@ -69,7 +63,20 @@ const Copy = struct {
         return cache_entry.clampTime(std.math.lossyCast(u32, time_s) + self.skew_s);
     }
 
-    fn audience(self: *const Copy) Audience {
+    /// Give an object the age and the lifetimes of the original.
+    pub fn setTimes(self: *const Copy, spec: *Spec) void {
+        spec.born = @max(1, self.shift(self.entry.born_s));
+        spec.expires = self.shift(self.entry.expires_s);
+        spec.stale_while_revalidate = self.entry.stale_while_revalidate_s;
+        spec.stale_if_error = self.entry.stale_if_error_s;
+    }
+
+    pub fn headersWithAge(self: *const Copy, scratch: *Scratch, now_s: u64) Error!Headers {
+        const age = try scratch.print("{d}", .{now_s -| self.shift(self.entry.born_s)});
+        return self.headers.replace(scratch, .{ .name = "Age", .value = age });
+    }
+
+    pub fn audience(self: *const Copy) Audience {
         return .{
             .allows_authorized = self.entry.flags & object_layout.flag_authorized_ok != 0,
             .allows_any_cookie = self.entry.flags & object_layout.flag_any_cookie != 0,
@@ -77,9 +84,34 @@ const Copy = struct {
     }
 };
 
-/// Handle a response whose headers have arrived. Returns false if it needs more of the body first.
-pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
-    const fetch = miss.fetch.?;
+/// What a peer has sent.
+pub const Verdict = union(enum) {
+    /// More of the body must arrive first.
+    incomplete,
+    /// The sender does not use the peer protocol.
+    invalid,
+    /// The next source must be tried.
+    unusable,
+    /// The peer's request to the origin has failed.
+    origin_failed: failure.Cause,
+    /// A response for one client, which a background request does not have.
+    without_client: struct { is_cacheable: bool },
+    /// An accepted response for this client only.
+    plain: Plain,
+    /// An accepted response from the peer's cache.
+    copy: Copy,
+};
+
+pub const Plain = struct { headers: Headers, is_uncacheable: bool };
+
+/// Evaluate and count a response whose headers have arrived. An accepted one is counted only once.
+pub fn evaluate(
+    self: *request.State,
+    input: *Input,
+    cache: *const CacheUse,
+    fetch: *Fetch,
+    scratch: *Scratch,
+) Error!Verdict {
     const received = try Headers.parse(scratch, fetch.reading.head.lines);
     const peer_header = if (findLast(received, peer_protocol.lowercase_name)) |index|
         received.lines[index].value
@@ -90,14 +122,11 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
     const result = if (fetch.reading.head.status == 101) .plain else std.meta.stringToEnum(
         peer_protocol.Result,
         word,
-    ) orelse {
-        try request.fail(miss, scratch, "not a peer response");
-        return true;
-    };
-    miss.peer.attempt.succeed(miss.loop().now_ms);
+    ) orelse return .invalid;
+    self.attempt.succeed(input.loop().now_ms);
     const end_to_end = try hop_by_hop.remove(scratch, received);
     const headers = try end_to_end.without(scratch, .{framing_headers});
-    const operation = miss.peer.source.?.operation;
+    const operation = self.source.?.operation;
     if (result == .entry and operation.wantsEntry()) {
         const entry = peer_protocol.parse(peer_protocol.Entry, rest orelse "");
         const is_complete = entry != null and entry.?.checksum != null;
@@ -105,37 +134,25 @@ pub fn handle(miss: *Miss, scratch: *Scratch) Error!bool {
         if (fetch.phase == .exchanging and is_complete and length <= small_bytes_max) {
             if (fetch.window <= small_bytes_max) fetch.wake();
             fetch.window = small_bytes_max + 1;
-            return false;
+            return .incomplete;
         }
-        if (try readCopy(&miss.input, fetch, scratch, entry, headers)) |*copy| {
-            try useCopy(miss, fetch, scratch, copy);
-        } else {
-            try discard(miss, scratch, .sent_wrong);
-        }
-    } else if (result == .declined or operation == .lookup) {
-        try discard(miss, scratch, .sent_miss);
-    } else if (result == .failed) {
-        miss.loop().shared.cluster.count(.sent_plain, 1);
-        const is_timeout = fetch.reading.head.status == 504;
-        miss.endFetch();
-        try failure.respond(miss, scratch, if (is_timeout) .head_timeout else .invalid);
-    } else if (miss.input.is_background) {
-        // A cacheable response is plain if it is sliced, and must then come from the origin.
-        if (result == .plain and background.acceptsStatus(miss, fetch.reading.head.status)) {
-            try discard(miss, scratch, .sent_plain);
-        } else {
-            miss.loop().shared.cluster.count(.sent_plain, 1);
-            background.reject(miss);
-        }
-    } else {
-        try passPlain(miss, fetch, scratch, headers, result == .uncacheable);
+        const copy = try readCopy(input, fetch, scratch, entry, headers) orelse
+            return discard(input, .sent_wrong);
+        return evaluateCopy(self, input, cache, fetch, scratch, &copy);
     }
-    return true;
-}
-
-fn restart(miss: *Miss, scratch: *Scratch) Error!void {
-    miss.enter(.peering);
-    try request.advance(miss, scratch);
+    if (result == .declined or operation == .lookup) return discard(input, .sent_miss);
+    if (result == .failed) {
+        input.loop().shared.cluster.count(.sent_plain, 1);
+        const is_timeout = fetch.reading.head.status == 504;
+        return .{ .origin_failed = if (is_timeout) .head_timeout else .invalid };
+    }
+    if (input.is_background) {
+        input.loop().shared.cluster.count(.sent_plain, 1);
+        return .{ .without_client = .{ .is_cacheable = result == .plain } };
+    }
+    const client_headers, const detail = try removeCacheStatus(scratch, headers);
+    if (!self.progress.is_accepted) accept(self, input, fetch, 0, detail);
+    return .{ .plain = .{ .headers = client_headers, .is_uncacheable = result == .uncacheable } };
 }
 
 fn findLast(headers: Headers, name: []const u8) ?usize {
@@ -146,50 +163,40 @@ fn findLast(headers: Headers, name: []const u8) ?usize {
     return null;
 }
 
-fn discard(miss: *Miss, scratch: *Scratch, counter: Counter) Error!void {
-    miss.loop().shared.cluster.count(counter, 1);
-    try request.tryNext(miss, scratch);
+fn discard(input: *const Input, counter: Counter) Verdict {
+    input.loop().shared.cluster.count(counter, 1);
+    return .unusable;
 }
 
 /// Commit to this response. `peer_now_s` is 0 unless it is an entry; otherwise `detail` says why
 /// not.
-fn accept(miss: *Miss, fetch: *Fetch, peer_now_s: u32, detail: []const u8) void {
-    const loop = miss.loop();
-    miss.peer.progress.is_accepted = true;
+fn accept(
+    self: *request.State,
+    input: *const Input,
+    fetch: *Fetch,
+    peer_now_s: u32,
+    detail: []const u8,
+) void {
+    const loop = input.loop();
+    self.progress.is_accepted = true;
     loop.shared.cluster.count(if (peer_now_s != 0) .sent_entry else .sent_plain, 1);
-    report.countClientResponse(miss);
     // A body that the peer is still fetching may pause for as long as the origin is allowed to.
-    if (miss.peer.progress.expected_checksum == null) {
-        fetch.body_timeout_ms = request.findSiteTimeoutMs(&miss.input, "between_bytes_ms");
+    if (self.progress.expected_checksum == null) {
+        fetch.body_timeout_ms = request.findSiteTimeoutMs(input, "between_bytes_ms");
     }
-    if (miss.input.context.samplers.peer_responses.sample(loop.now_ms) == 0) return;
+    if (input.context.samplers.peer_responses.sample(loop.now_ms) == 0) return;
     report.send(
-        &miss.input,
+        input,
         "peer-response",
-        &.{ miss.peer.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
+        &.{ self.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
         &.{detail},
-    );
-}
-
-fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
-    try passthrough.begin(
-        miss,
-        scratch,
-        &.{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged },
-        .peer,
     );
 }
 
 // ---------------------------------------------------------------- responses for one client
 
-fn passPlain(
-    miss: *Miss,
-    fetch: *Fetch,
-    scratch: *Scratch,
-    received: Headers,
-    is_uncacheable: bool,
-) Error!void {
-    const loop = miss.loop();
+/// Return the headers without the peer's Cache-Status, and its reason for not storing the response.
+fn removeCacheStatus(scratch: *Scratch, received: Headers) Error!struct { Headers, []const u8 } {
     var headers = received;
     var detail: []const u8 = "";
     // The cluster appears as one cache.
@@ -206,19 +213,7 @@ fn passPlain(
             }
         }
     }
-    if (!miss.peer.progress.is_accepted) accept(miss, fetch, 0, detail);
-    if (fetch.reading.head.status == 101) {
-        return long_lived.openTunnel(miss, scratch, headers);
-    }
-    if (try failure.tryReplaceError(miss, scratch)) return;
-    if (!miss.cache.is_used and !miss.cache.has_invalidated) {
-        try invalidation.start(miss, scratch, headers);
-    }
-    if (miss.stage == .invalidating) return;
-    if (is_uncacheable and miss.cache.is_used) {
-        loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
-    }
-    try pass(miss, scratch, headers);
+    return .{ headers, detail };
 }
 
 // ---------------------------------------------------------------- cached responses
@@ -284,121 +279,72 @@ fn readCopy(
     return null;
 }
 
-fn useCopy(miss: *Miss, fetch: *Fetch, scratch: *Scratch, copy: *const Copy) Error!void {
-    const self = &miss.peer;
-    const loop = miss.loop();
+fn evaluateCopy(
+    self: *request.State,
+    input: *Input,
+    cache: *const CacheUse,
+    fetch: *Fetch,
+    scratch: *Scratch,
+    copy: *const Copy,
+) Error!Verdict {
+    const loop = input.loop();
     if (!self.progress.is_accepted) {
         // Only the node that has contacted the origin can decide that a stale response will do.
         const is_stale_lookup = self.source.?.operation == .lookup and
             copy.entry.expires_s <= copy.entry.now_s;
         if (is_stale_lookup or
-            !std.mem.eql(u8, copy.meta.rules_digest, miss.input.snapshot.settings.rules_digest))
+            !std.mem.eql(u8, copy.meta.rules_digest, input.snapshot.settings.rules_digest))
         {
-            return discard(miss, scratch, .sent_miss);
+            return discard(input, .sent_miss);
         }
-        if (try writes.detectInvalidatedGroup(
-            &miss.peer.writes,
-            &miss.input,
-            scratch,
-            &copy.meta,
-        )) {
+        if (try writes.detectInvalidatedGroup(&self.writes, input, scratch, &copy.meta)) {
             self.sources.repeat();
-            return discard(miss, scratch, .sent_miss);
+            return discard(input, .sent_miss);
         }
-        try beginVerification(&miss.peer, &miss.input, fetch, copy);
+        try beginVerification(self, input, fetch, copy);
     }
     // The body may also have ended while a fill was waiting for the disk.
-    if (fetch.phase == .done and !verify(&miss.peer, &miss.input, fetch)) {
-        return request.tryNext(miss, scratch);
-    }
+    if (fetch.phase == .done and !verify(self, input, fetch)) return .unusable;
     if (!self.progress.is_accepted) {
-        self.progress.should_store = shouldStore(miss, fetch);
-        accept(miss, fetch, copy.entry.now_s, "");
+        self.progress.should_store = shouldStore(self, input, cache, fetch);
+        accept(self, input, fetch, copy.entry.now_s, "");
         loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
         if (self.sources.are_previous_owners) loop.shared.cluster.previous_owners.record(true);
     }
-    if (self.progress.should_store and miss.cache.store_refusal == null) {
-        return store(miss, fetch, scratch, copy);
-    }
-    if (!miss.hasClient()) return miss.finish();
-    if (request.isForRange(&miss.input)) return request.tryNext(miss, scratch);
-    miss.releaseLock(.retry_lookup);
-    const age_s = loop.wall_s -| copy.shift(copy.entry.born_s);
-    const age = try scratch.print("{d}", .{age_s});
-    const aged_headers = try copy.headers.replace(scratch, .{ .name = "Age", .value = age });
-    try pass(miss, scratch, aged_headers);
+    return .{ .copy = copy.* };
 }
 
 /// Count the request, and decide whether a copy is worth its space.
-fn shouldStore(miss: *const Miss, fetch: *const Fetch) bool {
-    const loop = miss.loop();
-    const count = loop.shared.cluster.popularity.increment(miss.input.event.event.hash[0]);
+fn shouldStore(
+    self: *const request.State,
+    input: *const Input,
+    cache: *const CacheUse,
+    fetch: *const Fetch,
+) bool {
+    const loop = input.loop();
+    const count = loop.shared.cluster.popularity.increment(input.event.event.hash[0]);
     const size_bytes = if (fetch.phase == .done)
         fetch.reading.body.items.len
     else
         fetch.reading.head.content_length;
-    if (size_bytes orelse 0 > miss.input.snapshot.settings.policy.object_bytes_max or
-        (size_bytes == null and request.isForRange(&miss.input)))
+    if (size_bytes orelse 0 > input.snapshot.settings.policy.object_bytes_max or
+        (size_bytes == null and request.isForRange(input)))
     {
         return false;
     }
-    const is_repeated = miss.cache.stale != null or
-        miss.cache.hasWaiters() or
-        miss.input.request.message.headers.has("if-modified-since");
+    const is_repeated = cache.stale != null or
+        cache.hasWaiters() or
+        input.request.message.headers.has("if-modified-since");
     return loop.cluster.rules.shouldCopy(.{
         .size_bytes = size_bytes,
         .request_count = count,
-        .is_predicted = miss.input.is_background,
+        .is_predicted = input.is_background,
         .is_needed = is_repeated or
-            miss.peer.sources.is_owner or
-            request.isForRange(&miss.input) or
-            writes.isWithinMargin(&miss.peer.writes, &miss.input),
-        .is_far = sources.contains(request.routeOf(&miss.input).far, miss.peer.source.?.node),
+            self.sources.is_owner or
+            request.isForRange(input) or
+            writes.isWithinMargin(&self.writes, input),
+        .is_far = sources.contains(request.routeOf(input).far, self.source.?.node),
     });
-}
-
-fn store(miss: *Miss, fetch: *Fetch, scratch: *Scratch, copy: *const Copy) Error!void {
-    const status = fetch.reading.head.status;
-    var meta = copy.meta;
-    var objects = try cache_entry.place(&miss.input, scratch, &meta, copy.headers);
-    try cache_entry.describeHead(
-        &miss.input,
-        &miss.cache,
-        scratch,
-        &objects,
-        status,
-        copy.headers,
-        copy.audience(),
-        &meta,
-    );
-    objects.restart = restart;
-    try miss.body.open(miss, .unchanged);
-    // The peer checks the origin's digest only at the end of its own fill.
-    if (copy.entry.checksum == null) try miss.body.verifyDigest(miss, scratch);
-    const spec = &objects.response;
-    spec.body_length = miss.body.length orelse abi_types.length_unknown;
-    spec.born, spec.expires = .{
-        @max(1, copy.shift(copy.entry.born_s)),
-        copy.shift(copy.entry.expires_s),
-    };
-    spec.stale_while_revalidate, spec.stale_if_error = .{
-        copy.entry.stale_while_revalidate_s,
-        copy.entry.stale_if_error_s,
-    };
-    const parameters = try scratch.concat(&.{ "; stored; detail=", miss.peer.name });
-    const head = try client_response.conditionalHead(
-        miss,
-        scratch,
-        .MISS,
-        .{
-            .status = status,
-            .headers = copy.headers,
-            .born_s = spec.born,
-            .length = miss.body.length,
-        },
-        parameters,
-    );
-    try cache_fill.begin(miss, &objects, null, head, .peer);
 }
 
 // ---------------------------------------------------------------- verification

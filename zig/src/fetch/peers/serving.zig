@@ -1,123 +1,52 @@
 //! The exceptions that apply to a miss whose request comes from a peer. It continues
-//! proxy/peer_requests.zig.
+//! proxy/peer_requests.zig, and drivers/peer_client.zig acts on it.
 
 const std = @import("std");
 const sys = @import("../../sys.zig");
-const abi_types = @import("../../shared/abi_types.zig");
 const cache_control = @import("../../http/caching/cache_control.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
-const peer_requests = @import("../../proxy/peer_requests.zig");
-const background = @import("../background.zig");
 const request = @import("request.zig");
-const Context = @import("../miss.zig").Context;
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Headers = @import("../../http/headers.zig").Headers;
 const Input = @import("../state/input.zig").Input;
-const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-
-/// A request that has waited this long gets a 102 from every `checkWaiting`, which runs at least
-/// twice per second, so that its sender does not take this node for dead.
-const heartbeat_after_us = 200 * std.time.us_per_ms;
-
-/// Set up a new miss for the request of its exchange.
-pub fn init(miss: *Miss) void {
-    miss.input.from_peer = (miss.exchange orelse return).from_peer;
-    const operation = miss.input.from_peer.operation orelse return;
-    // A sender that can reach the origin has a queue of its own. Any other one queues here.
-    miss.admission.is_from_peer = operation == .fetch;
-    if (operation != .fetch) miss.collapsing.result = .fetch_separately;
-}
 
 /// Whether the sender has other rules for the site, or has derived another cache key.
 pub fn disagrees(input: *const Input) bool {
     return !input.from_peer.mayHit(input.snapshot.settings, input.primaryKey());
 }
 
-/// Decline the request if this node must not fetch what its cache lacks, and return whether it did.
-pub fn declineIfCacheOnly(miss: *Miss) error{OutOfMemory}!bool {
-    const is_cache_only = (miss.input.from_peer.operation orelse return false) == .lookup or
-        request.routeOf(&miss.input).is_origin_unreachable;
-    if (is_cache_only) try decline(miss);
-    return is_cache_only;
+/// Whether the request is from a peer, and this node must not fetch what its cache lacks.
+pub fn isCacheOnly(input: *const Input) bool {
+    const operation = input.from_peer.operation orelse return false;
+    return operation == .lookup or request.routeOf(input).is_origin_unreachable;
 }
 
-/// Send the peer to its next source, and finish.
-pub fn decline(miss: *Miss) error{OutOfMemory}!void {
-    miss.finish();
-    try sendDeclined(miss);
+/// Return the result to state in a response from the origin or from the cache.
+pub fn findResult(input: *const Input, cache: *const CacheUse) peer_protocol.Result {
+    const loop = input.loop();
+    const is_uncacheable = cache.is_used and
+        loop.shared.cache_locks.uncacheableForMs(cache.key, loop.now_ms) > 0;
+    return if (is_uncacheable or input.from_peer.is_uncacheable) .uncacheable else .plain;
 }
 
-fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
-    const command = try miss.command(.respond, "");
-    command.response = std.mem.zeroInit(abi_types.Response, .{
-        .status = peer_requests.declined_status,
-        .outcome = abi_types.Outcome.err,
-    });
-    setResult(miss, .declined);
-    miss.execute(command);
-}
-
-/// Set the result that the response will state, if it goes to a peer.
-pub fn setResult(miss: *const Miss, result: peer_protocol.Result) void {
-    const exchange = miss.client() orelse return;
-    if (miss.input.isForPeer()) exchange.from_peer.result = result;
-}
-
-/// Record that the response comes from the origin or from the cache.
-pub fn recordResponse(miss: *const Miss) void {
-    if (!miss.input.isForPeer()) return;
-    const is_uncacheable = miss.cache.is_used and
-        miss.loop().shared.cache_locks.uncacheableForMs(miss.cache.key, miss.loop().now_ms) > 0;
-    setResult(
-        miss,
-        if (is_uncacheable or miss.input.from_peer.is_uncacheable) .uncacheable else .plain,
-    );
-}
-
-/// Send a plain response instead of an entry if the origin has addressed any of `headers` to this
-/// client.
-pub fn keepPrivateHeaders(
-    miss: *const Miss,
+/// Whether the origin has addressed any of `headers` to one client.
+pub fn hasPrivateHeaders(
+    input: *const Input,
     scratch: *Scratch,
     headers: Headers,
-) Scratch.Error!void {
-    const exchange = miss.client() orelse return;
-    if (!miss.input.isForPeer() or background.isAnonymous(&miss.input)) return;
-    const directives = try cache_control.ofResponse(
-        scratch,
-        headers,
-        miss.input.snapshot.settings.policy.targets,
-    );
-    exchange.from_peer.has_own_headers = headers.has("set-cookie") or
-        headers.hasAny(try directives.unstorableNames(scratch));
+) Scratch.Error!bool {
+    const targets = input.snapshot.settings.policy.targets;
+    const directives = try cache_control.ofResponse(scratch, headers, targets);
+    return headers.has("set-cookie") or headers.hasAny(try directives.unstorableNames(scratch));
 }
 
-/// Send the heartbeats that are due, and decline the requests for which this node cannot connect to
-/// the origin. Their fetches continue to connect, to find out whether the origin is down.
-pub fn checkWaiting(context: *Context) void {
-    const loop = &context.worker.loop;
-    var next = if (loop.cluster.own != 0) context.all.first else null;
-    while (next) |node| : (next = node.next) {
-        const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
-        const exchange = miss.client() orelse continue;
-        if (!miss.input.isForPeer() or exchange.state != .dispatched) continue;
-        if (miss.input.from_peer.operation != .relay and isStuckConnecting(miss)) {
-            // The peer now sends the request itself, so only other requests can need this one.
-            miss.input.from_peer.is_withdrawn = !miss.cache.hasWaiters();
-            miss.fetch.?.flags.is_withdrawn = miss.input.from_peer.is_withdrawn;
-            sendDeclined(miss) catch {};
-        } else if (loop.now_us >= exchange.account.started_us + heartbeat_after_us) {
-            const command = miss.command(.inform, "") catch continue;
-            command.status = 102;
-            miss.execute(command);
-        }
-    }
-}
-
-fn isStuckConnecting(miss: *const Miss) bool {
-    const fetch = miss.fetch orelse return false;
-    const loop = miss.loop();
-    if (miss.stage != .fetching or fetch.received_bytes > 0) return false;
+/// Whether connecting to the origin takes so long that the peer should try its next source.
+pub fn shouldGiveUp(input: *const Input, origin_fetch: ?*const Fetch) bool {
+    const fetch = origin_fetch orelse return false;
+    const loop = input.loop();
+    if (input.from_peer.operation == .relay or fetch.received_bytes > 0) return false;
     const elapsed_ms = (loop.now_us -| fetch.started_us) / std.time.us_per_ms;
     if (elapsed_ms < loop.cluster.rules.connect_timeout_ms) return false;
     if (fetch.connection) |connection| return sys.isRetransmitting(connection.transport.fd);

@@ -141,7 +141,10 @@ test "slices: a gap that can no longer be stored is not sent before the response
     const whole = Span{ .offset = 0, .length = 8 };
     var parts = [_]@import("../../http/caching/reply.zig").Part{.{ .framing = "", .span = whole }};
     var transfer = Transfer{
-        .miss = &miss,
+        .input = &miss.input,
+        .state = &miss.slices,
+        .io = .of(&miss),
+        .allocator = miss.allocator(),
         .file = .{
             .loop = &worker.loop,
             .manifest = undefined,
@@ -160,6 +163,6 @@ test "slices: a gap that can no longer be stored is not sent before the response
     // This has the same effect on `canStore` as a purge by another thread at this moment.
     transfer.budget_bytes = 0;
     var scratch = context.scratch();
-    try std.testing.expect(try transfer.fillGap(&scratch, gap));
+    try std.testing.expectEqual(.progressed, try transfer.fillGap(&scratch, gap));
     try std.testing.expectEqual(whole, parts[0].span);
 }

@@ -10,12 +10,11 @@ const http_headers = @import("../../http/headers.zig");
 const entity_tag = @import("../../http/caching/entity_tag.zig");
 const range = @import("../../http/caching/range.zig");
 const validation = @import("../../http/caching/validation.zig");
-const upstream_fetch = @import("../../upstream/fetch.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const File = @import("file.zig").File;
 const Headers = http_headers.Headers;
-const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
+const TransferIo = @import("../drivers/transfer_io.zig").TransferIo;
 const Span = range.Span;
 
 /// Attempts for a client that has received part of the version. One address may have several
@@ -155,27 +154,13 @@ pub const Stream = struct {
     /// Bytes at the start of the body filter's output that have been consumed.
     consumed: usize = 0,
 
-    /// Start reading the body of the miss's fetch, which has the bytes `span` of the file.
-    pub fn open(miss: *Miss, scratch: *Scratch, span: Span) Scratch.Error!Stream {
-        miss.body.deinit();
-        miss.body.length = span.length;
-        try miss.body.verifyDigest(miss, scratch);
-        return .{ .at = span.offset, .end = span.end() };
-    }
-
     /// Return the bytes that have arrived, up to position `limit`. They stay valid until the next
     /// call.
-    pub fn peek(self: *Stream, miss: *Miss, limit: u64) []const u8 {
-        const body = &miss.body;
+    pub fn peek(self: *Stream, io: *TransferIo, limit: u64) []const u8 {
+        const body = io.body();
         if (self.consumed == body.output.items.len) {
-            miss.fetch.?.window = if (miss.loop().shared.buffer_budget.isUnderPressure())
-                upstream_fetch.window_bytes_first
-            else
-                upstream_fetch.window_bytes;
             self.consumed = 0;
-            body.clearOutput();
-            body.read(miss);
-            if (body.state != .open) miss.releaseOriginSlot();
+            io.readBody();
         }
         const rest = body.output.items[self.consumed..];
         return rest[0..@min(rest.len, @min(limit, self.end) - self.at)];
@@ -187,8 +172,8 @@ pub const Stream = struct {
     }
 
     /// Whether no more bytes will arrive.
-    pub fn isExhausted(self: *const Stream, miss: *const Miss) bool {
+    pub fn isExhausted(self: *const Stream, io: *TransferIo) bool {
         return self.at == self.end or
-            (miss.body.state != .open and self.consumed == miss.body.output.items.len);
+            (io.body().state != .open and self.consumed == io.body().output.items.len);
     }
 };

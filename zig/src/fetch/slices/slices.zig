@@ -5,7 +5,7 @@
 //! and purged like any other. slab/slice_layout.zig has the format.
 //!
 //! This file decides what to request and whether the response becomes a manifest. A miss that
-//! serves a manifest continues in serving.zig. See docs/development/decisions/0097-slices.md.
+//! serves a manifest continues in transfer.zig. See docs/development/decisions/0097-slices.md.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -356,7 +356,7 @@ pub fn ofCompleteFile(
     return headers.without(scratch, .{message_headers});
 }
 
-pub fn suitsClient(
+fn suitsClient(
     self: *const State,
     input: *const Input,
     cache: *const CacheUse,
@@ -388,4 +388,29 @@ pub fn suitsClient(
 /// Return the length of the body that an object has, or that it describes if it is a manifest.
 pub fn completeLength(object: *const Object) u64 {
     return if (Layout.of(object)) |layout| layout.total_bytes else object.bodyLength();
+}
+
+/// Give up slicing because the response is not stored. Returns whether the client can still use it.
+pub fn abandon(
+    self: *State,
+    input: *const Input,
+    cache: *const CacheUse,
+    fetch: *Fetch,
+    response: Headers,
+) bool {
+    defer self.reset();
+    const loop = input.loop();
+    const is_partial = self.range != null and fetch.reading.head.status == 206;
+    if (isRangeIgnored(self, input, fetch) or is_partial) {
+        Mark.unsliceable.set(loop.shared, cache.key.collapse, loop.now_ms);
+    }
+    return suitsClient(self, input, cache, fetch, response);
+}
+
+/// Whether the origin may have rejected a request for slices only because it is anonymous, so that
+/// the client's own request could succeed.
+pub fn mayNeedLogin(input: *const Input, status: u16) bool {
+    const request = &input.snapshot.request;
+    const has_login = request.has_session_cookie or request.has(.authorization);
+    return status < 500 and has_login and input.restart_count < restarts_max;
 }

@@ -9,6 +9,8 @@
 //! A transfer holds the lock of the slice with which its origin response continues. Other
 //! requests for that slice wait for the lock, which makes the holder read on even if its own client
 //! is slow or has left.
+//!
+//! drivers/slicing.zig calls the steps, and changes the stage according to their results.
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
@@ -16,31 +18,28 @@ const body_disk_reads = @import("../../slab/body_disk_reads.zig");
 const corruption_check = @import("../../slab/maintenance/corruption_check.zig");
 const request_rules = @import("../../rules/origin/request_rules.zig");
 const cache_fill = @import("../storing/cache_fill.zig");
-const client_limit = @import("../client_limit.zig");
-const control_plane = @import("../control_plane.zig");
-const failure = @import("../failure.zig");
 const lookup = @import("../lookup.zig");
 const origin_request = @import("../origin_request.zig");
-const phases = @import("../phases.zig");
-const report = @import("../report.zig");
 const gaps = @import("gaps.zig");
 const range_fetch = @import("range_fetch.zig");
 const slice_fill = @import("slice_fill.zig");
 const slices = @import("slices.zig");
-const slices_serving = @import("serving.zig");
+const origin_set = @import("../../upstream/origin_set.zig");
+const CacheUse = @import("../state/cache_use.zig").CacheUse;
 const Command = @import("../../shared/python_command.zig").Command;
 const File = @import("file.zig").File;
 const Error = @import("../miss.zig").Error;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Gap = gaps.Gap;
 const Headers = @import("../../http/headers.zig").Headers;
+const Input = @import("../state/input.zig").Input;
 const Job = @import("../../shared/thread_pool.zig").Job;
-const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Part = @import("../../http/caching/reply.zig").Part;
-const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const SliceLock = @import("../../shared/slice_locks.zig").SliceLock;
 const Span = @import("../../http/caching/range.zig").Span;
+const TransferIo = @import("../drivers/transfer_io.zig").TransferIo;
 
 /// The read-ahead is one slice plus what the client has received, up to this limit. A client that
 /// leaves has then cost the origin at most about twice what it got.
@@ -68,8 +67,21 @@ const linger_ms = 1500;
 const unread_fill_ms_max = 30_000;
 const poll_interval_ms = 500;
 
+/// The result of one step toward filling a gap.
+pub const Step = enum {
+    blocked,
+    progressed,
+    /// `Transfer.request` must be sent to the origin.
+    needs_request,
+    /// The origin's body has no more bytes, and `endStream` must be called.
+    exhausted,
+};
+
 pub const Transfer = struct {
-    miss: *Miss,
+    input: *Input,
+    state: *slices.State,
+    io: *TransferIo,
+    allocator: std.mem.Allocator,
     file: File,
     /// Whether `start` has run and set the next two fields.
     has_started: bool = false,
@@ -118,41 +130,40 @@ pub const Transfer = struct {
     /// verified, or it has been received but not stored.
     held: ?struct { number: u64, slice: *Object } = null,
 
-    fn start(self: *Transfer, scratch: *Scratch) Error!void {
-        const miss = self.miss;
+    pub fn start(self: *Transfer, cache: *CacheUse, scratch: *Scratch) Error!void {
         const manifest = self.file.manifest;
         const meta = try lookup.readMetadata(scratch, manifest);
         self.has_started = true;
-        self.tags = try miss.input.keepAll(meta.tags);
+        self.tags = try self.input.keepAll(meta.tags);
         self.version = .of(
             try .parse(scratch, manifest.headers()),
             self.file.layout.total_bytes,
-            miss.loop().wall_s,
+            self.file.loop.wall_s,
         );
-        self.version.validator = try miss.input.keep(self.version.validator);
-        const is_impersonal = !miss.input.request.message.isPersonal() and
-            miss.input.request.unkeyed.len == 0;
+        self.version.validator = try self.input.keep(self.version.validator);
+        const is_impersonal = !self.input.request.message.isPersonal() and
+            self.input.request.unkeyed.len == 0;
         self.accepts_replacement = !self.version.is_strong and
             is_impersonal and
-            !miss.input.request.message.headers.has("range");
+            !self.input.request.message.headers.has("range");
         if (self.accepts_replacement) {
             // Invalidations must notice a fetch that may store the URL.
-            miss.cache.begin(miss.loop());
+            cache.begin(self.file.loop);
         }
         // Slices serve all clients, so nothing that is specific to this one may affect them.
-        miss.input.request.message.headers = try origin_request.withStoredCoding(
+        self.input.request.message.headers = try origin_request.withStoredCoding(
             scratch,
-            miss.input.request.message.headers,
+            self.input.request.message.headers,
             &meta,
         );
         if (!self.accepts_replacement) {
-            miss.input.request =
-                try request_rules.anonymize(scratch, miss.input.request, meta.vary_names);
+            self.input.request =
+                try request_rules.anonymize(scratch, self.input.request, meta.vary_names);
         }
-        try origin_request.keepRequest(&miss.input);
+        try origin_request.keepRequest(self.input);
         // The open fetch has a body if the manifest was made from it.
-        if (std.meta.eql(miss.slices.layout, self.file.layout)) {
-            const span = miss.slices.content.?.span;
+        if (std.meta.eql(self.state.layout, self.file.layout)) {
+            const span = self.state.content.?.span;
             try self.openStream(scratch, span);
             const number = self.file.numberAt(span.offset);
             if (self.canStore(number) and self.find(number) == null) {
@@ -175,29 +186,6 @@ pub const Transfer = struct {
         slab.unpin(self.file.manifest);
     }
 
-    /// Do as much as possible without waiting.
-    pub fn advance(self: *Transfer) Error!void {
-        const miss = self.miss;
-        if (self.isSuspended()) return;
-        miss.dequeue();
-        var scratch = miss.input.context.scratch();
-        if (!self.has_started) try self.start(&scratch);
-        while (true) {
-            const has_sent = try self.send();
-            if (self.isSuspended()) return;
-            scratch = miss.input.context.scratch();
-            const has_received = try self.receive(&scratch);
-            if (self.isSuspended()) return;
-            if (!has_sent and !has_received) return self.sleep();
-        }
-    }
-
-    /// Continue after the client has drained most of its queue. The miss may be freed.
-    pub fn onWritable(self: *Transfer) void {
-        if (self.miss.stage == .slicing) return phases.advance(self.miss);
-        _ = self.send() catch self.abort("out-of-memory");
-    }
-
     /// Whether a sleeping transfer has work because of a slice lock.
     pub fn isWoken(self: *const Transfer) bool {
         if (self.awaited) |lock| {
@@ -206,30 +194,37 @@ pub const Transfer = struct {
         return self.fill == null and self.isFollowed();
     }
 
-    /// Whether the miss is in the thread pool or in another stage, or has ended this transfer.
-    fn isSuspended(self: *const Transfer) bool {
-        const miss = self.miss;
-        return miss.stage != .slicing or
-            miss.slices.transfer != self or
-            miss.isInThreadPool();
+    /// Close the origin's response if it has not been needed for too long.
+    pub fn closeIfIdle(self: *Transfer, fetch: ?*const Fetch) void {
+        if (self.stream == null) return;
+        if (self.file.loop.now_ms - self.used_ms >= self.idleLimitMs(fetch.?)) self.closeStream();
     }
 
-    fn sleep(self: *Transfer) void {
-        const miss = self.miss;
-        const now_ms = miss.loop().now_ms;
-        if (self.stream != null and now_ms - self.used_ms >= self.idleLimitMs()) self.closeStream();
-        if (self.stream == null and !self.isReading()) return miss.finish();
-        if (self.awaited != null or miss.slices.lock != null) {
-            miss.enqueue(&miss.input.context.slice_waiting);
-        }
-        if (self.isBurstUsed()) return miss.setTimer(1);
-        if (self.retry_at_ms > now_ms) return miss.setTimer(self.retry_at_ms - now_ms);
+    pub fn isDone(self: *const Transfer) bool {
+        return self.stream == null and !self.isReading();
+    }
+
+    /// Whether the transfer holds or awaits a slice lock.
+    pub fn usesLock(self: *const Transfer) bool {
+        return self.awaited != null or self.state.lock != null;
+    }
+
+    /// Return when a blocked transfer must run again, or null if it needs no new timer.
+    pub fn findSleepMs(self: *const Transfer, has_timer: bool) ?u64 {
+        const now_ms = self.file.loop.now_ms;
+        if (self.isBurstUsed()) return 1;
+        if (self.retry_at_ms > now_ms) return self.retry_at_ms - now_ms;
         if (self.stream != null or self.awaited != null) {
-            if (miss.deadline_ms == null) miss.setTimer(poll_interval_ms);
-        } else if (self.head != null or self.isWritable()) {
-            // Another thread has added the slice between `send` and `receive`, so no event follows.
-            miss.setTimer(1);
+            return if (has_timer) null else poll_interval_ms;
         }
+        // If another thread has added the slice between `send` and `receive`, no event follows.
+        return if (self.head != null or self.isWritable()) 1 else null;
+    }
+
+    /// Return how much longer the response head waits for the origin, or null if it has been sent.
+    pub fn findHeadWaitMs(self: *const Transfer) ?u64 {
+        if (self.head == null) return null;
+        return self.started_ms + head_wait_ms -| self.file.loop.now_ms;
     }
 
     /// Whether a response is reading the slice that is being filled.
@@ -238,7 +233,7 @@ pub const Transfer = struct {
         return fill.slot != null and self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
     }
 
-    fn idleLimitMs(self: *const Transfer) u64 {
+    fn idleLimitMs(self: *const Transfer, fetch: *const Fetch) u64 {
         if (self.fill) |*fill| {
             const has_reader = self.isReading() or
                 self.file.loop.slab.pinsOf(fill.object.?).count() > 1;
@@ -246,19 +241,19 @@ pub const Transfer = struct {
         }
         const is_passed = !self.isReading() or
             (self.parts.len == 1 and self.stream.?.at + skip_bytes_max < self.parts[0].span.offset);
-        return if (is_passed or self.miss.fetch.?.origin.isScarce()) linger_ms else pause_ms_max;
+        return if (is_passed or fetch.origin.isScarce()) linger_ms else pause_ms_max;
     }
 
     // ------------------------------------------------------------ the client's side
 
     pub fn isReading(self: *const Transfer) bool {
-        return self.parts.len > 0 and self.miss.hasClient();
+        return self.parts.len > 0 and self.io.client() != null;
     }
 
     /// Whether the client can take more. If its queue is full, a WRITABLE event follows.
     pub fn isWritable(self: *const Transfer) bool {
         if (self.head != null or !self.isReading() or self.isBurstUsed()) return false;
-        const source = &self.miss.exchange.?.source;
+        const source = &self.io.client().?.source;
         return @min(source.unsent, source.since_writable) <= abi_types.write_low_bytes;
     }
 
@@ -273,7 +268,7 @@ pub const Transfer = struct {
         while (self.isWritable()) : (has_sent = true) {
             const part = &self.parts[0];
             if (part.framing.len > 0) {
-                const command = try self.miss.command(.write, part.framing);
+                const command = try self.io.createWrite(part.framing);
                 part.framing = "";
                 self.queue(command, 0);
             } else if (!try self.sendSlice(part.span)) {
@@ -298,7 +293,7 @@ pub const Transfer = struct {
             }
         }
         self.head = null;
-        self.miss.execute(head);
+        self.io.execute(head);
         return true;
     }
 
@@ -312,7 +307,7 @@ pub const Transfer = struct {
             if ((self.held == null or slice != self.held.?.slice) and
                 !corruption_check.isServable(slab, slice, self.file.loop.stats.requests +% number))
             {
-                if (!slice.isDamaged() and self.miss.stage == .slicing) self.verify(number, slice);
+                if (!slice.isDamaged() and self.io.maySubmit()) self.verify(number, slice);
                 return false;
             }
             slab.touch(slice);
@@ -328,14 +323,14 @@ pub const Transfer = struct {
         // The body source reads ahead from disk only within what is queued.
         const ahead_bytes = @min(
             span.length - count,
-            self.miss.exchange.?.source.read_ahead.window_bytes,
+            self.io.client().?.source.read_ahead.window_bytes,
         );
         if (ahead_bytes > 0 and !is_own) {
             if (self.find(number + 1)) |next| {
                 body_disk_reads.request(slab, next, 0, @min(ahead_bytes, next.filled()));
             }
         }
-        const command = try self.miss.command(.write, "");
+        const command = try self.io.createWrite("");
         slab.pin(slice);
         command.object, command.handle, command.offset, command.length = .{
             slice,
@@ -360,16 +355,7 @@ pub const Transfer = struct {
         self.burst.bytes += count;
         self.stalled_since_ms = null;
         command.is_last = self.parts.len == 0;
-        self.miss.execute(command);
-    }
-
-    /// Abort the response, so that the client does not mistake a partial body for a complete one.
-    pub fn abort(self: *Transfer, detail: []const u8) void {
-        const miss = self.miss;
-        const is_incomplete = self.isReading() or self.head != null;
-        if (is_incomplete) control_plane.notify(&miss.input, "slices-interrupted", detail);
-        miss.finish();
-        if (is_incomplete) miss.abortResponse();
+        self.io.execute(command);
     }
 
     // ------------------------------------------------------------ cached slices
@@ -389,54 +375,53 @@ pub const Transfer = struct {
 
     // ------------------------------------------------------------ the origin's side
 
-    /// Take one step toward filling the next gap. Returns false if that has to wait.
-    fn receive(self: *Transfer, scratch: *Scratch) Error!bool {
+    /// Take one step toward filling the next gap.
+    pub fn receive(self: *Transfer, scratch: *Scratch) Error!Step {
         self.awaited = null;
         if (self.fill != null) return self.continueFill();
         if (self.stream) |*stream| {
-            if (stream.isExhausted(self.miss)) return self.endStream();
+            if (stream.isExhausted(self.io)) return .exhausted;
         }
-        if (self.stream != null and try self.supplyFollowers(scratch)) return true;
+        if (self.stream != null and try self.supplyFollowers(scratch)) return .progressed;
         if (gaps.findNext(self)) |gap| return self.fillGap(scratch, gap);
         if (self.stream == null) self.setLock(null);
-        return false;
+        return .blocked;
     }
 
-    /// Request the bytes of a gap, or take some from the open response. Returns false if that has
-    /// to wait.
-    pub fn fillGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!bool {
+    /// Request the bytes of a gap, or take some from the open response.
+    pub fn fillGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!Step {
         const slice = self.file.spanOf(gap.number);
         if (!gaps.isComing(self, gap) or slice.offset -| self.stream.?.at > skip_bytes_max) {
-            return self.requestGap(scratch, gap);
+            return self.requestGap(gap);
         }
 
         const stream = &self.stream.?;
         const is_stored = self.canStore(gap.number);
         // The gap was chosen only to be stored, and another thread has removed the file since.
-        if (!is_stored and self.head != null) return true;
-        if (!is_stored and !gaps.isStalledAt(self, gap.at)) return false;
+        if (!is_stored and self.head != null) return .progressed;
+        if (!is_stored and !gaps.isStalledAt(self, gap.at)) return .blocked;
         const first = if (is_stored) slice.offset else gap.at;
         if (is_stored and stream.at == first) {
             try self.beginFill(scratch, gap.number);
-            return true;
+            return .progressed;
         }
         // Discard the bytes before the gap, or pass those of the gap to the client.
         self.setLock(null);
         self.used_ms = self.file.loop.now_ms;
         const peek_end = if (stream.at < first) first else @min(gap.end, slice.end());
-        const bytes = stream.peek(self.miss, peek_end);
-        if (bytes.len == 0) return stream.isExhausted(self.miss);
-        if (stream.at == first) self.queue(try self.miss.command(.write, bytes), bytes.len);
+        const bytes = stream.peek(self.io, peek_end);
+        if (bytes.len == 0) return if (stream.isExhausted(self.io)) .progressed else .blocked;
+        if (stream.at == first) self.queue(try self.io.createWrite(bytes), bytes.len);
         stream.consume(bytes.len);
         if (stream.at == slice.end()) self.broken_count = 0;
-        return true;
+        return .progressed;
     }
 
     /// Begin the next slice of the open response if other requests need it. Returns whether it did.
     fn supplyFollowers(self: *Transfer, scratch: *Scratch) error{OutOfMemory}!bool {
         if (self.isFollowed()) {
             self.recordFollower();
-        } else if (!self.has_followers or self.miss.slices.lock != null) {
+        } else if (!self.has_followers or self.state.lock != null) {
             return false;
         }
         // Followers cannot wake a transfer that has no lock, so it reads on until it gets one.
@@ -458,7 +443,8 @@ pub const Transfer = struct {
     }
 
     fn mayStore(self: *const Transfer) bool {
-        return self.budget_bytes > 0 and self.isReachable() and !cache_fill.isDiskBehind(self.miss);
+        return self.budget_bytes > 0 and self.isReachable() and
+            !cache_fill.isDiskBehind(self.input, self.io.body().length);
     }
 
     /// Whether the open response has all of a slice, and it may be stored.
@@ -470,14 +456,14 @@ pub const Transfer = struct {
     }
 
     fn isFollowed(self: *const Transfer) bool {
-        return (self.miss.slices.lock orelse return false).isAwaited();
+        return (self.state.lock orelse return false).isAwaited();
     }
 
     /// Replace the lock that this transfer holds. Another request may have the new one.
     fn setLock(self: *Transfer, number: ?u64) void {
-        self.miss.slices.setLock(if (number) |one| self.lockOf(one) else null);
+        self.state.setLock(if (number) |one| self.lockOf(one) else null);
         if (self.stream) |stream| {
-            if (self.miss.slices.lock) |lock| lock.responseEnd().store(stream.end, .seq_cst);
+            if (self.state.lock) |lock| lock.responseEnd().store(stream.end, .seq_cst);
         }
     }
 
@@ -490,7 +476,7 @@ pub const Transfer = struct {
     fn awaitHolder(self: *Transfer, gap: Gap) bool {
         const lock = gaps.findLock(self, gap);
         const now_ms = self.file.loop.now_ms;
-        if (std.meta.eql(self.miss.slices.lock, lock) or
+        if (std.meta.eql(self.state.lock, lock) or
             now_ms >= (self.stalled_since_ms orelse now_ms) + lock_timeout_ms or
             !lock.wait())
         {
@@ -506,18 +492,17 @@ pub const Transfer = struct {
 
     /// Request everything from a gap to the end of its range, unless another request has its slice
     /// next.
-    fn requestGap(self: *Transfer, scratch: *Scratch, gap: Gap) Error!bool {
-        const miss = self.miss;
+    fn requestGap(self: *Transfer, gap: Gap) Step {
         const loop = self.file.loop;
-        if (loop.now_ms < self.retry_at_ms or self.awaitHolder(gap)) return false;
+        if (loop.now_ms < self.retry_at_ms or self.awaitHolder(gap)) return .blocked;
         // The previous holder may just have begun the slice.
-        if (self.find(gap.number) != null) return true;
+        if (self.find(gap.number) != null) return .progressed;
         const is_stored = self.mayStore();
-        if (!is_stored and self.head == null and !gaps.isStalledAt(self, gap.at)) return false;
+        if (!is_stored and self.head == null and !gaps.isStalledAt(self, gap.at)) return .blocked;
         if (self.stream != null) self.closeStream();
         self.setLock(if (is_stored) gap.number else null);
-        if (self.awaitHolder(gap)) return false;
-        if (self.find(gap.number) != null) return true;
+        if (self.awaitHolder(gap)) return .blocked;
+        if (self.find(gap.number) != null) return .progressed;
 
         const first = if (is_stored) self.file.spanOf(gap.number).offset else gap.at;
         const end = if (is_stored)
@@ -526,92 +511,73 @@ pub const Transfer = struct {
             gap.end;
         const span = Span{ .offset = first, .length = end - first };
         if (self.request) |*previous| previous.span = span else self.request = .{ .span = span };
-        if (self.head != null) miss.setTimer(self.started_ms + head_wait_ms -| loop.now_ms);
-        if (try client_limit.tryEnter(miss)) {
-            try origin_request.send(miss, scratch);
-        } else {
-            try failure.reject(miss, scratch, .rate_limited);
-        }
-        return true;
+        return .needs_request;
     }
 
-    /// Continue with the response to `request`, whose headers have passed the site's rules.
-    pub fn onResponse(self: *Transfer, scratch: *Scratch, headers: Headers) Error!void {
-        const miss = self.miss;
+    /// Whether a response with this status replaces the file, and goes to the client.
+    pub fn isReplacedBy(self: *const Transfer, status: u16) bool {
+        return status == 200 and self.accepts_replacement and self.head != null;
+    }
+
+    /// Check the response to `request`, and open it if it has the right bytes.
+    pub fn onResponse(
+        self: *Transfer,
+        cache: *const CacheUse,
+        fetch: *const Fetch,
+        attempts: *const origin_set.Attempts,
+        scratch: *Scratch,
+        headers: Headers,
+    ) Error!union(enum) { opened, retry, failed, retired: range_fetch.Check } {
+        const loop = self.file.loop;
         const request = &self.request.?;
-        const head = &miss.fetch.?.reading.head;
-        if (head.status == 200 and self.accepts_replacement and self.head != null) {
-            return slices_serving.replace(miss, scratch, self.file);
-        }
-        const result = request.check(
-            self.file,
-            self.version,
-            head.status,
-            headers,
-            head.content_length,
-        );
-        report.endAttempt(miss);
-        miss.enter(.slicing);
+        const head = &fetch.reading.head;
+        const result =
+            request.check(self.file, self.version, head.status, headers, head.content_length);
         if (result == .accepted) {
             // One address has two versions, so no further range request can be relied on.
-            if (request.conflicting >> miss.origin.attempts.?.index & 1 != 0) {
-                slices.retire(&miss.input, &miss.cache, self.file, .unsupported);
+            if (request.conflicting >> attempts.index & 1 != 0) {
+                slices.retire(self.input, cache, self.file, .unsupported);
             }
             try self.openStream(scratch, result.accepted);
-        } else if (request.mayRetry(&miss.origin.attempts.?, result, self.head == null)) {
-            miss.endFetch();
-            if (self.head == null) {
-                self.retry_at_ms = miss.loop().now_ms +
-                    std.hash.int(miss.loop().now_us ^ miss.input.id) % retry_pause_ms_max;
-            }
-        } else if (result == .failed) {
-            if (self.head != null and slices_serving.tryRestartWithLogin(miss, head.status)) return;
-            return failure.respond(miss, scratch, .invalid);
-        } else {
-            slices.retire(&miss.input, &miss.cache, self.file, result);
-            return if (self.head != null) slices_serving.restart(miss) else self.abort(
-                @tagName(result),
-            );
+            return .opened;
         }
-        try self.advance();
+        if (request.mayRetry(attempts, result, self.head == null)) {
+            const pause_ms = std.hash.int(loop.now_us ^ self.input.id) % retry_pause_ms_max;
+            if (self.head == null) self.retry_at_ms = loop.now_ms + pause_ms;
+            return .retry;
+        }
+        if (result == .failed) return .failed;
+        slices.retire(self.input, cache, self.file, result);
+        return .{ .retired = result };
     }
 
-    /// Handle a request that failed or was rejected. Returns false if the client must get the
-    /// error.
-    pub fn onFailure(self: *Transfer, reason: Reason) bool {
+    /// Decide how to go on after a request has failed or was rejected.
+    pub fn onFailure(self: *Transfer) enum { send_error, abort, proceed } {
         const is_stalled = if (self.request) |request|
             gaps.isStalledAt(self, request.span.offset)
         else
             true;
-        if (is_stalled and self.head != null) return false;
-        if (is_stalled or self.is_read_ahead_paused) {
-            self.abort(reason.code());
-            return true;
-        }
+        if (is_stalled and self.head != null) return .send_error;
+        if (is_stalled or self.is_read_ahead_paused) return .abort;
         self.request = null;
         self.is_read_ahead_paused = true;
         self.closeStream();
-        self.miss.enter(.slicing);
-        self.miss.setTimer(0);
-        return true;
+        return .proceed;
     }
 
     fn openStream(self: *Transfer, scratch: *Scratch, span: Span) Error!void {
-        self.stream = try .open(self.miss, scratch, span);
+        try self.io.openBody(scratch, span.length);
+        self.stream = .{ .at = span.offset, .end = span.end() };
         self.request = null;
         self.is_read_ahead_paused = false;
         self.used_ms = self.file.loop.now_ms;
     }
 
-    /// Close a response that has ended or broken. Always returns true.
-    fn endStream(self: *Transfer) bool {
-        if (self.miss.body.state == .failed) {
-            report.recordBrokenBody(self.miss, "");
-            self.broken_count += 1;
-        }
+    /// Close a response that has ended or broken. Returns false if too many have broken.
+    pub fn endStream(self: *Transfer) bool {
+        if (self.io.body().state == .failed) self.broken_count += 1;
         self.closeStream();
-        if (self.broken_count >= broken_responses_max) self.abort("incomplete");
-        return true;
+        return self.broken_count < broken_responses_max;
     }
 
     fn closeStream(self: *Transfer) void {
@@ -619,21 +585,19 @@ pub const Transfer = struct {
         self.fill = null;
         self.stream = null;
         self.setLock(null);
-        self.miss.body.deinit();
-        self.miss.endFetch();
-        if (self.miss.origin.attempts) |*attempts| attempts.cancel();
+        self.io.closeBody();
     }
 
     // ------------------------------------------------------------ storing slices
 
     fn beginFill(self: *Transfer, scratch: *Scratch, number: u64) error{OutOfMemory}!void {
         self.fill = try .init(
-            self.miss.allocator(),
+            self.allocator,
             scratch,
             self.file,
             number,
             self.tags,
-            self.miss.input.snapshot.settings.fills_max,
+            self.input.snapshot.settings.fills_max,
         );
         self.budget_bytes -|= self.file.layout.slice_bytes;
         self.used_ms = self.file.loop.now_ms;
@@ -647,42 +611,42 @@ pub const Transfer = struct {
         self.setLock(null);
     }
 
-    fn continueFill(self: *Transfer) bool {
+    fn continueFill(self: *Transfer) Step {
         const fill = &self.fill.?;
         const stream = &self.stream.?;
         const slice = self.file.spanOf(fill.number);
         const result = self.write_result orelse written: {
-            self.unwritten = stream.peek(self.miss, slice.end());
+            self.unwritten = stream.peek(self.io, slice.end());
             if (self.unwritten.len == 0 and fill.object != null) {
-                return stream.isExhausted(self.miss) and self.endStream();
+                return if (stream.isExhausted(self.io)) .exhausted else .blocked;
             }
             break :written fill.write(&self.unwritten, .none);
         };
         self.write_result = null;
         stream.consume(slice.offset + fill.filled() - stream.at);
         result catch |err| {
-            if (err == error.WouldWait) self.submit(runWrite) else self.stopStoring();
-            return true;
+            if (err == error.WouldWait) self.io.submit(runWrite) else self.stopStoring();
+            return .progressed;
         };
         if (fill.slot == null) self.admitReaders() else fill.notifyReaders();
-        if (stream.at < slice.end()) return true;
+        if (stream.at < slice.end()) return .progressed;
         self.used_ms = self.file.loop.now_ms;
         self.broken_count = 0;
-        const is_intact = stream.at < stream.end or cache_fill.isBodyIntact(self.miss);
+        const is_intact = stream.at < stream.end or self.io.isBodyIntact();
         if (!is_intact) _ = self.file.remove();
         const is_published = is_intact and self.isReachable();
         if (!is_published) self.hold(fill.number, fill.object.?);
         fill.end(if (is_published) .publish else .discard);
         self.fill = null;
-        return true;
+        return .progressed;
     }
 
     /// Lock the next slice before readers can find this one, and only then wake those that wait.
     fn admitReaders(self: *Transfer) void {
         const fill = &self.fill.?;
-        const previous = self.miss.slices.lock;
+        const previous = self.state.lock;
         if (previous != null and previous.?.number == fill.number + 1) return fill.notifyReaders();
-        self.miss.slices.lock = null;
+        self.state.lock = null;
         if (self.file.spanOf(fill.number).end() < self.stream.?.end) self.setLock(fill.number + 1);
         fill.notifyReaders();
         if (previous) |lock| {
@@ -695,16 +659,10 @@ pub const Transfer = struct {
     /// Check a slice from before a restart against its checksum. A corrupt one becomes a gap.
     fn verify(self: *Transfer, number: u64, slice: *Object) void {
         self.hold(number, slice);
-        self.submit(runVerify);
+        self.io.submit(runVerify);
     }
 
-    fn submit(self: *Transfer, run: *const fn (*Job) void) void {
-        self.job = .{ .run = run, .done = endJob };
-        self.miss.enqueue(&self.miss.input.context.writing);
-        self.file.loop.submit(&self.job);
-    }
-
-    fn of(job: *Job) *Transfer {
+    pub fn of(job: *Job) *Transfer {
         return @alignCast(@fieldParentPtr("job", job));
     }
 
@@ -719,10 +677,5 @@ pub const Transfer = struct {
         } else {
             corruption_check.removeCorruptBody(slab, slice);
         }
-    }
-
-    fn endJob(job: *Job) void {
-        of(job).miss.dequeue();
-        phases.advance(of(job).miss);
     }
 };

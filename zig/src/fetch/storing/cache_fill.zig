@@ -77,7 +77,8 @@ pub fn begin(
         if (fill_count >= miss.input.snapshot.settings.fills_max) {
             return self.restart(.too_many_fills);
         }
-        if (isDiskBehind(miss) or !self.charge(miss.body.length orelse 0)) {
+        const body_length = miss.body.length;
+        if (isDiskBehind(&miss.input, body_length) or !self.charge(body_length orelse 0)) {
             return self.restart(.slab_full);
         }
     }
@@ -85,10 +86,10 @@ pub fn begin(
 }
 
 /// Whether storing a large body now would slow its readers down to the speed of the disk.
-pub fn isDiskBehind(miss: *const Miss) bool {
-    const oldest = Miss.firstIn(&miss.input.context.writing) orelse return false;
-    return (miss.body.length orelse 0) > small_bytes_max and
-        miss.loop().now_ms > oldest.queued_ms + disk_behind_ms;
+pub fn isDiskBehind(input: *const Input, body_length: ?u64) bool {
+    const oldest = Miss.firstIn(&input.context.writing) orelse return false;
+    return (body_length orelse 0) > small_bytes_max and
+        input.loop().now_ms > oldest.queued_ms + disk_behind_ms;
 }
 
 /// Whether the complete body of the fetch has the length and the digest that the origin stated.

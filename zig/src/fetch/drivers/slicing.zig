@@ -1,5 +1,5 @@
-//! Moves a miss into and out of the stage `slicing`. slices.zig makes the decisions, and
-//! transfer.zig runs the stage.
+//! Runs the stage `slicing`, and moves a miss into and out of it. slices/slices.zig and
+//! slices/transfer.zig make the decisions.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
@@ -9,35 +9,30 @@ const failure = @import("../failure.zig");
 const origin_request = @import("../origin_request.zig");
 const origin_response = @import("../origin_response.zig");
 const report = @import("../report.zig");
-const slices = @import("slices.zig");
-const slices_file = @import("file.zig");
+const slices = @import("../slices/slices.zig");
+const slices_file = @import("../slices/file.zig");
+const client_limit = @import("../client_limit.zig");
+const control_plane = @import("../control_plane.zig");
+const phases = @import("../phases.zig");
 const Command = @import("../../shared/python_command.zig").Command;
 const Context = @import("../miss.zig").Context;
 const File = slices_file.File;
 const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
 const Layout = @import("../../slab/slice_layout.zig").Layout;
-const Mark = @import("../../shared/slice_locks.zig").Mark;
 const Miss = @import("../miss.zig").Miss;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Part = @import("../../http/caching/reply.zig").Part;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
-const Transfer = @import("transfer.zig").Transfer;
+const Transfer = @import("../slices/transfer.zig").Transfer;
 
 /// Handle a response that is not stored. If it is not what the client has requested, repeat the
 /// request in its original form and return true.
 pub fn tryRefetch(miss: *Miss, scratch: *Scratch, response: Headers) Error!bool {
-    const self = &miss.slices;
     const loop = miss.loop();
-    const status = miss.fetch.?.reading.head.status;
-    if (slices.isRangeIgnored(&miss.slices, &miss.input, miss.fetch.?) or
-        (self.range != null and status == 206))
-    {
-        Mark.unsliceable.set(loop.shared, miss.cache.key.collapse, loop.now_ms);
-    }
     const is_suitable =
-        slices.suitsClient(&miss.slices, &miss.input, &miss.cache, miss.fetch.?, response);
-    self.reset();
+        slices.abandon(&miss.slices, &miss.input, &miss.cache, miss.fetch.?, response);
     if (is_suitable) return false;
     if (!miss.cache.may_collapse and !miss.cache.is_conditional) {
         try failure.respond(miss, scratch, .invalid);
@@ -126,7 +121,10 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     };
     loop.slab.pin(manifest);
     transfer.* = .{
-        .miss = miss,
+        .input = &miss.input,
+        .state = &miss.slices,
+        .io = .of(miss),
+        .allocator = miss.allocator(),
         .file = .{ .loop = loop, .manifest = manifest, .layout = Layout.of(manifest).? },
         .head = head,
         .budget_bytes = miss.input.snapshot.settings.policy.object_bytes_max,
@@ -146,13 +144,107 @@ fn begin(miss: *Miss, manifest: *Object, head: ?*Command, parts: []const Part) v
     miss.admission.is_continuation = true;
     miss.setTimer(0);
     transfer.parts = miss.input.arena.allocator().dupe(Part, parts) catch {
-        return transfer.abort("out-of-memory");
+        return abort(miss, transfer, "out-of-memory");
     };
-    origin_request.keepRequest(&miss.input) catch transfer.abort("out-of-memory");
+    origin_request.keepRequest(&miss.input) catch abort(miss, transfer, "out-of-memory");
+}
+
+/// Do as much as possible without waiting.
+pub fn advance(miss: *Miss, transfer: *Transfer) Error!void {
+    if (isSuspended(miss, transfer)) return;
+    miss.dequeue();
+    var scratch = miss.input.context.scratch();
+    if (!transfer.has_started) try transfer.start(&miss.cache, &scratch);
+    while (!isSuspended(miss, transfer)) {
+        const has_sent = try transfer.send();
+        if (isSuspended(miss, transfer)) return;
+        scratch = miss.input.context.scratch();
+        switch (try transfer.receive(&scratch)) {
+            .progressed => {},
+            .blocked => if (!has_sent) return sleep(miss, transfer),
+            .needs_request => try sendRequest(miss, transfer, &scratch),
+            .exhausted => {
+                if (miss.body.state == .failed) report.recordBrokenBody(miss, "");
+                if (!transfer.endStream()) abort(miss, transfer, "incomplete");
+            },
+        }
+    }
+}
+
+/// Whether the miss is in the thread pool or in another stage, or has ended this transfer.
+fn isSuspended(miss: *const Miss, transfer: *const Transfer) bool {
+    return miss.stage != .slicing or miss.slices.transfer != transfer or miss.isInThreadPool();
+}
+
+fn sleep(miss: *Miss, transfer: *Transfer) void {
+    transfer.closeIfIdle(miss.fetch);
+    if (transfer.isDone()) return miss.finish();
+    if (transfer.usesLock()) miss.enqueue(&miss.input.context.slice_waiting);
+    if (transfer.findSleepMs(miss.deadline_ms != null)) |sleep_ms| miss.setTimer(sleep_ms);
+}
+
+fn sendRequest(miss: *Miss, transfer: *const Transfer, scratch: *Scratch) Error!void {
+    if (transfer.findHeadWaitMs()) |wait_ms| miss.setTimer(wait_ms);
+    if (!try client_limit.tryEnter(miss)) return failure.reject(miss, scratch, .rate_limited);
+    try origin_request.send(miss, scratch);
+}
+
+/// Continue after the client has drained most of its queue. The miss may be freed.
+pub fn onWritable(miss: *Miss, transfer: *Transfer) void {
+    if (miss.stage == .slicing) return phases.advance(miss);
+    _ = transfer.send() catch abort(miss, transfer, "out-of-memory");
+}
+
+/// Continue with the response to a request for slices, whose headers have passed the site's rules.
+pub fn onResponse(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
+    const transfer = miss.slices.transfer.?;
+    const fetch = miss.fetch.?;
+    const status = fetch.reading.head.status;
+    if (transfer.isReplacedBy(status)) return replace(miss, scratch, transfer.file);
+    report.endAttempt(miss);
+    miss.enter(.slicing);
+    const attempts = &miss.origin.attempts.?;
+    const may_restart = transfer.head != null;
+    switch (try transfer.onResponse(&miss.cache, fetch, attempts, scratch, headers)) {
+        .opened => try advance(miss, transfer),
+        .retry => {
+            miss.endFetch();
+            try advance(miss, transfer);
+        },
+        .failed => if (may_restart and slices.mayNeedLogin(&miss.input, status)) {
+            // Start over without slicing. The file stays in the cache.
+            restart(miss);
+            miss.input.restart_count = slices.restarts_max;
+        } else try failure.respond(miss, scratch, .invalid),
+        .retired => |cause| {
+            if (may_restart) restart(miss) else abort(miss, transfer, @tagName(cause));
+        },
+    }
+}
+
+/// Handle a request that failed or was rejected. Returns false if the client must get the error.
+pub fn onFailure(miss: *Miss, transfer: *Transfer, reason: Reason) bool {
+    switch (transfer.onFailure()) {
+        .send_error => return false,
+        .abort => abort(miss, transfer, reason.code()),
+        .proceed => {
+            miss.enter(.slicing);
+            miss.setTimer(0);
+        },
+    }
+    return true;
+}
+
+/// Abort the response, so that the client does not mistake a partial body for a complete one.
+fn abort(miss: *Miss, transfer: *const Transfer, detail: []const u8) void {
+    const is_incomplete = transfer.isReading() or transfer.head != null;
+    if (is_incomplete) control_plane.notify(&miss.input, "slices-interrupted", detail);
+    miss.finish();
+    if (is_incomplete) miss.abortResponse();
 }
 
 /// Drop a file, and treat the response to a request for its slices as that of an ordinary miss.
-pub fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
+fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
     slices.retire(&miss.input, &miss.cache, file, .changed);
     miss.slices.reset();
     miss.cache.forward, miss.cache.reason = .{ .partial, .partial };
@@ -160,7 +252,7 @@ pub fn replace(miss: *Miss, scratch: *Scratch, file: File) Error!void {
 }
 
 /// Start a request over, because the version that it was about to send is gone.
-pub fn restart(miss: *Miss) void {
+fn restart(miss: *Miss) void {
     miss.input.restart_count += 1;
     miss.slices.reset();
     miss.endFetch();
@@ -168,17 +260,6 @@ pub fn restart(miss: *Miss) void {
     miss.origin.attempts = null;
     miss.enter(.looking_up);
     miss.setTimer(0);
-}
-
-/// Slices are requested anonymously. If the origin rejects that and the client has a login, start
-/// the request over without slicing and return true. The file stays in the cache.
-pub fn tryRestartWithLogin(miss: *Miss, status: u16) bool {
-    const request = &miss.input.snapshot.request;
-    if (status >= 500 or !(request.has_session_cookie or request.has(.authorization))) return false;
-    if (miss.input.restart_count >= slices.restarts_max) return false;
-    restart(miss);
-    miss.input.restart_count = slices.restarts_max;
-    return true;
 }
 
 /// Continue the transfers that a slice lock has woken. Call once per iteration.

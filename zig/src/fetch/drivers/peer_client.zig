@@ -1,0 +1,95 @@
+//! Sends results, refusals and heartbeats to a client that is a peer. peers/serving.zig makes the
+//! decisions.
+
+const std = @import("std");
+const peer_protocol = @import("../../http/peer_protocol.zig");
+const peer_requests = @import("../../proxy/peer_requests.zig");
+const abi_types = @import("../../shared/abi_types.zig");
+const background = @import("../background.zig");
+const peers_serving = @import("../peers/serving.zig");
+const Context = @import("../miss.zig").Context;
+const Headers = @import("../../http/headers.zig").Headers;
+const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+
+/// A request that has waited this long gets a 102 from every `checkWaiting`, which runs at least
+/// twice per second, so that its sender does not take this node for dead.
+const heartbeat_after_us = 200 * std.time.us_per_ms;
+
+/// Set up a new miss for the request of its exchange.
+pub fn init(miss: *Miss) void {
+    miss.input.from_peer = (miss.exchange orelse return).from_peer;
+    const operation = miss.input.from_peer.operation orelse return;
+    // A sender that can reach the origin has a queue of its own. Any other one queues here.
+    miss.admission.is_from_peer = operation == .fetch;
+    if (operation != .fetch) miss.collapsing.result = .fetch_separately;
+}
+
+/// Decline the request if this node must not fetch what its cache lacks, and return whether it did.
+pub fn declineIfCacheOnly(miss: *Miss) error{OutOfMemory}!bool {
+    const is_cache_only = peers_serving.isCacheOnly(&miss.input);
+    if (is_cache_only) try decline(miss);
+    return is_cache_only;
+}
+
+/// Send the peer to its next source, and finish.
+pub fn decline(miss: *Miss) error{OutOfMemory}!void {
+    miss.finish();
+    try sendDeclined(miss);
+}
+
+fn sendDeclined(miss: *Miss) error{OutOfMemory}!void {
+    const command = try miss.command(.respond, "");
+    command.response = std.mem.zeroInit(abi_types.Response, .{
+        .status = peer_requests.declined_status,
+        .outcome = abi_types.Outcome.err,
+    });
+    setResult(miss, .declined);
+    miss.execute(command);
+}
+
+/// Set the result that the response will state, if it goes to a peer.
+pub fn setResult(miss: *const Miss, result: peer_protocol.Result) void {
+    const exchange = miss.client() orelse return;
+    if (miss.input.isForPeer()) exchange.from_peer.result = result;
+}
+
+/// Record that the response comes from the origin or from the cache.
+pub fn recordResponse(miss: *const Miss) void {
+    if (miss.input.isForPeer()) setResult(miss, peers_serving.findResult(&miss.input, &miss.cache));
+}
+
+/// Send a plain response instead of an entry if the origin has addressed any of `headers` to this
+/// client.
+pub fn keepPrivateHeaders(
+    miss: *const Miss,
+    scratch: *Scratch,
+    headers: Headers,
+) Scratch.Error!void {
+    const exchange = miss.client() orelse return;
+    if (!miss.input.isForPeer() or background.isAnonymous(&miss.input)) return;
+    exchange.from_peer.has_own_headers =
+        try peers_serving.hasPrivateHeaders(&miss.input, scratch, headers);
+}
+
+/// Send the heartbeats that are due, and decline the requests for which this node cannot connect to
+/// the origin. Their fetches continue to connect, to find out whether the origin is down.
+pub fn checkWaiting(context: *Context) void {
+    const loop = &context.worker.loop;
+    var next = if (loop.cluster.own != 0) context.all.first else null;
+    while (next) |node| : (next = node.next) {
+        const miss: *Miss = @alignCast(@fieldParentPtr("in_all", node));
+        const exchange = miss.client() orelse continue;
+        if (!miss.input.isForPeer() or exchange.state != .dispatched) continue;
+        if (miss.stage == .fetching and peers_serving.shouldGiveUp(&miss.input, miss.fetch)) {
+            // The peer now sends the request itself, so only other requests can need this one.
+            miss.input.from_peer.is_withdrawn = !miss.cache.hasWaiters();
+            miss.fetch.?.flags.is_withdrawn = miss.input.from_peer.is_withdrawn;
+            sendDeclined(miss) catch {};
+        } else if (loop.now_us >= exchange.account.started_us + heartbeat_after_us) {
+            const command = miss.command(.inform, "") catch continue;
+            command.status = 102;
+            miss.execute(command);
+        }
+    }
+}

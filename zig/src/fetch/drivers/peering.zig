@@ -1,0 +1,217 @@
+//! Runs the stage `peering`: sends a miss to one peer after another, and then to the origin.
+//! peers/request.zig and peers/response.zig make the decisions.
+
+const abi_types = @import("../../shared/abi_types.zig");
+const upstream_fetch = @import("../../upstream/fetch.zig");
+const background = @import("../background.zig");
+const client_response = @import("../client_response.zig");
+const control_plane = @import("../control_plane.zig");
+const failure = @import("../failure.zig");
+const long_lived = @import("../long_lived.zig");
+const origin_request = @import("../origin_request.zig");
+const passthrough = @import("../passthrough.zig");
+const peers_request = @import("../peers/request.zig");
+const peers_response = @import("../peers/response.zig");
+const phases = @import("../phases.zig");
+const report = @import("../report.zig");
+const cache_entry = @import("../storing/cache_entry.zig");
+const cache_fill = @import("../storing/cache_fill.zig");
+const invalidation = @import("../storing/invalidation.zig");
+const tracing = @import("../tracing.zig");
+const Error = @import("../miss.zig").Error;
+const Fetch = @import("../../upstream/fetch.zig").Fetch;
+const Headers = @import("../../http/headers.zig").Headers;
+const Miss = @import("../miss.zig").Miss;
+const Scratch = @import("../../http/scratch.zig").Scratch;
+
+/// Start the fetch that lookup.zig has planned, at a peer or at the origin.
+pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
+    if (!peers_request.mayUsePeers(&miss.input)) return origin_request.send(miss, scratch);
+    try origin_request.keepRequest(&miss.input);
+    if (peers_request.findDirectoryTimeoutMs(&miss.peer, &miss.input, &miss.cache)) |timeout_ms| {
+        return control_plane.query(miss, "directory", "", timeout_ms, sendToFirst);
+    }
+    try sendToFirst(miss, scratch, null);
+}
+
+/// Try the peers that may reach an origin that this node does not. Without any, respond with the
+/// error.
+pub fn fallBack(miss: *Miss, scratch: *Scratch, cause: failure.Cause) Error!void {
+    if (!mayResend(miss.fetch) or miss.slices.transfer != null or
+        !peers_request.mayFallBack(&miss.peer, &miss.input, cause))
+    {
+        return failure.respond(miss, scratch, cause);
+    }
+    miss.endFetch();
+    peers_request.chooseFallbacks(&miss.peer, &miss.input, &miss.cache, cause);
+    try sendToNext(miss, scratch);
+}
+
+fn mayResend(previous: ?*const Fetch) bool {
+    const fetch = previous orelse return true;
+    return fetch.flags.is_repeatable or fetch.sent == 0;
+}
+
+fn sendToFirst(miss: *Miss, scratch: *Scratch, listing: ?[]const u8) Error!void {
+    try peers_request.chooseSources(&miss.peer, &miss.input, &miss.cache, listing, .{
+        .is_warming = miss.background.kind == .peer_copy,
+        .is_body_streamed = miss.upload.inlineBody() == null,
+    });
+    try sendToNext(miss, scratch);
+}
+
+fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
+    const state, const input = .{ &miss.peer, &miss.input };
+    const peer = peers_request.beginNextAttempt(state, input) orelse {
+        if (state.origin_failure) |cause| return failure.respond(miss, scratch, cause);
+        return origin_request.send(miss, scratch);
+    };
+    state.name = try input.keep(try scratch.print("peer-{d}", .{state.source.?.node}));
+    state.is_body_streamed = miss.upload.inlineBody() == null;
+
+    const method = if (state.source.?.operation == .relay) input.request.method else "GET";
+    const fetch =
+        try input.context.fetches.create(&miss.memory.account, peer, phases.onFetchProgress);
+    errdefer fetch.destroy();
+    const trace_line = try tracing.beginAttempt(miss);
+    try fetch.write(try peers_request.serialize(state, input, scratch, method, trace_line));
+    try fetch.write(miss.upload.inlineBody() orelse "");
+    origin_request.start(miss, fetch, method, false);
+    fetch.setAlarm(findTimeLeftMs(miss, fetch));
+}
+
+fn findTimeLeftMs(miss: *const Miss, fetch: *const Fetch) u64 {
+    const is_warming = miss.background.kind == .peer_copy;
+    const deadline_ms = peers_request.findDeadlineMs(&miss.peer, &miss.input, fetch, is_warming);
+    return deadline_ms -| miss.loop().now_ms;
+}
+
+/// Continue a miss that waits for a peer.
+pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
+    const fetch = miss.fetch.?;
+    while (fetch.reading.interims.items.len > 0) fetch.reading.dropInterim();
+    if (fetch.phase == .failed and !miss.peer.progress.is_accepted) {
+        return fail(miss, scratch, @tagName(fetch.failure));
+    }
+    fetch.alarm_ms = upstream_fetch.never;
+    if (!fetch.hasHead()) return wait(miss, scratch);
+    switch (try peers_response.evaluate(&miss.peer, &miss.input, &miss.cache, fetch, scratch)) {
+        .incomplete => try wait(miss, scratch),
+        .invalid => try fail(miss, scratch, "not a peer response"),
+        .unusable => try tryNext(miss, scratch),
+        .origin_failed => |cause| {
+            miss.endFetch();
+            try failure.respond(miss, scratch, cause);
+        },
+        .without_client => |plain| {
+            // A cacheable response is plain if it is sliced, and must then come from the origin.
+            if (plain.is_cacheable and background.acceptsStatus(miss, fetch.reading.head.status)) {
+                return tryNext(miss, scratch);
+            }
+            background.reject(miss);
+        },
+        .plain => |plain| try usePlain(miss, scratch, plain),
+        .copy => |*copy| try useCopy(miss, scratch, copy),
+    }
+}
+
+fn wait(miss: *Miss, scratch: *Scratch) Error!void {
+    const left_ms = findTimeLeftMs(miss, miss.fetch.?);
+    if (left_ms > 0) miss.fetch.?.setAlarm(left_ms) else try fail(miss, scratch, "timeout");
+}
+
+/// Record that the peer has failed, and try the next source if the request may be sent again.
+fn fail(miss: *Miss, scratch: *Scratch, detail: []const u8) Error!void {
+    peers_request.recordFailure(&miss.peer, &miss.input, miss.fetch.?, detail);
+    if (mayResend(miss.fetch)) return tryNext(miss, scratch);
+    try failure.respond(miss, scratch, .invalid);
+}
+
+/// Discard the peer's response, and try the next source.
+fn tryNext(miss: *Miss, scratch: *Scratch) Error!void {
+    if (miss.peer.is_body_streamed and miss.upload.state != .connecting) {
+        return failure.respond(miss, scratch, miss.peer.origin_failure orelse .invalid);
+    }
+    miss.body.deinit();
+    miss.endFetch();
+    try sendToNext(miss, scratch);
+}
+
+fn usePlain(miss: *Miss, scratch: *Scratch, plain: peers_response.Plain) Error!void {
+    const loop = miss.loop();
+    report.countClientResponse(miss);
+    if (miss.fetch.?.reading.head.status == 101) {
+        return long_lived.openTunnel(miss, scratch, plain.headers);
+    }
+    if (try failure.tryReplaceError(miss, scratch)) return;
+    if (!miss.cache.is_used and !miss.cache.has_invalidated) {
+        try invalidation.start(miss, scratch, plain.headers);
+    }
+    if (miss.stage == .invalidating) return;
+    if (plain.is_uncacheable and miss.cache.is_used) {
+        loop.shared.cache_locks.rememberUncacheable(miss.cache.key, loop.now_ms);
+    }
+    try pass(miss, scratch, plain.headers);
+}
+
+fn useCopy(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!void {
+    report.countClientResponse(miss);
+    if (miss.peer.progress.should_store and miss.cache.store_refusal == null) {
+        return store(miss, scratch, copy);
+    }
+    if (!miss.hasClient()) return miss.finish();
+    if (peers_request.isForRange(&miss.input)) return tryNext(miss, scratch);
+    miss.releaseLock(.retry_lookup);
+    try pass(miss, scratch, try copy.headersWithAge(scratch, miss.loop().wall_s));
+}
+
+fn pass(miss: *Miss, scratch: *Scratch, headers: Headers) Error!void {
+    try passthrough.begin(
+        miss,
+        scratch,
+        &.{ .headers = headers, .evaluated = headers, .unstripped = null, .body = .unchanged },
+        .peer,
+    );
+}
+
+fn store(miss: *Miss, scratch: *Scratch, copy: *const peers_response.Copy) Error!void {
+    const status = miss.fetch.?.reading.head.status;
+    var meta = copy.meta;
+    var objects = try cache_entry.place(&miss.input, scratch, &meta, copy.headers);
+    try cache_entry.describeHead(
+        &miss.input,
+        &miss.cache,
+        scratch,
+        &objects,
+        status,
+        copy.headers,
+        copy.audience(),
+        &meta,
+    );
+    objects.restart = restart;
+    try miss.body.open(miss, .unchanged);
+    // The peer checks the origin's digest only at the end of its own fill.
+    if (copy.entry.checksum == null) try miss.body.verifyDigest(miss, scratch);
+    const spec = &objects.response;
+    spec.body_length = miss.body.length orelse abi_types.length_unknown;
+    copy.setTimes(spec);
+    const parameters = try scratch.concat(&.{ "; stored; detail=", miss.peer.name });
+    const head = try client_response.conditionalHead(
+        miss,
+        scratch,
+        .MISS,
+        .{
+            .status = status,
+            .headers = copy.headers,
+            .born_s = spec.born,
+            .length = miss.body.length,
+        },
+        parameters,
+    );
+    try cache_fill.begin(miss, &objects, null, head, .peer);
+}
+
+fn restart(miss: *Miss, scratch: *Scratch) Error!void {
+    miss.enter(.peering);
+    try advance(miss, scratch);
+}
