@@ -5,8 +5,10 @@ While the log is neither written nor streamed, it adds no cost to a hit.
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from contextlib import aclosing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from neuro.telemetry.access_log import AccessLog
 from neuro.telemetry.access_log_tail import AccessTap, parse_filter, stream_events
@@ -16,6 +18,9 @@ if TYPE_CHECKING:
 
     from neuro.config.sections.log import LogConfig
     from neuro.server.edge_service import EdgeService
+
+RETRY_S: Final = 1.0
+_log = logging.getLogger("neuro.server")
 
 
 class AccessLogController:
@@ -30,6 +35,24 @@ class AccessLogController:
         self._config: LogConfig | None = None
         self._log: AccessLog | None = None
         self.tap = AccessTap(on_change=self._on_listeners)
+        self.error: str | None = None
+        """Why the configured file is not being written."""
+
+    def apply_eventually(self, config: LogConfig) -> None:
+        """Like `apply`, but if the file cannot be opened, set `error` and keep trying."""
+        self._config = config
+        self._retry()
+        if self.error:
+            _log.error("serving without the access log", extra={"reason": self.error})
+
+    def _retry(self) -> None:
+        if self._config is None or self._log is not None:
+            return
+        try:
+            self._change()
+        except OSError as error:
+            self.error = f"cannot open the access log `{error.filename}`: {error.strerror}"
+            asyncio.get_running_loop().call_later(RETRY_S, self._retry)
 
     def apply(self, config: LogConfig) -> None:
         """Reconfigure the access log.
@@ -95,7 +118,7 @@ class AccessLogController:
                 is_written=config.access,
             )
         self._end()
-        self._log = log
+        self._log, self.error = log, None
         self._edge.set_access_sampling(config.access_sample if config is not None and log else 0)
         if log is not None:
             log.start()

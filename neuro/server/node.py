@@ -566,7 +566,10 @@ class Node:
         # Always consume the ring, so that an overflow really means lost records.
         edge.access.subscribe(pick=lambda _: b"")
         try:
-            access_log.apply(log)
+            if self._cause == Cause.RECOVERY:
+                access_log.apply_eventually(log)
+            else:
+                access_log.apply(log)
         except OSError as error:
             raise StartError(
                 f"cannot open the access log `{log.access_file}`: {error.strerror}",

@@ -77,6 +77,13 @@ def test_binary_unpacks_all_files_and_executes_the_program(
     assert (tmp_path / "new" / "cache").stat().st_mode & 0o077 == 0
 
 
+def test_unpacked_files_are_readable_under_any_umask(program: Path, tmp_path: Path) -> None:
+    environment = {"PATH": "/usr/bin:/bin", "NEUROCACHE_CACHE_DIR": str(tmp_path)}
+    subprocess.run([program], env=environment, umask=0o077, capture_output=True, check=False)
+    (build,) = builds(tmp_path)
+    assert [path for path in (build, *build.rglob("*")) if not path.lstat().st_mode & 0o004] == []
+
+
 def test_equal_directories_make_equal_files(program: Path, folder: Path, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(folder, copy, symlinks=True, copy_function=shutil.copy)

@@ -33,7 +33,7 @@ pub export fn main(_: c_int, arguments: [*:null]const ?[*:0]const u8) callconv(.
     if (self_fd < 0) libc.fail("cannot read this file: {s}", .{libc.reason(libc.errno())}, "");
     const end: u64 = @intCast(c.lseek(self_fd, 0, c.SEEK_END));
     const part = findPart(self_fd, end, program_magic) orelse
-        libc.fail("this file has no end", .{}, "Download it again");
+        libc.fail("this file is truncated", .{}, "Download it again");
 
     exportProgramPath();
     var buffer: [2]libc.Path = undefined;

@@ -97,6 +97,9 @@ pub fn make(root: [:0]const u8, id: []const u8, file: c_int, offset: u64, size: 
     if (c.access(path, c.X_OK) == 0) return;
     const staging = libc.join(&buffer[2], "{s}/new", .{root});
     removeTree(staging);
+    // The user of `node.user` must be able to read the files. The parent directory is private.
+    const umask = c.umask(0o022);
+    defer _ = c.umask(umask);
     if (c.mkdir(staging, 0o755) != 0) failUnpack(root, libc.errno());
     if (c.isatty(2) != 0) libc.print("first start of this build, unpacking into {s}", .{path});
     archive.unpack(file, offset, size, staging) catch |problem| {

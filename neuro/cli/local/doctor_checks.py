@@ -25,7 +25,7 @@ from neuro.cli.local.dns_delegation import PORT, find_changes, is_authoritative,
 from neuro.config import cache_sizing
 from neuro.config.sites.bucket import read_credentials
 from neuro.dns.peer_probes import is_local_address
-from neuro.errors import AdminError, ConfigError, StartError
+from neuro.errors import AdminError, AdminTimeout, ConfigError, StartError
 from neuro.server.reports.alerts import check_supervisor, describe_member
 from neuro.util.fd_limits import RESERVED_FDS
 from neuro.util.units import format_size_rounded
@@ -139,12 +139,16 @@ def _is_disk_unwritable(config: Config) -> bool:
 
 
 def check_node(config: Config) -> CheckResult | None:
-    """Check the readiness of the node. Return None if nothing responds at its admin address."""
+    """Check the readiness of the node. Return None if nothing listens at its admin address."""
     address = config.admin.bind
     try:
         document = fetch_document(address, admin_endpoints.READINESS, timeout_ms=TIMEOUT_MS)
         reasons = [str(reason) for reason in document["reasons"]]
         warnings = [str(warning) for warning in document.get("warnings", ())]
+    except AdminTimeout:
+        # The supervisor keeps the port open, so a connection succeeds even without a worker.
+        fix = "if the node is running, its log shows why the worker is frozen or cannot start"
+        return CheckResult("fail", "node", f"no response at {address}", fix)
     except AdminError:
         return None
     except (ValueError, KeyError, TypeError):

@@ -290,7 +290,11 @@ def quote(text: str) -> str:
 
 def write_file(file: Path, data: bytes, mode: int) -> None:
     """Write a file atomically. Its permissions never exceed `mode`."""
-    file.parent.mkdir(parents=True, exist_ok=True)
+    umask = os.umask(0o022)  # The node's user must be able to enter the configuration directory.
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+    finally:
+        os.umask(umask)
     handle, temporary = tempfile.mkstemp(dir=file.parent, prefix=".")
     with os.fdopen(handle, "wb") as stream:
         os.fchmod(handle, mode)

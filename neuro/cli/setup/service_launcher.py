@@ -101,6 +101,7 @@ class Service:
             command, directory=directory, log=self._log, environment=program_environment()
         )
         print(f"started the node as process {self._process.pid}, logging to {self._log}")
+        print(f"to stop it, run `kill {self._process.pid}`")
         fix = f"run `neurocache serve --config {self._file}` at boot"
         print_warnings([f"no systemd unit was installed, so the node stops at a reboot; {fix}"])
 

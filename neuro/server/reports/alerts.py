@@ -194,7 +194,9 @@ def _check_node(status: Status) -> Iterator[Row]:
 
 
 def check_supervisor(status: Status) -> Iterator[Row]:
-    """Report a recent crash, and a restart that has failed."""
+    """Report a recent crash, a failed restart, and an access log that a recovery did not open."""
+    if error := status.get("access_log_error"):
+        yield "warning", error, "neurocache ctl status"
     if not (state := status.get("supervisor")):
         return
     now_s = datetime.fromisoformat(status["started_at"]).timestamp() + status["uptime_s"]

@@ -46,6 +46,7 @@ def describe_status(services: NodeServices) -> Status:
         "members": monitors.members.list_members(),
         "report_pending": monitors.members.is_report_pending,
         "failures": monitors.failures.describe(),
+        "access_log_error": services.access_log.error,
         "supervisor": services.describe_supervisor(),
         "edge": {"address": identity.edge_address, **copy_stats(EdgeCounters, engine)},
         "https": services.https.describe(),

@@ -197,6 +197,7 @@ class Status(TypedDict):
     ]
     alerts: Annotated[list[Alert], "Current problems of this node and the cluster, errors first"]
     failures: NotRequired[Failures | None]
+    access_log_error: NotRequired[Annotated[str | None, "Why the access log is not being written"]]
     supervisor: NotRequired[SupervisorState | None]
     edge: Edge
     https: NotRequired[Https | None]

@@ -19,7 +19,9 @@ from pathlib import Path
 import httpx
 import pytest
 
+from neuro.cli.local.doctor_checks import check_node
 from neuro.cli.main import main
+from neuro.config import load_config
 from neuro.tls.internal_ca import issue_local
 from neuro.util.linux_process import call_libc, find_worker_pid, list_children
 from tests.support.node_process import DEADLINE_S, ServedNode, running_origin, served, wait_until
@@ -183,6 +185,19 @@ def test_a_crash_restores_the_last_applied_files(tmp_path: Path, origin: Recordi
         assert not node.find("worker failed to start, retrying")
 
 
+@pytest.mark.slow
+def test_a_recovery_does_not_need_the_access_log(tmp_path: Path) -> None:
+    (logs := tmp_path / "logs").mkdir()
+    with served(tmp_path, "--access-log", "--set", f"log.access_file={logs}/access") as node:
+        shutil.rmtree(logs)
+        node.replace_worker(signal.SIGKILL)
+        assert "cannot open the access log" in str(node.get_json("/api/v1/status")[1]["alerts"])
+        logs.mkdir()
+        wait_until(lambda: not node.get_json("/api/v1/status")[1]["access_log_error"], "a retry")
+        node.get("/cache/logged")
+        wait_until(lambda: "/cache/logged" in (logs / "access").read_text(), "the log is written")
+
+
 def write_certificate(directory: Path) -> None:
     directory.mkdir()
     issued = issue_local(directory.parent, ("example.org",)).served
@@ -303,6 +318,8 @@ def test_clients_wait_while_no_worker_can_start(tmp_path: Path) -> None:
         moved = (tmp_path / "data/format").rename(tmp_path / "format")
         os.kill(node.process.worker_pid, signal.SIGKILL)
         wait_until(lambda: node.find("worker failed to start, retrying"), "a start has failed")
+        config = load_config({"admin.bind": str(node.admin)}, {}, directory=tmp_path).config
+        assert "cannot start" in str(check_node(config))
         with socket.create_connection(node.edge, DEADLINE_S) as client:
             client.sendall(b"GET /cache/none HTTP/1.1\r\nHost: localhost\r\n\r\n")
             moved.rename(tmp_path / "data/format")

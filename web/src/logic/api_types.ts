@@ -1424,6 +1424,8 @@ export interface Status {
   /** Current problems of this node and the cluster, errors first */
   alerts: Alert[];
   failures?: Failures | null;
+  /** Why the access log is not being written */
+  access_log_error?: string | null;
   supervisor?: SupervisorState | null;
   edge: Edge;
   https?: Https | null;
