@@ -225,6 +225,26 @@ def stall_http3(port: int, _address: str) -> Iterator[None]:
         client.send()
 
 
+def make_client_hello(authority_count: int) -> bytes:
+    """Return a TLS 1.3 ClientHello that lists certificate authorities with empty names."""
+
+    def sized(data: bytes) -> bytes:
+        return len(data).to_bytes(2) + data
+
+    extensions = {
+        10: sized(b"\0\x1d"),  # supported_groups: X25519
+        13: sized(b"\4\3"),  # signature_algorithms: ECDSA with P-256
+        43: b"\2\3\4",  # supported_versions: TLS 1.3
+        47: sized(sized(b"\x30\0") * authority_count),  # certificate_authorities
+        51: sized(b"\0\x1d" + sized(LARGE[:32])),  # key_share
+    }
+    encoded = b"".join(kind.to_bytes(2) + sized(data) for kind, data in extensions.items())
+    body = b"\3\3" + bytes(33) + sized(b"\x13\1") + b"\1\0" + sized(encoded)
+    return b"\x16\3\1" + sized(b"\1\0" + sized(body))
+
+
+PARTIAL_HELLO = bytes.fromhex("160301 0006 01 01ff00 0303")
+"""The first bytes of a ClientHello that declares a length of 130,816 bytes."""
 WEBSOCKET = ("Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13")
 PADDING = "X-Padding: " + "x" * 30_000
 UPLOAD = head("/up", f"Content-Length: {len(LARGE)}", method="POST") + LARGE
@@ -235,6 +255,9 @@ ATTACKS: dict[str, tuple[int, Attack]] = {
     "zstd": (100, send_and_stall(head("/text", "Accept-Encoding: zstd"))),
     "gzip": (100, send_and_stall(head("/text", "Accept-Encoding: gzip"))),
     "tls": (100, send_and_stall(head("/large"), is_tls=True)),
+    "partial-hello": (600, send_and_stall(PARTIAL_HELLO)),
+    "unfinished-handshake": (600, send_and_stall(make_client_hello(1))),
+    "hello-authorities": (150, send_and_stall(make_client_hello(4_000))),
     "http2": (50, stall_http2("/large", 4)),
     "http3": (40, stall_http3),
     "hit": (600, send_and_stall(head("/cached"))),

@@ -15,8 +15,10 @@ const http3_session = @import("session.zig");
 const Session = http3_session.Session;
 
 /// Limit on a client's TLS messages at each encryption level. GnuTLS would buffer an incomplete
-/// message of up to 16 MiB, which the buffer budget does not count.
+/// message of up to 16 MiB.
 const crypto_bytes_max = 1 << 16;
+/// GnuTLS allocates a buffer for each fragment of a message.
+const fragment_overhead_bytes = 128;
 
 pub fn onCryptoData(
     quic: ?*c.ngtcp2_conn,
@@ -31,6 +33,9 @@ pub fn onCryptoData(
     // GnuTLS would act on a KeyUpdate.
     if (level == c.NGTCP2_ENCRYPTION_LEVEL_1RTT) return reject(self, c.GNUTLS_A_UNEXPECTED_MESSAGE);
     if (offset + length > crypto_bytes_max) return reject(self, c.GNUTLS_A_ILLEGAL_PARAMETER);
+    const copied_bytes = 2 * length + fragment_overhead_bytes;
+    self.handshake_bytes += copied_bytes;
+    self.memory.account.charge(copied_bytes);
     defer anti_replay.restoreClock();
     return c.ngtcp2_crypto_recv_crypto_data_cb(quic, level, offset, bytes, length, user_data);
 }

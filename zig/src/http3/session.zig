@@ -74,6 +74,8 @@ pub const Session = struct {
     alert: ?u8 = null,
     /// Whether a HelloRetryRequest was sent.
     is_hello_retried: bool = false,
+    /// What is charged for GnuTLS's copies of the client's handshake messages.
+    handshake_bytes: u64 = 0,
     /// The destination connection ID that the client uses until it learns ours.
     first_id: Id,
     alarm: timers.Alarm = .{},
@@ -143,7 +145,7 @@ pub const Session = struct {
 
     fn free(self: *Session) void {
         self.library_memory.deinit();
-        self.memory.account.refund(tls_bytes);
+        self.memory.account.refund(tls_bytes + self.handshake_bytes);
         self.memory.account.assertEmpty();
         memory_account.free(self);
     }

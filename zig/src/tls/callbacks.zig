@@ -16,6 +16,8 @@ const protocol_challenge = "acme-tls/1";
 pub const protocol_http2 = "h2";
 const protocol_http1 = "http/1.1";
 const name_bytes_max = 255;
+/// The name of a certificate authority can take 4 bytes, and about 200 once OpenSSL has parsed it.
+const authorities_expansion = 50;
 
 pub fn install(context: *c.SSL_CTX) void {
     c.SSL_CTX_set_client_hello_cb(context, chooseCertificate, null);
@@ -33,6 +35,8 @@ fn chooseCertificate(ssl: ?*c.SSL, alert: [*c]c_int, _: ?*anyopaque) callconv(.c
     const channel = channelOf(ssl);
     const credentials = channel.thread_state.credentials;
     channel.thread_state.hello_count += 1;
+    const authorities = extensionOf(ssl, c.TLSEXT_TYPE_certificate_authorities);
+    channel.authorities_bytes += authorities_expansion * authorities.len;
     var buffer: [name_bytes_max]u8 = undefined;
     const name = readName(extensionOf(ssl, c.TLSEXT_TYPE_server_name), &buffer);
     var protocols = Protocols{

@@ -60,6 +60,10 @@ pub const ThreadState = struct {
 
 /// Estimated state of a connection in OpenSSL, whose allocator is the same for the whole process.
 const library_bytes = 20 << 10;
+/// The buffers that OpenSSL frees at the end of the handshake.
+const handshake_bytes = 32 << 10;
+/// OpenSSL allocates 4/3 of the length that a handshake message declares, which may be 128 KiB.
+const declared_message_bytes = 172 << 10;
 
 pub const Channel = struct {
     ssl: *c.SSL,
@@ -76,6 +80,10 @@ pub const Channel = struct {
     is_failed: bool = false,
     /// Whether the client requests an ACME TLS-ALPN challenge response instead of HTTP.
     is_challenge: bool = false,
+    /// The estimate of OpenSSL's memory that is charged to the connection.
+    charged_bytes: u64 = 0,
+    /// Its part for the certificate authorities that the ClientHello lists.
+    authorities_bytes: u64 = 0,
 
     /// Create a channel for a socket, and take ownership of `ssl`. Returns null if out of memory.
     pub fn create(
@@ -88,7 +96,6 @@ pub const Channel = struct {
             c.SSL_free(ssl);
             return null;
         };
-        account.charge(library_bytes);
         self.* = .{ .ssl = ssl, .thread_state = thread_state, .descriptor = descriptor };
         return self;
     }
@@ -107,7 +114,22 @@ pub const Channel = struct {
         // The client cannot continue before our reply, so any unconsumed bytes are an error.
         const is_going = self.stepHandshake() and self.early.len == 0;
         self.early = "";
+        self.chargeHandshake(0);
         return self.push() and is_going;
+    }
+
+    /// Update the estimate of OpenSSL's memory after a step of the handshake.
+    fn chargeHandshake(self: *Channel, plaintext_bytes: usize) void {
+        const account = MemoryAccount.of(self);
+        account.refund(self.charged_bytes);
+        // OpenSSL keeps parts of the client's messages, both as received and parsed.
+        const message_bytes = self.descriptor.received -| plaintext_bytes;
+        self.charged_bytes = library_bytes + 2 * message_bytes + self.authorities_bytes;
+        if (!self.is_established) self.charged_bytes += handshake_bytes;
+        if (ssl_operations.isReadingLargeMessage(self.ssl)) {
+            self.charged_bytes += declared_message_bytes;
+        }
+        account.charge(self.charged_bytes);
     }
 
     fn stepHandshake(self: *Channel) bool {
@@ -137,7 +159,7 @@ pub const Channel = struct {
         if (!self.is_failed and self.is_established and !self.hasPendingCiphertext()) self.end();
         self.pending.deinit();
         c.SSL_free(self.ssl);
-        MemoryAccount.of(self).refund(library_bytes);
+        MemoryAccount.of(self).refund(self.charged_bytes);
         memory_account.free(self);
     }
 
@@ -172,8 +194,9 @@ pub const Channel = struct {
             if (self.isWaitingForMore(result)) break .nothing;
             break if (self.is_failed) .failed else .end;
         } else .nothing;
-        if (!self.is_established and c.SSL_is_init_finished(self.ssl) == 1) {
-            self.is_established = true;
+        if (!self.is_established) {
+            self.is_established = c.SSL_is_init_finished(self.ssl) == 1;
+            self.chargeHandshake(count);
         }
         // Send any alerts, tickets and remaining handshake messages.
         if (!self.push()) return .failed;

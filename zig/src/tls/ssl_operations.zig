@@ -2,6 +2,7 @@
 //!
 //! The library is the same copy that Python's `ssl` module loads.
 
+const std = @import("std");
 const c = @import("c");
 
 /// Apply the engine's TLS settings to a context, and return whether that succeeded.
@@ -37,6 +38,16 @@ pub fn harden(context: *c.SSL_CTX) bool {
 /// once it has the alert.
 pub fn endedWithoutAlert(ssl: *const c.SSL) bool {
     return c.BIO_ctrl(c.SSL_get_rbio(ssl), c.BIO_CTRL_EOF, 0, null) != 0;
+}
+
+/// Whether a server has begun to read a ClientHello or a client certificate. The numbers of these
+/// states differ between versions of OpenSSL 3, but their names do not.
+pub fn isReadingLargeMessage(ssl: *const c.SSL) bool {
+    const state = std.mem.span(c.SSL_state_string(ssl));
+    for ([_][]const u8{ "TRCH", "TRCC", "TRCCC" }) |name| {
+        if (std.mem.eql(u8, state, name)) return true;
+    }
+    return false;
 }
 
 /// Allow SSL_write to report partial writes.
