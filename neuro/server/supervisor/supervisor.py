@@ -285,7 +285,9 @@ class Supervisor:
         Clients are then waiting, so it gets the time limit of a recovery.
         """
         old = self._serving
-        child.deadline_s = self._children.now_s + timeout_s + self._start_allowance_s
+        only_forks = child is self._template and self._worker is not None
+        allowance_s = 0.0 if only_forks else self._start_allowance_s
+        child.deadline_s = self._children.now_s + timeout_s + allowance_s
         self._wait(lambda: kind in child.received or child.has_ended or (old and old.has_ended))
         if kind in child.received:
             return
