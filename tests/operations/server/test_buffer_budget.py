@@ -347,9 +347,12 @@ def test_attack_stays_within_twice_the_budget_while_others_are_served(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["partial-head", "header-expansion", "abandoned-fills"])
+@pytest.mark.parametrize(
+    ("kind", "address_count"),
+    [("partial-head", 1), ("header-expansion", 1), ("abandoned-fills", 1), ("partial-hello", 200)],
+)
 def test_paused_downloads_survive_a_client_that_fills_the_budget(
-    node: ServedNode, kind: str
+    node: ServedNode, kind: str, address_count: int
 ) -> None:
     """The paused downloads are the slowest connections, and there are some on each thread."""
     count, attack = ATTACKS[kind]
@@ -359,8 +362,8 @@ def test_paused_downloads_survive_a_client_that_fills_the_budget(
         for client in paused:
             client.sendall(head("/cached", "Connection: close"))
             client.recv(1)
-        for _ in range(count):
-            clients.enter_context(attack(node.edge.port, "127.2.0.1"))
+        for number in range(count):
+            clients.enter_context(attack(node.edge.port, f"127.2.0.{1 + number % address_count}"))
         if kind not in HARMLESS:
             wait_until(lambda: node.read_metric("buffer_drops_total") > drops_before, "a drop")
             event = "buffer budget exceeded, slowest connections closed"

@@ -10,6 +10,7 @@
 //!
 //! 1. Misses that no client needs.
 //! 2. Connections of clients that hold at least a quarter of the budget, the slowest first.
+//!    Unfinished handshakes and request heads rank like such a client if together they hold half.
 //! 3. All others, the slowest first, so that many addresses do not help an attacker.
 //!
 //! Cached objects that unread responses pin are not buffers; slow_reader_pin_limit.zig limits them.
@@ -42,6 +43,9 @@ const silent_rounds = 16;
 /// The accounts of an idle connection and of a waiting miss are usually smaller than this.
 const idle_connection_bytes = 128 << 10;
 const idle_miss_bytes = 32 << 10;
+
+/// The ranking sums all unfinished handshakes and request heads under this client hash.
+const partial_heads = 0;
 
 /// RFC 9114 section 8.1.
 const h3_excessive_load = 0x107;
@@ -300,13 +304,21 @@ fn rankOwners(
             if (owner.miss.hasClient() or owner.miss.is_cancelled) continue;
             if (!owner.miss.servesOthers()) rank.level = Rank.level_without_client;
         }
-        if (owner.clientHash(loop)) |hash| own.addClient(hash, owner.memory().sample.bytes);
+        const sample = owner.memory().sample;
+        if (owner.clientHash(loop)) |hash| own.addClient(hash, sample.bytes);
+        if (sample.has_partial_head) own.addClient(partial_heads, sample.bytes);
         try candidates.append(sys.allocator, .{ .owner = owner, .rank = rank });
     }
+    // In a flood from many addresses, each of them is too new to rank above a download.
+    const partial_bytes = own.clientBytes(partial_heads) + others.clientBytes(partial_heads);
+    const is_flood = partial_bytes >= loop.shared.buffer_budget.bytes_max / 2;
     for (candidates.items) |*candidate| {
         if (candidate.owner.clientHash(loop)) |hash| {
             const bytes = own.clientBytes(hash) + others.clientBytes(hash);
             candidate.rank.level = Rank.levelOf(bytes, loop.shared.buffer_budget.bytes_max);
+        }
+        if (is_flood and candidate.owner.memory().sample.has_partial_head) {
+            candidate.rank.level = @max(candidate.rank.level, 1);
         }
         own.addRank(candidate.rank, candidate.owner.memory().sample.bytes);
     }
