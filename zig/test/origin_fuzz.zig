@@ -77,7 +77,7 @@ pub const responses = [_][]const u8{
 
 /// The input is a response, which must be read alike in one piece and in many.
 pub fn readResponse(input: []const u8) !void {
-    var readers: [2]ResponseReader = @splat(.{});
+    var readers: [2]ResponseReader = @splat(.{ .memory = std.heap.c_allocator });
     defer for (&readers) |*reader| reader.deinit();
     const whole, const split = .{ &readers[0], &readers[1] };
     const is_valid = read(whole, input, input.len + 1);
@@ -272,7 +272,7 @@ const Miss = struct {
         stored: ?response_rules.Head,
     ) !?struct { types.Response, bool } {
         const scratch = self.scratch;
-        var reader = ResponseReader{};
+        var reader = ResponseReader{ .memory = std.heap.c_allocator };
         defer reader.deinit();
         if (!read(&reader, input, input.len + 1) or reader.state == .head) return null;
         const head = reader.head;
