@@ -214,12 +214,15 @@ def request_new_url(path: str, header: str, *, leaves: bool = False) -> Attack:
 
 
 @contextlib.contextmanager
-def stall_http3(port: int, _address: str) -> Iterator[None]:
+def stall_http3(port: int, address: str) -> Iterator[None]:
     client = QuicClient(port)
-    client.pump(lambda: client.quic._handshake_confirmed)
-    for _ in range(4):
-        client.begin("/large")
-    with client.socket:
+    client.socket.close()
+    with client.open_socket(address) as client.socket:
+        # As over TCP, the node may close an attacker's connection during the handshake.
+        client.pump(lambda: client.quic._handshake_confirmed or client.closed is not None)
+        if client.closed is None:
+            for _ in range(4):
+                client.begin("/large")
         yield
         client.quic.close()
         client.send()
