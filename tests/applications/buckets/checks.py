@@ -115,6 +115,8 @@ def open_site(directory: Path, url: str, put: Put, program: Sequence[str]) -> It
     """Fill the buckets `site` and `other`, and start a node."""
     for key in (*KEYS, "index.html", "docs/index.html", "bare/x.txt", "bypass/a.txt"):
         put(f"site/www/{key}", key.encode(), FRESH)
+    for name in ("v1.2", "chart.js"):
+        put(f"site/www/{name}/index.html", b"docs/index.html", FRESH)
     for bucket in ("site", "other"):
         put(f"{bucket}/secret.txt", b"PRIVATE", FRESH)
     write_credentials(directory / "credentials")
@@ -165,7 +167,15 @@ class BucketChecks(EscapeChecks):
         assert site.get("/docs/").body == b"docs/index.html"
         assert "; hit" in site.get("/").headers["cache-status"]
 
-    @pytest.mark.parametrize(("host", "path"), [("a.test", "/docs"), ("route.test", "/media/docs")])
+    @pytest.mark.parametrize(
+        ("host", "path"),
+        [
+            ("a.test", "/docs"),
+            ("a.test", "/v1.2"),
+            ("a.test", "/chart.js"),
+            ("route.test", "/media/docs"),
+        ],
+    )
     def test_directory_is_redirected(self, site: BucketSite, host: str, path: str) -> None:
         status, headers, _ = site.get(f"{path}?a=1", host=host)
         assert (status, urljoin(path, headers["location"])) == (301, f"{path}/?a=1")
@@ -174,7 +184,8 @@ class BucketChecks(EscapeChecks):
     def test_fallback_replaces_only_missing_pages(self, site: BucketSite) -> None:
         assert site.get("/app/route").body == b"index.html"
         assert site.get("/bypass/route", "HEAD").headers["content-length"] == "10"
-        assert site.get("/gone.js").status == 404
+        assert site.get("/users/jane.doe").body == b"index.html"
+        assert site.get("/gone.js").status == site.get("/sitemap.xml").status == 404
         assert site.get("/media/app", host="route.test").status == 404
         assert site.read_metric("origin_bucket_fallbacks_total") > 0
 

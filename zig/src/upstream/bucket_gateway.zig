@@ -10,6 +10,7 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const http_headers = @import("../http/headers.zig");
+const content_type = @import("../http/caching/content_type.zig");
 const validation = @import("../http/caching/validation.zig");
 const s3 = @import("s3.zig");
 const Fetch = @import("fetch.zig").Fetch;
@@ -252,10 +253,9 @@ const Step = struct {
     }
 
     fn handleMissing(self: Step, lookup: Lookup) Error!void {
-        // A missing script or image stays a 404, and costs only one request.
-        const is_page = std.mem.indexOfScalar(u8, self.lastSegment(), '.') == null;
-        if (is_page and lookup == .object and try self.send(.directory)) return;
-        if (is_page and lookup != .fallback and try self.send(.fallback)) return;
+        // A directory can have any name, such as `v1.2` or `chart.js`.
+        if (lookup == .object and try self.send(.directory)) return;
+        if (lookup != .fallback and !namesFile(self.path) and try self.send(.fallback)) return;
         try self.respond(404, "");
     }
 
@@ -291,6 +291,15 @@ const Step = struct {
         self.fetch.fail(.bucket);
     }
 };
+
+/// Whether a path has a well-known file extension. Any other dot may be part of a route of a
+/// single-page application, such as `/users/jane.doe`.
+fn namesFile(path: []const u8) bool {
+    for ([_][]const u8{ ".htm", ".html", ".xml" }) |extension| {
+        if (std.ascii.endsWithIgnoreCase(path, extension)) return true;
+    }
+    return content_type.expectedFor(path) != null;
+}
 
 fn replaceText(memory: std.mem.Allocator, owned: *[]const u8, text: []const u8) Error!void {
     const copy = try memory.dupe(u8, text);
