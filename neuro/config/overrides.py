@@ -39,8 +39,11 @@ def resolve_arguments(
     return _resolve(environ, KNOWN_VARIABLES), _resolve(flags, _FLAGS) | assigned
 
 
-def render_sites(flags: Mapping[str, str]) -> str:
+def render_sites(flags: Mapping[str, str], rules: str = "") -> str:
     """Return the `[[site]]` tables that the `--site HOST=ORIGIN` flags stand for.
+
+    Args:
+        rules: TOML to append to each site.
 
     Raises:
         UnitError: A value lacks its host or its origin.
@@ -55,7 +58,7 @@ def render_sites(flags: Mapping[str, str]) -> str:
         names, origins = (
             json.dumps(each, ensure_ascii=False) for each in (hosts.split(","), [origin])
         )
-        tables.append(f"\n[[site]]\nhosts = {names}\norigins = {origins}\n")
+        tables.append(f"\n[[site]]\nhosts = {names}\norigins = {origins}\n{rules}")
     return "".join(tables)
 
 

@@ -33,6 +33,7 @@ class Result(enum.StrEnum):
     REJECTED = "rejected"
     BUSY = "busy"
     FAILED = "failed"
+    PENDING = "pending"
 
 
 class ImageConverter:
@@ -51,22 +52,15 @@ class ImageConverter:
         """Return a smaller version of an image, or the reason why there is none.
 
         Args:
-            output_format: None keeps the format.
+            output_format: None keeps the format. So does a PNG with unusual colors.
             width: The maximum width in pixels; 0 keeps the size.
-            timeout_s: Applies to the wait for the worker, and again to the conversion.
+            timeout_s: Starts when the worker is free.
         """
         input_format = worker.detect_format(data) or ""
         if input_format not in worker.INPUT_FORMATS:
             return Result.REJECTED
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._lock.acquire()
-        except TimeoutError:
-            return Result.BUSY
-        try:
+        async with self._lock:
             return await self._run(data, output_format or input_format, width, timeout_s)
-        finally:
-            self._lock.release()
 
     async def stop(self) -> None:
         """End the worker. No conversion may be in progress. Idempotent."""
@@ -81,7 +75,7 @@ class ImageConverter:
                 for part in (worker.JOB.pack(name.encode(), width, len(data)), data):
                     await asyncio.get_running_loop().sock_sendall(self._socket, part)
                 reply = await self._read_reply()
-            if isinstance(reply, bytes) and worker.detect_format(reply) != name:
+            if isinstance(reply, bytes) and worker.detect_format(reply) not in (name, "png"):
                 raise OSError(f"the result is not a {name} image")
         except OSError as error:
             _log.warning("image worker failed", extra={"reason": str(error) or "timeout"})

@@ -1,12 +1,18 @@
-"""Serves the engine's requests to convert an image (zig/src/fetch/storing/image.zig)."""
+"""Serves the engine's requests to convert an image (zig/src/fetch/storing/image.zig).
+
+A conversion continues after its client has stopped waiting. Recent results are kept for the next
+miss. Their key includes a hash of the original, which that miss has just fetched, so they need
+neither purging nor access control.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from typing import TYPE_CHECKING, Final
 
 from neuro.engine.abi_constants import Control, encode
-from neuro.images.converter import ImageConverter, Result
+from neuro.images.converter import IMAGE_BYTES_MAX, ImageConverter, Result
 from neuro.images.worker import detect_format
 
 if TYPE_CHECKING:
@@ -15,12 +21,40 @@ if TYPE_CHECKING:
     from neuro.telemetry.schemas.counters import ImageStats
 
 RESULT_HEADER: Final = b"NeuroCache-Image"
+JOBS_MAX: Final = 256
+"""Limit on queued conversions, which is one to two minutes of work for photos."""
+RECENT_COUNT_MAX: Final = 1024
+RECENT_BYTES_MAX: Final = IMAGE_BYTES_MAX
+"""Any single result fits, or several hundred resized photos."""
 
 
 def parse_variant(accept: bytes) -> tuple[str | None, int]:
     """Return format and width from the engine's normal form of Accept. None and 0 keep them."""
     name, _, width = accept.decode("ascii").removeprefix("image/").partition(";width=")
     return None if name == "*" else name, int(width)
+
+
+class RecentResults:
+    """The results of the latest conversions. The oldest are dropped first."""
+
+    def __init__(self) -> None:
+        self._results: dict[bytes, bytes | Result] = {}
+        self._size_bytes = 0
+
+    def get(self, key: bytes) -> bytes | Result | None:
+        """Return the result for a key, or None if there is none."""
+        return self._results.get(key)
+
+    def add(self, key: bytes, result: bytes | Result) -> None:
+        """Store the result for a key that has none."""
+        self._results[key] = result
+        self._size_bytes += len(result)
+        while self._size_bytes > RECENT_BYTES_MAX or len(self._results) > RECENT_COUNT_MAX:
+            self.discard(next(iter(self._results)))
+
+    def discard(self, key: bytes) -> None:
+        """Remove the result for a key, if there is one."""
+        self._size_bytes -= len(self._results.pop(key, b""))
 
 
 class ImageQueries:
@@ -30,6 +64,8 @@ class ImageQueries:
         self._engine = engine
         self._converter = ImageConverter()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._jobs: dict[bytes, asyncio.Task[bytes | Result]] = {}
+        self._recent = RecentResults()
         self._results = dict.fromkeys(Result, 0)
         self._saved_bytes = 0
         queries.register("image", self._start)
@@ -46,30 +82,55 @@ class ImageQueries:
 
     async def stop(self) -> None:
         """Cancel all conversions and end the worker. Call this after the engine's last message."""
-        for task in self._tasks:
+        tasks = (*self._tasks, *self._jobs.values())
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
         await self._converter.stop()
 
     def _start(self, query: Query) -> None:
-        task = asyncio.create_task(self._convert(query))
+        task = asyncio.create_task(self._respond(query))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def _record_skipped(self, query: Query) -> None:
         self._results[Result(query.payload.decode("ascii"))] += 1
 
-    async def _convert(self, query: Query) -> None:
-        accept, timeout_ms, original = query.payload.split(b" ", 2)
+    async def _respond(self, query: Query) -> None:
+        accept, wait_ms, timeout_ms, original = query.payload.split(b" ", 3)
+        digest = hashlib.sha256(b"%b %b\n" % (accept, query.request.key))
         del query.payload, query.request  # Each has another copy of the image.
+        await asyncio.to_thread(digest.update, original)
+        key, original_bytes = digest.digest(), len(original)
+        result = self._recent.get(key)
+        if result is None and key not in self._jobs and len(self._jobs) < JOBS_MAX:
+            conversion = self._convert(key, original, accept, int(timeout_ms) / 1_000)
+            self._jobs[key] = asyncio.create_task(conversion)
+        else:
+            self._engine.control(Control.RELEASE_IMAGE_BYTES, number=original_bytes)
+        del original
+        if job := self._jobs.get(key):
+            await asyncio.wait([job], timeout=int(wait_ms) / 1_000)
+            result = job.result() if job.done() else Result.PENDING
+        if result is Result.FAILED:
+            self._recent.discard(key)  # The engine decides when to try again.
+        self._reply(query, result or Result.BUSY, original_bytes)
+
+    async def _convert(
+        self, key: bytes, original: bytes, accept: bytes, timeout_s: float
+    ) -> bytes | Result:
         try:
-            variant, timeout_s = parse_variant(accept), int(timeout_ms) / 1_000
-            result = await self._converter.convert(original, *variant, timeout_s)
+            result = await self._converter.convert(original, *parse_variant(accept), timeout_s)
         finally:
+            del self._jobs[key]
             self._engine.control(Control.RELEASE_IMAGE_BYTES, number=len(original))
+        self._recent.add(key, result)
+        return result
+
+    def _reply(self, query: Query, result: bytes | Result, original_bytes: int) -> None:
         if isinstance(result, bytes):
             self._results[Result.CONVERTED] += 1
-            self._saved_bytes += len(original) - len(result)
+            self._saved_bytes += original_bytes - len(result)
             query.reply(encode((Result.CONVERTED, f"image/{detect_format(result)}", result)))
         else:
             self._results[result] += 1

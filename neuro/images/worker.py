@@ -12,6 +12,8 @@ import struct
 import sys
 from typing import Any, Final
 
+from neuro.images import png_color
+
 JOB: Final = struct.Struct("<8pII")
 """The output format, the width or 0 to keep it, and the length of the image."""
 REPLY: Final = struct.Struct("<?I")
@@ -27,6 +29,7 @@ _SIGNATURES: Final = {
     "webp": (b"WEBP", 8),
     "avif": (b"ftypavif", 4),
 }
+_RESIZE_OPTIONS: Final = {"height": SIDE_PIXELS_MAX, "size": "down"}
 # The qualities give about the same SSIM. The default AVIF effort takes 24 times as long.
 _SAVE_OPTIONS: Final[dict[str, dict[str, object]]] = {
     "jpeg": {"Q": 80, "optimize_coding": True, "interlace": True},
@@ -61,14 +64,31 @@ def _convert(vips: Any, data: bytes, output_format: str, width: int) -> bytes:
     is_animated_png = detect_format(data) == "png" and b"acTL" in data[: data.find(b"IDAT")]
     if is_animated_png or head.get_n_pages() > 1:
         raise ValueError("the image is animated")
-    image = vips.Image.thumbnail_buffer(
-        data,
-        width or SIDE_PIXELS_MAX,
-        height=SIDE_PIXELS_MAX,
-        size="down",
-        output_profile="srgb",
-        option_string="fail_on=warning",  # As a keyword, it lets truncated images pass.
-    )
+    data, color_chunks = png_color.detach(data) if detect_format(data) == "png" else (data, b"")
+    options = "fail_on=error"  # Browsers ignore the defects that cause only a warning.
+    if head.interpretation == "cmyk" and not head.get_typeof("icc-profile-data"):
+        image = _cmyk_to_srgb(vips.Image.new_from_buffer(data, options, access="sequential"))
+        image = image.thumbnail_image(width or SIDE_PIXELS_MAX, **_RESIZE_OPTIONS)
+    else:
+        image = vips.Image.thumbnail_buffer(
+            data,
+            width or SIDE_PIXELS_MAX,
+            output_profile="srgb",
+            option_string=options,  # As a keyword, `fail_on` lets truncated images pass.
+            **_RESIZE_OPTIONS,
+        )
+    if color_chunks:
+        return png_color.attach(_save(image, "png"), color_chunks)
+    return _save(image, output_format)
+
+
+def _cmyk_to_srgb(image: Any) -> Any:
+    """Convert an image without a profile as Chromium does. libvips would assume a print profile."""
+    light = image.invert()
+    return (light[:3] * light[3] / 255).cast("uchar").copy(interpretation="srgb")
+
+
+def _save(image: Any, output_format: str) -> bytes:
     save = getattr(image, f"{'heif' if output_format == 'avif' else output_format}save_buffer")
     return bytes(save(keep="none", **_SAVE_OPTIONS[output_format]))
 

@@ -241,6 +241,7 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "trace_every": [recorder.every] if (recorder := get_recorder()) else [],
         "vary_names_max": policy.vary_names_max,
         "variants_max": policy.variants_max,
+        "image_wait_ms": site.rules.config.images.wait_ms,
         "image_timeout_ms": site.rules.config.images.timeout_ms,
         "request_buffering": settings.listen.request_buffering,
         "tunnels_max": settings.listen.tunnels_max,

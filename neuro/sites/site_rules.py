@@ -80,7 +80,7 @@ class SiteRules:
             compile_rules(config, redirects_to_https=redirects_to_https, hsts_s=hsts_s),
             key=encode_key_rules(config),
             flags=flags,
-            codings=[coding.encode("ascii") for coding in config.compression.encodings],
+            codings=[coding.encode("ascii") for coding in config.compression.effective_encodings],
             origin=self._make_origin_settings(),
             ignored_cookies=self.ignored_cookies.patterns,
         )

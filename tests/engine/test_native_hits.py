@@ -48,14 +48,14 @@ async def test_each_coding_is_a_native_hit_once_stored(start_edge: Any, origin: 
             assert (await settle(edge, b"/a", line)).status == 200
         before = slow_path_count(edge)
         # Equivalent header values select the same variant.
-        for line in (*encodings, b"accept-encoding: GZIP", b"Accept-Encoding: br, gzip;q=0.5"):
+        for line in (*encodings, b"accept-encoding: GZIP", b"Accept-Encoding: br, gzip;q=0.80"):
             reply = await edge.get(b"/a", line)
             assert reply.cache_status.startswith(b"NeuroCache; hit; ttl=")
             coding = reply.get(b"content-encoding")
             if coding == b"gzip":
                 assert gzip.decompress(reply.body) == body
                 ranged = await edge.get(b"/a", line, b"Range: bytes=0-9")
-                assert (ranged.status, ranged.body) == (206, reply.body[:10])
+                assert (ranged.status, ranged.body) == (206, body[:10])
             elif coding is None:
                 assert reply.body == body
         assert slow_path_count(edge) == before

@@ -329,7 +329,9 @@ def is_named(file: File, copy: Copy, reply: Reply) -> bool:
 
 def name_of(etag: bytes | None) -> bytes:
     """What a tag says of the version: not that it is weak, nor what a fickle server adds."""
-    return (etag or b"").removeprefix(b"W/").partition(b".")[0].removesuffix(b'"')
+    return (
+        (etag or b"").removeprefix(b"W/").partition(b".")[0].removesuffix(b'"').removesuffix(b"+nc")
+    )
 
 
 def find_packed_fault(

@@ -296,13 +296,13 @@ pub const ControlPlane = struct {
     }
 
     fn convertImage(self: *ControlPlane, query: u64, payload: []const u8) void {
-        // The variant and the timeout precede the original.
+        // The variant and two time limits precede the original.
         var parts = std.mem.splitScalar(u8, payload, ' ');
-        for (0..2) |_| _ = parts.next();
+        for (0..3) |_| _ = parts.next();
         const original = parts.rest();
         self.control(.release_image_bytes, original.len, "");
         if (world.oneIn(4)) {
-            const result = world.pickText(&.{ "not-smaller", "rejected", "busy", "failed" });
+            const result = world.pickText(&.{ "not-smaller", "rejected", "pending", "failed" });
             return self.send(.reply, query, .{result});
         }
         self.send(.reply, query, .{ "converted", "image/webp", content.convertImage(original) });

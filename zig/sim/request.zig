@@ -131,9 +131,8 @@ pub const Request = struct {
             if (oneIn(3)) self.target = self.print("{s}?width=16", .{self.target});
             self.add("accept", if (oneIn(4)) "*/*" else "image/webp");
         }
-        // A range of a compressed body could not be checked.
         const is_text = extension == .html or extension == .events;
-        if (if (is_text) self.ranges == null and oneIn(world.scenario.compression) else !oneIn(8)) {
+        if (if (is_text) oneIn(world.scenario.compression) else !oneIn(8)) {
             self.coding = if (oneIn(10)) "gzip" else "zstd";
             self.add("accept-encoding", self.coding.?);
         }

@@ -23,7 +23,7 @@ _SIGNED_IN: Final = """\
 [[site.bypass]]
 signed_in = true
 """
-_COMPRESSION: Final = """\
+COMPRESSION: Final = """\
 [site.compression]
 encodings = ["zstd", "br", "gzip"]
 """
@@ -49,7 +49,7 @@ ttl = "1d"
 ttl = "10m"
 stale_if_error = "1d"
 
-{_COMPRESSION}"""
+{COMPRESSION}"""
 
 _MEDIAWIKI: Final = f"""\
 [site.key]
@@ -69,7 +69,7 @@ path = ["/resources/*", "/skins/*", "/extensions/*", "/images/*"]
 status = [200]
 ttl = "1d"
 
-{_COMPRESSION}"""
+{COMPRESSION}"""
 
 _MASTODON: Final = f"""\
 # The streaming server, for WebSocket and server-sent events.
@@ -122,7 +122,7 @@ stale_if_error = "1d"
 status = [410]
 ttl = "1d"
 
-{_COMPRESSION}"""
+{COMPRESSION}"""
 
 _DJANGO: Final = f"""\
 [site.key]
@@ -148,7 +148,7 @@ ttl = "1h"
 ttl = "5m"
 stale_if_error = "1d"
 
-{_COMPRESSION}"""
+{COMPRESSION}"""
 
 _NEXTJS: Final = f"""\
 [site.key]
@@ -168,7 +168,8 @@ ttl = "365d"
 ttl = "10m"
 mode = "cap"
 stale_if_error = "1d"
-"""
+
+{COMPRESSION}"""
 
 _PHP: Final = f"""\
 [site.key]
@@ -181,7 +182,7 @@ except_path = ["/assets/*"]
 ttl = "5m"
 stale_if_error = "1d"
 
-{_COMPRESSION}"""
+{COMPRESSION}"""
 
 _WEBDAV: Final = """\
 # Responses to requests with credentials or a session cookie are never stored.
@@ -276,7 +277,7 @@ status = [404]
 ttl = "10s"
 check_content_type = false
 
-{_COMPRESSION}"""
+{COMPRESSION}"""
 
 RECIPES: Final = {
     "wordpress": Recipe(_WORDPRESS, purges=True),

@@ -18,6 +18,7 @@ import typer
 from neuro.cli.ctl.join_tokens import create_token, format_expiry
 from neuro.cli.error_output import print_warnings
 from neuro.cli.local.config_loading import ACCEPT_SERVE_OPTIONS
+from neuro.cli.local.site_config_templates import COMPRESSION
 from neuro.cli.serve import SiteOption, read_flags
 from neuro.cli.setup import first_member
 from neuro.cli.setup import install_layout as homes
@@ -91,7 +92,7 @@ def up(
             home = _adopt(args, port, host)
         else:
             home = Home.find(ctx.args, port)
-            _set_up(home, host, render_sites(read_flags(args)[0]), backup)
+            _set_up(home, host, render_sites(read_flags(args)[0], f"\n{COMPRESSION}"), backup)
         _start(home)
 
 

@@ -40,9 +40,17 @@ class ImagesConfig:
         "their format",
         default=("avif", "webp"),
     )
+    wait_ms: int = option(
+        DURATION,
+        "How long a client waits for a conversion. After that, it gets the original with a short "
+        "TTL while the conversion continues",
+        default=1_000,
+        minimum=0,
+        maximum=60_000,
+    )
     timeout_ms: int = option(
         DURATION,
-        "Time limit for converting one image, and also for waiting until the worker is free",
+        "Time limit for converting one image",
         default=10_000,
         minimum=100,
         maximum=60_000,

@@ -368,8 +368,8 @@ class CompressionConfig:
 
     encodings: tuple[str, ...] = option(
         array(choice("zstd", "br", "gzip"), plural="encodings"),
-        "Content encodings to use (`zstd`, `br`, `gzip`), in order of preference. If empty, "
-        "compression is disabled",
+        "Content encodings to use (`zstd`, `br`, `gzip`), in order of preference. `gzip` is the "
+        "last choice even if it is not listed. If empty, the node does not compress",
         default=(),
     )
     types: tuple[str, ...] = option(
@@ -379,7 +379,8 @@ class CompressionConfig:
             *("text/*", "application/json", "application/javascript", "application/xml"),
             *("application/wasm", "application/manifest+json", "application/ld+json"),
             *("application/rss+xml", "application/atom+xml", "application/xhtml+xml"),
-            *("image/svg+xml", "font/ttf", "font/otf"),
+            *("image/svg+xml", "font/ttf", "font/otf", "application/x-javascript"),
+            *("application/activity+json", "application/geo+json", "application/vnd.api+json"),
         ),
     )
     bytes_min: int = option(
@@ -390,6 +391,11 @@ class CompressionConfig:
         minimum=0,
         maximum=1 << 30,
     )
+
+    @property
+    def effective_encodings(self) -> tuple[str, ...]:
+        """`encodings` with gzip, because all browsers share the response to a gzip-only client."""
+        return tuple(dict.fromkeys((*self.encodings, "gzip"))) if self.encodings else ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -42,6 +42,7 @@ origins = ["{origin}"]
 [site.images]
 path = ["/*"]
 widths = [64]
+wait = "50s"
 """
 
 

@@ -218,7 +218,6 @@ class Hop(NamedTuple):
     client_address: bytes
     scheme: bytes
     authority: bytes
-    minor_version: int = 1
     origin_host: bytes | None = None
     is_relayed: bool = False
     trusts_forwarded_host: bool = False

@@ -38,7 +38,6 @@ def test_client_claims_are_removed_or_overwritten() -> None:
         (
             (b"Host", b"example.org:8443"),
             (b"Accept", b"*/*"),
-            (b"Via", b"1.1 nc-1"),
             (b"CDN-Loop", b"nc-1"),
             (b"X-Forwarded-For", b"192.0.2.7"),
             (b"X-Forwarded-Host", b"example.org:8443"),
@@ -60,7 +59,9 @@ def test_connection_cannot_remove_what_this_proxy_writes_or_needs() -> None:
 def test_chains_of_via_and_cdn_loop_grow_at_the_end() -> None:
     request = Headers(((b"Via", b"1.0 a"), (b"CDN-Loop", b"b; x=1"), (b"Via", b"1.1 c")))
     result = origin_request_fields(request, HOP)
-    assert result.get_all(b"via") == [b"1.0 a, 1.1 c, 1.1 nc-1"]
+    assert result.get_all(b"via") == []
+    uncached = origin_request_fields(request, HOP._replace(is_uncached=True))
+    assert uncached.get_all(b"via") == [b"1.0 a", b"1.1 c"]
     assert result.get_all(b"cdn-loop") == [b"b; x=1, nc-1"]
 
 

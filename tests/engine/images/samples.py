@@ -28,7 +28,10 @@ origins = ["{origin}"]
 [site.images]
 path = ["/uploads/*"]
 widths = [200, 16, 100]
+wait = "{wait}"
 timeout = "{timeout}"
+[[site.bypass]]
+headers = ["X-Bypass"]
 """
 
 
@@ -107,14 +110,15 @@ class ImageSite:
 
 @contextlib.contextmanager
 def image_site(directory: Path, **options: Any) -> Iterator[ImageSite]:
-    """Run a node on which only the host `impatient` has a timeout that tests can reach."""
+    """Run a node on which only the hosts `impatient` and `strict` have short time limits."""
     with RecordingOrigin() as origin:
         photo = build_response(PHOTO, b"Content-Type: image/jpeg", CACHEABLE, b'ETag: "1"')
         origin.default = lambda received: received.send(photo)
         config = directory / "config.toml"
         config.write_text(
-            SITE.format(host="*", origin=origin.url, timeout="50s")
-            + SITE.format(host="impatient", origin=origin.url, timeout="100ms")
+            SITE.format(host="*", origin=origin.url, wait="50s", timeout="50s")
+            + SITE.format(host="impatient", origin=origin.url, wait="0s", timeout="50s")
+            + SITE.format(host="strict", origin=origin.url, wait="50s", timeout="100ms")
         )
         arguments = ("--config", str(config), "--no-cluster")
         with served(directory, *arguments, memory="128MiB", **options) as node:

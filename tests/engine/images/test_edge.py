@@ -19,11 +19,12 @@ from neuro.engine.abi_constants import Control
 from neuro.engine.http.headers import Headers
 from neuro.explain.query_parser import ExplainQuery
 from neuro.images.converter import IMAGE_BYTES_MAX
+from neuro.images.image_queries import RECENT_BYTES_MAX, RECENT_COUNT_MAX, RecentResults
 from tests.engine.images.samples import CACHEABLE, PHOTO, decode
 from tests.support.edge import poll_until
 from tests.support.peer_cluster import SITE_KEY, run_cluster
 
-IMAGES = ImagesConfig(path=("/*",), widths=(100, 200), timeout_ms=60_000)
+IMAGES = ImagesConfig(path=("/*",), widths=(100, 200), wait_ms=60_000, timeout_ms=60_000)
 QUEUE_BYTES_MAX = 128 << 20
 JPEG, WEBP = b"Content-Type: image/jpeg", b"Accept: image/webp"
 
@@ -78,7 +79,7 @@ async def test_image_is_converted_only_if_its_digest_matches(
 @pytest.mark.slow
 async def test_original_is_served_if_python_does_not_reply(start_edge: Any, origin: Any) -> None:
     origin.gives(b"/a.jpg", PHOTO, JPEG, CACHEABLE)
-    site = replace(make_site(origin.url), images=replace(IMAGES, timeout_ms=1))
+    site = replace(make_site(origin.url), images=replace(IMAGES, wait_ms=1))
     async with start_edge(origin.url, rules=site) as edge:
         edge.service._engine_fetches.queries.register("image", lambda _: None)
         reply = await edge.get(b"/a.jpg", WEBP)
@@ -161,3 +162,11 @@ async def test_repeated_fetch_does_not_continue_the_digest_of_the_first(
     async with start_edge(origin.url, rules=make_site(origin.url)) as edge:
         reply = await edge.get(b"/a.jpg", WEBP, b"Range: bytes=0-1")
         assert (reply.status, reply.body) == (206, b"ne")
+
+
+@pytest.mark.parametrize(("count", "size"), [(RECENT_COUNT_MAX, 1), (32, RECENT_BYTES_MAX // 32)])
+def test_oldest_result_is_dropped_at_a_limit(count: int, size: int) -> None:
+    recent, result = RecentResults(), bytes(size)
+    for number in range(count + 1):
+        recent.add(b"%d" % number, result)
+    assert (recent.get(b"0"), recent.get(b"1")) == (None, result)

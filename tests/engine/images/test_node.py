@@ -58,7 +58,7 @@ def test_hundred_spellings_of_accept_cause_three_conversions(site: ImageSite) ->
     for name, (headers, body) in zip(spellings.values(), responses, strict=True):
         assert decode(body) == (name, 100, 67)
         assert headers["content-type"] == f"image/{name.lower()}"
-        assert (headers["vary"], headers["etag"]) == ("Accept", 'W/"1"')
+        assert (headers["vary"], headers["etag"]) == ("Accept", 'W/"1+nc"')
     hits = site.metric(ENGINE_HITS)
     assert [site.get(path, accept)[1] for accept in spellings] == [body for _, body in responses]
     assert site.metric(ENGINE_HITS) - hits == 100
@@ -86,12 +86,64 @@ def test_other_paths_are_fetched_by_the_engine(site: ImageSite, path: str) -> No
     wait_until(lambda: site.metric("native_misses_total") == misses + 1, "a miss in the engine")
 
 
-@pytest.mark.parametrize("control", ["private", "no-store", "no-cache", "max-age=60,no-transform"])
-def test_origin_can_forbid_conversion(site: ImageSite, control: str) -> None:
-    site.put(f"/uploads/{control}.jpg", PHOTO, f"Cache-Control: {control}".encode())
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"Cache-Control: no-transform",
+        b"Content-Disposition: Attachment ; filename=a.jpg",
+        b"Content-Disposition: download",
+    ],
+)
+def test_origin_can_forbid_conversion(site: ImageSite, line: bytes) -> None:
+    site.put(path := f"/uploads/{line.hex()}.jpg", PHOTO, CACHEABLE, line)
     before = site.metric(CONVERSIONS)
-    assert site.get(f"/uploads/{control}.jpg?width=100")[1] == PHOTO
+    assert site.get(f"{path}?width=100")[1] == PHOTO
     assert site.metric(CONVERSIONS) == before
+
+
+def test_navigation_keeps_the_format(site: ImageSite) -> None:
+    site.put("/uploads/link.jpg", PHOTO, CACHEABLE, b"Content-Disposition: inline; filename=a.jpg")
+    assert decode(site.get("/uploads/link.jpg")[1])[0] == "AVIF"
+    assert site.get("/uploads/link.jpg", f"text/html,{AVIF}")[1] == PHOTO
+
+
+@pytest.mark.parametrize(
+    ("control", "name"),
+    [
+        *((control, "DNT") for control in ("private", "no-store", "no-cache")),
+        *(("max-age=60", name) for name in ("Authorization", "X-Bypass", "X-Unknown")),
+        ("max-age=0", "Cookie"),
+    ],
+)
+def test_unstored_image_is_converted_only_for_a_width(
+    site: ImageSite, control: str, name: str
+) -> None:
+    path, sent = f"/uploads/{control}-{name}.jpg", {name: "session=1"}
+    site.put(path, PHOTO, f"Cache-Control: {control}".encode())
+    assert site.get(path, **sent)[1] == PHOTO
+    headers, body = site.get(f"{path}?width=100", **sent)
+    assert (headers["cache-control"], decode(body)) == (control, ("AVIF", 100, 67))
+    site.put(path, b"of another user", f"Cache-Control: {control}".encode())
+    assert site.get(f"{path}?width=100", **sent)[1] == b"of another user"
+
+
+@pytest.mark.slow
+def test_cold_gallery_is_served_at_once_then_converted(site: ImageSite) -> None:
+    site.get("/uploads/start.jpg")
+    os.kill(worker := site.worker_pid, signal.SIGSTOP)
+    site.put("/uploads/gallery-0.jpg", PHOTO, b"Cache-Control: private, max-age=600")
+    paths = [f"/uploads/gallery-{number}.jpg?width=16" for number in range(24)]
+    for path in paths * 2:
+        headers, body = site.get(path, Host="impatient")
+        assert (headers["neurocache-image"], headers.get("etag"), body) == ("pending", None, PHOTO)
+        assert headers["cache-control"] == ("no-store" if path == paths[0] else "no-cache")
+    assert site.metric("image_queue_bytes") == 24 * len(PHOTO)
+    os.kill(worker, signal.SIGCONT)
+    wait_until(lambda: site.metric("image_queue_bytes") == 0, "all conversions")
+    wait_until(
+        lambda: {decode(site.get(path, Host="impatient")[1])[1] for path in paths} == {16},
+        "the originals to expire",
+    )
 
 
 def test_original_is_served_if_it_is_smaller(site: ImageSite) -> None:
@@ -131,7 +183,7 @@ def test_revalidation_needs_no_conversion(site: ImageSite, control: str) -> None
     path += "?width=100"
     wait_until(lambda: "ttl=3" in site.get(path)[0]["cache-status"], "revalidation")
     headers, body = site.get(path)
-    assert (headers["content-type"], headers["etag"]) == ("image/avif", 'W/"1"')
+    assert (headers["content-type"], headers["etag"]) == ("image/avif", 'W/"1+nc"')
     assert (headers["vary"], decode(body)) == ("X-Other, Accept", ("AVIF", 100, 67))
     assert site.metric(CONVERSIONS) - before == 1
 
@@ -167,11 +219,8 @@ def test_killing_the_worker_fails_no_request(site: ImageSite) -> None:
     with ThreadPoolExecutor(15) as pool:
         responses = pool.map(site.get, paths * 3)
         wait_until(lambda: site.metric("image_queue_bytes") == 5 * len(PHOTO), "5 queued images")
-        # Neither a hit nor a client that cannot wait depends on the worker.
+        # A hit does not depend on the worker.
         assert decode(site.get("/uploads/hit.jpg")[1])[0] == "AVIF"
-        headers, body = site.get("/uploads/busy.jpg", Host="impatient")
-        assert (headers["neurocache-image"], headers.get("etag"), body) == ("busy", None, PHOTO)
-        assert wait_for_hit(site, "/uploads/busy.jpg", Host="impatient") <= 10
         os.kill(worker, signal.SIGKILL)
         results = sorted((each["neurocache-image"], decode(data)[0]) for each, data in responses)
     assert results == [("converted", "AVIF")] * 12 + [("failed", "JPEG")] * 3
@@ -192,9 +241,9 @@ def test_requests_stay_collapsed_during_a_slow_conversion(site: ImageSite) -> No
 def test_worker_that_hangs_is_replaced(site: ImageSite) -> None:
     site.get("/uploads/before.jpg")
     os.kill(worker := site.worker_pid, signal.SIGSTOP)
-    headers, body = site.get("/uploads/hang.jpg", Host="impatient")
+    headers, body = site.get("/uploads/hang.jpg", Host="strict")
     assert (headers["neurocache-image"], body) == ("failed", PHOTO)
-    assert wait_for_hit(site, "/uploads/hang.jpg", Host="impatient") <= 300
+    assert wait_for_hit(site, "/uploads/hang.jpg", Host="strict") <= 300
     assert decode(site.get("/uploads/after.jpg")[1])[0] == "AVIF"
     assert site.worker_pid != worker
 

@@ -68,7 +68,7 @@ async def test_forwarded_request_names_the_client_and_drops_spoofed_headers(
     assert request.get(b"x-forwarded-host") == b"site.test"
     assert request.get(b"x-forwarded-proto") == b"http"
     assert request.get(b"x-end-to-end") == b"kept"
-    assert request.get(b"via") == b"1.1 neurocache-1"
+    assert request.get(b"via") is None
     assert request.get(b"cdn-loop") == b"neurocache-1"
     for name in (
         b"x-hop",

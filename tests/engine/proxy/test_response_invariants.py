@@ -161,7 +161,9 @@ async def streams_each_event(path: Path, edge: Any, origin: Any) -> None:
     @origin.on(path.target)
     async def respond(request: Any) -> None:
         head = [b"HTTP/1.1 200 OK", *path.lines, b"Transfer-Encoding: chunked"]
-        text = b"\r\n".join(head).replace(b"text/plain", b"text/event-stream")
+        # An event stream is never compressed, so other text stands in for it.
+        media_type = b"text/plain" if path.coding else b"text/event-stream"
+        text = b"\r\n".join(head).replace(b"text/plain", media_type)
         await request.send(text + b"\r\n\r\n")
         for number in range(4):
             event = b"data: %d\n\n" % number
@@ -217,18 +219,17 @@ async def is_consistent_for_head_and_conditionals(path: Path, edge: Any, origin:
         assert same.get(b"vary") == reply.get(b"vary")
 
 
-async def serves_ranges_of_what_it_sent(path: Path, edge: Any, origin: Any) -> None:
+async def serves_ranges_of_the_uncompressed_body(path: Path, edge: Any, origin: Any) -> None:
     give(origin, path, BODY)
     whole = await edge.get(path.target, *path.request_headers)
     for value in (b"bytes=10-19", b"bytes=10-19,30-39", b"bytes=%d-" % (1 << 30)):
         part = await edge.get(path.target, *path.request_headers, b"Range: " + value)
         if part.status == 200:
-            assert part.body == whole.body
+            assert part.body == BODY
         elif part.status == 206:
-            body = whole.body if part.get(b"content-encoding") else BODY
-            assert body[10:20] in part.body
+            assert BODY[10:20] in part.body
             assert part.get(b"content-digest") in (None, digest_of(part.body))
-            assert part.get(b"repr-digest") in (None, digest_of(body))
+            assert part.get(b"repr-digest") in (None, digest_of(BODY))
         else:
             assert (part.status, value) == (416, b"bytes=%d-" % (1 << 30))
     # A client that has a prefix must never get the remainder of different bytes.
@@ -236,7 +237,7 @@ async def serves_ranges_of_what_it_sent(path: Path, edge: Any, origin: Any) -> N
     rest = await edge.get(
         path.target, *path.request_headers, b"Range: bytes=100-", b"If-Range: " + tag
     )
-    assert rest.body == (whole.body[100:] if rest.status == 206 else whole.body)
+    assert rest.body == (whole.body[100:] if rest.status == 206 else BODY)
 
 
 async def joins_parts_and_the_whole(path: Path, edge: Any, origin: Any) -> None:
@@ -252,7 +253,7 @@ async def joins_parts_and_the_whole(path: Path, edge: Any, origin: Any) -> None:
             assert part.get(b"repr-digest") in (None, digest_of(BODY))
     for _ in range(2):
         whole = await edge.get(path.target, *path.request_headers)
-        assert DECODERS[whole.get(b"content-encoding")]()(whole.body) == BODY
+        assert path.decode(whole) == BODY
         assert whole.get(b"content-digest") in (None, digest_of(whole.body))
 
 
@@ -291,7 +292,7 @@ PROMISES: tuple[Promise, ...] = (
     streams_each_event,
     cuts_what_breaks_off,
     is_consistent_for_head_and_conditionals,
-    serves_ranges_of_what_it_sent,
+    serves_ranges_of_the_uncompressed_body,
     joins_parts_and_the_whole,
     keeps_nothing_whose_digest_is_wrong,
     transforms_nothing_against_the_origins_will,

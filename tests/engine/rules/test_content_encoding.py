@@ -85,9 +85,9 @@ async def test_each_client_gets_an_accepted_encoding_in_any_order(
             else:
                 assert choose(codings, (coding,)), (first, codings)
             assert (b"evil" in reply.body) == (b"evil" in codings), "an odd list is in the key"
-            # The engine leaves several ranges to Python, which finds the same copy.
+            # An unknown connection option needs the full lookup, which finds the same copy.
             count = origin.counts[target]
-            reference = await edge.get(target, accepts(codings), b"Range: bytes=0-,0-")
+            reference = await edge.get(target, accepts(codings), b"Connection: x-other")
             assert (reference.get(b"content-encoding"), origin.counts[target]) == (coding, count)
 
 
@@ -118,13 +118,16 @@ async def test_slices_are_requested_in_the_encoding_of_their_variant(
 
     @origin.on(b"/file")
     async def respond(request: Any) -> None:
+        if request.get(b"range") is None:
+            await request.respond(body, FRESH, VARY, b'ETag: "1"', b"Accept-Ranges: bytes")
+            return
         bounds = request.get(b"range").removeprefix(b"bytes=").split(b"-")
         first, last = (int(bound or len(body) - 1) for bound in bounds)
         span = b"Content-Range: bytes %d-%d/%d" % (first, last, len(body))
         lines = (FRESH, VARY, b'ETag: "1"', span)
         await request.respond(body[first : last + 1], *lines, status=b"206 Partial Content")
 
-    async with start_edge(origin.url, slice_bytes=size) as edge:
-        await edge.get(b"/file", accepts(OLD), b"Range: bytes=0-9")
+    async with start_edge(origin.url, slice_bytes=size, object_bytes_max=size) as edge:
+        await edge.get(b"/file", accepts(OLD))
         assert (await edge.get(b"/file", accepts(NEW))).body == body
     assert {request.get(b"accept-encoding") for request in origin.requests[1:]} == {b"gzip"}

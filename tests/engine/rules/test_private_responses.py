@@ -11,7 +11,7 @@ import pytest
 
 from neuro.cli.local.site_config_templates import RECIPES
 from neuro.explain.config_suggestions import suggest_for_uncacheable
-from tests.engine.images.samples import PHOTO
+from tests.engine.images.samples import PHOTO, decode
 from tests.support.edge import poll_until, run_edge
 from tests.support.explain import explain
 from tests.support.peer_cluster import run_cluster
@@ -243,12 +243,13 @@ async def test_image_behind_a_login_is_not_stored_in_any_variant(
         else:
             await request.respond(b"", status=b"401 Unauthorized")
 
-    rules = read_site(TTL + '\nimages = { path = ["/*"], widths = [100] }')
+    rules = read_site(TTL + '\nimages = { path = ["/*"], widths = [100], wait = "1m" }')
     accepts = (b"Accept: image/webp", b"Accept: */*")
     async with run_edge(origin.url, rules=rules) as edge:
         for target, accept in itertools.product((b"/a.jpg", b"/a.jpg?width=100"), accepts):
             assert (await edge.request(b"HEAD", target, accept, login)).status == 200
-            assert (await edge.get(target, accept, login)).body == PHOTO
+            body = (await edge.get(target, accept, login)).body
+            assert decode(body)[1] == 100 if b"width" in target else body == PHOTO
             assert (await edge.get(target, accept)).status == 401
 
 

@@ -15,7 +15,7 @@ from tests.support.ports import reserve_port
 from tests.support.recording_origin import build_response
 
 OURS = [
-    *(b"Via", b"CDN-Loop", b"X-Forwarded-For", b"X-Forwarded-Host", b"X-Forwarded-Proto", b"Host"),
+    *(b"CDN-Loop", b"X-Forwarded-For", b"X-Forwarded-Host", b"X-Forwarded-Proto", b"Host"),
     *(b"Authorization", b"Cookie", b"Cache-Control", b"Origin", b"Content-Length"),
 ]
 

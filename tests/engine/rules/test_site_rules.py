@@ -343,13 +343,13 @@ async def test_each_encoding_becomes_a_stored_variant(start_edge: Any, origin: A
                 assert decode(reply) == body
                 assert reply.get(b"vary") == b"Accept-Encoding"
             assert b"hit" in reply.cache_status
-            assert reply.get(b"etag") == (b'"1"' if coding is None else b'W/"1"')
+            assert reply.get(b"etag") == (b'"1"' if coding is None else b'W/"1+nc"')
             if coding is not None:
                 assert len(reply.body) < len(body) // 20
                 same = await edge.get(b"/a", line, b'If-None-Match: W/"1"')
                 assert same.status == 304
         assert decode(await edge.get(b"/a")) == body
-    assert origin.counts[b"/a"] == 4
+    assert origin.counts[b"/a"] == 6
 
 
 @pytest.mark.parametrize(
@@ -378,7 +378,7 @@ async def test_compressed_variant_is_revalidated_by_a_304(start_edge: Any, origi
     @origin.on(b"/a")
     async def respond(request: Any) -> None:
         if request.get(b"if-none-match") is not None:
-            assert request.get(b"if-none-match") == b'W/"1"'
+            assert request.get(b"if-none-match") == b'"1"'
             line = b'HTTP/1.1 304 Not Modified\r\nETag: "1"\r\nCache-Control: max-age=600\r\n\r\n'
             await request.send(line)
         else:

@@ -59,10 +59,10 @@ pub const BodyFilter = struct {
         switch (action) {
             .unchanged => self.complete = arrived,
             .replaced => |page| self.complete = page,
-            .encoded => |coding| {
+            .encoded => |encoded| {
                 const expected_length = if (arrived) |body| body.len else declared;
                 self.encoder = try Encoder.create(
-                    coding,
+                    encoded.coding,
                     expected_length,
                     &miss.loop().shared.buffer_budget,
                     &miss.memory.account,

@@ -67,7 +67,6 @@ pub fn prepare(input: *Input, scratch: *Scratch) Error!void {
             .client_address = try clientAddress(input, scratch),
             .scheme = @tagName(request.scheme),
             .authority = request.authority.slice(),
-            .minor_version = head.minor_version,
             .is_relayed = is_relayed,
             .trusts_forwarded_host = snapshot.table.trusts_forwarded_host,
             .is_uncached = request.is_upgrade or request.hasBody(),

@@ -222,14 +222,14 @@ fn isForOneClient(
     return !http_headers.containsAll(selecting.names, input.request.unkeyed);
 }
 
-/// Turn a response that is about to be stored into the requested image variant. Returns false if
-/// that takes time. `storeOrPass` then runs again.
+/// Turn a response into the requested image variant. `entry` is null if it will not be stored.
+/// Returns false if that takes time. `storeOrPass` then runs again.
 fn convertImage(
     miss: *Miss,
     fetch: *Fetch,
     scratch: *Scratch,
     response: *Transformed,
-    entry: *evaluation.Entry,
+    entry: ?*evaluation.Entry,
 ) Error!bool {
     switch (try miss.image.convert(&miss.input, fetch, scratch, response, entry)) {
         .done => return true,
@@ -284,7 +284,13 @@ fn pass(
     if (is_hit_for_miss) {
         miss.loop().shared.cache_locks.rememberUncacheable(miss.cache.key, miss.loop().now_ms);
     }
-    try passthrough.begin(miss, scratch, response, reason);
+    try forward(miss, scratch, response.*, reason);
+}
+
+fn forward(miss: *Miss, scratch: *Scratch, original: Transformed, reason: Reason) Error!void {
+    var response = original;
+    if (!try convertImage(miss, miss.fetch.?, scratch, &response, null)) return;
+    try passthrough.begin(miss, scratch, &response, reason);
 }
 
 /// Forward a response that must not be stored, and delete the stored one if it supersedes that.
@@ -352,7 +358,7 @@ fn store(
     if ((miss.body.length orelse 0) > miss.input.snapshot.settings.policy.object_bytes_max) {
         return passUncacheable(miss, fetch, scratch, response, .too_large);
     }
-    const client_headers = try response.forClient(scratch);
+    const client_headers = try (try response.withStorageVary(scratch)).forClient(scratch);
     const hinted_headers = try client_headers.extend(scratch, hint_lines);
     const file_headers = try slices.ofCompleteFile(&miss.slices, scratch, hinted_headers);
     const head = try client_response.headOfStored(
@@ -409,8 +415,8 @@ fn applyHead(
         if (outcome == .store and is_ok and miss.cache.wants_fill) {
             _ = background.start(&miss.input, .fill);
         }
-        const reason: Reason = if (outcome == .store) .head_miss else outcome.pass;
-        return pass(miss, scratch, response, reason, false);
+        if (outcome == .pass) return pass(miss, scratch, response, outcome.pass, false);
+        return pass(miss, scratch, &try response.withStorageVary(scratch), .head_miss, false);
     };
     if (!is_ok or stale.status() != 200) return pass(miss, scratch, response, .method, false);
     if (validation.matchesHead(stored.?, slices.completeLength(stale), response.evaluated)) {
@@ -546,7 +552,7 @@ fn invalidateAndPass(
     if (miss.cache.is_used and outcome == .store) {
         return store(miss, fetch, scratch, response, &outcome.store.entry, outcome.store.reason);
     }
-    try passthrough.begin(miss, scratch, response, miss.cache.reason);
+    try forward(miss, scratch, response.*, miss.cache.reason);
 }
 
 /// Decide whether the response to a POST is stored as if it were the response to a GET.

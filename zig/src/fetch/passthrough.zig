@@ -31,12 +31,9 @@ pub fn begin(
 ) Error!void {
     const fetch = miss.fetch.?;
     const origin_head = &fetch.reading.head;
-    const response = if (transformed.unstripped != null)
-        try transformed.withCookies(scratch)
-    else
-        transformed.*;
-    // A collapsed fetch omits the client's preconditions, so its entity tags are compared here.
     const request = miss.input.request.message.headers;
+    const response = try transformed.unshared(scratch, request);
+    // A collapsed fetch omits the client's preconditions, so its entity tags are compared here.
     const is_not_modified = miss.cache.may_collapse and
         origin_head.status == 200 and
         request.has("if-none-match") and

@@ -55,18 +55,29 @@ pub fn find(
     }
     var scratch: [value_bytes_max]u8 = undefined;
     const selects = std.mem.indexOf(u8, text, encoding_name) != null;
+    if (selects and site.codings.len > 0 and mayForbidCompression(request)) return null;
     const own = if (selects)
-        normalValue(request, site.codings, encoding_name, &scratch) catch return null
+        normalValue(request, encoding_name, &scratch) catch return null
     else
         null;
     var image_buffer: image_variant.Buffer = undefined;
     const image_accept = site.key.images.normalAccept(request, &image_buffer);
+    const is_conditional_image = image_accept != null and request.has(.if_none_match);
+    if (is_conditional_image and image_variant.isNavigation(request)) return null;
     var storage: vary.EncodingBuffer = undefined;
     for (vary.acceptableEncodings(own, &storage)) |encoding| {
         const key = writeKey(request, encoding, image_accept, text, primary, out) catch return null;
         if (slab.find(slab.hashKey(key), key)) |object| return object;
     }
     return null;
+}
+
+fn mayForbidCompression(request: *const Request) bool {
+    var lines = request.values(.cache_control);
+    while (lines.next()) |line| {
+        if (std.ascii.findIgnoreCase(line, content_coding.no_transform) != null) return true;
+    }
+    return false;
 }
 
 /// Whether Connection names hop-by-hop headers that the origin would not see (RFC 9110 section
@@ -127,7 +138,7 @@ fn putSuffix(
         const selecting = if (std.mem.eql(u8, name, encoding_name))
             encoding
         else
-            try normalValue(request, &.{}, name, &scratch);
+            try normalValue(request, name, &scratch);
         if (selecting) |value| try key.putSized(value) else try key.put("-");
     }
     // The marker was stored before the site optimized this image.
@@ -149,24 +160,15 @@ pub fn markerBody(
 }
 
 /// Return the normalized value of a selecting header as the origin receives it, or null if it is
-/// absent. `codings` are those in which the site compresses.
-pub fn normalValue(
-    request: *const Request,
-    codings: []const []const u8,
-    name: []const u8,
-    out: []u8,
-) Unsupported!?[]const u8 {
+/// absent.
+fn normalValue(request: *const Request, name: []const u8, out: []u8) Unsupported!?[]const u8 {
     var buffer: [scratch_bytes]u8 = undefined;
     var scratch = Scratch.init(&buffer);
     const headers = linesNamed(&scratch, request, name) catch return error.Unsupported;
-    if (codings.len > 0 and std.mem.eql(u8, name, encoding_name)) {
-        // no-transform disables the negotiation (RFC 9111 section 5.2.1.6).
-        var directives = request.values(.cache_control);
-        while (directives.next()) |line| {
-            if (std.ascii.findIgnoreCase(line, "no-transform") != null) return error.Unsupported;
-        }
-        // The site's chosen coding replaces the client's value.
-        return content_coding.choose(&scratch, headers, codings) catch error.Unsupported;
+    if (std.mem.eql(u8, name, encoding_name) and
+        content_coding.selectsIdentity(headers, request.method == .get and request.has(.range)))
+    {
+        return null;
     }
     const value = (vary.normalize(&scratch, name, headers) catch return error.Unsupported) orelse {
         return null;

@@ -24,6 +24,7 @@ pub const FetchSettings = struct {
     trace_every: ?u32,
     vary_names_max: u32,
     variants_max: u32,
+    image_wait_ms: u64,
     image_timeout_ms: u64,
     request_buffering: enum { auto, always, off },
     /// Limits on the node's WebSocket connections.

@@ -56,8 +56,9 @@ pub const ImageRules = struct {
         buffer: *Buffer,
     ) ?[]const u8 {
         if (!self.appliesTo(request)) return null;
-        const subtype = for (self.formats) |format| {
-            if (accepts(request, format)) break @tagName(format);
+        const formats = if (isNavigation(request)) &.{} else self.formats;
+        const subtype = for (formats) |format| {
+            if (accepts(request, "image/", @tagName(format))) break @tagName(format);
         } else "*";
         var out = std.Io.Writer.fixed(buffer);
         out.print("image/{s};width={d}", .{ subtype, self.chooseWidth(request) }) catch unreachable;
@@ -79,6 +80,12 @@ pub const ImageRules = struct {
     }
 };
 
+/// Whether a browser follows a link. It may save the image under the extension in the URL, so it
+/// gets the original format. Its If-None-Match is ignored, because it may name a converted copy.
+pub fn isNavigation(request: *const Request) bool {
+    return accepts(request, "text/", "html");
+}
+
 fn findWidth(parameters: []const u8, separator: u8) ?[]const u8 {
     var parts = std.mem.splitScalar(u8, parameters, separator);
     while (parts.next()) |part| {
@@ -87,17 +94,17 @@ fn findWidth(parameters: []const u8, separator: u8) ?[]const u8 {
     return null;
 }
 
-/// Whether Accept names the format with a weight above 0 (RFC 9110 section 12.5.1). Wildcards do
+/// Whether Accept names the type with a weight above 0 (RFC 9110 section 12.5.1). Wildcards do
 /// not count, because clients that cannot decode the format send them too.
-fn accepts(request: *const Request, format: Format) bool {
+fn accepts(request: *const Request, prefix: []const u8, subtype: []const u8) bool {
     var lines = request.values(.accept);
     while (lines.next()) |line| {
         var members = std.mem.splitScalar(u8, line, ',');
         while (members.next()) |member| {
             var parts = std.mem.splitScalar(u8, member, ';');
             const media_type = char_scan.trim(parts.first());
-            if (!std.ascii.startsWithIgnoreCase(media_type, "image/") or
-                !std.ascii.eqlIgnoreCase(media_type["image/".len..], @tagName(format)))
+            if (!std.ascii.startsWithIgnoreCase(media_type, prefix) or
+                !std.ascii.eqlIgnoreCase(media_type[prefix.len..], subtype))
             {
                 continue;
             }

@@ -15,6 +15,7 @@ const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
 const change_feed = @import("../../slab/change_feed.zig");
+const content_coding = @import("../../rules/origin/content_coding.zig");
 const request_rules = @import("../../rules/origin/request_rules.zig");
 const origin_set = @import("../../upstream/origin_set.zig");
 const failure = @import("../failure.zig");
@@ -246,6 +247,7 @@ pub fn serialize(
         try hop_by_hop.remove(scratch, try origin_request.clientHeaders(input, scratch));
     headers = try headers.without(scratch, .{replaced_headers});
     if (operation != .relay) {
+        headers = try content_coding.negotiate(scratch, input.request.method, headers);
         headers = try headers.without(scratch, .{origin_request.client_conditionals});
     }
     // The peer's origin may be this node, as its shield.

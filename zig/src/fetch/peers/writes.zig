@@ -6,6 +6,7 @@
 //! operation, it invalidates the URL too and fetches it again.
 
 const std = @import("std");
+const entity_tag = @import("../../http/caching/entity_tag.zig");
 const peer_protocol = @import("../../http/peer_protocol.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const write_history = @import("../../shared/write_history.zig");
@@ -143,10 +144,11 @@ fn columnsOf(input: *const Input, name: []const u8) write_history.Columns {
     return write_history.columnsOf(normalize(name), &input.loop().slab.hash_key);
 }
 
-/// Compression weakens a stored ETag, so the prefix does not count.
+/// A compressed response has a derived ETag, which gets the hash of the original.
 fn hashEtag(key: []const u8, etag: []const u8) u32 {
     if (etag.len == 0) return 0;
-    return @truncate(peer_protocol.digest(std.mem.trimStart(u8, etag, "W/"), normalize(key)));
+    const compared = entity_tag.comparedPart(etag) orelse etag;
+    return @truncate(peer_protocol.digest(compared, normalize(key)));
 }
 
 /// A write applies under either scheme, with and without implicit Vary.

@@ -353,7 +353,10 @@ pub fn ofCompleteFile(
     headers: Headers,
 ) Scratch.Error!Headers {
     if (self.content == null) return headers;
-    return headers.without(scratch, .{message_headers});
+    const complete = try headers.without(scratch, .{message_headers});
+    // nginx sends this header only with a 200.
+    if (complete.has("accept-ranges")) return complete;
+    return complete.extend(scratch, &.{.{ .name = "Accept-Ranges", .value = "bytes" }});
 }
 
 fn suitsClient(
@@ -371,6 +374,10 @@ fn suitsClient(
     const sent = self.range orelse if (is_forwarded) own else null;
     if (head.status == 200) return own == null or sent != null;
     if (own == null or sent == null) return head.status == 416 and own == null and sent == null;
+    // Preconditions take precedence over the range, and the origin has not seen them.
+    if (!is_forwarded and (request.has("if-none-match") or request.has("if-modified-since"))) {
+        return false;
+    }
     if (std.mem.eql(u8, own.?, sent.?)) return true;
 
     const content_range = response.single("content-range") orelse "";

@@ -1,13 +1,16 @@
-//! Converts an origin's image on its way into the cache (`[site.images]`).
+//! Converts an origin's image on its way into the cache or to a client (`[site.images]`).
 //!
-//! The site's rules and the caching rules evaluate the original response. Only if they store it is
-//! the body converted, so the result has the TTL, tags and shareability of the original. Decoders
-//! are not trusted, so the conversion runs in a sandboxed process that Python manages
-//! (neuro/images). If it fails or takes too long, the original is served.
+//! The site's rules and the caching rules evaluate the original response, so the result has its
+//! TTL, tags and shareability. A response that is not stored is converted only for `?width=`.
+//! Decoders are not trusted, so the conversion runs in a sandboxed process that Python manages
+//! (neuro/images). If it fails or is slow, the original is served with a short TTL. Python then
+//! completes the conversion, and keeps the result for the next miss.
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
 const cache_control = @import("../../http/caching/cache_control.zig");
+const char_scan = @import("../../http/char_scan.zig");
+const content_type = @import("../../http/caching/content_type.zig");
 const vary = @import("../../http/caching/vary.zig");
 const content_coding = @import("../../rules/origin/content_coding.zig");
 const image_variant = @import("../../rules/image_variant.zig");
@@ -25,7 +28,7 @@ const Transformed = @import("../../rules/origin/response_rules.zig").Transformed
 const Verifier = @import("../../http/caching/digest.zig").Verifier;
 
 const image_bytes_max = 32 << 20;
-/// Python has this much time in addition to its own deadlines for the queue and the conversion.
+/// Python has this much time in addition to its own deadline, the site's `wait`.
 const reply_margin_ms = 2000;
 
 const result_header = "NeuroCache-Image";
@@ -48,10 +51,12 @@ const Result = union(enum) {
     rejected,
     busy,
     failed,
+    pending,
 
     /// Return how long the original is cached if a later conversion may succeed.
     fn retryAfterS(self: Result) ?i64 {
         return switch (self) {
+            .pending => 2,
             .busy => 10,
             .failed => 300,
             else => null,
@@ -61,7 +66,7 @@ const Result = union(enum) {
 
 /// What a miss must do after `Image.convert`.
 pub const Step = union(enum) {
-    /// Store the response.
+    /// Store or forward the response.
     done,
     /// Call again when more of the original has arrived.
     receiving,
@@ -78,26 +83,29 @@ pub const Image = struct {
     verifier: ?*Verifier = null,
     result: ?Result = null,
 
-    /// Turn a response that is about to be stored into the requested variant.
+    /// Turn a response into the requested variant. `stored` is null if it will not be stored.
     pub fn convert(
         self: *Image,
         input: *Input,
         fetch: *Fetch,
         scratch: *Scratch,
         response: *Transformed,
-        entry: *Entry,
+        stored: ?*Entry,
     ) Error!Step {
         if (!input.is_image) return .done;
-        if (self.result == null and try needsConversion(input, fetch, scratch, response, entry)) {
+        if (self.result == null and try needsConversion(input, fetch, scratch, response, stored)) {
             const step = try self.receive(input, fetch, scratch);
             if (step != .done) return step;
         }
         const result = self.result orelse return .done;
-        for ([_]*Headers{ &response.headers, &entry.headers }) |headers| {
-            headers.* = try describe(scratch, headers.*, result);
-        }
+        // Restoring the cookies later would also restore the caching headers of the original.
+        if (stored == null) response.* = try response.withCookies(scratch);
+        response.headers = try describe(scratch, response.headers, result, stored != null);
         if (result == .converted) response.body = .{ .replaced = result.converted.body };
+        const entry = stored orelse return .done;
+        entry.headers = try describe(scratch, entry.headers, result, true);
         if (result.retryAfterS()) |after_s| {
+            entry.freshness.stale_while_revalidate_s = 0;
             const age_s = @as(i64, @intCast(input.loop().wall_s)) - entry.freshness.born_s;
             entry.freshness.lifetime_s = @min(
                 entry.freshness.lifetime_s,
@@ -149,8 +157,12 @@ pub const Image = struct {
     }
 
     fn submit(self: *Image, input: *Input, scratch: *Scratch, original: []const u8) Error!Step {
-        const timeout_ms = input.snapshot.settings.image_timeout_ms;
-        const options = try scratch.print("{s} {d} ", .{ variantOf(input), timeout_ms });
+        const settings = input.snapshot.settings;
+        const options = try scratch.print("{s} {d} {d} ", .{
+            variantOf(input),
+            settings.image_wait_ms,
+            settings.image_timeout_ms,
+        });
         const id = input.context.nextId();
         if (!control_plane.isResponsive(input) or
             !control_plane.send(input, "image", id, &.{ options, original }))
@@ -159,7 +171,8 @@ pub const Image = struct {
         }
         // Python releases these bytes, because its copy can outlive the miss.
         self.charged_bytes = 0;
-        return .{ .submitted = .{ .id = id, .timeout_ms = timeout_ms *| 2 +| reply_margin_ms } };
+        const timeout_ms = settings.image_wait_ms +| reply_margin_ms;
+        return .{ .submitted = .{ .id = id, .timeout_ms = timeout_ms } };
     }
 
     fn skip(self: *Image, input: *const Input, result: Result) Step {
@@ -173,15 +186,19 @@ pub const Image = struct {
 /// Replace Accept in `input.request` by the normal form that selects the variant.
 pub fn prepareRequest(input: *Input, scratch: *Scratch) Scratch.Error!void {
     const snapshot = input.snapshot;
-    if (snapshot.decision.bypasses_cache) return;
     var buffer: image_variant.Buffer = undefined;
     const accept = snapshot.site.key.images.normalAccept(&snapshot.request, &buffer) orelse return;
+    if (snapshot.decision.bypasses_cache and !hasWidth(accept)) return;
     input.is_image = true;
     const request = &input.request;
     request.message.headers = try request.message.headers.replace(scratch, .{
         .name = "Accept",
         .value = try scratch.concat(&.{accept}),
     });
+    if (snapshot.request.has(.if_none_match) and image_variant.isNavigation(&snapshot.request)) {
+        const conditions = http_headers.staticNames(&.{ "if-none-match", "if-modified-since" });
+        request.message.headers = try request.message.headers.without(scratch, .{conditions});
+    }
     // As an unkeyed header, Accept keeps requests for different variants from being collapsed.
     const unkeyed = try http_headers.NameSet.init(scratch, &.{ request.unkeyed, &.{"accept"} });
     request.unkeyed = unkeyed.names;
@@ -193,10 +210,11 @@ pub fn requestHeaders(
     scratch: *Scratch,
     headers: Headers,
 ) Scratch.Error!Headers {
-    if (input.is_image) {
-        return headers.replace(scratch, .{ .name = "Accept", .value = "*/*" });
-    }
-    return headers;
+    if (!input.is_image) return headers;
+    const any_format = try headers.replace(scratch, .{ .name = "Accept", .value = "*/*" });
+    if (!hasWidth(variantOf(input))) return any_format;
+    // A range of the original is not a range of the resized image.
+    return any_format.without(scratch, .{http_headers.staticNames(&.{ "range", "if-range" })});
 }
 
 /// Make a response vary by Accept. A 304 describes the original, so adapt it to a converted
@@ -223,13 +241,24 @@ fn variantOf(input: *const Input) []const u8 {
     return input.request.message.headers.first("accept") orelse original_variant;
 }
 
-/// Whether the request selects a converted variant that could be reused.
+fn hasWidth(variant: []const u8) bool {
+    return !std.mem.endsWith(u8, variant, "width=0");
+}
+
+/// Any disposition other than `inline` makes a browser save the file (RFC 6266 section 4.2).
+fn isDownload(response: Headers) bool {
+    const value = response.first("content-disposition") orelse return false;
+    const disposition = char_scan.trim(std.mem.sliceTo(value, ';'));
+    return char_scan.isToken(disposition) and !char_scan.equalsIgnoringCase(disposition, "inline");
+}
+
+/// Whether the request selects a width, or another format of a response that could be reused.
 fn needsConversion(
     input: *const Input,
     fetch: *const Fetch,
     scratch: *Scratch,
     response: *const Transformed,
-    entry: *const Entry,
+    stored: ?*const Entry,
 ) Scratch.Error!bool {
     if (fetch.reading.head.status != 200 or
         fetch.flags.is_head_method or
@@ -237,15 +266,22 @@ fn needsConversion(
     {
         return false;
     }
-    if (response.body != .unchanged or entry.headers.has("content-encoding")) return false;
-    if (entry.freshness.expiresS() <= input.loop().wall_s and !entry.headers.hasAny(validators)) {
-        return false;
-    }
-    return !(try cache_control.ofResponse(scratch, entry.headers, &.{})).has(.no_transform);
+    const headers = response.headers;
+    if (response.body != .unchanged or headers.has("content-encoding")) return false;
+    if (isDownload(headers) or content_type.isLiveStream(headers)) return false;
+    if ((try cache_control.ofResponse(scratch, headers, &.{})).has(.no_transform)) return false;
+    if (hasWidth(variantOf(input))) return true;
+    const entry = stored orelse return false;
+    return entry.freshness.expiresS() > input.loop().wall_s or entry.headers.hasAny(validators);
 }
 
 /// Return the headers of the result, given those of the original.
-fn describe(scratch: *Scratch, original: Headers, result: Result) Scratch.Error!Headers {
+fn describe(
+    scratch: *Scratch,
+    original: Headers,
+    result: Result,
+    is_stored: bool,
+) Scratch.Error!Headers {
     var headers = original;
     if (result == .converted) {
         headers = try (try withoutBodyHeaders(scratch, headers)).extend(
@@ -258,16 +294,15 @@ fn describe(scratch: *Scratch, original: Headers, result: Result) Scratch.Error!
             validators,
             http_headers.staticNames(&.{ "expires", "cdn-cache-control" }),
         });
-        headers = try headers.replace(scratch, .{ .name = "Cache-Control", .value = "no-cache" });
+        headers = try headers.replace(scratch, .{
+            .name = "Cache-Control",
+            .value = if (is_stored) "no-cache" else "no-store",
+        });
     }
     return headers.replace(scratch, .{ .name = result_header, .value = @tagName(result) });
 }
 
 /// Remove what holds only for the original bytes (RFC 9110 section 8.8.1).
 fn withoutBodyHeaders(scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
-    const rest = try headers.without(scratch, .{body_headers});
-    const weak_tag = try content_coding.weakEntityTag(scratch, rest) orelse {
-        return rest.without(scratch, .{http_headers.staticNames(&.{"etag"})});
-    };
-    return rest.replace(scratch, weak_tag);
+    return content_coding.withDerivedTag(scratch, try headers.without(scratch, .{body_headers}));
 }

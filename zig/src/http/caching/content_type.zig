@@ -1,4 +1,4 @@
-//! Checks on a response's Content-Type that prevent storing it.
+//! Checks on a response's Content-Type that decide whether and how it is stored.
 
 const std = @import("std");
 const http_headers = @import("../headers.zig");
@@ -91,4 +91,18 @@ pub fn isLiveStream(headers: http_headers.Headers) bool {
         char_scan.trim(headers.first("content-type") orelse ""),
         &.{ "text/event-stream", "multipart/x-mixed-replace" },
     );
+}
+
+/// Prefixes of the media types that are compressed already, or that say nothing about the content.
+const opaque_types = [_][]const u8{
+    "application/gzip", "application/octet-stream", "application/x-gzip", "application/x-xz",
+    "application/zip",  "application/zstd",         "audio/",             "binary/octet-stream",
+    "font/woff",        "image/avif",               "image/gif",          "image/jpeg",
+    "image/png",        "image/webp",               "video/",
+};
+
+/// Whether a response has a media type that an origin may be configured to compress.
+pub fn mayCompressWell(headers: http_headers.Headers) bool {
+    const media_type = headers.first("content-type") orelse return false;
+    return !http_headers.startsWithAny(media_type, &opaque_types);
 }

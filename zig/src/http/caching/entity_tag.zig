@@ -4,6 +4,10 @@
 const std = @import("std");
 const char_scan = @import("../char_scan.zig");
 const Headers = @import("../headers.zig").Headers;
+const Scratch = @import("../scratch.zig").Scratch;
+
+/// The end of a tag from `derive`, which distinguishes it from an origin's own weak tag.
+const derived_end = "+nc\"";
 
 pub fn isValid(text: []const u8) bool {
     const quoted = withoutWeakness(text);
@@ -28,9 +32,44 @@ fn withoutWeakness(tag: []const u8) []const u8 {
     return if (isWeak(tag)) tag[2..] else tag;
 }
 
-/// Section 8.8.3.2.
+/// Return the weak tag for a compressed or converted body, given the valid tag of the original
+/// (section 8.8.1).
+pub fn derive(scratch: *Scratch, tag: []const u8) Scratch.Error![]const u8 {
+    if (isWeak(tag)) return tag;
+    return scratch.concat(&.{ "W/", tag[0 .. tag.len - 1], derived_end });
+}
+
+pub fn isDerived(tag: []const u8) bool {
+    return isWeak(tag) and std.mem.endsWith(u8, tag, derived_end);
+}
+
+/// Undo `derive` for all tags in a header value. Some clients remove `W/` for If-Match.
+pub fn restore(scratch: *Scratch, value: []const u8) Scratch.Error![]const u8 {
+    var restored = std.ArrayList(u8).initBuffer(try scratch.alloc(u8, value.len));
+    var rest = value;
+    while (std.mem.indexOf(u8, rest, derived_end)) |end| {
+        const start = std.mem.lastIndexOfScalar(u8, rest[0..end], '"') orelse break;
+        const before = rest[0..start];
+        restored.appendSliceAssumeCapacity(std.mem.cutSuffix(u8, before, "W/") orelse before);
+        restored.appendSliceAssumeCapacity(rest[start..end]);
+        restored.appendAssumeCapacity('"');
+        rest = rest[end + derived_end.len ..];
+    }
+    restored.appendSliceAssumeCapacity(rest);
+    return restored.items;
+}
+
+/// Return the part of a tag that weak comparison uses, or null if it has no closing quote.
+pub fn comparedPart(tag: []const u8) ?[]const u8 {
+    return std.mem.cutSuffix(u8, withoutWeakness(tag), if (isDerived(tag)) derived_end else "\"");
+}
+
+/// Section 8.8.3.2. A derived tag also equals its original.
 pub fn areWeaklyEqual(one: []const u8, other: []const u8) bool {
-    return std.mem.eql(u8, withoutWeakness(one), withoutWeakness(other));
+    if (!isDerived(one) and !isDerived(other)) {
+        return std.mem.eql(u8, withoutWeakness(one), withoutWeakness(other));
+    }
+    return std.mem.eql(u8, comparedPart(one) orelse "", comparedPart(other) orelse "");
 }
 
 /// Section 8.8.3.2.

@@ -273,7 +273,7 @@ pub fn storageEncoding(own: ?[]const u8, coding: []const u8) ?[]const u8 {
 /// Whether a normalized Accept-Encoding is typical of browsers: gzip, and only common codings.
 /// Other requests share no variant, because the origin may have responded to what is unusual in
 /// them.
-fn isTypical(value: []const u8) bool {
+pub fn isTypical(value: []const u8) bool {
     var members = std.mem.splitScalar(u8, value, ',');
     while (members.next()) |member| {
         if (http_headers.indexOf(&.{ "br", "deflate", "gzip", "zstd" }, member) == null) {

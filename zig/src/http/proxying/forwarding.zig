@@ -20,7 +20,7 @@ pub const hops_max = 64;
 /// port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 pub const own_cookie_prefix = "neurocache_";
 
-/// Headers to which this proxy appends itself.
+/// Headers that list the proxies which a request has passed.
 const traces = http_headers.staticNames(&.{ "cdn-loop", "via" });
 /// Framing and 100-continue belong to the sender, and Host must agree with the cache key. The
 /// surrogate capabilities of one client's proxies do not hold for all clients that get the
@@ -36,7 +36,6 @@ pub const Hop = struct {
     scheme: []const u8,
     /// The authority that the client requested.
     authority: []const u8,
-    minor_version: u8 = 1,
     /// The Host for the origin, if it differs from `authority`.
     origin_host: ?[]const u8 = null,
     /// Whether the request came through a trusted proxy.
@@ -113,8 +112,13 @@ pub fn requestHeaders(scratch: *Scratch, request: Headers, hop: Hop) Scratch.Err
         &.{.{ .name = "Host", .value = hop.origin_host orelse hop.authority }},
     );
     all = try all.extend(scratch, (try kept.without(scratch, .{traces})).lines);
+    // By default, nginx and IIS do not compress for a request with Via. The node therefore adds
+    // none, and a client's must not affect a response that others get.
+    if (hop.is_uncached) {
+        const via = try kept.only(scratch, .{http_headers.staticNames(&.{"via"})});
+        all = try all.extend(scratch, via.lines);
+    }
     return all.extend(scratch, &.{
-        try viaLine(scratch, kept, hop.cdn_id, hop.minor_version),
         .{ .name = "CDN-Loop", .value = try appendMember(scratch, kept, "cdn-loop", hop.cdn_id) },
         .{ .name = "X-Forwarded-For", .value = hop.client_address },
         .{ .name = "X-Forwarded-Host", .value = hop.authority },

@@ -1,10 +1,19 @@
-//! Negotiation and headers for the responses that a site compresses.
+//! Keeps content codings, ranges and validators consistent, whichever request comes first.
 //!
-//! A request's Accept-Encoding is reduced to the one coding that it gets before the cache lookup. A
-//! URL then has at most one variant for each coding, whatever browsers send.
+//! 1. The origin is offered the client's codings. The node never decodes, and compresses only what
+//!    the origin has left uncompressed (`choose`).
+//! 2. A range refers to the uncompressed representation (`selectsIdentity`).
+//! 3. An uncompressed response serves browsers only if neither the origin nor the node would have
+//!    compressed it for them (`mayDependOnOffer`, `isCompressible`).
+//! 4. A body that the node has changed has a derived entity tag, and the origin sees only its own
+//!    tags (`withDerivedTag`, `withOriginalTags`).
+//!
+//! See "Representations" in docs/development/internals/caching.md.
 
 const std = @import("std");
 const cache_control = @import("../../http/caching/cache_control.zig");
+const content_type = @import("../../http/caching/content_type.zig");
+const entity_tag = @import("../../http/caching/entity_tag.zig");
 const http_headers = @import("../../http/headers.zig");
 const char_scan = @import("../../http/char_scan.zig");
 const vary = @import("../../http/caching/vary.zig");
@@ -23,6 +32,14 @@ pub const byte_headers = http_headers.staticNames(&.{
     "repr-digest",
 });
 
+/// Request headers with entity tags. If-Range is left out, because a derived tag must not match it.
+const preconditions = http_headers.staticNames(&.{ "if", "if-match", "if-none-match" });
+/// A request's no-transform directive (RFC 9111 section 5.2.1.6) becomes a member of its
+/// Accept-Encoding, so that it selects a variant which only the origin may compress.
+pub const no_transform = "no-transform";
+/// Compressing a smaller body saves less than one packet.
+const offer_matters_bytes_min = 1400;
+
 /// Return the one of `codings` with the highest weight in Accept-Encoding, or null for identity
 /// (RFC 9110 section 12.5.3). Their order breaks ties.
 pub fn choose(
@@ -30,12 +47,11 @@ pub fn choose(
     request: Headers,
     codings: []const []const u8,
 ) Scratch.Error!?[]const u8 {
-    // RFC 9111 section 5.2.1.6.
-    if ((try cache_control.ofRequest(scratch, request)).has(.no_transform)) return null;
     const members = try http_headers.collect(scratch, request.members(vary.accept_encoding));
     // If a coding is repeated, its last weight counts.
     std.mem.reverse([]const u8, members);
     const accepted = try vary.WeightedList.parseLeniently(scratch, members, .codings);
+    if (accepted.weightOf(no_transform) != null) return null;
     const anything = accepted.weightOf("*") orelse 0;
     var best: ?[]const u8 = null;
     var best_weight: u16 = 0;
@@ -46,31 +62,73 @@ pub fn choose(
     return if (best_weight >= accepted.weightOf("identity") orelse 0) best else null;
 }
 
-/// Return the request with only the chosen coding in Accept-Encoding, or without that header.
-pub fn negotiate(
-    scratch: *Scratch,
-    request: Headers,
-    codings: []const []const u8,
-) Scratch.Error!Headers {
-    if (codings.len == 0) return request;
-    const others = try request.without(
-        scratch,
-        .{http_headers.staticNames(&.{vary.accept_encoding})},
-    );
-    const coding = try choose(scratch, request, codings) orelse return others;
-    return others.extend(scratch, &.{.{ .name = "Accept-Encoding", .value = coding }});
+/// Whether the cache treats a request as if it had no Accept-Encoding. HTTP libraries send that
+/// header with ranges too, but cannot decode a part of a compressed body.
+pub fn selectsIdentity(request: Headers, has_range: bool) bool {
+    return has_range or vary.areEqual(request.single(vary.accept_encoding), "identity");
 }
 
-/// Whether an origin's response is compressed for the clients that accept it.
+/// Return a request that uses the cache with the Accept-Encoding that selects its response.
+pub fn negotiate(scratch: *Scratch, method: []const u8, request: Headers) Scratch.Error!Headers {
+    const has_range = std.mem.eql(u8, method, "GET") and request.has("range");
+    if (!selectsIdentity(request, has_range)) return request;
+    return request.without(scratch, .{http_headers.staticNames(&.{vary.accept_encoding})});
+}
+
+/// Return the request with `no_transform` in Accept-Encoding, if it has that directive.
+pub fn markNoTransform(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
+    if (!request.hasMember("cache-control", no_transform)) return request;
+    if (!request.has(vary.accept_encoding)) return request;
+    return request.extend(scratch, &.{.{ .name = "Accept-Encoding", .value = no_transform }});
+}
+
+/// Return the request with the codings of its variant key, so that equal keys mean equal requests.
+pub fn withOffer(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
+    const key = try vary.normalize(scratch, vary.accept_encoding, request) orelse return request;
+    var codings: std.ArrayList([]const u8) = .empty;
+    var members = std.mem.tokenizeScalar(u8, key, ',');
+    while (members.next()) |member| {
+        if (!std.mem.eql(u8, member, no_transform)) try scratch.append(&codings, member);
+    }
+    const offer = if (codings.items.len > 0) try scratch.join(",", codings.items) else "identity";
+    return request.replace(scratch, .{ .name = "Accept-Encoding", .value = offer });
+}
+
+/// Whether a browser might have received this response compressed. Many origins, such as nginx by
+/// default, do not say so in Vary.
+pub fn mayDependOnOffer(
+    scratch: *Scratch,
+    request: Headers,
+    response: Headers,
+    complete_length: ?u64,
+) Scratch.Error!bool {
+    if (complete_length != null and complete_length.? < offer_matters_bytes_min) return false;
+    if (!content_type.mayCompressWell(response)) return false;
+    return !vary.isTypical(try vary.normalize(scratch, vary.accept_encoding, request) orelse "");
+}
+
+/// Whether another site has caused a request with the user's credentials. That site could learn
+/// secrets in the response from its compressed length (BREACH, CVE-2013-3587).
+pub fn isExposedToBreach(request: Headers) bool {
+    const initiator = request.first("sec-fetch-site") orelse return false;
+    return http_headers.indexOf(&.{ "cross-site", "same-site" }, initiator) != null and
+        (request.has("cookie") or request.has("authorization"));
+}
+
+/// Whether the node compresses this response, or the one that it is a range of, for the clients
+/// that accept it.
 pub fn isCompressible(
     scratch: *Scratch,
     site: *const Site,
     status: u16,
     response: Headers,
-    body_length: ?u64,
+    complete_length: ?u64,
 ) Scratch.Error!bool {
-    if (site.codings.len == 0 or status != 200 or response.has("content-encoding")) return false;
-    if (body_length != null and body_length.? < site.origin.compressed_bytes_min) return false;
+    if (site.codings.len == 0 or (status != 200 and status != 206)) return false;
+    if (response.has("content-encoding") or content_type.isLiveStream(response)) return false;
+    if (complete_length) |length| {
+        if (length < site.origin.compressed_bytes_min) return false;
+    }
     const media_type =
         char_scan.trim(std.mem.sliceTo(response.first("content-type") orelse "", ';'));
     if (!wildcard.matchesAny(site.origin.compressed_types, .ignored, media_type)) return false;
@@ -87,25 +145,18 @@ pub fn encodedHeaders(
         scratch,
         &.{.{ .name = "Content-Encoding", .value = coding }},
     );
-    return encoded.replace(scratch, try weakEntityTag(scratch, encoded) orelse return encoded);
+    return withDerivedTag(scratch, encoded);
 }
 
-/// Adapt the 304 for a client's own If-None-Match, if its weak tag shows that its copy was
-/// compressed here.
-pub fn notModifiedHeaders(
+/// Whether a 304 confirms a client's copy whose body the node has changed.
+pub fn confirmsDerivedTag(
     scratch: *Scratch,
     response: Headers,
     request: Headers,
-) Scratch.Error!Headers {
-    if (!request.has(vary.accept_encoding)) return response;
-    const weak = try weakEntityTag(scratch, response) orelse return response;
+) Scratch.Error!bool {
+    const derived = try entity_tag.derive(scratch, entity_tag.of(response) orelse return false);
     const held = try http_headers.collect(scratch, request.members("if-none-match"));
-    if (http_headers.indexOf(held, response.first("etag").?) != null or
-        http_headers.indexOf(held, weak.value) == null)
-    {
-        return response;
-    }
-    return addVary(scratch, try response.replace(scratch, weak));
+    return entity_tag.isDerived(derived) and http_headers.indexOf(held, derived) != null;
 }
 
 /// Adapt a 304, which describes the uncompressed representation, to a `stored` one that is
@@ -113,9 +164,9 @@ pub fn notModifiedHeaders(
 pub fn updateHeaders(scratch: *Scratch, update: Headers, stored: Headers) Scratch.Error!Headers {
     if (!stored.has("content-encoding") or update.has("content-encoding")) return update;
     var adapted = try update.without(scratch, .{byte_headers});
-    if (try weakEntityTag(scratch, adapted)) |weak| {
-        if (vary.areEqual(stored.first("etag"), weak.value)) {
-            adapted = try adapted.replace(scratch, weak);
+    if (entity_tag.of(stored)) |tag| {
+        if (entity_tag.areWeaklyEqual(tag, entity_tag.of(update) orelse "")) {
+            adapted = try adapted.replace(scratch, .{ .name = "ETag", .value = tag });
         }
     }
     if (adapted.has("vary") and stored.hasMember("vary", vary.accept_encoding)) {
@@ -128,16 +179,21 @@ pub fn addVary(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
     return vary.add(scratch, response, &.{"Accept-Encoding"});
 }
 
-/// Return the ETag line for other bytes with the same meaning (RFC 9110 section 8.8.1).
-pub fn weakEntityTag(scratch: *Scratch, response: Headers) Scratch.Error!?http_headers.Header {
-    const tag = response.single("etag") orelse return null;
-    return .{
-        .name = "ETag",
-        .value = if (std.mem.startsWith(u8, tag, "W/"))
-            tag
-        else
-            try scratch.concat(&.{ "W/", tag }),
-    };
+/// Return the headers with the ETag for other bytes with the same meaning.
+pub fn withDerivedTag(scratch: *Scratch, response: Headers) Scratch.Error!Headers {
+    const derived = try entity_tag.derive(scratch, entity_tag.of(response) orelse return response);
+    return response.replace(scratch, .{ .name = "ETag", .value = derived });
+}
+
+/// Return a request with the origin's entity tags in place of derived ones.
+pub fn withOriginalTags(scratch: *Scratch, request: Headers) Scratch.Error!Headers {
+    if (!request.hasAny(preconditions)) return request;
+    const lines = try scratch.alloc(http_headers.Header, request.lines.len);
+    @memcpy(lines, request.lines);
+    for (lines) |*line| {
+        if (preconditions.has(line.name)) line.value = try entity_tag.restore(scratch, line.value);
+    }
+    return .{ .lines = lines };
 }
 
 test "the site coding with the highest weight is chosen" {

@@ -58,7 +58,9 @@ pub fn prepare(
     own.is_uncached = hop.is_uncached or decision.bypasses_cache or
         reuse.findBypassReason(method, client_headers, false) != null;
     const forwarded = try forwarding.requestHeaders(scratch, client_headers, own);
-    var visible = try select(scratch, site, forwarded);
+    var visible = try site.key.withDerivedHeaders(scratch, forwarded);
+    if (!own.is_uncached) visible = try content_coding.negotiate(scratch, method, visible);
+    if (site.codings.len > 0) visible = try content_coding.markNoTransform(scratch, visible);
     var edits = decision.actions(.request_headers, null);
     while (edits.next()) |edit| {
         const negotiated: Names = if (site.codings.len > 0) &.{vary.accept_encoding} else &.{};
@@ -114,13 +116,10 @@ fn isForBucket(site: *const Site, decision: *const Decision) bool {
     return false;
 }
 
-/// Return request headers with those that the cache key derives, and with the negotiated coding.
+/// Return the headers of a GET with those that the cache key derives, and the negotiated codings.
 pub fn select(scratch: *Scratch, site: *const Site, request: Headers) Scratch.Error!Headers {
-    return content_coding.negotiate(
-        scratch,
-        try site.key.withDerivedHeaders(scratch, request),
-        site.codings,
-    );
+    const derived = try site.key.withDerivedHeaders(scratch, request);
+    return content_coding.negotiate(scratch, "GET", derived);
 }
 
 /// Return the request headers that neither the built-in list nor the site ignores.
@@ -216,9 +215,8 @@ pub fn variantCollapseKey(
 
 /// Headers that describe the client software or this node, and not the user.
 const impersonal = http_headers.staticNames(&.{
-    "accept",            "accept-encoding", "accept-language", "user-agent",
-    "host",              "via",             "cdn-loop",        "x-forwarded-host",
-    "x-forwarded-proto",
+    "accept", "accept-encoding", "accept-language",  "user-agent",
+    "host",   "cdn-loop",        "x-forwarded-host", "x-forwarded-proto",
 });
 
 /// Strip a client's request down to an anonymous one for the variant that the `selecting` headers
@@ -347,6 +345,7 @@ pub fn headers(
     options: HeaderOptions,
 ) Scratch.Error!Headers {
     var result = try planned.without(scratch, .{cache_key.cookie_headers});
+    result = try content_coding.withOriginalTags(scratch, result);
     if (options.is_behind_proxies and std.mem.eql(u8, options.client_address, anonymous_address)) {
         result = try addAnonymousAddresses(scratch, result);
     }
@@ -356,13 +355,7 @@ pub fn headers(
     }
     var edits = decision.actions(.request_headers, null);
     while (edits.next()) |edit| result = try edit.apply(scratch, result, options.client_address);
-    // The origin gets the value that is in the variant key, so that equal keys mean equal requests.
-    if (try vary.normalize(scratch, vary.accept_encoding, result)) |codings| {
-        result = try result.replace(scratch, .{
-            .name = "Accept-Encoding",
-            .value = if (codings.len > 0) codings else "identity",
-        });
-    }
+    result = try content_coding.withOffer(scratch, result);
     return result.replace(scratch, .{
         .name = "Surrogate-Capability",
         .value = try forwarding.appendMember(

@@ -13,6 +13,7 @@ const freshness = @import("../../http/caching/freshness.zig");
 const http_headers = @import("../../http/headers.zig");
 const location_rewrite = @import("../../http/proxying/location_rewrite.zig");
 const classification = @import("../../http/classification.zig");
+const range = @import("../../http/caching/range.zig");
 const tags = @import("../../http/caching/tags.zig");
 const ttl = @import("ttl.zig");
 const vary = @import("../../http/caching/vary.zig");
@@ -141,6 +142,12 @@ pub const Response = struct {
         return if (self.status == 304) self.stored else null;
     }
 
+    /// Return the length of the body, or for a 206 that of the complete representation.
+    fn completeLength(self: Response) ?u64 {
+        const content_range = self.headers.first("content-range") orelse return self.body_length;
+        return (range.ContentRange.parse(content_range) orelse return null).total;
+    }
+
     /// Return what rules are tested against if the response has these headers. For a 304, that is
     /// the stored response after the update.
     fn complete(self: Response, scratch: *Scratch, headers: Headers) Scratch.Error!Head {
@@ -161,13 +168,13 @@ pub const Body = union(enum) {
     unchanged,
     /// The content of an error page.
     replaced: []const u8,
-    /// The content coding to apply, which is one of `Site.codings`.
-    encoded: []const u8,
+    /// The one of `Site.codings` to apply, and the headers of the uncompressed response.
+    encoded: struct { coding: []const u8, original: Headers },
 };
 
 pub const Transformed = struct {
     headers: Headers,
-    /// The input of the caching rules: `headers` with the internal headers of ttl.zig.
+    /// The input of the caching rules: `headers` after ttl.zig and `addStorageVary`.
     evaluated: Headers,
     /// If Set-Cookie was stripped, the cookies and the caching headers that go with them.
     unstripped: ?Headers,
@@ -184,6 +191,27 @@ pub const Transformed = struct {
             .unstripped = null,
             .body = self.body,
         };
+    }
+
+    /// Return a cacheable response with the Vary that later hits have.
+    pub fn withStorageVary(self: Transformed, scratch: *Scratch) Scratch.Error!Transformed {
+        const names = self.evaluated.single("vary") orelse return self;
+        var result = self;
+        result.headers = try self.headers.replace(scratch, .{ .name = "Vary", .value = names });
+        return result;
+    }
+
+    /// Return the response as the one client gets it if it is not stored.
+    pub fn unshared(
+        self: Transformed,
+        scratch: *Scratch,
+        request: Headers,
+    ) Scratch.Error!Transformed {
+        var result = self;
+        if (self.body == .encoded and content_coding.isExposedToBreach(request)) {
+            result.headers, result.body = .{ self.body.encoded.original, .unchanged };
+        }
+        return result.withCookies(scratch);
     }
 
     /// Return `headers` without those that address this cache.
@@ -263,12 +291,27 @@ pub fn transform(
     if (is_lifetime_edited) {
         evaluated = try ttl.markEdited(scratch, original, evaluated, response.now_s);
     }
-    if (response.revalidated() == null and
-        variesByUnkeyedCookie(site, request.message.headers, original))
-    {
-        evaluated = try evaluated.replace(scratch, .{ .name = "Vary", .value = "*" });
+    if (response.revalidated() == null) {
+        evaluated = try addStorageVary(scratch, site, request.message.headers, response, evaluated);
     }
     return .{ .headers = headers, .evaluated = evaluated, .unstripped = unstripped, .body = body };
+}
+
+/// Extend Vary by what matters only if the response is stored.
+fn addStorageVary(
+    scratch: *Scratch,
+    site: *const Site,
+    request: Headers,
+    response: Response,
+    headers: Headers,
+) Scratch.Error!Headers {
+    if (variesByUnkeyedCookie(site, request, response.headers)) {
+        return headers.replace(scratch, .{ .name = "Vary", .value = "*" });
+    }
+    if (try content_coding.mayDependOnOffer(scratch, request, headers, response.completeLength())) {
+        return content_coding.addVary(scratch, headers);
+    }
+    return headers;
 }
 
 /// Return the edited headers, and the scope that has limited the edits. It is null if there are no
@@ -333,8 +376,11 @@ fn chooseBody(
     if (response.revalidated()) |stored| {
         return .{ try content_coding.updateHeaders(scratch, headers, stored.headers), .unchanged };
     }
-    if (response.status == 304 and site.codings.len > 0) {
-        return .{ try content_coding.notModifiedHeaders(scratch, headers, request), .unchanged };
+    if (response.status == 304 and
+        try content_coding.confirmsDerivedTag(scratch, headers, request))
+    {
+        const derived = try content_coding.withDerivedTag(scratch, headers);
+        return .{ try content_coding.addVary(scratch, derived), .unchanged };
     }
 
     var pages = decision.actions(.error_page, .{
@@ -357,25 +403,28 @@ fn chooseBody(
         }
     }
 
-    const is_compressible = try content_coding.isCompressible(
-        scratch,
-        site,
-        response.status,
-        headers,
-        response.body_length,
-    );
-    if (!is_compressible) {
+    return chooseCoding(scratch, site, request, response, headers);
+}
+
+fn chooseCoding(
+    scratch: *Scratch,
+    site: *const Site,
+    request: Headers,
+    response: Response,
+    headers: Headers,
+) Scratch.Error!struct { Headers, Body } {
+    const length = response.completeLength();
+    if (!try content_coding.isCompressible(scratch, site, response.status, headers, length)) {
         return .{ headers, .unchanged };
     }
-    const negotiated = try content_coding.addVary(scratch, headers);
-    const accepted_coding = request.first(vary.accept_encoding) orelse "";
-    const index = http_headers.indexOf(site.codings, accepted_coding) orelse return .{
-        negotiated,
-        .unchanged,
+    const varying = try content_coding.addVary(scratch, headers);
+    if (response.status == 206) return .{ varying, .unchanged };
+    const coding = try content_coding.choose(scratch, request, site.codings) orelse {
+        return .{ varying, .unchanged };
     };
     return .{
-        try content_coding.encodedHeaders(scratch, negotiated, site.codings[index]),
-        .{ .encoded = site.codings[index] },
+        try content_coding.encodedHeaders(scratch, varying, coding),
+        .{ .encoded = .{ .coding = coding, .original = varying } },
     };
 }
 
