@@ -124,6 +124,9 @@ cdef extern from "neurocache.h" nogil:
         uint8_t tier, keeps_host, is_shield
 
     ctypedef struct nc_member_state:
+        uint64_t until_ms
+        uint32_t failure_count
+        uint32_t backoff
         uint32_t trip_count
         uint8_t breaker, allows_request
 
@@ -176,6 +179,9 @@ cdef extern from "neurocache.h" nogil:
             nc_origin_set *, uint32_t, uint8_t, uint64_t) noexcept nogil
         void (*member_read_state)(
             nc_origin_set *, uint32_t, uint64_t, nc_member_state *) noexcept nogil
+        void (*member_restore_breaker)(
+            nc_origin_set *, uint32_t, uint32_t, uint32_t, uint64_t, uint64_t) noexcept nogil
+        void (*origin_share_load)(nc_origin *, const nc_origin *) noexcept nogil
         uint32_t (*member_take_unreported)(
             nc_origin_set *, uint32_t, uint8_t) noexcept nogil
         void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t) noexcept nogil

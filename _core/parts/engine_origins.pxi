@@ -24,6 +24,10 @@ cdef class Origin:
         """The ID that identifies this origin in events and templates."""
         return <size_t>self.pointer
 
+    def share_load(self, Origin other not None):
+        """Make the load balancer count the requests of both together. Call before any request."""
+        api.origin_share_load(self.pointer, other.pointer)
+
     def secure(self, bytes ca_file, bytes certificate, bytes key, bytes name):
         """Set the paths of the PEM files for new handshakes. Returns False if one is unusable."""
         return NC_OK == api.origin_secure(
@@ -112,6 +116,12 @@ cdef class OriginSet:
         cdef nc_member_state state
         api.member_read_state(self.pointer, self.check(index), now_ms, &state)
         return state
+
+    def restore_breaker(self, uint32_t index, uint32_t failure_count, uint32_t backoff,
+                        uint64_t wait_ms, uint64_t now_ms):
+        """Continue from the state of an earlier circuit breaker."""
+        api.member_restore_breaker(
+            self.pointer, self.check(index), failure_count, backoff, wait_ms, now_ms)
 
     def take_unreported(self, uint32_t index, uint8_t outcome):
         """Return the number of failures that a RETRIED event stands for."""

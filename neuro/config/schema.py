@@ -36,7 +36,6 @@ from neuro.config.value_types import (
     PATH,
     SERVER_NAME,
     SIZE,
-    choice,
 )
 from neuro.util.units import Address
 
@@ -166,14 +165,6 @@ class EdgeConfig:
         default=256 * _MIB,
         minimum=1 << 20,
         maximum=1 << 40,
-    )
-    request_buffering: str = option(
-        choice("auto", "always", "off"),
-        "Which request bodies are received before the origin is contacted. `auto` buffers forms "
-        "and JSON, and other bodies until the client pauses for 1 s, but not those with `Expect: "
-        "100-continue` or without a length. `always` buffers every body, as nginx does",
-        reason="`always` breaks requests whose client waits for the response while it sends",
-        default="auto",
     )
     requests_in_flight_max: int = option(
         INTEGER,

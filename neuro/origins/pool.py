@@ -50,6 +50,7 @@ class Upstreams:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self.pools: dict[int, OriginPool] = {}  # By origin.
+        self.first_origins: dict[str, native.Origin] = {}  # By URL. They count its requests.
         self.verifiers: dict[int, Callable[[int, bytes], None]] = {}  # By a peer's origin.
         self.retry_listeners: dict[int, Callable[[FetchEvent], None]] = {}  # By origin set.
         self._responses: dict[int, UpstreamResponse] = {}  # Incomplete ones, by fetch ID.
@@ -123,6 +124,7 @@ class OriginPool:
             is_tls=settings.is_tls,
             is_peer=self._is_peer,
         )
+        self.origin.share_load(upstreams.first_origins.setdefault(settings.url, self.origin))
         # Loading CAs is slow, so it waits for the first connection, which also reports any error.
         if self._resolver is None and not settings.is_tls:
             with contextlib.suppress(OSError):

@@ -243,7 +243,6 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> dict[str, object
         "variants_max": policy.variants_max,
         "image_wait_ms": site.rules.config.images.wait_ms,
         "image_timeout_ms": site.rules.config.images.timeout_ms,
-        "request_buffering": settings.listen.request_buffering,
         "tunnels_max": settings.listen.tunnels_max,
         "tunnel_idle_ms": settings.listen.tunnel_idle_timeout_ms,
         "revalidates_on_other_etag": policy.revalidates_on_other_etag,

@@ -76,7 +76,7 @@ class Tag(enum.IntFlag):
     cache, so it is skipped for peer and background requests, which are made for the cache."""
 
 
-Group = enum.IntEnum("Group", "NONE CLIENT PASSWORD BODY_LIMIT REWRITE ROUTE", start=0)
+Group = enum.IntEnum("Group", "NONE CLIENT PASSWORD BODY_LIMIT REWRITE ROUTE BUFFERING", start=0)
 """Kinds of rules of which only the first match applies."""
 
 
@@ -145,7 +145,13 @@ def compile_rules(
         *_body_limits(site),
         *_fixed_responses(site),
     ]
-    origin = [*_bypasses(site), *_rewrites(site), *_origin_rules(site), *_ttl_rules(site)]
+    origin = [
+        *_bypasses(site),
+        *_rewrites(site),
+        *_origin_rules(site),
+        *_ttl_rules(site),
+        *_request_buffering(site),
+    ]
     return [*delivery, *(replace(row, tags=Tag.ACCESS) for row in access), *origin, *_routes(site)]
 
 
@@ -376,6 +382,12 @@ def _fixed_response(rule: RespondRule) -> Action:
 
 
 # -- Rules for the cache and the origin.
+
+
+def _request_buffering(site: SiteConfig) -> Iterator[Row]:
+    for index, rule in enumerate(site.request_buffering):
+        action = ("request_buffering", rule.mode)
+        yield Row("request_buffering", index, rule, action, group=Group.BUFFERING)
 
 
 def _bypasses(site: SiteConfig) -> Iterator[Row]:

@@ -11,9 +11,11 @@ from collections.abc import Iterator
 from typing import Any, cast
 
 from neuro._core.engine import Engine
+from neuro.config.sites.access import RequestBufferingRule
+from neuro.config.sites.schema import SiteConfig
 from neuro.engine.settings import OriginSettings
 from tests.engine.engine_driver import WAIT_S, EngineDriver, listen_settings
-from tests.support.edge import CALM, Edge, run_edge
+from tests.support.edge import CALM, Edge, run_edge, site_rules
 
 UPGRADE_HEADERS = ("Connection: keep-alive, Upgrade", "Upgrade: WebSocket")
 SWITCHING = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
@@ -46,7 +48,9 @@ class ProxyDriver(EngineDriver):
 
 
 @contextlib.contextmanager
-def run_proxy(origin_tls: tuple[Any, Any] | None = None, **options: Any) -> Iterator[ProxyDriver]:
+def run_proxy(
+    origin_tls: tuple[Any, Any] | None = None, rules: SiteConfig | None = None, **options: Any
+) -> Iterator[ProxyDriver]:
     """Run a proxy with these listen settings. `origin_tls` is a certificate and a key file."""
     listener = socket.create_server(("127.0.0.1", 0))
     listener.settimeout(WAIT_S)
@@ -57,7 +61,7 @@ def run_proxy(origin_tls: tuple[Any, Any] | None = None, **options: Any) -> Iter
         context.load_cert_chain(*origin_tls)
         listener, ca_file = context.wrap_socket(listener, server_side=True), str(origin_tls[0])
     origin = OriginSettings(url, tls_ca_file=ca_file, timeouts=CALM)
-    edge = run_edge(url, origins=origin, listen=listen_settings(**options))
+    edge = run_edge(url, origins=origin, rules=rules, listen=listen_settings(**options))
     with listener, asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
         loop, stack = runner.get_loop(), contextlib.AsyncExitStack()
         driver = ProxyDriver(runner.run(stack.enter_async_context(edge)), listener)
@@ -71,6 +75,11 @@ def run_proxy(origin_tls: tuple[Any, Any] | None = None, **options: Any) -> Iter
             loop.call_soon_threadsafe(loop.stop)
             thread.join()
             runner.run(stack.aclose())
+
+
+def buffering(mode: str) -> SiteConfig:
+    """Return a site that buffers all requests in this mode."""
+    return site_rules(request_buffering=(RequestBufferingRule(mode=mode),))
 
 
 def read_exactly(end: socket.socket, count: int) -> bytes:

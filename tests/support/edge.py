@@ -9,12 +9,15 @@ import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from ipaddress import ip_network
+from pathlib import Path
 from typing import Any
 
 import pytest
 import pytest_asyncio
 
 from neuro.config.schema import ObjectsConfig
+from neuro.config.sites.schema import SiteConfig
+from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.settings import (
     EdgeLimits,
     EdgeSettings,
@@ -40,6 +43,11 @@ CALM = UpstreamTimeouts(20_000, 20_000, 20_000, 5_000)
 """Long timeouts for tests that do not test them. Origin, node and clients share a loop that may
 stall.
 """
+
+
+def site_rules(*hosts: str, **rules: Any) -> SiteConfig:
+    """Return `rules` for `run_edge`, which takes the origins from its other arguments."""
+    return SiteConfig(hosts=hosts or ("*",), origins=(OriginEntry("http://unused.test"),), **rules)
 
 
 @dataclass
@@ -202,6 +210,7 @@ async def run_edge(
     purge_log: LocalPurgeLog | None = None,
     loop_token: str = "neurocache-1",
     slab: Slab | None = None,
+    data_dir: Path | None = None,
     **site_options: Any,
 ) -> AsyncIterator[Edge]:
     if slab is None:
@@ -229,7 +238,9 @@ async def run_edge(
         ),
     )
     store = ObjectStore(slab)
-    service = EdgeService(settings, store, clock=clock or SystemClock(), purge_log=purge_log)
+    service = EdgeService(
+        settings, store, clock=clock or SystemClock(), purge_log=purge_log, data_dir=data_dir
+    )
     if peers is not None:
         service.enable_peer_sharing(peers)
     await service.start()

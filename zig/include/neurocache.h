@@ -26,7 +26,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define NC_ABI_VERSION 18u
+#define NC_ABI_VERSION 19u
 
 uint32_t nc_abi_version(void);
 
@@ -1015,6 +1015,9 @@ typedef struct nc_member_options {
 } nc_member_options;
 
 typedef struct nc_member_state {
+    uint64_t until_ms;      /* when the breaker allows a trial; 0 if it is closed */
+    uint32_t failure_count; /* consecutive failures */
+    uint32_t backoff;       /* the wait as a multiple of breaker_open_ms; 0 if it is closed */
     uint32_t trip_count; /* how often the breaker went from closed to open */
     uint8_t breaker;     /* NC_BREAKER_* */
     uint8_t allows_request;
@@ -1024,6 +1027,10 @@ typedef struct nc_member_state {
 nc_origin_set *nc_origin_set_create(nc_engine *engine, const nc_origin_set_options *options, const nc_member_options *members, uint32_t count);
 void nc_member_set_health(nc_origin_set *set, uint32_t index, uint8_t health, uint64_t now_ms);
 void nc_member_read_state(nc_origin_set *set, uint32_t index, uint64_t now_ms, nc_member_state *out);
+/* Continue from the nc_member_state of an earlier breaker, which had `wait_ms` left to wait. */
+void nc_member_restore_breaker(nc_origin_set *set, uint32_t index, uint32_t failure_count, uint32_t backoff, uint64_t wait_ms, uint64_t now_ms);
+/* Make the load balancer count the requests of two origins together. `origin` must be unused. */
+void nc_origin_share_load(nc_origin *origin, const nc_origin *other);
 /* Return the number of failures that a RETRIED event stands for, and enable the next event. */
 uint32_t nc_member_take_unreported(nc_origin_set *set, uint32_t index, uint8_t outcome);
 
@@ -1162,6 +1169,8 @@ typedef struct nc_engine_api {
     nc_origin_set *(*origin_set_create)(nc_engine *, const nc_origin_set_options *, const nc_member_options *, uint32_t);
     void (*member_set_health)(nc_origin_set *, uint32_t, uint8_t, uint64_t);
     void (*member_read_state)(nc_origin_set *, uint32_t, uint64_t, nc_member_state *);
+    void (*member_restore_breaker)(nc_origin_set *, uint32_t, uint32_t, uint32_t, uint64_t, uint64_t);
+    void (*origin_share_load)(nc_origin *, const nc_origin *);
     uint32_t (*member_take_unreported)(nc_origin_set *, uint32_t, uint8_t);
     void (*origin_publish)(nc_origin *, const char *, uint64_t, uint64_t);
     nc_status (*fetch_command)(nc_engine *, nc_fetch, uint32_t, uint64_t, void *, const uint8_t *, uint64_t);

@@ -64,7 +64,8 @@ pub const ControlPlane = struct {
         node.expectNone("background fetches without a result", self.background_count);
         var next = self.engine.pools.origins;
         while (next) |origin| : (next = origin.next) {
-            node.expectNone("origin slots", origin.countInFlight() + origin.streams.count.raw);
+            node.expectNone("origin slots", origin.slots.count.raw + origin.streams.count.raw);
+            node.expectNone("origin requests", origin.countInFlight());
             node.expectNone("origin connections", origin.open_count.raw);
         }
     }
@@ -138,7 +139,7 @@ pub const ControlPlane = struct {
     /// Decide how many fetches may start without a grant from Python.
     fn setQuota(origin: *Origin) void {
         const quota = if (world.oneIn(4)) 2 else origin.options.connections_max;
-        const is_scarce = origin.countInFlight() >= origin.options.connections_max;
+        const is_scarce = origin.slots.count.raw >= origin.options.connections_max;
         _ = origins_abi.nc_origin_allow(origin, quota, @intFromBool(is_scarce), 0);
     }
 

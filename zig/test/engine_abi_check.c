@@ -29,5 +29,5 @@ static_assert(sizeof(nc_origin_options) == 60, "nc_origin_options");
 static_assert(sizeof(nc_origin_stats) == 50 * 8, "nc_origin_stats");
 static_assert(sizeof(nc_origin_set_options) == 620, "nc_origin_set_options");
 static_assert(sizeof(nc_member_options) == 32, "nc_member_options");
-static_assert(sizeof(nc_member_state) == 8, "nc_member_state");
+static_assert(sizeof(nc_member_state) == 24, "nc_member_state");
 static_assert(sizeof(nc_engine_api) == 45 * sizeof(void *), "nc_engine_api");

@@ -252,6 +252,23 @@ class RateLimitRule(RequestRule):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RequestBufferingRule(RequestRule):
+    """Buffering of request bodies before the origin is contacted. The first matching rule applies.
+
+    Requests that match no rule use `auto`. A buffered body is sent with `Content-Length`.
+    """
+
+    mode: str = option(
+        choice("auto", "always", "off"),
+        "`always` buffers the body, as nginx does, and `off` forwards it as it arrives. `auto` "
+        "forwards resumable uploads and message streams, buffers forms, JSON and XML, and buffers "
+        "other bodies until the client pauses",
+        default="auto",
+        is_required=True,
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BodyLimitRule(RequestRule):
     """Limits on the size of request bodies. The first matching rule applies.
 

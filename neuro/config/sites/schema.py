@@ -18,6 +18,7 @@ from neuro.config.sites.access import (
     ClientRule,
     LimitsConfig,
     RateLimitRule,
+    RequestBufferingRule,
     SignedConfig,
 )
 from neuro.config.sites.conditions import Conditions, KeyProblem
@@ -351,6 +352,7 @@ class SiteConfig(OriginsConfig):
     cors: CorsConfig = table(CorsConfig)
     rate_limit: tuple[RateLimitRule, ...] = tables(RateLimitRule)
     body_limit: tuple[BodyLimitRule, ...] = tables(BodyLimitRule)
+    request_buffering: tuple[RequestBufferingRule, ...] = tables(RequestBufferingRule)
     access: tuple[AccessRule, ...] = tables(AccessRule, allows_single=True)
     client: tuple[ClientRule, ...] = tables(ClientRule)
     overload: OverloadConfig = table(OverloadConfig)

@@ -423,3 +423,19 @@ async def test_expired_entries_are_revalidated_by_their_owner_only(
                 assert int(reply.get(b"age")) <= 1 + time.time() - sent_s
                 revalidations = origin.counts[b"/short"] - before
         assert revalidations == 1
+
+
+@pytest.mark.usefixtures("patient_peers")
+async def test_interim_responses_of_the_origin_pass_through_the_owner(
+    start_edge: Any, origin: Any
+) -> None:
+    @origin.on(b"/a")
+    async def respond(request: Any) -> None:
+        await request.send(b"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n")
+        await asyncio.sleep(0.8)  # The owner sends a heartbeat, which is not for the client.
+        await request.respond(b"hello", FRESH)
+
+    async with run_cluster(start_edge, origin.url) as cluster:
+        reply = await cluster.ranked(b"/a")[1].edge.get(b"/a")
+        assert b"detail=peer-" in reply.cache_status
+        assert reply.informed == [102, 103]

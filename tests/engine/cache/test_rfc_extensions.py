@@ -38,7 +38,7 @@ def test_8586_2_identifiers_of_others_are_kept_and_ours_comes_after_them() -> No
     ],
 )
 def test_8586_3_request_with_our_identifier_is_a_loop(value: str, expected: bool) -> None:
-    assert is_loop(make(("CDN-Loop", value)), b"neurocache-1") is expected
+    assert is_loop(make(*[("CDN-Loop", value)] * 4), b"neurocache-1") is expected
 
 
 @pytest.mark.parametrize(("told", "passed"), [("5", b"4"), ("1", b"0"), ("x", b"x"), ("", b"")])

@@ -171,7 +171,7 @@ async def test_unusual_requests_are_handled_in_the_engine(
         ((b"OPTIONS", b"*"), 200),
         ((b"OPTIONS", b"/a", b"Max-Forwards: 0"), 204),
         ((b"TRACE", b"/a"), 405),
-        ((b"GET", b"/a", b"CDN-Loop: neurocache-1"), 508),
+        ((b"GET", b"/a", *[b"CDN-Loop: neurocache-1"] * 4), 508),
     ):
         assert (await edge.request(*request)).status == status, request[:2]
     assert (len(origin.requests), edge.count("slow_path")) == (4, 0)

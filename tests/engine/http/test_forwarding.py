@@ -81,11 +81,16 @@ def test_chains_of_via_and_cdn_loop_grow_at_the_end() -> None:
     ],
 )
 def test_a_loop_is_recognised(name: bytes, value: bytes, expected: bool) -> None:
-    assert is_loop(Headers(((name, value),)), b"nc-1") is expected
+    pass_count = 4 if b"nc-1" in value.lower() else 1
+    assert is_loop(Headers(((name, value),) * pass_count), b"nc-1") is expected
 
 
-def test_what_we_send_is_recognised_when_it_comes_back() -> None:
-    assert is_loop(origin_request_fields(Headers(), HOP), b"nc-1")
+def test_request_is_a_loop_after_four_passes() -> None:
+    request = Headers()
+    for _ in range(4):
+        assert not is_loop(request, b"nc-1")
+        request = origin_request_fields(request, HOP)
+    assert is_loop(request, b"nc-1")
 
 
 def test_the_origins_host_may_differ_from_the_clients() -> None:

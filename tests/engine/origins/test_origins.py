@@ -316,3 +316,34 @@ async def test_trickling_headers_do_not_extend_the_first_byte_timeout(
     origin.scripts.append(script)
     site = await start(**with_backup(origin.url, UNREACHABLE, first_byte_ms=200))
     assert await site.send() == (504, b"http_response_timeout")
+
+
+@pytest.mark.parametrize(("method", "status"), [(b"GET", 200), (b"POST", 504)])
+async def test_idempotent_request_fails_over_after_a_timeout(
+    start: Any, origin: Any, second: Any, method: bytes, status: int
+) -> None:
+    origin.says()
+    second.says(OK)
+    members = (
+        OriginMember(OriginSettings(origin.url, timeouts=replace(CALM, first_byte_ms=50))),
+        OriginMember(OriginSettings(second.url, timeouts=CALM), tier=1),
+    )
+    site = await start(members=members)
+    assert (await site.send(method))[0] == status
+
+
+async def test_loop_of_a_cacheable_url_neither_waits_for_itself_nor_is_retried(
+    start: Any, origin: Any
+) -> None:
+    site = await start(origin.url, retry=RetryConfig(statuses=(StatusRange(500, 599),)))
+    settings = site.edge.service._settings
+    limits = replace(settings.limits, collapse_wait_ms=HOUR_MS)
+    await site.edge.service.reload(replace(settings, limits=limits))
+
+    @origin.on(b"/")
+    async def relay(request: Any) -> None:
+        status, _ = await site.send(b"GET", b"CDN-Loop: " + request.get(b"cdn-loop"))
+        await request.respond(status=b"%d Relayed" % status)
+
+    assert (await site.send())[0] == 508
+    assert len(origin.requests) == 4

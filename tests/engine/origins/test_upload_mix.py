@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.engine_driver import listen_settings
+from tests.engine.proxy_driver import buffering
 from tests.support.edge import Edge, run_edge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 from tests.support.waiting import wait_for
@@ -59,11 +60,13 @@ async def test_every_byte_arrives_and_nothing_leaks(mode: str, tmp_path: Path) -
     await origin.start()
     listen = listen_settings(
         thread_count=2,
-        request_buffering=mode,
         spill_directory=tmp_path,
         spill_bytes_max=6 << 20,
     )
-    async with run_edge(origin.url, listen=listen) as edge, asyncio.timeout(120):
+    async with (
+        run_edge(origin.url, listen=listen, rules=buffering(mode)) as edge,
+        asyncio.timeout(120),
+    ):
         for first in range(0, 200, 20):
             await asyncio.gather(*(upload(edge, seed) for seed in range(first, first + 20)))
         await wait_for(lambda: edge.count("spill_bytes") == edge.count("requests_in_flight") == 0)

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from aioquic import tls
 from aioquic._buffer import Buffer
 from aioquic.buffer import encode_uint_var
-from aioquic.h3.connection import H3Connection, H3Stream, encode_frame
+from aioquic.h3.connection import H3Connection, H3Stream, HeadersState, encode_frame
 from aioquic.h3.events import DataReceived, H3Event, HeadersReceived
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
@@ -85,6 +85,16 @@ class Http(H3Connection):
     def __init__(self, quic: QuicConnection) -> None:
         super().__init__(quic)
         self.bodiless: set[int] = set()
+
+    def _handle_request_or_push_frame(
+        self, frame_type: int, frame_data: bytes | None, stream: H3Stream, stream_ended: bool
+    ) -> list[H3Event]:
+        events = super()._handle_request_or_push_frame(frame_type, frame_data, stream, stream_ended)
+        # aioquic would take the headers after an interim response for trailers.
+        for event in events:
+            if isinstance(event, HeadersReceived) and event.headers[0][1].startswith(b"1"):
+                stream.headers_recv_state = HeadersState.INITIAL
+        return events
 
     def _check_content_length(self, stream: H3Stream) -> None:
         if stream.stream_id not in self.bodiless:

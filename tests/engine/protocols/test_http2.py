@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from neuro._core.engine import OUTCOME_MISS, BodyEvent, ClosedEvent
+from neuro.config.sites.rules import RespondRule
 from neuro.sites.host_routing import encode_sites
 from neuro.telemetry.access_log_format import AccessJoiner
 from tests.engine.engine_driver import ETAG, HOST, EngineDriver
@@ -27,7 +28,8 @@ from tests.engine.protocols.http2_client import (
     frame,
     request_headers,
 )
-from tests.engine.proxy_driver import ProxyDriver, read_exactly, run_proxy
+from tests.engine.proxy_driver import ProxyDriver, buffering, read_exactly, run_proxy
+from tests.support.edge import site_rules
 
 LARGE = os.urandom(3 << 20)
 
@@ -383,7 +385,7 @@ def test_a_websocket_is_a_stream_of_its_own(proxy: ProxyDriver) -> None:
 
 @pytest.mark.parametrize("rest", [b"", b"cdGET /smuggled HTTP/1.1\r\n\r\n"], ids=["short", "long"])
 def test_origin_never_gets_a_body_that_differs_from_its_length(rest: bytes) -> None:
-    with run_proxy(request_buffering="off") as proxy:
+    with run_proxy(rules=buffering("off")) as proxy:
         client = connect(proxy)
         headers = block(*request_headers("/", "POST"), ("content-length", "4"))
         stream = client.send_header_block(headers, is_end=False)
@@ -392,3 +394,34 @@ def test_origin_never_gets_a_body_that_differs_from_its_length(rest: bytes) -> N
         assert read_exactly(far, 2) == b"ab"
         client.send(frame(DATA, END_STREAM, stream, rest))
         assert far.recv(100) == b""
+
+
+@pytest.mark.parametrize("status", [200, 204, 206])
+def test_ordinary_response_does_not_open_a_websocket(proxy: ProxyDriver, status: int) -> None:
+    """RFC 8441 section 5."""
+    client = connect(proxy)
+    headers = block(*request_headers("/chat", "CONNECT"), (":protocol", "websocket"))
+    stream = client.send_header_block(headers, is_end=False)
+    proxy.accept()[0].sendall(b"HTTP/1.1 %d Page\r\nContent-Length: 0\r\n\r\n" % status)
+    assert client.read_stream(stream).status == -1  # 502 is not in the static table.
+
+
+def test_fixed_response_does_not_open_a_websocket() -> None:
+    with run_proxy(rules=site_rules(respond=(RespondRule(status=200),))) as proxy:
+        client = connect(proxy)
+        headers = block(*request_headers("/chat", "CONNECT"), (":protocol", "websocket"))
+        response = client.read_stream(client.send_header_block(headers, is_end=False))
+        assert response.reset is not None and not response.heads
+
+
+def test_interim_responses_arrive_during_an_upload(proxy: ProxyDriver) -> None:
+    client = connect(proxy)
+    lines = (("upload-complete", "?1"), ("expect", "100-continue"))
+    stream = client.send_header_block(block(*request_headers("/", "POST"), *lines), is_end=False)
+    far, _ = proxy.accept()
+    for count, status in enumerate((100, 102, 103, 104)):
+        far.sendall(b"HTTP/1.1 %d Interim\r\n\r\n" % status)
+        while len(client.responses[stream].heads) == count:
+            client.read_frame()
+        client.send(frame(DATA, 0, stream, b"x"))
+        assert read_exactly(far, 6) == b"1\r\nx\r\n"

@@ -24,7 +24,7 @@ from neuro._core.engine import (
 from tests.engine.engine_driver import ETAG, HOST, E, EngineDriver
 from tests.engine.protocols.http3_streams import BEGIN, HEADERS
 from tests.engine.protocols.quic_client import Http3Response, QuicClient
-from tests.engine.proxy_driver import ProxyDriver, read_exactly, run_proxy
+from tests.engine.proxy_driver import ProxyDriver, buffering, read_exactly, run_proxy
 from tests.support.certificates import make_certificate
 from tests.support.ports import reserve_port
 
@@ -366,7 +366,7 @@ def test_a_websocket_is_a_stream_of_its_own(proxy: ProxyDriver) -> None:
 @pytest.mark.parametrize("mode", ["always", "off"])
 def test_large_upload_reaches_the_origin(mode: str) -> None:
     body = LARGE[:400_000]
-    with run_proxy(request_buffering=mode) as proxy, ThreadPoolExecutor() as threads:
+    with run_proxy(rules=buffering(mode)) as proxy, ThreadPoolExecutor() as threads:
         proxy.engine.set_certificates([OWN])
         client = connect(proxy)
         stream = client.begin("/", ("content-length", str(len(body))), method="PUT", is_end=False)
@@ -447,3 +447,25 @@ def test_disabled_http3_opens_no_udp_port() -> None:
         driver.engine.open_http3()
         with socket.socket(type=socket.SOCK_DGRAM) as other:
             other.bind(("127.0.0.1", driver.engine.port))
+
+
+def test_ordinary_response_does_not_open_a_websocket(proxy: ProxyDriver) -> None:
+    """RFC 9220 section 3."""
+    proxy.engine.set_certificates([OWN])
+    client = connect(proxy)
+    stream = client.begin("/chat", (":protocol", "websocket"), method="CONNECT", is_end=False)
+    client.pump(lambda: proxy.engine.stats()["requests"] == 1)
+    proxy.accept()[0].sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+    assert client.read(stream).status == 502
+
+
+def test_interim_responses_arrive_during_an_upload(proxy: ProxyDriver) -> None:
+    proxy.engine.set_certificates([OWN])
+    client = connect(proxy)
+    lines = (("upload-complete", "?1"), ("expect", "100-continue"))
+    response = client.responses[client.begin("/", *lines, method="POST", is_end=False)]
+    client.pump(lambda: proxy.engine.stats()["requests"] == 1)
+    statuses = [b"100", b"102", b"103", b"104"]
+    proxy.accept()[0].sendall(b"".join(b"HTTP/1.1 %b Status\r\n\r\n" % each for each in statuses))
+    client.pump(lambda: len(response.early) == 3)
+    assert [dict(head)[b":status"] for head in (*response.early, response.fields)] == statuses

@@ -9,9 +9,11 @@ import pytest
 
 from neuro.engine.settings import UpstreamTimeouts
 from tests.engine.engine_driver import listen_settings
+from tests.engine.proxy_driver import buffering
 
 HEAD = b"HTTP/1.1 200 OK\r\nCache-Control: no-store\r\n"
 LENGTH = b"Content-Length: 3000000"
+STREAM = [b"Transfer-Encoding: chunked", b"Content-Type: application/connect+proto"]
 WAIT_S = 30.0
 PIECE = b"x" * 100_000
 
@@ -61,7 +63,7 @@ async def test_an_echo_comes_back_piece_by_piece(edge: Any, origin: Any, is_chun
 
     origin.gives(b"/next", b"next")
     client = await edge.connect()
-    client.send(b"POST", b"/echo", [b"Transfer-Encoding: chunked" if is_chunked else LENGTH])
+    client.send(b"POST", b"/echo", STREAM if is_chunked else [LENGTH])
     piece = b"%x\r\n%b\r\n" % (len(PIECE), PIECE) if is_chunked else PIECE
     client.writer.write(piece)
     async with asyncio.timeout(WAIT_S):
@@ -129,8 +131,8 @@ async def test_a_client_that_stalls_is_aborted_although_its_response_has_begun(
     start_edge: Any, origin: Any
 ) -> None:
     begun = begin_and_read_on(origin)
-    listen = listen_settings(port=0, body_timeout_ms=3_000, request_buffering="off")
-    async with start_edge(origin.url, listen=listen) as edge:
+    listen = listen_settings(port=0, body_timeout_ms=3_000)
+    async with start_edge(origin.url, listen=listen, rules=buffering("off")) as edge:
         client = await edge.connect()
         client.send(b"POST", b"/early", [LENGTH])
         client.writer.write(PIECE)

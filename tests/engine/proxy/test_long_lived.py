@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import subprocess
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -13,8 +14,10 @@ import pytest_asyncio
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
+from neuro.config.sites.access import LimitsConfig
 from tests.engine.proxy.websocket_chat import WAIT_S, run_chat, say
-from tests.support.edge import Client, Edge
+from tests.engine.proxy_driver import UPGRADE_HEADERS, read_exactly, run_proxy
+from tests.support.edge import Client, Edge, site_rules
 from tests.support.ports import reserve_port
 from tests.support.programs import find_program
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
@@ -151,3 +154,25 @@ async def test_a_long_poll_gets_its_response_when_there_is_one(
     assert bodies == {b"%d" % number for number in range(len(clients))}
     for client in clients:
         client.close()
+
+
+def test_open_websockets_do_not_count_toward_the_client_limit() -> None:
+    with run_proxy(rules=site_rules(limits=LimitsConfig(client_in_flight_max=1))) as proxy:
+        for _ in range(3):
+            client = proxy.client()
+            client.send(
+                "\r\n".join(("GET /chat HTTP/1.1", "Host: a", *UPGRADE_HEADERS, "\r\n")).encode()
+            )
+            proxy.accept_upgrade()
+            assert read_exactly(client.socket, 12) == b"HTTP/1.1 101"
+
+
+def test_quiet_event_stream_ends_when_its_client_closes() -> None:
+    with run_proxy(send_timeout_ms=3_600_000) as proxy:
+        client = proxy.client()
+        client.send(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+        far, _ = proxy.accept()
+        far.sendall(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n")
+        assert read_exactly(client.socket, 12) == b"HTTP/1.1 200"
+        client.socket.shutdown(socket.SHUT_WR)
+        assert far.recv(1) == b""

@@ -101,7 +101,7 @@ async def test_response_loses_hop_by_hop_headers_and_gains_via(edge: Any, origin
 
 async def test_loop_is_served_with_508(edge: Any, origin: Any) -> None:
     origin.gives(b"/loop", b"x")
-    reply = await edge.get(b"/loop", b"CDN-Loop: other, neurocache-1; x=1")
+    reply = await edge.get(b"/loop", *[b"CDN-Loop: other, neurocache-1; x=1"] * 4)
     assert reply.status == 508
     assert origin.requests == []
 

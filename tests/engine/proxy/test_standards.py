@@ -252,7 +252,7 @@ async def test_9209_an_error_of_ours_says_what_failed(edge: Any, origin: Any) ->
 
 
 async def test_9209_a_loop_is_named(edge: Any) -> None:
-    reply = await edge.get(b"/", b"CDN-Loop: neurocache-1")
+    reply = await edge.get(b"/", *[b"CDN-Loop: neurocache-1"] * 4)
     assert (reply.status, reply.get(b"proxy-status")) == (
         508,
         b"NeuroCache; error=proxy_loop_detected",

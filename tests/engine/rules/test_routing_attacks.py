@@ -137,7 +137,7 @@ def test_two_nodes_that_point_at_each_other_stop(tmp_path: Path) -> None:
             status, _, _ = request(node.edge, "GET", f"/loop-{node.edge.port}")
             assert status == 508
             _, document = node.get_json("/api/v1/status")
-            assert sum(origin["requests"] for origin in document["origins"]) <= 4
+            assert sum(origin["requests"] for origin in document["origins"]) <= 2 * 4
 
 
 @pytest.mark.slow
@@ -160,6 +160,7 @@ def test_node_that_is_its_own_origin_stops(
         b"Via: 1.1 " + name,
     ):
         with target.nothing_arrives():
-            assert target.get(target.fresh_path("loop"), line).status == 508
+            assert target.get(target.fresh_path("loop"), *[line] * 4).status == 508
+        assert target.get(target.fresh_path("loop"), *[line] * 3).status == 200
     # Every installation has a node 1, and this is not this one.
-    assert target.get(target.fresh_path("loop"), b"CDN-Loop: neurocache-1").status == 200
+    assert target.get(target.fresh_path("loop"), *[b"CDN-Loop: neurocache-1"] * 4).status == 200

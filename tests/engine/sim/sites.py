@@ -27,9 +27,6 @@ SET_PLACEHOLDERS = (b"<set #0>", b"<set #1>", b"<set #2>")
 """zig/sim/control_plane.zig replaces these with the addresses of its origin sets."""
 
 TEMPLATE = """
-[edge]
-request_buffering = "{buffering}"
-
 [cache]
 request_directives = {directives}
 
@@ -42,6 +39,7 @@ compression = {{ encodings = ["zstd", "gzip"] }}
 images = {{ path = ["*.png"], widths = [16], formats = ["webp"], timeout = "1s" }}
 cors = {{ origins = ["https://app.test"] }}
 limits = {{ client_in_flight_max = 1000 }}
+request_buffering = [{{ mode = "{buffering}" }}]
 route = [
   {{ cookies = ["preview=1"], origins = ["http://b.test"], cache = false }},
   {{ path = ["/routed/*"], origins = ["http://b.test"], base_path = "/base" }},

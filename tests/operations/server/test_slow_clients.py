@@ -50,6 +50,10 @@ access_file = "{{log}}"
 [[site]]
 hosts = ["{HOST}"]
 origins = ["{{origin}}"]
+
+[[site.request_buffering]]
+path = ["/always"]
+mode = "always"
 """
 
 
@@ -273,8 +277,8 @@ def test_node_stops_cleanly_with_a_buffered_response(tmp_path: Path) -> None:
 def test_always_buffers_an_upload_that_expects_continue(tmp_path: Path) -> None:
     headers = ("Expect: 100-continue", f"Content-Length: {2 * MIB}")
     with (
-        start_site(tmp_path, "--set=edge.request_buffering=always") as site,
-        site.send("/up", *headers, method="POST") as client,
+        start_site(tmp_path) as site,
+        site.send("/always", *headers, method="POST") as client,
     ):
         assert client.recv(100).startswith(b"HTTP/1.1 100 ")
         client.sendall(DATA[:MIB])

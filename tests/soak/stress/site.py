@@ -94,7 +94,6 @@ shutdown_timeout = "3s"
 [edge]
 threads = {choose((2, 3, 4))}
 buffer_bytes_max = "{choose(("16MiB", "64MiB", "256MiB"))}"
-request_buffering = "{choose(("auto", "always", "off"))}"
 tunnels_max = {choose((2, 100))}
 header_bytes_max = "{choose(("32KiB", "256KiB"))}"
 body_timeout = "{choose(("500ms", "5s"))}"
@@ -123,6 +122,7 @@ origins = {choose(([first], [first, second]))}
 x_cache = true
 early_hints = true
 timeouts = {{ first_byte = "2s", between_bytes = "2s" }}
+request_buffering = [{{ mode = "{choose(("auto", "always", "off"))}" }}]
 retry.statuses = {choose(("[]", "[503]"))}
 cache.slice_bytes = "{choose(("64KiB", "256KiB"))}"
 cache.object_bytes_max = "{choose(("300KiB", "2MiB"))}"

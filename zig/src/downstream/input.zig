@@ -113,6 +113,9 @@ fn handleEof(worker: *Worker, socket: *Socket) void {
     if (exchange.state == .head or exchange.isBodyOpen()) {
         return teardown.closeSocket(worker, socket);
     }
+    if (exchange.request != 0 and exchange.on_half_close == .abort) {
+        return teardown.closeSocket(worker, socket);
+    }
     // Once the response has started, a failing send reveals a client that has disconnected.
     if (exchange.state == .dispatched) {
         output.sendProbe(worker, socket);
@@ -122,10 +125,12 @@ fn handleEof(worker: *Worker, socket: *Socket) void {
 }
 
 /// Handle a half-close (EPOLLRDHUP) while the socket is not being read. The request is aborted
-/// unless the unread bytes could complete it.
+/// unless the unread bytes could complete it, or are useful without the rest.
 pub fn handleHalfClose(worker: *Worker, socket: *Socket) void {
     if (!socket.exchange.?.isBodyOpen()) return handleEof(worker, socket);
-    if (!request_body.mayEnd(socket)) return teardown.closeSocket(worker, socket);
+    if (socket.exchange.?.on_half_close != .read_body and !request_body.mayEnd(socket)) {
+        return teardown.closeSocket(worker, socket);
+    }
     if (socket.inflow == .open) socket.inflow = .shut;
     output.updateInterest(worker, socket);
 }

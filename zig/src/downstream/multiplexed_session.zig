@@ -16,16 +16,8 @@ const Link = @import("../net/transport_interface.zig").Link;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
 const Pair = @import("../http/header_list_conversion.zig").Pair;
 const Peer = @import("../net/remote_address.zig").Peer;
+const ReceiveWindow = @import("receive_window.zig").ReceiveWindow;
 const Worker = @import("thread_state.zig").Worker;
-
-/// Stream receive windows, before and after a reader starts to consume the request body. They bound
-/// the memory held by uncredited bytes. The connection window is replenished on arrival, so a
-/// stalled upload blocks only its own stream.
-pub const window_bytes = 65535;
-pub const reading_window_bytes = 1 << 19;
-/// Uploads per thread that get the large window, 64 MiB in total. Others are slower at high
-/// latency.
-const wide_max = 128;
 
 pub const Reset = enum { internal, refused, cancelled };
 
@@ -42,8 +34,8 @@ pub const Operations = struct {
     reset: *const fn (*BaseSession, *Stream, Reset) void,
     /// Extend the stream's receive window by this many bytes.
     credit: *const fn (*BaseSession, *Stream, usize) void,
-    /// Enlarge the stream's receive window to `reading_window_bytes`.
-    widen: *const fn (*BaseSession, *Stream) void,
+    /// Announce that `Stream.window` has grown by this many bytes.
+    widen: *const fn (*BaseSession, *Stream, usize) void,
     /// Send pending output. Called at the end of an iteration in which `scheduleFlush` was called.
     flush: *const fn (*BaseSession) void,
     /// Free the session and all its streams because its TCP socket has closed. Null for HTTP/3.
@@ -143,8 +135,9 @@ pub const Stream = struct {
     uncredited: u32 = 0,
     /// Whether the final response headers have been submitted, so that the body may follow.
     has_head: bool = false,
-    /// Whether the stream has the large receive window.
-    is_wide: bool = false,
+    /// Whether the request is a WebSocket handshake.
+    is_upgrade: bool = false,
+    window: ReceiveWindow = .{},
 
     /// The size of the pooled records of a stream.
     pub const record_bytes = @sizeOf(Stream) + @sizeOf(Exchange);
@@ -172,17 +165,13 @@ pub const Stream = struct {
         const parent = self.parent.?;
         self.uncredited -= @intCast(count);
         if (count == 0) return;
-        const worker = parent.worker;
-        const may_widen = worker.wide_count < wide_max and
-            !worker.loop.shared.buffer_budget.isUnderPressure();
-        if (!self.is_wide and self.exchange.isBodyOpen() and may_widen) {
-            // The body has a reader, so enlarge the window to keep latency from limiting the
-            // upload.
-            self.is_wide = true;
-            worker.wide_count += 1;
-            parent.operations.widen(parent, self);
-        }
         parent.operations.credit(parent, self, count);
+        const loop = &parent.worker.loop;
+        self.window.recordConsumed(@intCast(count), loop.now_ms);
+        if (self.uncredited == 0 and self.exchange.isBodyOpen()) {
+            const increase = self.window.grow(&loop.shared.buffer_budget);
+            if (increase > 0) parent.operations.widen(parent, self, increase);
+        }
         parent.scheduleFlush();
     }
 };

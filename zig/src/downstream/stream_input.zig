@@ -12,7 +12,6 @@ const phases = @import("../proxy/phases.zig");
 const synthetic = @import("../proxy/synthetic.zig");
 const request_parser = @import("../http/request_parser.zig");
 const request_semantics = @import("../http/request_semantics.zig");
-const multiplexed_session = @import("multiplexed_session.zig");
 const request_body = @import("request_body.zig");
 const teardown = @import("teardown.zig");
 const stream_output = @import("stream_output.zig");
@@ -70,6 +69,7 @@ fn reject(worker: *Worker, stream: *Stream, status: u16) void {
 }
 
 fn dispatch(worker: *Worker, stream: *Stream, is_ended: bool) void {
+    stream.is_upgrade = worker.request.is_upgrade;
     phases.handleRequest(&worker.loop, stream.exchange, &worker.request);
     // The end of the stream delimits this body, not a header.
     if (stream.exchange.state == .dispatched and !is_ended) {
@@ -167,14 +167,9 @@ fn appendInput(worker: *Worker, stream: *Stream, bytes: []const u8) bool {
     const in = &stream.link.input;
     const held = in.length();
     if (in.buffer.len - in.end < bytes.len) {
-        const least: usize = if (held + bytes.len <= worker.buffers.large_bytes)
-            0
-        else
-            multiplexed_session.reading_window_bytes;
-        const larger = worker.buffers.take(
-            stream.link.memory,
-            @max(held + bytes.len, least),
-        ) orelse return false;
+        // Spare room in proportion to the content keeps the cost of copying linear.
+        const wanted = held + held / 2 + bytes.len;
+        const larger = worker.buffers.take(stream.link.memory, wanted) orelse return false;
         @memcpy(larger[0..held], in.slice());
         worker.buffers.give(in.buffer);
         in.* = .{ .buffer = larger, .end = @intCast(held), .is_owned = true };

@@ -55,6 +55,10 @@ fn sendHeads(worker: *Worker, stream: *Stream) bool {
         const head = header_list_conversion.readResponse(text[at..], &worker.pairs) orelse {
             return false;
         };
+        // Any 2xx opens a WebSocket (RFC 8441 section 5), even the fixed response of a rule.
+        if (stream.is_upgrade and head.status / 100 == 2 and stream.exchange.tunnel == null) {
+            return false;
+        }
         at += head.length;
         stream.has_head = head.status >= 200;
         const is_end = stream.has_head and

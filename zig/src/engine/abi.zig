@@ -265,6 +265,10 @@ const Api = extern struct {
         origins_abi.nc_member_set_health,
     member_read_state: *const @TypeOf(origins_abi.nc_member_read_state) =
         origins_abi.nc_member_read_state,
+    member_restore_breaker: *const @TypeOf(origins_abi.nc_member_restore_breaker) =
+        origins_abi.nc_member_restore_breaker,
+    origin_share_load: *const @TypeOf(origins_abi.nc_origin_share_load) =
+        origins_abi.nc_origin_share_load,
     member_take_unreported: *const @TypeOf(origins_abi.nc_member_take_unreported) =
         origins_abi.nc_member_take_unreported,
     origin_publish: *const @TypeOf(origins_abi.nc_origin_publish) = origins_abi.nc_origin_publish,

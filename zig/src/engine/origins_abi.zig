@@ -31,6 +31,10 @@ pub export fn nc_origin_create(engine: *Engine, options: *const origin_state.Opt
     return origin;
 }
 
+pub export fn nc_origin_share_load(origin: *Origin, other: *const Origin) void {
+    origin.in_flight = other.in_flight;
+}
+
 pub export fn nc_origin_secure(
     origin: *Origin,
     authorities: Text,
@@ -103,6 +107,19 @@ pub export fn nc_member_read_state(
     out: *origin_set.MemberState,
 ) void {
     out.* = set.readMember(index, now_ms);
+}
+
+pub export fn nc_member_restore_breaker(
+    set: *OriginSet,
+    index: u32,
+    failure_count: u32,
+    backoff: u32,
+    wait_ms: u64,
+    now_ms: u64,
+) void {
+    set.mutex.lock();
+    defer set.mutex.unlock();
+    set.members[index].breaker.restore(failure_count, backoff, wait_ms, now_ms);
 }
 
 pub export fn nc_member_take_unreported(

@@ -82,6 +82,7 @@ pub fn release(miss: *Miss) void {
     if (self.slot) |kind| {
         self.slot = null;
         self.origin.slots.release(kind);
+        self.origin.endRequest();
         if (kind == .direct and self.origin.is_scarce.load(.seq_cst)) {
             requestSynchronization(&miss.input, self.origin);
         }
@@ -148,6 +149,7 @@ fn tryTakeSlot(miss: *Miss) bool {
     if (!self.origin.slots.tryAcquire(kind, self.origin.options.connections_max)) return false;
     if (kind == .direct) release(miss);
     self.slot = kind;
+    self.origin.beginRequest();
     return true;
 }
 

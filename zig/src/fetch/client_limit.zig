@@ -2,7 +2,7 @@
 //!
 //! A request counts until its miss finishes, even if its client has left. A client
 //! therefore gains nothing by cancelling requests. Addresses are grouped as in
-//! rules/rate_limit.zig.
+//! rules/rate_limit.zig. A WebSocket counts only during its handshake; see long_lived.zig.
 
 const std = @import("std");
 const rate_limit = @import("../rules/rate_limit.zig");

@@ -13,6 +13,7 @@ const head_writer = @import("../proxy/head_writer.zig");
 const admission = @import("admission.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
+const origin_response = @import("origin_response.zig");
 const report = @import("report.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const slices = @import("slices/slices.zig");
@@ -278,17 +279,30 @@ fn sendParts(miss: *Miss, object: *Object) error{OutOfMemory}!void {
     }
 }
 
+/// Between peers, this distinguishes an origin's interim response from a heartbeat.
+const origin_interim = http_headers.Header{ .name = "neurocache-interim", .value = "?1" };
+
 /// Forward the interim responses that have arrived (RFC 9110 section 15.2).
 pub fn sendInterim(miss: *Miss, scratch: *Scratch) Error!void {
     const reading = &miss.fetch.?.reading;
     while (reading.interims.items.len > 0) : (reading.dropInterim()) {
         const interim = &reading.interims.items[0];
-        if (interim.status == 100 or miss.input.isForPeer()) continue;
+        if (interim.status == 100) continue;
         if (interim.lines.len > head_bytes_max) continue;
-        const headers = try forwarding.withoutOriginHop(
-            scratch,
-            try .parse(scratch, interim.lines),
-        );
+        const received = try Headers.parse(scratch, interim.lines);
+        var headers = try forwarding.withoutOriginHop(scratch, received);
+        if (miss.stage == .peering) {
+            if (!received.has(origin_interim.name)) continue;
+        } else if (received.has("location")) {
+            // A 104 names the URL at which the client resumes its upload.
+            const all = try origin_response.endToEndHeaders(miss, miss.fetch.?, scratch, received);
+            if (all.first("location")) |url| {
+                headers = try headers.replace(scratch, .{ .name = "Location", .value = url });
+            }
+        }
+        headers =
+            try headers.without(scratch, .{http_headers.staticNames(&.{origin_interim.name})});
+        if (miss.input.isForPeer()) headers = try headers.extend(scratch, &.{origin_interim});
         const command = try miss.command(
             .inform,
             try (try headers.without(scratch, .{content_length})).serialize(scratch),

@@ -9,10 +9,12 @@ const abi_types = @import("../shared/abi_types.zig");
 const http_headers = @import("../http/headers.zig");
 const fair_slots = @import("../shared/limits/fair_slots.zig");
 const response_commands = @import("../downstream/response_commands.zig");
+const client_limit = @import("client_limit.zig");
 const failure = @import("failure.zig");
 const report = @import("report.zig");
 const Error = @import("miss.zig").Error;
 const Miss = @import("miss.zig").Miss;
+const Origin = @import("../upstream/origin_state.zig").Origin;
 const Scratch = @import("../http/scratch.zig").Scratch;
 
 /// The least time that a live stream may be silent. It equals the default for WebSocket
@@ -28,9 +30,12 @@ pub const upgrade_headers = [_]http_headers.Header{
 pub const Lease = struct {
     pool: *fair_slots.FairSlots,
     slot: fair_slots.Slot,
+    /// The origin toward whose load the request still counts.
+    origin: *Origin,
 
     pub fn release(self: *Lease) void {
         self.pool.release(&self.slot);
+        self.origin.endRequest();
     }
 };
 
@@ -44,6 +49,13 @@ pub fn exceedsTunnelLimit(miss: *const Miss) bool {
 
 pub fn rejectTunnel(miss: *Miss, scratch: *Scratch) Error!void {
     try failure.reject(miss, scratch, .tunnels_full);
+}
+
+/// Whether the client would mistake an ordinary response for an accepted WebSocket handshake. In
+/// HTTP/2 and HTTP/3, every 2xx means that (RFC 8441 section 5, RFC 9220 section 3).
+pub fn wouldOpenTunnel(miss: *const Miss, status: u16) bool {
+    if (!miss.input.snapshot.request.is_upgrade or status / 100 != 2) return false;
+    return (miss.client() orelse return false).link.carrier == .stream;
 }
 
 /// Forward the origin's 101 response with these headers, and join the two connections.
@@ -77,6 +89,7 @@ pub fn openTunnel(miss: *Miss, scratch: *Scratch, headers: http_headers.Headers)
         fetch.allocator(),
         &fetch.reading.body,
     );
+    client_limit.leave(miss);
     response_commands.beginTunnel(miss.input.context.worker, miss.exchange.?, .{
         .origin = origin,
         .headers = lines,
@@ -95,6 +108,7 @@ pub fn admitStream(miss: *Miss) bool {
     };
     abi_types.bump(&fetch.stats().connections_preempted, @intFromBool(has_revoked));
     fetch.body_timeout_ms = stream_silence_ms;
+    miss.exchange.?.on_half_close = .abort;
     return true;
 }
 
@@ -110,9 +124,10 @@ fn acquire(
     count_max: u32,
 ) error{ Full, OutOfMemory }!bool {
     const lease = try miss.input.arena.allocator().create(Lease);
-    lease.* = .{ .pool = pool, .slot = slotFor(miss) };
+    lease.* = .{ .pool = pool, .slot = slotFor(miss), .origin = miss.fetch.?.origin };
     const victim = try pool.acquire(&lease.slot, count_max);
     miss.lease = lease;
+    lease.origin.beginRequest();
     const shared = miss.loop().shared;
     shared.abort(shared, victim orelse return false);
     return true;

@@ -93,9 +93,11 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     try serialize(miss, scratch, try planHeaders(miss, scratch));
     try keepRequest(&miss.input);
     const method = miss.origin.head.method;
+    // Two nodes may be each other's shield.
+    const shields = if (miss.input.has_passed_before) set.findShields() else 0;
     miss.origin.attempts = .{
         .set = set,
-        .avoided = slices.avoidedOrigins(&miss.slices, &miss.cache, set),
+        .avoided = shields | slices.avoidedOrigins(&miss.slices, &miss.cache, set),
         .full = admission.findFullMembers(&miss.input, set),
         .key = miss.input.primaryKey(),
         .is_retryable = isRetryable(&miss.input, method),

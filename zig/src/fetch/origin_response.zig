@@ -128,7 +128,12 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
 
 /// Return the headers without those of the origin's hop, and with Via, Date and the site's own
 /// URLs.
-fn endToEndHeaders(miss: *Miss, fetch: *Fetch, scratch: *Scratch, received: Headers) Error!Headers {
+pub fn endToEndHeaders(
+    miss: *Miss,
+    fetch: *Fetch,
+    scratch: *Scratch,
+    received: Headers,
+) Error!Headers {
     const snapshot = miss.input.snapshot;
     const origin_host = origin_request.routeOf(&miss.input).origin_host;
     return response_rules.receive(scratch, snapshot.site, snapshot.decision, received, .{

@@ -31,6 +31,9 @@ pub fn begin(
 ) Error!void {
     const fetch = miss.fetch.?;
     const origin_head = &fetch.reading.head;
+    if (long_lived.wouldOpenTunnel(miss, origin_head.status)) {
+        return failure.respond(miss, scratch, .invalid);
+    }
     const request = miss.input.request.message.headers;
     const response = try transformed.unshared(scratch, request);
     // A collapsed fetch omits the client's preconditions, so its entity tags are compared here.

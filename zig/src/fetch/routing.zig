@@ -32,6 +32,11 @@ pub fn route(miss: *Miss, scratch: *Scratch) Error!bool {
     const headers = try origin_request.clientHeaders(&miss.input, scratch);
     try tracing.begin(miss, headers);
     warnOfUntrustedProxy(&miss.input);
+    if (forwarding.countPasses(headers, miss.input.snapshot.settings.cdn_id) > 0) {
+        miss.input.has_passed_before = true;
+        // The earlier pass may hold the cache lock.
+        miss.collapsing.result = .fetch_separately;
+    }
     try failure.send(miss, scratch, findLocalResponse(&miss.input, headers) orelse return true);
     return false;
 }

@@ -4,7 +4,8 @@
 //! occupy an application worker (nginx's `proxy_request_buffering`). Its start stays in memory, and
 //! the rest goes to a temporary file. Buffering is best effort: at a limit, or if the disk fails or
 //! hangs, the origin gets what has been buffered and then the rest as it arrives, with
-//! backpressure.
+//! backpressure. A completely buffered body is sent with Content-Length, without which many
+//! applications read nothing. rules/request_buffering.zig selects the bodies.
 //!
 //! No byte is consumed until the request head has been sent, so a failed connection attempt can
 //! still fail over. The upload continues during the response, because an origin may respond while
@@ -18,12 +19,12 @@ const failure = @import("failure.zig");
 const passthrough = @import("passthrough.zig");
 const phases = @import("phases.zig");
 const memory_account = @import("../memory_account.zig");
+const request_buffering = @import("../rules/request_buffering.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const Fetch = @import("../upstream/fetch.zig").Fetch;
 const Error = @import("miss.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
-const Request = @import("../http/request_semantics.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Spill = @import("../upstream/spill.zig").Spill;
 
@@ -31,20 +32,15 @@ const window_bytes = proxy_exchange.upload_window_bytes;
 
 /// Buffered bytes beyond these go to disk. Nearly every form and API call is smaller.
 const memory_bytes_max = 128 << 10;
-/// A client that pauses for longer may be waiting for the response before it sends more.
-const pause_ms_max = 1000;
+/// On a node without temporary files, a body of unknown length may use this fraction of the buffer
+/// budget instead.
+const memory_budget_divisor = 16;
 /// A write that takes longer ends buffering, because the file system may be frozen.
 const write_ms_max = 2000;
 /// How long to wait for an origin that may not support 100 Continue (RFC 9110 section 10.1.1).
 const continue_wait_ms = 1000;
 /// A client is slow if the origin waits more than `passthrough.slow_client_ms` for this many bytes.
 const slow_client_bytes = 128 << 10;
-/// Media types of bodies that clients send completely before they read the response.
-const half_duplex_types = [_][]const u8{
-    "multipart/form-data",
-    "application/x-www-form-urlencoded",
-    "application/json",
-};
 
 pub const Upload = struct {
     state: enum {
@@ -102,12 +98,13 @@ pub fn addFraming(
 ) Scratch.Error!http_headers.Headers {
     const request = &input.snapshot.request;
     if (!request.hasBody() and !hasContent(method)) return headers;
-    var all = try headers.extend(scratch, &.{if (request.is_chunked)
+    const length = input.buffered_body_bytes orelse request.content_length;
+    var all = try headers.extend(scratch, &.{if (isSentChunked(input))
         .{ .name = "Transfer-Encoding", .value = "chunked" }
     else
         .{
             .name = "Content-Length",
-            .value = try scratch.print("{d}", .{request.content_length}),
+            .value = try scratch.print("{d}", .{length}),
         }});
     // An origin that ignores this body would parse it as the next request.
     if (!hasContent(method)) {
@@ -121,9 +118,17 @@ pub fn addFraming(
 
 fn forwardsExpect(input: *const Input) bool {
     const request = &input.snapshot.request;
-    return request.hasBody() and
-        request.expects_continue and
-        input.snapshot.settings.request_buffering != .always;
+    return request.hasBody() and request.expects_continue and findPolicy(input) == .stream;
+}
+
+fn isSentChunked(input: *const Input) bool {
+    return input.snapshot.request.is_chunked and input.buffered_body_bytes == null;
+}
+
+fn findPolicy(input: *const Input) request_buffering.Policy {
+    var rules = input.snapshot.decision.actions(.request_buffering, null);
+    const mode = if (rules.next()) |rule| rule.mode else .auto;
+    return request_buffering.choose(mode, &input.snapshot.request);
 }
 
 // ---------------------------------------------------------------- receiving
@@ -194,22 +199,21 @@ pub fn buffer(miss: *Miss) error{OutOfMemory}!bool {
     miss.cancelTimer();
     if (try continueBuffering(miss)) return false;
     self.waiting_since_ms = null;
-    self.state = if (self.is_complete and self.spill == null and !request.is_chunked)
-        .done
-    else
-        .connecting;
+    if (self.is_complete) miss.input.buffered_body_bytes = self.received_bytes;
+    const is_short = self.spill == null and self.received_bytes <= memory_bytes_max + window_bytes;
+    self.state = if (self.is_complete and is_short) .done else .connecting;
     return true;
 }
 
 fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
     const self = &miss.upload;
-    const request = &miss.input.snapshot.request;
-    const mode = miss.input.snapshot.settings.request_buffering;
-    if (self.is_complete or mode == .off or forwardsExpect(&miss.input)) return false;
-    // A body of unknown length may be an endless stream, so only its first bytes are awaited.
-    const is_stream = mode == .auto and request.is_chunked;
-    if (is_stream and self.received_bytes > 0) return false;
-    if (self.spill == null and self.memory.items.len >= memory_bytes_max) {
+    if (self.is_complete) return false;
+    const policy = findPolicy(&miss.input);
+    if (policy == .stream) {
+        if (!forwardsExpect(&miss.input)) miss.exchange.?.on_half_close = .read_body;
+        return false;
+    }
+    if (self.spill == null and self.memory.items.len >= findMemoryBytesMax(&miss.input)) {
         self.spill = Spill.create(
             miss.loop(),
             &miss.memory.account,
@@ -227,9 +231,14 @@ fn continueBuffering(miss: *Miss) error{OutOfMemory}!bool {
         }
     }
     try requestMore(miss);
-    return mode == .always or
-        (!is_stream and hasHalfDuplexType(request)) or
-        waitUpTo(miss, pause_ms_max);
+    return policy == .buffer or waitUpTo(miss, policy.buffer_until_pause_ms);
+}
+
+fn findMemoryBytesMax(input: *const Input) u64 {
+    const shared = input.loop().shared;
+    const needs_memory = input.snapshot.request.is_chunked and !shared.spill_space.isEnabled();
+    if (!needs_memory or shared.buffer_budget.isUnderPressure()) return memory_bytes_max;
+    return shared.buffer_budget.bytes_max / memory_budget_divisor;
 }
 
 /// Begin or continue a wait. Returns false once it has lasted for `limit_ms`.
@@ -237,18 +246,6 @@ fn waitUpTo(miss: *Miss, limit_ms: u64) bool {
     const left_ms = limit_ms -| miss.upload.wait(miss.loop().now_ms);
     if (left_ms > 0) miss.setTimer(left_ms);
     return left_ms > 0;
-}
-
-fn hasHalfDuplexType(request: *const Request) bool {
-    const head = &request.head;
-    for (head.headers) |header| {
-        if (!std.ascii.eqlIgnoreCase(header.name(head.bytes), "content-type")) continue;
-        const media_type = std.mem.trim(u8, std.mem.sliceTo(header.value(head.bytes), ';'), " \t");
-        for (half_duplex_types) |known| {
-            if (std.ascii.eqlIgnoreCase(media_type, known)) return true;
-        }
-    }
-    return false;
 }
 
 // ---------------------------------------------------------------- sending
@@ -273,7 +270,7 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
         self.state = .sending;
         self.waiting_since_ms = null;
     }
-    const is_chunked = miss.input.snapshot.request.is_chunked;
+    const is_chunked = isSentChunked(&miss.input);
     writeBuffered(self, fetch, is_chunked) catch return fail(miss, scratch, 400);
     if (self.spill != null) return;
     if (self.is_complete) {
@@ -308,6 +305,7 @@ fn writeBuffered(
         try fetch.write(std.fmt.bufPrint(&size_line, "{x}\r\n", .{bytes.len}) catch unreachable);
     }
     try fetch.write(bytes);
+    fetch.reading.allowProgressFor(bytes.len);
     if (is_chunked) try fetch.write("\r\n");
     memory_account.freeList(&self.memory);
     fetch.wake();

@@ -15,6 +15,7 @@ const teardown = @import("../downstream/teardown.zig");
 const stream_input = @import("../downstream/stream_input.zig");
 const output = @import("../downstream/output.zig");
 const min_data_rate = @import("../downstream/min_data_rate.zig");
+const receive_window = @import("../downstream/receive_window.zig");
 const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const memory_account = @import("../memory_account.zig");
 const HeadBuilder = @import("../http/header_list_conversion.zig").HeadBuilder;
@@ -31,7 +32,7 @@ const BaseSession = multiplexed_session.BaseSession;
 pub const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 const streams_max = 128;
-/// The connection receive window. It limits bytes in flight; stream windows limit buffered bytes.
+/// The initial connection receive window. It limits only the bytes in flight.
 const window_bytes = 1 << 20;
 /// Frames that may be queued for a client that sends but does not read. One read cannot cause this
 /// many.
@@ -124,7 +125,7 @@ pub const Session = struct {
             .{ .settings_id = c.NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, .value = streams_max },
             .{
                 .settings_id = c.NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
-                .value = multiplexed_session.window_bytes,
+                .value = receive_window.initial_bytes,
             },
             .{
                 .settings_id = c.NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE,
@@ -481,11 +482,14 @@ fn credit(parent: *BaseSession, stream: *Stream, count: usize) void {
     self.checkMemory(c.nghttp2_session_consume_stream(self.library, @intCast(stream.id), count));
 }
 
-fn widen(parent: *BaseSession, stream: *Stream) void {
-    const size = multiplexed_session.reading_window_bytes;
+fn widen(parent: *BaseSession, stream: *Stream, _: usize) void {
+    const size: i32 = @intCast(stream.window.bytes);
     const self = sessionOf(parent);
     const id: i32 = @intCast(stream.id);
     self.checkMemory(c.nghttp2_session_set_local_window_size(self.library, 0, id, size));
+    if (2 * size > c.nghttp2_session_get_effective_local_window_size(self.library)) {
+        self.checkMemory(c.nghttp2_session_set_local_window_size(self.library, 0, 0, 2 * size));
+    }
 }
 
 fn flush(parent: *BaseSession) void {

@@ -119,12 +119,12 @@ fn credit(_: *multiplexed_session.BaseSession, stream: *Stream, count: usize) vo
     ofStream(stream).credit(count);
 }
 
-fn widen(parent: *multiplexed_session.BaseSession, stream: *Stream) void {
-    credit(
-        parent,
-        stream,
-        multiplexed_session.reading_window_bytes - multiplexed_session.window_bytes,
-    );
+fn widen(parent: *multiplexed_session.BaseSession, stream: *Stream, increase: usize) void {
+    const session: *Session = @fieldParentPtr("parent", parent);
+    const missing = stream.window.bytes -| session.window_growth_bytes;
+    session.window_growth_bytes += missing;
+    c.ngtcp2_conn_extend_max_offset(session.quic, missing);
+    credit(parent, stream, increase);
 }
 
 fn flush(parent: *multiplexed_session.BaseSession) void {

@@ -12,6 +12,7 @@ const std = @import("std");
 const sys = @import("../sys.zig");
 const c = @import("c");
 const abi_types = @import("../shared/abi_types.zig");
+const receive_window = @import("../downstream/receive_window.zig");
 const multiplexed_session = @import("../downstream/multiplexed_session.zig");
 const datagrams = @import("datagrams.zig");
 const gnutls_credentials = @import("gnutls_credentials.zig");
@@ -35,7 +36,7 @@ pub const streams_max = 100;
 /// Each side opens a control stream and two QPACK streams (RFC 9114 section 6.2). Some clients add
 /// a grease stream.
 const unidirectional_max = 8;
-/// The connection receive window. It limits bytes in flight; stream windows limit buffered bytes.
+/// The initial connection receive window. It limits the bytes that are in flight or out of order.
 const window_bytes = 1 << 20;
 /// Active connection IDs accepted from the client. Migration needs spare IDs on both sides.
 const ids_max = 7;
@@ -58,6 +59,8 @@ pub const Session = struct {
     /// Work for `flush`: `requests.stopRequests`, `requests.applyUpdates` and GOAWAY.
     has_stops_due: bool = false,
     has_updates_due: bool = false,
+    /// The largest stream window so far, by which the connection window has grown.
+    window_growth_bytes: u32 = 0,
     is_goaway_due: bool = false,
     flood_budget: FloodBudget = .{},
     /// Whether the bytes being read are 0-RTT data.
@@ -174,8 +177,8 @@ pub const Session = struct {
         const source = endpoint.makeId();
         var parameters: c.ngtcp2_transport_params = undefined;
         c.ngtcp2_transport_params_default_versioned(c.NGTCP2_TRANSPORT_PARAMS_VERSION, &parameters);
-        parameters.initial_max_stream_data_bidi_remote = multiplexed_session.window_bytes;
-        parameters.initial_max_stream_data_uni = multiplexed_session.window_bytes;
+        parameters.initial_max_stream_data_bidi_remote = receive_window.initial_bytes;
+        parameters.initial_max_stream_data_uni = receive_window.initial_bytes;
         parameters.initial_max_data = window_bytes;
         parameters.initial_max_streams_bidi = streams_max;
         parameters.initial_max_streams_uni = unidirectional_max;

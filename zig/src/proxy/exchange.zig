@@ -63,6 +63,15 @@ pub const Exchange = struct {
     python_bytes: u32 = 0,
     /// Body bytes passed on so far for `request`.
     uploaded_bytes: u64 = 0,
+    /// What the end of an HTTP/1.1 client's input means for `request`.
+    on_half_close: enum {
+        /// A complete request is served, and an incomplete one is aborted.
+        serve,
+        /// An incomplete request is aborted only after its reader has what the client did send.
+        read_body,
+        /// The client has left a live stream, which may have no next send to reveal that.
+        abort,
+    } = .serve,
     /// The rules that edit the response head or limit the body, or null. It is the thread's own
     /// decision, unless `decision_table` is set; then it is a copy that keeps that table alive.
     decision: ?*const Decision = null,

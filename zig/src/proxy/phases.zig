@@ -251,6 +251,7 @@ fn dispatch(
     else
         body_decoder.Decoder.initLength(request.content_length);
     exchange.uploaded_bytes = 0;
+    exchange.on_half_close = .serve;
     exchange.upload = if (request.expects_continue) .expecting else .flowing;
     const access = abi_types.Access{
         .hash = .{ routed.hash.lo, routed.hash.hi },

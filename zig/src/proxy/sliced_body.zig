@@ -65,6 +65,7 @@ pub fn open(
     exchange.has_local_events = true;
     event.moveTo(exchange.link.memory);
     exchange.uploaded_bytes = 0;
+    exchange.on_half_close = .serve;
     loop.slab.pin(manifest);
     walk.* = .{
         .cursor = cursor,

@@ -7,6 +7,7 @@ const char_scan = @import("../http/char_scan.zig");
 const cors = @import("cors.zig");
 const header_edit = @import("origin/header_edit.zig");
 const rate_limit = @import("rate_limit.zig");
+const request_buffering = @import("request_buffering.zig");
 const signed_url = @import("signed_url.zig");
 const classification = @import("../http/classification.zig");
 const ttl = @import("origin/ttl.zig");
@@ -46,8 +47,9 @@ pub const Action = union(enum) {
     preflight: Preflight,
     body_limit: BodyLimit,
 
-    /// Applies only to misses; see fetch/client_limit.zig.
+    // These apply only to misses; see fetch/client_limit.zig and fetch/upload.zig.
     in_flight_limit: struct { count_max: u64 },
+    request_buffering: struct { mode: request_buffering.Mode },
 
     // These change the origin request.
     rewrite: Rewrite,
@@ -69,6 +71,7 @@ pub const Action = union(enum) {
         switch (self.*) {
             .none,
             .in_flight_limit,
+            .request_buffering,
             .request_headers,
             .storage_headers,
             .ttl,

@@ -26,7 +26,6 @@ pub const FetchSettings = struct {
     variants_max: u32,
     image_wait_ms: u64,
     image_timeout_ms: u64,
-    request_buffering: enum { auto, always, off },
     /// Limits on the node's WebSocket connections.
     tunnels_max: u32,
     tunnel_idle_ms: u64,

@@ -57,6 +57,22 @@ pub const CircuitBreaker = struct {
         return true;
     }
 
+    /// Continue from the state of an earlier breaker, within the settings of this one. `backoff` is
+    /// 0 if that breaker was closed.
+    pub fn restore(
+        self: *CircuitBreaker,
+        failure_count: u32,
+        backoff: u32,
+        wait_ms: u64,
+        now_ms: u64,
+    ) void {
+        if (self.failures_max == 0 or self.until_ms != null) return;
+        self.failure_count = @min(failure_count, self.failures_max);
+        if (backoff == 0) return;
+        self.backoff = @min(backoff, backoff_max);
+        self.until_ms = now_ms + @min(wait_ms, self.open_ms * self.backoff);
+    }
+
     /// Record that the trial ended without a result, so that another can start.
     pub fn cancelTrial(self: *CircuitBreaker) void {
         self.has_trial = false;

@@ -49,6 +49,9 @@ pub const MemberOptions = extern struct {
 
 /// Mirrors `nc_member_state`.
 pub const MemberState = extern struct {
+    until_ms: u64,
+    failure_count: u32,
+    backoff: u32,
     trip_count: u32,
     breaker: CircuitBreaker.State,
     allows_request: bool,
@@ -204,6 +207,14 @@ pub const OriginSet = struct {
         return has_timed_out;
     }
 
+    pub fn findShields(self: *const OriginSet) Mask {
+        var shields: Mask = 0;
+        for (self.members, 0..) |*member, index| {
+            if (member.is_shield) shields |= bit(index);
+        }
+        return shields;
+    }
+
     pub fn setHealth(self: *OriginSet, index: usize, health: Health, now_ms: u64) void {
         self.mutex.lock();
         defer self.mutex.unlock();
@@ -218,6 +229,9 @@ pub const OriginSet = struct {
         defer self.mutex.unlock();
         const member = &self.members[index];
         return .{
+            .until_ms = member.breaker.until_ms orelse 0,
+            .failure_count = member.breaker.failure_count,
+            .backoff = if (member.breaker.until_ms == null) 0 else @intCast(member.breaker.backoff),
             .trip_count = member.trip_count,
             .breaker = member.breaker.state(now_ms),
             .allows_request = member.breaker.allowsRequest(now_ms),
@@ -293,6 +307,7 @@ pub const Attempts = struct {
         defer self.set.mutex.unlock();
         if (outcome != .cancelled) self.record(outcome, status, now_ms);
         if (outcome == .response or !fetch.hasHead()) self.report(fetch, outcome);
+        if (outcome == .timeout and fetch.failure == .total_timeout) return null;
         return self.beginRetry(self.admitRetry(outcome, status, now_ms) orelse return null, now_ms);
     }
 
@@ -385,20 +400,24 @@ pub const Attempts = struct {
     fn admitRetry(self: *Attempts, outcome: Outcome, status: u16, now_ms: u64) ?Mask {
         const may_resend = switch (outcome) {
             .connect_failed, .connect_timeout => true,
-            .closed, .unacknowledged => self.is_retryable,
+            .closed, .unacknowledged, .timeout => self.is_retryable,
             .response => self.is_retryable and self.isFailure(status),
-            .timeout, .invalid, .cancelled => false,
+            .invalid, .cancelled => false,
         };
         if (!may_resend) return null;
         const tried = self.tried | bit(self.index);
         const candidates = self.findCandidates(tried, now_ms);
         if (candidates == 0) return null;
         if (self.isLoop(status)) return candidates;
+        // Retries in every pass of a loop would multiply.
+        if (status == loop_detected) return null;
 
         const origin = self.current().origin;
         const is_failover = candidates & tried == 0;
         // The kernel has already repeated the SYN during the connect timeout.
         if (outcome == .connect_timeout and !is_failover) return null;
+        // The origin may still be working on the request.
+        if (outcome == .timeout and !is_failover) return null;
         if (self.retry_count >= self.set.options.retries_max or origin.is_closed.load(.monotonic)) {
             return null;
         }
@@ -418,14 +437,12 @@ pub const Attempts = struct {
         var allowed: Mask = 0;
         var reachable: Mask = 0;
         var healthy: Mask = 0;
-        var shields: Mask = 0;
         for (self.set.members, 0..) |*member, index| {
             // This request could not be resent if the shield detected a loop.
             if (member.is_shield and self.has_passed_nodes and !self.is_retryable) continue;
             if (member.breaker.allowsRequest(now_ms)) allowed |= bit(index);
             if (member.is_reachable) reachable |= bit(index);
             if (member.is_healthy) healthy |= bit(index);
-            if (member.is_shield) shields |= bit(index);
         }
         // One URL that fails everywhere opens every breaker, and must not take the site down. The
         // breaker of a single origin is exempt: failing fast is its only purpose.
@@ -434,7 +451,7 @@ pub const Attempts = struct {
         const untried = prefer(usable & ~tried, ~self.avoided);
         // A shield that detected a loop would detect it again.
         return prefer(
-            self.keepLowestTier(if (untried != 0) untried else usable & ~shields),
+            self.keepLowestTier(if (untried != 0) untried else usable & ~self.set.findShields()),
             ~self.full,
         );
     }
@@ -481,5 +498,5 @@ fn prefer(members: Mask, preferred: Mask) Mask {
 comptime {
     std.debug.assert(@sizeOf(Options) == 620);
     std.debug.assert(@sizeOf(MemberOptions) == 32);
-    std.debug.assert(@sizeOf(MemberState) == 8);
+    std.debug.assert(@sizeOf(MemberState) == 24);
 }

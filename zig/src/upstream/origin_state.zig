@@ -90,6 +90,10 @@ pub const Origin = struct {
     /// Whether Python has requests waiting for a connection.
     is_scarce: Atomic(bool) = .init(false),
     slots: ConnectionSlots = .{},
+    /// Requests in flight, including WebSockets and live streams. A server has one record for each
+    /// combination of settings, and all of them point to the counter of the first.
+    in_flight: *Atomic(u32),
+    own_in_flight: Atomic(u32) = .init(0),
     open_count: Atomic(u32) = .init(0),
     idle_count: Atomic(u32) = .init(0),
     /// Counters of rare events, which any thread may increment.
@@ -100,6 +104,7 @@ pub const Origin = struct {
         errdefer sys.allocator.destroy(self);
         self.* = .{
             .options = options.*,
+            .in_flight = &self.own_in_flight,
             .per_thread = try sys.allocator.alloc(ThreadState, thread_count),
         };
         @memset(self.per_thread, .{});
@@ -114,7 +119,15 @@ pub const Origin = struct {
     }
 
     pub fn countInFlight(self: *const Origin) u32 {
-        return self.slots.count.load(.monotonic);
+        return self.in_flight.load(.monotonic);
+    }
+
+    pub fn beginRequest(self: *Origin) void {
+        _ = self.in_flight.fetchAdd(1, .monotonic);
+    }
+
+    pub fn endRequest(self: *Origin) void {
+        _ = self.in_flight.fetchSub(1, .monotonic);
     }
 
     pub fn countBusyConnections(self: *const Origin) u32 {

@@ -11,9 +11,12 @@ const Options = @import("origin_state.zig").Options;
 
 /// Limit on 1xx responses, against an origin that sends them forever.
 const interim_count_max = 16;
-/// A separate limit for short 102 (Processing) responses, which origins repeat during a long job.
-const processing_count_max = 1024;
-const processing_bytes_max = 256;
+/// A separate limit for short progress reports, which origins repeat during a long job (102) or a
+/// resumable upload (104).
+const progress_count_max = 1024;
+const progress_bytes_max = 256;
+/// Each time that this much of a request body is sent, one more report is allowed.
+const upload_bytes_per_report = 1024;
 
 pub const Error = response_parser.ParseError || error{OutOfMemory};
 
@@ -26,9 +29,10 @@ pub const ResponseReader = struct {
     partial_head: std.ArrayList(u8) = .empty,
     /// Unconsumed 1xx responses. Each owns its `lines`.
     interims: std.ArrayList(response_parser.Head) = .empty,
-    /// All 1xx responses so far, and the short 102 responses among them.
+    /// All 1xx responses so far, and the short progress reports among them.
     interim_count: u64 = 0,
-    processing_count: u64 = 0,
+    progress_count: u64 = 0,
+    progress_count_allowed: u64 = progress_count_max,
     has_continue: bool = false,
     head: response_parser.Head = .{},
     decoder: Decoder = .{},
@@ -45,6 +49,10 @@ pub const ResponseReader = struct {
         self.partial_head.deinit(self.memory);
         self.body.deinit(self.memory);
         self.memory.free(self.head.lines);
+    }
+
+    pub fn allowProgressFor(self: *ResponseReader, uploaded_bytes: usize) void {
+        self.progress_count_allowed += 1 + uploaded_bytes / upload_bytes_per_report;
     }
 
     pub fn dropInterim(self: *ResponseReader) void {
@@ -102,13 +110,15 @@ pub const ResponseReader = struct {
         if (is_interim) {
             self.interim_count += 1;
             if (head.status == 100) self.has_continue = true;
-            if (head.status == 102 and bytes.len <= processing_bytes_max) {
-                self.processing_count += 1;
+            if ((head.status == 102 or head.status == 104) and bytes.len <= progress_bytes_max) {
+                self.progress_count += 1;
             }
             // A peer sends heartbeats until its own timeout for the origin ends.
             const is_limited = options.is_peer == 0;
-            if (is_limited and self.processing_count > processing_count_max) return error.Interims;
-            if (self.interim_count - self.processing_count > interim_count_max) {
+            if (is_limited and self.progress_count > self.progress_count_allowed) {
+                return error.Interims;
+            }
+            if (self.interim_count - self.progress_count > interim_count_max) {
                 return error.Interims;
             }
             try self.interims.ensureUnusedCapacity(self.memory, 1);

@@ -26,7 +26,9 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 
 /// Start the fetch that lookup.zig has planned, at a peer or at the origin.
 pub fn begin(miss: *Miss, scratch: *Scratch) Error!void {
-    if (!peers_request.mayUsePeers(&miss.input)) return origin_request.send(miss, scratch);
+    if (miss.input.has_passed_before or !peers_request.mayUsePeers(&miss.input)) {
+        return origin_request.send(miss, scratch);
+    }
     try origin_request.keepRequest(&miss.input);
     if (peers_request.findDirectoryTimeoutMs(&miss.peer, &miss.input, &miss.cache)) |timeout_ms| {
         return control_plane.query(miss, "directory", "", timeout_ms, sendToFirst);
@@ -89,7 +91,7 @@ fn findTimeLeftMs(miss: *const Miss, fetch: *const Fetch) u64 {
 /// Continue a miss that waits for a peer.
 pub fn advance(miss: *Miss, scratch: *Scratch) Error!void {
     const fetch = miss.fetch.?;
-    while (fetch.reading.interims.items.len > 0) fetch.reading.dropInterim();
+    try client_response.sendInterim(miss, scratch);
     if (fetch.phase == .failed and !miss.peer.progress.is_accepted) {
         return fail(miss, scratch, @tagName(fetch.failure));
     }

@@ -23,6 +23,10 @@ pub const Input = struct {
     snapshot: *request_events.Snapshot,
     request: CacheRequest = undefined,
     is_background: bool,
+    /// The length of the request body, if all of it arrived before an origin was contacted.
+    buffered_body_bytes: ?u64 = null,
+    /// Whether the request has passed this node before. The earlier pass waits for this one.
+    has_passed_before: bool = false,
     /// Whether the request is for an image that the site optimizes.
     is_image: bool = false,
     /// How often the request has started over because its version of a sliced file was gone.

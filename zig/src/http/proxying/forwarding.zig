@@ -16,6 +16,8 @@ const Scratch = @import("../scratch.zig").Scratch;
 
 /// A request that has passed more proxies is in a loop, whatever their names.
 pub const hops_max = 64;
+/// How often a request may pass one node. An application may relay it to another site on that node.
+const passes_max = 4;
 /// Name prefix of NeuroCache's own cookies, such as the dashboard's, which browsers send to every
 /// port of the host (RFC 6265 section 8.5). They are never forwarded to an origin.
 pub const own_cookie_prefix = "neurocache_";
@@ -59,8 +61,8 @@ pub fn isRewritten(name: []const u8) bool {
     return char_scan.equalsIgnoringCase(name, "max-forwards") or isClientClaim(name);
 }
 
-/// Whether the request has already passed this proxy, or too many others (RFC 8586 section 2, RFC
-/// 9110 section 7.6.3).
+/// Whether the request has passed this proxy too often, or too many others (RFC 8586 section 2,
+/// RFC 9110 section 7.6.3).
 pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
     for (traces.keys()) |name| {
         var count: usize = 0;
@@ -68,19 +70,25 @@ pub fn isLoop(request: Headers, cdn_id: []const u8) bool {
         while (values.next()) |value| count += 1 + std.mem.countScalar(u8, value, ',');
         if (count > hops_max) return true;
     }
+    return countPasses(request, cdn_id) >= passes_max;
+}
+
+/// Return how often the request has passed this proxy. Other proxies may drop either header.
+pub fn countPasses(request: Headers, cdn_id: []const u8) usize {
+    var in_cdn_loop: usize = 0;
     var members = request.members("cdn-loop");
     while (members.next()) |member| {
-        if (std.ascii.eqlIgnoreCase(char_scan.trim(std.mem.sliceTo(member, ';')), cdn_id)) {
-            return true;
-        }
+        const name = char_scan.trim(std.mem.sliceTo(member, ';'));
+        in_cdn_loop += @intFromBool(std.ascii.eqlIgnoreCase(name, cdn_id));
     }
+    var in_via: usize = 0;
     members = request.members("via");
     while (members.next()) |member| {
         var parts = std.mem.tokenizeAny(u8, member, " \t");
         _ = parts.next(); // The protocol.
-        if (std.ascii.eqlIgnoreCase(parts.next() orelse continue, cdn_id)) return true;
+        in_via += @intFromBool(std.ascii.eqlIgnoreCase(parts.next() orelse continue, cdn_id));
     }
-    return false;
+    return @max(in_cdn_loop, in_via);
 }
 
 /// Return how many more proxies may forward the request, or null for any number (RFC 9110 section

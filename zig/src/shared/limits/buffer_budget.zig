@@ -5,8 +5,8 @@ const std = @import("std");
 const MemoryAccount = @import("../../memory_account.zig").MemoryAccount;
 const Atomic = std.atomic.Value;
 
-/// Full-size encoders, queued images and messages for Python may each use this fraction of the
-/// budget. Closing a connection does not free the last two.
+/// Large receive windows, full-size encoders, queued images and messages for Python may each use
+/// this fraction of the budget. Closing a connection does not free the last two.
 const share_divisor = 4;
 /// A longer queue of images would only time out.
 const image_bytes_max = 128 << 20;
@@ -23,6 +23,8 @@ pub const BufferBudget = struct {
     image_bytes: Atomic(u64) = .init(0),
     /// The size to which the live encoders are expected to grow (compression/encoder.zig).
     encoder_bytes: Atomic(u64) = .init(0),
+    /// The growth of all receive windows (downstream/receive_window.zig).
+    window_bytes: Atomic(u64) = .init(0),
 
     pub fn isUnderPressure(self: *const BufferBudget) bool {
         return self.under_pressure.load(.monotonic);
@@ -35,6 +37,11 @@ pub const BufferBudget = struct {
 
     pub fn hasRoomForMessages(self: *const BufferBudget) bool {
         return self.messages.usedBytes() <= self.bytes_max / share_divisor;
+    }
+
+    /// Return the limit on `window_bytes` for large windows.
+    pub fn windowBytesMax(self: *const BufferBudget) u64 {
+        return self.bytes_max / share_divisor;
     }
 
     /// Return the limit on `image_bytes`.
