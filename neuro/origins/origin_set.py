@@ -22,7 +22,7 @@ from neuro.errors import (
 from neuro.origins.clock_skew import ClockSkewMonitor
 from neuro.origins.failure_log import FailureLog
 from neuro.origins.fetch_errors import make_error
-from neuro.origins.health_check import HealthState
+from neuro.origins.health_check import HealthSnapshot, HealthState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -87,6 +87,8 @@ class OriginSet:
         )
         upstreams.retry_listeners[self.native.number] = self._record_engine_retries
         self._failures = FailureLog(clock)
+        self.on_failure: Callable[[OriginSet], None] = lambda _: None
+        self._wall_offset_s = clock.wall_s() - clock.monotonic_ms() / 1_000
         self._probing: list[asyncio.Task[None]] = []
 
     @property
@@ -131,6 +133,24 @@ class OriginSet:
             rows.append((member.settings.origin.url, state, member.settings.weight))
         return rows
 
+    def snapshot(self, index: int) -> HealthSnapshot:
+        """Return the state of a member."""
+        probes = self.members[index].probes
+        state = self.native.read_state(index, self._clock.monotonic_ms())
+        until_s = self._wall_offset_s + state["until_ms"] / 1_000 if state["backoff"] else 0.0
+        return HealthSnapshot(
+            not probes.is_up, state["backoff"], state["failure_count"], probes.streak, until_s
+        )
+
+    def restore(self, index: int, state: HealthSnapshot) -> None:
+        """Continue from an earlier state, as far as this set has health checks and breakers."""
+        probes, now_ms = self.members[index].probes, self._clock.monotonic_ms()
+        wait_ms = max(0, int((state.open_until_s - self._wall_offset_s) * 1_000) - now_ms)
+        self.native.restore_breaker(index, state.failure_count, state.backoff, wait_ms, now_ms)
+        if self.settings.health is not None and probes.is_up:
+            probes.is_up, probes.streak = not state.is_down, state.streak
+            self.native.set_health(index, Health.DOWN if state.is_down else Health.UP, now_ms)
+
     def _record_engine_retries(self, event: FetchEvent) -> None:
         """Count and log the failed attempts that the engine reports."""
         outcome, _, failure, index = event.data
@@ -140,6 +160,7 @@ class OriginSet:
             pool.stats.count_error(error.code, count)
             self._failures.record(error, count)
         self._log_breaker(index)
+        self.on_failure(self)
 
     def record_unavailable(self, count: int) -> None:
         """Log requests that failed because no origin could be tried."""
@@ -168,7 +189,7 @@ class OriginSet:
         member = self.members[index]
         name = config.host or (self.settings.site_host if member.settings.keeps_host else None)
         host = name.encode("ascii") if name else member.pool.settings.authority
-        await asyncio.sleep(delay_s)
+        await asyncio.sleep(delay_s if member.probes.is_up else 0)
         while True:
             if (result := await _check_health(member.pool, config, host)) is not None:
                 self._record_health(index, result)
@@ -184,6 +205,8 @@ class OriginSet:
                 _log.warning("origin health check passed", extra=fields)
             else:
                 _log.warning("origin health check failed", extra=fields)
+        if not is_ok:
+            self.on_failure(self)
         if is_ok is member.probes.is_up:
             self.native.set_health(index, result, self._clock.monotonic_ms())
 

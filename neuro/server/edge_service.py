@@ -32,6 +32,7 @@ from neuro.learning.prefetch.early_hints import SpeculationRules
 from neuro.learning.prefetch.fetcher import PrefetchFetcher
 from neuro.learning.prefetch.scheduler import PrefetchScheduler
 from neuro.learning.stale.serve_stale import SiteStaleness, StaleRegistry
+from neuro.origins.health_store import HealthStore
 from neuro.origins.origin_set import OriginSet
 from neuro.origins.pool import OriginPool, Upstreams
 from neuro.origins.stats_summary import collect_origin_stats
@@ -126,6 +127,7 @@ class EdgeService:
         self.overload = AdmissionRegistry(store.slab.hash, clock)
         self._pools: dict[OriginSettings, OriginPool] = {}
         self._origins: dict[OriginsSettings, OriginSet] = {}
+        self._health = HealthStore(data_dir)
         self.purger: Purger | None = None
         self._purge_method: PurgeMethod | None = None
         if purge_log is not None:
@@ -240,6 +242,7 @@ class EdgeService:
         if wait_for_cache is not None:
             await wait_for_cache()
         error_headers = text_headers(self._clock.wall_s(), CacheStatus(detail=b"failure"))
+        self._health.start()
         self._install(self._settings, self._make_table(self._settings))
         if self.peers is not None:
             self.peers.start()
@@ -331,6 +334,7 @@ class EdgeService:
             await self.purger.stop()
         await self.agent.stop()
         await self.overload.stop_saving()
+        await self._health.stop()
         self._engine.pause()
         try:
             self._engine.close_http3()
@@ -341,6 +345,7 @@ class EdgeService:
     async def stop(self) -> None:
         """Stop immediately, aborting requests and fills and releasing all pins. Idempotent."""
         self.access.stop()
+        await self._health.stop()
         if self._bridge is None:
             if self.purger is not None:
                 await self.purger.stop()
@@ -477,6 +482,7 @@ class EdgeService:
 
     def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
         """Activate a compiled site table. Cannot fail."""
+        self._health.configure(settings.sites)
         self._engine.set_sites(table.encode(self._text_every))
         self._handler.sites, self._settings, self._checked = table, settings, table
         self._publish_fetch_settings()
@@ -486,6 +492,7 @@ class EdgeService:
         used = {id(each) for handler in handlers for each in handler.origins.sets}
         for gone in [each for each in self._origins.values() if id(each) not in used]:
             self._origins.pop(gone.settings).stop_probes()
+            self._health.detach(gone)
         pools = {id(member.pool) for each in self._origins.values() for member in each.members}
         for pool in [each for each in self._pools.values() if id(each) not in pools]:
             self._pools.pop(pool.settings).retire()
@@ -523,6 +530,8 @@ class EdgeService:
 
     def _open_site(self, site: SiteSettings, rules: SiteRules) -> Site:
         origins = SiteOrigins(rules, [self._open_origins(each) for each in site.origin_sets])
+        for each in origins.sets:
+            self._health.attach(site.title, each)
         handler = self._make_site(site, rules, origins)
         self._engine_fetches.publish_site(handler, self._settings)
         return handler

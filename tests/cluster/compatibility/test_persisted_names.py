@@ -56,6 +56,7 @@ CONSTANTS = {
     "learning.prefetch.model_sync:_KNOWN": "models/catalog/",
     "learning.prefetch.learned_data_erasure:_NAME": "models/erasures",
     # Files in the data directory
+    "origins.health_store:FILE_NAME": "origin-health",
     "overload.admission_registry:FILE_NAME": "baseline-latency",
     "rollout.canary_cache_isolation:PENDING_PURGE_FILE": "pending-purges",
     "learning.ppo.agent:FILE_NAME": "policy.json",
