@@ -10,7 +10,9 @@ import sys
 
 import django
 from django.conf import settings
+from django.core.files.storage import default_storage
 from django.core.management import call_command
+from django.http import HttpRequest, HttpResponse
 
 PAGE = (
     """<title>{{ flatpage.title }}</title>{% load i18n %}{% translate "Yes" %}, hello
@@ -18,7 +20,9 @@ PAGE = (
     + "long " * 300
     + "-->"
 )
-TEMPLATES = {"flatpages/default.html": PAGE, "form.html": "{% csrf_token %}"}
+FORM = """<form method=post action=/upload/ enctype=multipart/form-data>{% csrf_token %}
+<input type=file name=file><button id=upload>Upload</button></form>"""
+TEMPLATES = {"flatpages/default.html": PAGE, "form.html": FORM}
 APPS = "admin auth contenttypes flatpages messages sessions sites staticfiles"
 MIDDLEWARE = (
     "contrib.sessions.middleware.SessionMiddleware middleware.locale.LocaleMiddleware "
@@ -60,6 +64,10 @@ def configure() -> None:
     django.setup()
 
 
+def save_upload(request: HttpRequest) -> HttpResponse:
+    return HttpResponse(default_storage.save(f"{request.user}.upload", request.FILES["file"]))
+
+
 if __name__ == "__main__":
     port, password = sys.argv[1:]
     configure()
@@ -74,6 +82,7 @@ if __name__ == "__main__":
     urlpatterns = [
         path("admin/", admin.site.urls),
         path("form/", render, {"template_name": "form.html"}),
+        path("upload/", save_upload),
         path("stated/", cache_control(max_age=600)(flatpage), {"url": "/news/"}),
         path("<path:url>", flatpage),
     ]

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
 import re
 import shlex
 import signal
 import socket
+import sqlite3
 import subprocess
 import tempfile
 from pathlib import Path
@@ -110,6 +112,12 @@ class Site:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text)
         return file
+
+    def query(self, database: str, sql: str) -> list[object]:
+        """Return the first column of a query of the application's SQLite database."""
+        uri = f"file:{self.folder / database}?mode=ro"
+        with contextlib.closing(sqlite3.connect(uri, DEADLINE_S, uri=True)) as connection:
+            return [row[0] for row in connection.execute(sql)]
 
     def run(self, *command: str | Path, **variables: str) -> str:
         """Run a command that must succeed, and return its output."""
@@ -233,6 +241,18 @@ async def read(page: Page, path: str) -> str:
     """Navigate to `path` and return the visible text."""
     await page.goto(path)
     return await page.inner_text("body")
+
+
+async def upload(page: Page, path: str) -> bytes:
+    """Submit a file with the form at `path`, and return its content."""
+    content = random.Random(1).randbytes(900_000)
+    await page.goto(path)
+    field = page.locator("[type=file]")
+    await field.set_input_files({"name": "upload", "mimeType": "image/png", "buffer": content})
+    async with page.expect_response(lambda response: response.request.method == "POST") as sent:
+        await page.click("#upload")
+    assert (await sent.value).ok
+    return content
 
 
 def stop(process: subprocess.Popen[bytes]) -> None:

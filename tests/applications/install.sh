@@ -7,7 +7,7 @@ folder=$(realpath --canonicalize-missing "${1:?usage: install.sh FOLDER}")
 packages=(
     apache2-bin libapache2-mod-php php-cli php-mysql php-xml mariadb-server-core
     wordpress wordpress-theme-twentytwentythree rclone litmus ffmpeg
-    mediawiki php-curl php-sqlite3 openssh-server coreutils
+    mediawiki php-curl php-sqlite3 openssh-server coreutils docker-registry skopeo apache2-utils
 )
 
 command -v apt-get >/dev/null || {

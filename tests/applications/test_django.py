@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.applications.harness import HERE, PASSWORD, Site, is_hit, read
+from tests.applications.harness import HERE, PASSWORD, Site, is_hit, read, upload
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 STYLE = "/static/admin/css/base.css"
+PAGES = "SELECT content FROM django_flatpage"
+SESSIONS = "SELECT count(*) FROM django_session"
 
 
 async def log_in(site: Site, browser: Browser, name: str) -> Page:
@@ -35,6 +37,7 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     site.write("pasted_purge.py", purge)
     site.start(sys.executable, HERE / "django_site.py", str(site.port), PASSWORD)
     alice, bob = await log_in(site, browser, "alice"), await log_in(site, browser, "bob")
+    assert site.query("site.db", SESSIONS) == [2]
     for path in ("/news/", "/stated/"):
         assert "hello alice" in await read(alice, path)
         assert "anonymous: first words" in site.shared(path)
@@ -49,12 +52,21 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     await alice.fill("#id_content", "second words")
     await alice.click("[name=_save]")
     await alice.wait_for_selector(".messagelist .success")
+    assert site.query("site.db", PAGES) == ["second words"]
     assert "Yes, hello\nanonymous: second words" in site.shared("/news/")
 
     await alice.click("#logout-form button")
     await alice.wait_for_selector("text=Log in again")
+    assert site.query("site.db", SESSIONS) == [1]
     assert "anonymous: second words" in await read(alice, "/news/")
     assert "bob: second words" in await read(bob, "/news/")
+
+    assert await upload(bob, "/form/") == (site.folder / "bob.upload").read_bytes()
+    await bob.goto("/admin/flatpages/flatpage/1/delete/")
+    await bob.click("#content [type=submit]")
+    await bob.wait_for_selector(".messagelist .success")
+    assert site.query("site.db", PAGES) == []
+    assert site.fetch("/news/").status_code == 404
 
     site.shared(STYLE)
     assert is_hit(site.fetch(STYLE, cookie="who=unknown1"))

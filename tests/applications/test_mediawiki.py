@@ -21,8 +21,11 @@ TITLE = "Caf%C3%A9_(Paris)"
 ARTICLE = f"/wiki/{TITLE}"
 HISTORY = f"/index.php?title={TITLE}&action=history"
 LONG_PASSWORD = f"{PASSWORD} is too short"
+DATABASE = "database/my_wiki.sqlite"
 SETTINGS = """
 $wgArticlePath = '/wiki/$1';
+$wgEnableUploads = true;
+$wgHashedUploadDirectory = false;
 $wgJobRunRate = 0;
 $wgCacheDirectory = __DIR__ . '/../cache';
 """
@@ -74,6 +77,12 @@ async def edit(page: Page, title: str, text: str) -> None:
     await page.fill("#wpSummary", f"wrote {text}")
     await page.click("#wpSave")
     await page.wait_for_url("**/wiki/**")
+
+
+async def delete(page: Page, title: str) -> None:
+    await page.goto(f"/index.php?title={title}&action=delete")
+    async with page.expect_navigation():
+        await page.click("#mw-content-text [type=submit]")
 
 
 def is_cached_with(site: Site, path: str, text: str) -> bool:
@@ -137,3 +146,30 @@ async def test_edits_purge_pages_and_users_get_private_pages(site: Site, browser
 
     site.purge_by_hand()
     assert not is_hit(site.fetch(ARTICLE))
+
+
+async def test_edits_uploads_and_deletions_reach_the_wiki(site: Site, browser: Browser) -> None:
+    install(site)
+    alice = await log_in(site, browser, "Alice")
+    for text in ("first words", "second words"):
+        await edit(alice, "Notes", text)
+        assert site.query(DATABASE, "SELECT old_text FROM text ORDER BY old_id")[-1] == text
+    authors = """SELECT actor_name FROM revision, actor, page
+        WHERE rev_actor = actor_id AND rev_page = page_id AND page_title = 'Notes'"""
+    assert site.query(DATABASE, authors) == ["Alice", "Alice"]
+    wait_for_purge(site, "/wiki/Notes", "second words")
+
+    image = await alice.screenshot(path=site.folder / "Screen.png")
+    await alice.goto("/wiki/Special:Upload")
+    await alice.set_input_files("#wpUploadFile", site.folder / "Screen.png")
+    await alice.click("[name=wpUpload]")
+    await alice.wait_for_url("**/File:Screen.png")
+    assert (site.www / "images/Screen.png").read_bytes() == image
+    wait_until(lambda: is_hit(site.fetch("/images/Screen.png")), "the file is cached")
+
+    await delete(alice, "Notes")
+    await delete(alice, "File:Screen.png")
+    assert site.query(DATABASE, "SELECT page_title FROM page") == ["Main_Page"]
+    assert not (site.www / "images/Screen.png").exists()
+    wait_until(lambda: site.fetch("/wiki/Notes").status_code == 404, "the page is purged")
+    wait_until(lambda: site.fetch("/images/Screen.png").status_code == 404, "the file is purged")

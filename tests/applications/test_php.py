@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.applications.harness import Site, is_hit, read
+from tests.applications.harness import Site, is_hit, read, upload
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
@@ -18,8 +18,13 @@ require 'pasted.php';
 if (isset($_POST['name'])) { session_start(); $_SESSION['name'] = $_POST['name']; }
 if (isset($_POST['text'])) { file_put_contents('../text', $_POST['text']); purge('/?page=*'); }
 if (isset($_POST['leave'])) { session_destroy(); $_SESSION = []; setcookie(session_name(), '', 1); }
+if ($_FILES) move_uploaded_file($_FILES['file']['tmp_name'], "../$_SESSION[name].upload");
+if (isset($_POST['delete'])) unlink("../$_SESSION[name].upload");
 echo 'hello ', $_SESSION['name'] ?? 'anonymous', ': ', file_get_contents('../text');
-foreach (['name', 'text', 'leave'] as $field) echo "<form method=post><input name=$field></form>";
+foreach (['name', 'text', 'delete', 'leave'] as $field)
+    echo "<form method=post><input name=$field></form>";
+echo '<form method=post enctype=multipart/form-data>';
+echo '<input type=file name=file><button id=upload>Upload</button></form>';
 echo '<!--', str_repeat('long ', 300), '-->';
 """
 # Like scripts that serve images, this omits PHP's default `no-store`.
@@ -52,6 +57,7 @@ async def test_sessions_are_isolated_and_anonymous_clients_share_the_cache(
     people = {name: await site.open(browser, "/") for name in ("alice", "bob")}
     for name, page in people.items():
         await send(page, "name", name)
+        assert any(name in file.read_text() for file in site.folder.glob("sess_*"))
         for path in ("/?page=1", "/avatar.php"):
             await page.goto(path)
             assert name in await page.content()
@@ -59,7 +65,12 @@ async def test_sessions_are_isolated_and_anonymous_clients_share_the_cache(
     assert "a cart" in site.unshared("/cart.php")
 
     await send(people["alice"], "text", "second words")
+    assert (site.folder / "text").read_text() == "second words"
     assert "anonymous: second words" in site.shared("/?page=1")
+
+    assert await upload(people["bob"], "/") == (site.folder / "bob.upload").read_bytes()
+    await send(people["bob"], "delete", "now")
+    assert not (site.folder / "bob.upload").exists()
 
     await send(people["alice"], "leave", "now")
     response = await people["alice"].goto("/?page=1")

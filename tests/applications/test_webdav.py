@@ -59,6 +59,8 @@ def test_private_files_stay_private_and_public_ones_are_never_old(site: Site) ->
     (site.folder / "mine/large").write_bytes(random.Random(1).randbytes(40 << 20))
     rclone(site, "copy", "mine", ":webdav:alice")
     rclone(site, "check", "--download", "mine", ":webdav:alice")
+    for file in (site.folder / "mine").iterdir():
+        assert (site.www / "alice" / file.name).read_bytes() == file.read_bytes()
     bob = "Basic " + base64.b64encode(f"bob:{PASSWORD}".encode()).decode()
     for headers in ({}, {"authorization": bob}):
         assert {
@@ -71,10 +73,12 @@ def test_private_files_stay_private_and_public_ones_are_never_old(site: Site) ->
         site.write("draft/a.txt", text)
         rclone(site, "copy", "draft", ":webdav:new")
         rclone(site, "moveto", "--ignore-times", f":webdav:{source}", f":webdav:{target}")
+        assert (site.www / "public/notes/a.txt").read_text() == text
         assert {response.text for response in site.visit("/public/notes/a.txt")} == {text}
     # Apache gives a file a different ETag during its first second.
     wait_until(lambda: all(map(is_revalidated, site.visit("/public/notes/a.txt"))), "304 for all")
     rclone(site, "purge", ":webdav:public/notes")
+    assert not (site.www / "public/notes").exists()
     assert {response.status_code for response in site.visit("/public/notes/a.txt")} == {404}
 
     rclone(site, "copy", "draft", ":webdav:public")

@@ -225,6 +225,24 @@ status = [404]
 ttl = "1s"
 """
 
+_REGISTRY: Final = """\
+[site.key]
+# skopeo, Podman, Buildah and CRI-O send this header with every request.
+ignored_headers = ["Docker-Distribution-Api-Version"]
+
+# Only blobs are cached. Tags move, and a manifest depends on Accept without a Vary header.
+[[site.bypass]]
+except_path = ["/v2/*/blobs/sha256:*", "/v2/*/blobs/sha512:*"]
+
+# A push skips each layer that HEAD finds, so the registry itself must respond.
+[[site.bypass]]
+methods = ["HEAD"]
+
+# Only the registry can decide which user may read a blob.
+[[site.bypass]]
+headers = ["Authorization"]
+"""
+
 _VIDEO: Final = """\
 [site.key]
 ignore_tracking_parameters = true
@@ -288,6 +306,7 @@ RECIPES: Final = {
     "php": Recipe(_PHP, purges=True),
     "webdav": Recipe(_WEBDAV),
     "mirror": Recipe(_MIRROR),
+    "registry": Recipe(_REGISTRY),
     "video": Recipe(_VIDEO),
     "bucket": Recipe(_BUCKET),
 }
