@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 APPLICATION_MIX: Final = {"hit": 70, "304": 8, "404": 2, "new": 10, "logged-in": 8, "set-cookie": 2}
 FILE_MIX: Final = {"hit": 80, "304": 8, "404": 2, "new": 9, "new-2MB": 1}
 """Percent of the requests for each column of `bench.configs.columns`."""
-FILE_RECIPES: Final = ("mirror", "video", "bucket")
+FILE_RECIPES: Final = ("mirror", "registry", "video", "bucket")
 _Subject = TypeVar("_Subject")
 _PAGE: Final = """\
 # Comparison with nginx, Varnish and Traffic Server

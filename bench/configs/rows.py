@@ -161,6 +161,7 @@ _ROWS: Final = (
     # nginx cannot revalidate on every request, so it does not cache.
     _make_recipe_row("webdav", "proxy_cache off;", is_cached=False),
     _make_recipe_row("mirror", "proxy_cache_valid 200 30d;", prefix="/debian/pool", suffix=".deb"),
+    _make_recipe_row("registry", "", prefix="/v2/app/blobs/sha256:0"),
     _make_recipe_row(
         "video",
         "proxy_cache_valid 200 7d;",

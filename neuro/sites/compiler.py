@@ -40,6 +40,7 @@ if TYPE_CHECKING:
         RequestHeaderRule,
         RespondRule,
         ResponseHeaderRule,
+        RewriteRule,
         TtlRule,
     )
     from neuro.config.sites.schema import SiteConfig
@@ -97,6 +98,8 @@ class Row:
     bypasses_cache: bool = False
     extra: tuple[Conditions, ...] = ()
     """More conditions that must match."""
+    exception_mode: PathMode | None = None
+    """The mode of `unless`, if it is not the opposite of `path_mode`."""
     exempts_robots_txt: bool = False
     is_shared: bool = False
     """Whether the rule affects cached responses, so that it may test only the cache key."""
@@ -116,6 +119,7 @@ class Row:
         clauses = encode_clauses(
             (self.conditions, *self.extra),
             self.path_mode,
+            exception_mode=self.exception_mode,
             is_shared=self.is_shared,
             exempts_robots_txt=self.exempts_robots_txt,
         )
@@ -224,6 +228,8 @@ def _cors(config: CorsConfig) -> Iterator[Row]:
     lines = [("Access-Control-Allow-Credentials", "true")] if config.credentials else []
     lines += [("Access-Control-Expose-Headers", ", ".join(config.expose))] if config.expose else []
     origins = [] if "*" in config.origins else list(config.origins)
+    # Browsers omit the default port.
+    origins += [origin.removesuffix(":*") for origin in origins if origin.endswith(":*")]
     return _cors_rows(config, ("cors", origins, _join(lines)))
 
 
@@ -321,8 +327,10 @@ def _https_redirect(is_enabled: bool) -> Iterator[Row]:
 
 def _redirects(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.redirect):
-        action = ("redirect", rule.path, rule.to, _bodiless(rule.status, "redirect"), _TRAVERSAL)
-        yield Row("redirect", index, rule, action, PathMode.LITERAL)
+        url, mark, fragment = rule.to.partition("#")
+        target = (url.removesuffix("?"), mark + fragment, not url.endswith("?"))
+        action = ("redirect", rule.path, *target, _bodiless(rule.status, "redirect"), _TRAVERSAL)
+        yield Row("redirect", index, rule, action, PathMode.NORMALIZED)
 
 
 def _preflight(config: CorsConfig) -> Iterator[Row]:
@@ -368,7 +376,7 @@ def _body_limits(site: SiteConfig) -> Iterator[Row]:
 
 def _fixed_responses(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.respond):
-        mode = PathMode.BROAD if rule.status >= 400 else PathMode.LITERAL
+        mode = PathMode.BROAD if rule.status >= 400 else PathMode.NORMALIZED
         yield Row("respond", index, rule, ("respond", _fixed_response(rule)), mode)
 
 
@@ -406,16 +414,25 @@ def _for_origin(row: Row, rule: OriginRequestRule, site: SiteConfig) -> Row:
 
 def _rewrites(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.rewrite):
-        action = ("rewrite", rule.path, rule.to, _TRAVERSAL)
-        row = Row("rewrite", index, rule, action, PathMode.LITERAL, Group.REWRITE)
+        action = ("rewrite", rule.path, rule.to, _reversed_prefixes(rule), _TRAVERSAL)
+        row = Row("rewrite", index, rule, action, PathMode.NORMALIZED, Group.REWRITE)
         yield _for_origin(row, rule, site)
+
+
+def _reversed_prefixes(rule: RewriteRule) -> list[tuple[str, str]]:
+    """Return the origin's and the public directory if the rule maps all of one to the other."""
+    origin, public = rule.to.removesuffix("/$1"), rule.path.removesuffix("/*")
+    is_prefix = origin != rule.to and not any(char in origin + public for char in "*$?")
+    is_reversible = is_prefix and replace(rule, path="/*").is_unconditional
+    return [(origin, public)] if is_reversible and rule.reverse else []
 
 
 def _routes(site: SiteConfig) -> Iterator[Row]:
     for index, rule in enumerate(site.route):
-        action = ("route", rule.base_path, _TRAVERSAL)
-        row = Row("route", index, rule, action, PathMode.LITERAL, Group.ROUTE)
-        yield _for_origin(row, rule, site)
+        action = ("route", list(rule.path), rule.base_path, _TRAVERSAL)
+        row = Row("route", index, rule, action, PathMode.NORMALIZED, Group.ROUTE)
+        # No spelling of an excepted path may reach the origins of the route.
+        yield _for_origin(replace(row, exception_mode=PathMode.NORMALIZED), rule, site)
     if not site.origins:
         not_found = ("respond", _error(404, "no-route", "Not found"))
         yield Row("origins", 0, _ALL, not_found, group=Group.ROUTE)

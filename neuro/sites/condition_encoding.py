@@ -28,6 +28,7 @@ class PathMode(enum.StrEnum):
 
     BROAD = "broad"
     DECODED = "decoded"
+    NORMALIZED = "normalized"
     LITERAL = "literal"
     STRICT = "strict"
 
@@ -35,33 +36,51 @@ class PathMode(enum.StrEnum):
 _MODE_OF_EXCEPTIONS: Final = {
     PathMode.BROAD: PathMode.STRICT,
     PathMode.DECODED: PathMode.STRICT,
-    PathMode.LITERAL: PathMode.LITERAL,
+    PathMode.NORMALIZED: PathMode.LITERAL,
     PathMode.STRICT: PathMode.BROAD,
 }
 """An exception errs on the opposite side of its rule, so that together they err on the rule's."""
 _METHOD_MODES: Final = {PathMode.BROAD: ("any", "all"), PathMode.STRICT: ("all", "any")}
-"""How a rule and its exceptions treat method overrides; see zig/src/rules/method_condition.zig."""
+"""How a rule and its exceptions treat method overrides; see method_condition.zig."""
+_PARAMETER_MODES: Final = {
+    PathMode.BROAD: "broad",
+    PathMode.LITERAL: "strict",
+    PathMode.STRICT: "strict",
+}
+"""How queries and cookies are read; see zig/src/rules/conditions/parameters.zig."""
 
 
 def encode_clauses(
-    parts: Sequence[Conditions], mode: PathMode, *, is_shared: bool, exempts_robots_txt: bool
+    parts: Sequence[Conditions],
+    mode: PathMode,
+    *,
+    exception_mode: PathMode | None,
+    is_shared: bool,
+    exempts_robots_txt: bool,
 ) -> _Encodable:
     """Return `Rule.when` and `Rule.unless` for a rule that applies if all `parts` match.
 
     Args:
+        exception_mode: The mode of `unless`; None for the opposite of `mode`.
         is_shared: Test the query as the cache key has it, instead of as the client sent it.
         exempts_robots_txt: Add an exception for reading `/robots.txt`.
     """
     # An override is not in the cache key, so it must not select the rules for a shared response.
     sees_overrides = mode in _METHOD_MODES and not is_shared
     methods, excepted_methods = _METHOD_MODES[mode] if sees_overrides else ("real", "real")
+    exception_mode = exception_mode or _MODE_OF_EXCEPTIONS[mode]
     exceptions = [
-        _encode_clause([exception], _MODE_OF_EXCEPTIONS[mode], excepted_methods, is_shared)
+        _encode_clause([exception], exception_mode, excepted_methods, is_shared)
         for part in parts
         for exception in getattr(part, "unless", ())
     ]
     when = _encode_clause(parts, mode, methods, is_shared)
     return when, exceptions + [_ROBOTS_TXT] * exempts_robots_txt
+
+
+def expand_plus(patterns: Sequence[str]) -> list[str]:
+    """Return query patterns, and for each that has a `+` also one with a space in its place."""
+    return [*patterns, *(pattern.replace("+", " ") for pattern in patterns if "+" in pattern)]
 
 
 def encode_networks(networks: Iterable[Network]) -> list[bytes]:
@@ -99,12 +118,16 @@ def _encode_request(
         yield "networks", encode_networks(rule.networks)
     if rule.user_agents:
         yield "user_agents", [f"*{text.lower()}*" for text in rule.user_agents]
+    pair_mode = _PARAMETER_MODES.get(mode, "decoded")
     if rule.query:
-        yield "key_query" if is_shared else "query", _split_pairs(rule.query, "=")
+        pairs = _split_pairs(expand_plus(rule.query), "=")
+        yield "key_query" if is_shared else "query", pair_mode, pairs
     if rule.headers:
         yield "headers", _split_pairs((item.lower() for item in rule.headers), ":")
     if rule.cookies:
-        yield "cookies", _split_pairs(rule.cookies, "=")
+        # The engine decodes patterns, but a cookie must also match as it is sent.
+        spellings = {*rule.cookies, *(item.replace("%", "%25") for item in rule.cookies)}
+        yield "cookies", pair_mode, _split_pairs(sorted(spellings), "=")
 
 
 def _split_pairs(items: Iterable[str], separator: str) -> list[tuple[str, str]]:

@@ -17,6 +17,7 @@ from neuro.engine.abi_constants import Encoded, encode
 from neuro.engine.http.headers import Headers
 from neuro.errors import InvalidArgument
 from neuro.sites.compiler import Row, Tag
+from neuro.sites.condition_encoding import expand_plus
 from neuro.sites.signed_urls import PARAMETERS as SIGNATURE_PARAMETERS
 from neuro.telemetry.access_log_format import SYNTHETIC_REASONS
 
@@ -233,9 +234,12 @@ def list_selecting_names(site: SiteConfig) -> tuple[bytes, ...]:
 def encode_key_rules(site: SiteConfig) -> tuple[object, ...]:
     """Return the members of `KeyRules` in zig/src/rules/cache_key.zig."""
     key = site.key
-    denied = [*key.ignored_parameters, *(SIGNATURE_PARAMETERS if site.signed.paths else ())]
+    denied = [
+        *expand_plus(key.ignored_parameters),
+        *(SIGNATURE_PARAMETERS if site.signed.paths else ()),
+    ]
     return (
-        *(key.scheme, key.query == "all", list(key.query_allow), denied, key.query_sort),
+        *(key.scheme, key.query == "all", expand_plus(key.query_allow), denied, key.query_sort),
         [(pattern, name_cookie_header(pattern)) for pattern in key.cookies],
         key.device,
         list(list_selecting_names(site)),

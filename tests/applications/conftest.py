@@ -21,7 +21,17 @@ if TYPE_CHECKING:
 # dependencies.
 collect_ignore = [
     f"test_{name}.py"
-    for name in ("mediawiki", "nextjs", "php", "registry", "ssh", "video", "webdav", "wordpress")
+    for name in (
+        "mediawiki",
+        "nextjs",
+        "parsers",
+        "php",
+        "registry",
+        "ssh",
+        "video",
+        "webdav",
+        "wordpress",
+    )
 ]
 
 

@@ -75,7 +75,7 @@ AddOutputFilterByType DEFLATE text/html text/plain text/css text/javascript
 """
 _MODULES = "mpm_prefork authz_core dir mime filter deflate"
 _LIBRARIES = ("lib/*-gnu", *(f"usr/lib/*-gnu/{end}" for end in ("", "blas", "lapack", "pulse*")))
-_EXTENSIONS = "ctype curl dom fileinfo iconv intl mbstring mysqlnd mysqli pdo pdo_sqlite simplexml tokenizer xml"
+_EXTENSIONS = "ctype curl dom fileinfo iconv intl mbstring mysqlnd mysqli pdo pdo_sqlite simplexml tokenizer xml xmlreader"
 
 
 class Site:

@@ -162,8 +162,10 @@ async def test_edits_uploads_and_deletions_reach_the_wiki(site: Site, browser: B
     image = await alice.screenshot(path=site.folder / "Screen.png")
     await alice.goto("/wiki/Special:Upload")
     await alice.set_input_files("#wpUploadFile", site.folder / "Screen.png")
-    await alice.click("[name=wpUpload]")
-    await alice.wait_for_url("**/File:Screen.png")
+    # A click could miss the button, which moves when the preview appears.
+    async with alice.expect_navigation():
+        await alice.press("[name=wpUpload]", "Enter")
+    assert alice.url.endswith("/File:Screen.png"), await alice.inner_text("#mw-content-text")
     assert (site.www / "images/Screen.png").read_bytes() == image
     wait_until(lambda: is_hit(site.fetch("/images/Screen.png")), "the file is cached")
 

@@ -55,7 +55,8 @@ def skopeo(site: Site, *args: str) -> None:
     """Run skopeo. An argument `:TAG` stands for that tag of the repository behind the node."""
     named = [f"docker://{site.host}/team/app{arg}" if arg[0] == ":" else arg for arg in args]
     site.run(
-        *(DEBIAN / "usr/bin/skopeo", "--insecure-policy", "--tls-verify=false", *named),
+        DEBIAN / "usr/bin/skopeo",
+        *("--insecure-policy", "--tls-verify=false", *named),
         REGISTRY_AUTH_FILE=str(site.folder / "auth.json"),
         # Together, these keep skopeo's cache out of the host's directories, also for root.
         XDG_DATA_HOME=str(site.folder),

@@ -8,6 +8,7 @@ import threading
 import time
 from fnmatch import fnmatchcase
 from typing import Any
+from urllib.parse import unquote
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -65,9 +66,9 @@ def normalize_query(key: KeyConfig, target: str) -> str:
         is_allowed = any(fnmatchcase(name, pattern) for pattern in key.query_allow or "*")
         return is_allowed and not any(fnmatchcase(name, pattern) for pattern in key.query_deny)
 
-    kept = [part for part in query.split("&") if part and keeps(part.partition("=")[0])]
+    kept = [part for part in query.split("&") if part and keeps(unquote(part.partition("=")[0]))]
     if key.query_sort:
-        kept.sort(key=lambda part: part.partition("=")[0])
+        kept.sort(key=lambda part: unquote(part.partition("=")[0]))
     return f"{path}?{'&'.join(kept)}" if kept and key.query == "all" else path
 
 
@@ -465,7 +466,12 @@ def test_sampling_and_a_full_ring_lose_lines_and_count_them() -> None:
 def test_patterns_match_like_a_regular_expression(pattern: str, path: str) -> None:
     import re
 
-    expected = re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), path, re.DOTALL)
+    def merge_slashes(text: str) -> str:
+        return re.sub("/+", "/", text)
+
+    expression = re.compile(".*".join(map(re.escape, pattern.split("*"))))
+    as_sent = expression.fullmatch(path)
+    expected = as_sent or expression.fullmatch(merge_slashes(path))
     references = "|".join(f"${number + 1}" for number in range(pattern.count("*")))
     rule = RewriteRule(path=pattern, to=f"/x{references}")
     table = SiteRules(SiteConfig(hosts=("*",), rewrite=(rule,))).table
@@ -477,4 +483,5 @@ def test_patterns_match_like_a_regular_expression(pattern: str, path: str) -> No
     if rewritten and references:
         first, *pieces = pattern.split("*")
         stars = rewritten.removeprefix("/x").split("|")
-        assert first + "".join(map("".join, zip(stars, pieces, strict=True))) == path
+        joined = first + "".join(map("".join, zip(stars, pieces, strict=True)))
+        assert joined == path if as_sent else merge_slashes(joined) == merge_slashes(path)

@@ -10,6 +10,9 @@ from typing import Any
 from neuro.config.sites.schema import SiteConfig
 from neuro.config.sites.site_loader import read_sites
 from neuro.config.sites.site_value_types import OriginEntry
+from neuro.engine.internal_request_info import RequestInfo
+from neuro.sites.rule_table import Decision
+from neuro.sites.site_rules import SiteRules
 
 _HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
 
@@ -20,6 +23,14 @@ def read_site(text: str) -> SiteConfig:
     if errors:
         raise ValueError("\n".join(errors))
     return sites[0]
+
+
+def evaluate_rules(rules: str, target: bytes, cookie: bytes = b"") -> Decision:
+    """Evaluate the tables of one site for a GET request, without a node."""
+    request = RequestInfo(
+        method=b"GET", target=target, authority=b"site.test", key=b"", client_address="::1"
+    )
+    return SiteRules(read_site(rules)).table.evaluate(request, [(b"cookie", cookie)], is_miss=True)
 
 
 async def reload_site(edge: Any, text: str) -> None:

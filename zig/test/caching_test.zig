@@ -226,7 +226,10 @@ fn checkProxying(
         "h",
         "https://h",
     );
-    _ = try caching.location_rewrite.removeBasePath(scratch, received, "/a", "http://o:81");
+    _ = try caching.location_rewrite.replacePrefix(scratch, received, &.{
+        .{ .origin = "/a" },
+        .{ .origin = "", .public = "/b" },
+    }, "http://o:81");
 }
 
 fn checkReuse(

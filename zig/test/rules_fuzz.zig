@@ -91,13 +91,13 @@ fn matchPath(input: []const u8) !void {
         error.WildcardDiffersFromReference,
     );
     try check(
-        (pattern.capture(path) != null) == pattern.matches(.literal, path),
+        pattern.capture(path) != null or !pattern.matches(.literal, path),
         error.CaptureDiffersFromMatch,
     );
     const is_denied = pattern.matches(.broad, path);
     try check(is_denied or !pattern.matches(.decoded, path), error.DecodedIsNotBroad);
     if (!pattern.matches(.strict, path)) return;
-    try check(!path.has_parent or contains(raw, ".."), error.StrictHidesParent);
+    try check(!path.has_parent, error.StrictHidesParent);
     // A `*` can match part of an escape, which then has no equivalent in the other modes.
     if (contains(raw, "%") or contains(text, "%") or raw[0] != '/') return;
     try check(
@@ -106,7 +106,7 @@ fn matchPath(input: []const u8) !void {
     );
 
     // No other spelling of the path avoids a rule that denies it.
-    if (raw.len > 1024) return;
+    if (raw.len > 1024 or !path.is_unambiguous) return;
     for ([_][]const u8{ "%", "%25" }) |escape| {
         var out = Writer.fixed(&buffers[0]);
         try out.writeAll("/;x/\\");

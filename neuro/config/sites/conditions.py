@@ -68,7 +68,7 @@ class Conditions:
     query: tuple[str, ...] = option(
         array(QUERY_CONDITION, plural="query parameters"),
         "Query parameters that match, each `name` or `name=value`, compared after "
-        "percent-decoding. `*` matches any characters",
+        "decoding `%XX` and `+`. `*` matches any characters",
         default=(),
     )
     headers: tuple[str, ...] = option(

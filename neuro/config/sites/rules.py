@@ -185,9 +185,20 @@ class RewriteRule(OriginRequestRule):
         default="",
         is_required=True,
     )
+    reverse: bool = option(
+        BOOLEAN,
+        "If the rule only replaces a prefix, such as `/app/*` by `/$1`, and has no other "
+        "condition, restore that prefix in the origin's `Location`, `Content-Location` and "
+        "`Refresh` headers",
+        default=True,
+    )
 
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if `to` is not a path or has an invalid `$N` reference."""
+        if "#" in self.to:
+            yield "to", f"`{self.to}`: an origin request has no fragment; write `%23` for a `#`"
+        if self.to.endswith("?"):
+            yield "to", f"`{self.to}`: a rewrite cannot drop the query; use `[site.key]` for that"
         if not self.to.startswith("/"):
             yield (
                 "to",
@@ -213,7 +224,7 @@ class RedirectRule(RequestRule):
     to: str = option(
         TARGET,
         "Target path or URL. `$1` to `$9` are replaced by what each `*` matched. The query string "
-        "is preserved",
+        "is preserved, unless the target ends in `?` or has one directly before its `#`",
         default="",
         is_required=True,
     )

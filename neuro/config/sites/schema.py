@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, fields
 from fnmatch import fnmatchcase
 from glob import escape
+from urllib.parse import unquote
 
 from neuro.config.option_declaration import option, subtables_of, table, tables
 from neuro.config.sites.access import (
@@ -172,7 +173,8 @@ class KeyConfig:
 
         def is_in(names: Iterable[str]) -> bool:
             # Only `*` is a wildcard; names such as `filter[id]` are common.
-            return any(fnmatchcase(pattern, "*".join(map(escape, n.split("*")))) for n in names)
+            globs = ("*".join(escape(unquote(part)) for part in n.split("*")) for n in names)
+            return any(fnmatchcase(unquote(pattern), glob) for glob in globs)
 
         return is_in(self.query_allow or "*") and not is_in(self.ignored_parameters)
 

@@ -5,6 +5,7 @@ This module only parses and formats values. The engine matches them against requ
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import re
 from dataclasses import dataclass
@@ -28,6 +29,8 @@ _STATUS = re.compile(r"[1-5]xx|[1-5][0-9][0-9]")
 _RATE = re.compile(r"([1-9][0-9]{0,8})/(s|m|h)")
 _RATE_PERIOD_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000}
 _TARGET = re.compile(r"(https?://[A-Za-z0-9.:\[\]_-]+)?/[!-~]*")
+_WEB_ORIGIN = re.compile(r"([a-z][a-z0-9+.-]{0,31})://(\[.*\]|[^:]+)(?::([1-9][0-9]{0,4}|\*))?")
+_DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 
 class OriginEntry(NamedTuple):
@@ -161,6 +164,27 @@ def _parse_hosts(text: str) -> tuple[str, ...]:
     if text in ("", "none"):
         return ()
     return tuple(_parse_host(item.strip()) for item in text.split(","))
+
+
+def _parse_web_origin(text: str) -> str:
+    """Return an origin as browsers serialize it (RFC 6454 section 6.2)."""
+    if text == "*":
+        return text
+    if match := _WEB_ORIGIN.fullmatch(text.lower()):
+        scheme, host, port = match.groups()
+        suffix = "" if port in (None, _DEFAULT_PORTS.get(scheme)) else f":{port}"
+        # Firefox and Safari give each installation of an extension a random host.
+        if host != "*" or scheme not in _DEFAULT_PORTS:
+            with contextlib.suppress(UnicodeError, UnitError):
+                encoded = host.encode("idna")
+                # Python implements IDNA 2003, which maps some names to other domains.
+                if host.isascii() or encoded.decode("idna") == host:
+                    return f"{scheme}://{_parse_host(encoded.decode())}{suffix}"
+    raise UnitError(
+        f"invalid web origin `{text}`: expected a lone `*`, or `SCHEME://HOST[:PORT]` as browsers "
+        "send it, in which `*` may stand for the subdomains (`https://*.example.org`) or the port",
+        text=text,
+    )
 
 
 def _parse_pattern(text: str) -> str:
@@ -358,11 +382,7 @@ CORS_ORIGIN = ValueType(
     "web origin",
     "`https://app.example.org`, `https://*.example.org`, or `*`",
     "ORIGIN",
-    _by_pattern(
-        re.compile(r"\*|https?://(\*\.)?[a-z0-9.-]{1,253}(:([0-9]{1,5}|\*))?"),
-        "a web origin in lower case, in which `*` may stand for the subdomains (`https://*."
-        "example.org`) or the port, or a lone `*`",
-    ),
+    _parse_web_origin,
     str,
 )
 MEDIA_TYPE = ValueType(

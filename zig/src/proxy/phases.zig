@@ -207,7 +207,7 @@ fn overridesRule(
     decision: *const Decision,
     limiter: *const Limiter,
 ) bool {
-    if (decision.response.?.status >= 400) {
+    if (decision.response.?.status >= 400 or decision.handlesPreflight(request)) {
         return isForNode(loop, request) and
             (loop.is_dry_run or limiter.take(&.{rejected_client_limit}) == 0);
     }

@@ -6,6 +6,7 @@ const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");
 const cors = @import("cors.zig");
 const header_edit = @import("origin/header_edit.zig");
+const location_rewrite = @import("../http/proxying/location_rewrite.zig");
 const rate_limit = @import("rate_limit.zig");
 const request_buffering = @import("request_buffering.zig");
 const signed_url = @import("signed_url.zig");
@@ -117,7 +118,10 @@ pub const ErrorPage = struct {
 
 const Redirect = struct {
     from: PathPattern,
+    /// The target up to its fragment, which is empty or starts with `#`.
     to: []const u8,
+    fragment: []const u8,
+    keeps_query: bool,
     response: Template,
     traversal: Template,
 
@@ -133,7 +137,7 @@ const Redirect = struct {
         const start = out.end;
         try url_template.expand(out, self.to, &captures);
         const query = signed_url.withoutSignature(subject.query, subject.scratch);
-        if (query.len > 0) {
+        if (self.keeps_query and query.len > 0) {
             try out.writeByte(if (std.mem.indexOfScalar(u8, self.to, '?') == null) '?' else '&');
             try out.writeAll(query);
         }
@@ -141,6 +145,7 @@ const Redirect = struct {
             out.end = 0;
             return false; // A redirect would loop.
         }
+        try url_template.expand(out, self.fragment, &captures);
         try out.writeAll("\r\n");
         evaluation.respond(&self.response);
         return true;
@@ -162,6 +167,8 @@ const RateLimit = struct {
     response: Template,
 
     fn run(self: *const RateLimit, evaluation: *Evaluation) Error!bool {
+        // The preflight costs no more than a 429, which the browser would hide from the script.
+        if (evaluation.decision.handlesPreflight(evaluation.subject.request)) return true;
         if (evaluation.limiter) |limiter| try self.rejectFor(limiter.take(self.limits), evaluation);
         return true;
     }
@@ -293,6 +300,8 @@ pub const BodyLimit = struct {
 const Rewrite = struct {
     from: PathPattern,
     to: []const u8,
+    /// Set if the rule replaces one prefix by another, which is reversed in Location.
+    prefixes: ?location_rewrite.Prefixes,
     traversal: Template,
 
     fn run(self: *const Rewrite, evaluation: *Evaluation) Error!bool {
@@ -310,6 +319,7 @@ const Rewrite = struct {
 
 /// Sends the request to other origins, which the rule's position in the table identifies.
 const Route = struct {
+    paths: []const PathPattern,
     base_path: []const u8,
     traversal: Template,
 
@@ -317,6 +327,27 @@ const Route = struct {
         // A hidden `..` could leave the part of the origin that the route exposes.
         if (evaluation.subject.path.has_parent) evaluation.respond(&self.traversal);
         evaluation.decision.base_path = self.base_path;
+        if (evaluation.decision.rewritten.len == 0) try self.normalizePath(evaluation);
         return true;
+    }
+
+    /// If the path matches only after normalization, spell it as the pattern does. The origin might
+    /// otherwise read it as a path that the route does not expose.
+    fn normalizePath(self: *const Route, evaluation: *Evaluation) Error!void {
+        const path = evaluation.subject.path;
+        if (path.is_unambiguous or !std.mem.startsWith(u8, path.raw, "/")) return;
+        for (self.paths) |*pattern| {
+            if (pattern.matches(.literal, path)) return;
+        }
+        for (self.paths) |*pattern| {
+            const captures = pattern.capture(path) orelse continue;
+            var out = std.Io.Writer.fixed(&evaluation.scratch.rewritten);
+            for (pattern.written.parts, 0..) |part, index| {
+                try out.writeAll(part);
+                if (index < captures.len) try out.writeAll(captures[index]);
+            }
+            evaluation.decision.rewritten = out.buffered();
+            return;
+        }
     }
 };

@@ -8,7 +8,7 @@
 //! site's responses vary by, so that the rules of Vary find, bound and invalidate the variants.
 
 const std = @import("std");
-const condition = @import("condition.zig");
+const parameters = @import("conditions/parameters.zig");
 const http_headers = @import("../http/headers.zig");
 const image_variant = @import("image_variant.zig");
 const wildcard = @import("wildcard.zig");
@@ -50,8 +50,8 @@ pub const KeyRules = struct {
     includes_scheme: bool = true,
     includes_query: bool = true,
     /// If not empty, the only parameters that are kept.
-    allowed_parameters: []const Pattern = &.{},
-    denied_parameters: []const Pattern = &.{},
+    allowed_parameters: []const parameters.DecodedPattern = &.{},
+    denied_parameters: []const parameters.DecodedPattern = &.{},
     sorts_query: bool = false,
     /// Each keyed cookie, and the lowercase name of the header that carries its value.
     cookies: []const struct { name: Pattern, header: []const u8 } = &.{},
@@ -100,13 +100,16 @@ pub const KeyRules = struct {
         }
     }
 
-    fn keeps(self: *const KeyRules, name: []const u8) bool {
-        if (self.allowed_parameters.len > 0 and
-            !wildcard.matchesAny(self.allowed_parameters, .exact, name))
-        {
-            return false;
+    fn keeps(self: *const KeyRules, sent_name: []const u8) bool {
+        var buffer: parameters.NameBuffer = undefined;
+        const name = parameters.decodeForm(sent_name, &buffer);
+        for (self.denied_parameters) |pattern| {
+            if (pattern.matches(name)) return false;
         }
-        return !wildcard.matchesAny(self.denied_parameters, .exact, name);
+        for (self.allowed_parameters) |pattern| {
+            if (pattern.matches(name)) return true;
+        }
+        return self.allowed_parameters.len == 0;
     }
 
     /// Whether a Vary marker with these comma-separated names selects by what the key requires.
@@ -213,8 +216,14 @@ fn headerAt(start: usize, name_length: usize, end: usize) Header {
     };
 }
 
+/// Names of one variable, such as `a[1]` and `%61[0]`, are equal, so that they keep their order.
 fn hasLesserName(_: void, left: []const u8, right: []const u8) bool {
-    return std.mem.order(u8, std.mem.sliceTo(left, '='), std.mem.sliceTo(right, '=')) == .lt;
+    var buffers: [2]parameters.NameBuffer = undefined;
+    return std.mem.lessThan(
+        u8,
+        parameters.canonicalName(.query, std.mem.sliceTo(left, '='), &buffers[0]),
+        parameters.canonicalName(.query, std.mem.sliceTo(right, '='), &buffers[1]),
+    );
 }
 
 /// Write the value of the derived header for the cookies `name`. `lines` iterates over Cookie
@@ -227,10 +236,14 @@ fn writeCookies(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
 /// Write the values in hexadecimal, so that no normalization of header values makes two equal.
 fn writeCookieValues(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
     var separator: u8 = 'v';
-    var cookies = condition.cookiesIn(lines);
+    var cookies = parameters.cookiesIn(lines);
     while (cookies.next()) |cookie| {
         if (name.matches(.exact, cookie.name)) {
             try out.print("{c}{x}", .{ separator, cookie.value });
+            separator = '-';
+        } else if (parameters.containsCookie(name, cookie)) {
+            // Only some origins read this as the keyed cookie, so it needs a variant of its own.
+            try out.print("{c}x{x}", .{ separator, cookie.text });
             separator = '-';
         }
     }
@@ -240,16 +253,16 @@ fn writeCookieValues(lines: anytype, name: Pattern, out: *Writer) Writer.Error!v
 fn writeCookieDigest(lines: anytype, name: Pattern, out: *Writer) Writer.Error!void {
     var hash = Sha256.init(.{});
     var total: usize = 0;
-    var cookies = condition.cookiesIn(lines);
+    var cookies = parameters.cookiesIn(lines);
     while (true) {
-        var storage: [sorted_cookie_count_max]condition.NameValue = undefined;
-        var batch = std.ArrayList(condition.NameValue).initBuffer(&storage);
+        var storage: [sorted_cookie_count_max]parameters.NameValue = undefined;
+        var batch = std.ArrayList(parameters.NameValue).initBuffer(&storage);
         while (batch.items.len < storage.len) {
             const cookie = cookies.next() orelse break;
-            if (name.matches(.exact, cookie.name)) batch.appendAssumeCapacity(cookie);
+            if (parameters.containsCookie(name, cookie)) batch.appendAssumeCapacity(cookie);
         }
         if (batch.items.len == 0) break;
-        std.sort.insertion(condition.NameValue, batch.items, {}, isCookieBefore);
+        std.sort.insertion(parameters.NameValue, batch.items, {}, isCookieBefore);
         for (batch.items) |cookie| {
             for ([_][]const u8{
                 if (total == 0) "" else ";",
@@ -265,7 +278,7 @@ fn writeCookieDigest(lines: anytype, name: Pattern, out: *Writer) Writer.Error!v
     if (total > 0) try out.print("v{x}", .{&hash.finalResult()});
 }
 
-fn isCookieBefore(_: void, left: condition.NameValue, right: condition.NameValue) bool {
+fn isCookieBefore(_: void, left: parameters.NameValue, right: parameters.NameValue) bool {
     return std.mem.order(u8, left.name, right.name) == .lt;
 }
 
@@ -310,16 +323,16 @@ test "query rules choose and sort whole parameters" {
     try expectTarget(.{}, "/a?b=&&a", "/a?b=&&a");
     try expectTarget(.{ .includes_query = false }, "/a?b=1", "/a");
     const ignoring = KeyRules{ .denied_parameters = &.{
-        .{ .parts = &.{ "utm_", "" } },
-        .{ .parts = &.{"gclid"} },
+        .{ .pattern = .{ .parts = &.{ "utm_", "" } } },
+        .{ .pattern = .{ .parts = &.{"gclid"} } },
     } };
     try expectTarget(ignoring, "/a?utm_x=1;b=2&c=3&gclid=&gclidx=1&utm_", "/a?c=3&gclidx=1");
     try expectTarget(ignoring, "/a?utm_x=1", "/a");
-    try expectTarget(ignoring, "/a?%75tm_x=1", "/a?%75tm_x=1");
+    try expectTarget(ignoring, "/a?%75tm_x=1", "/a");
     try expectTarget(.{ .sorts_query = true }, "/?b=2&a=2&b=1&a=1&", "/?a=2&a=1&b=2&b=1");
     const allowing = KeyRules{
-        .allowed_parameters = &.{.{ .parts = &.{ "id", "" } }},
-        .denied_parameters = &.{.{ .parts = &.{"idx"} }},
+        .allowed_parameters = &.{.{ .pattern = .{ .parts = &.{ "id", "" } } }},
+        .denied_parameters = &.{.{ .pattern = .{ .parts = &.{"idx"} } }},
     };
     try expectTarget(allowing, "/?id=1&idx=2&ido=3&x=4", "/?id=1&ido=3");
 }

@@ -6,13 +6,15 @@
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");
 const request_semantics = @import("../http/request_semantics.zig");
-const method_condition = @import("method_condition.zig");
+const method_condition = @import("conditions/method_condition.zig");
+const parameters = @import("conditions/parameters.zig");
 const rules_path = @import("path.zig");
 const path_pattern = @import("path_pattern.zig");
 const wildcard = @import("wildcard.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const NetworkSet = @import("../net/network_set.zig").NetworkSet;
 const Pattern = wildcard.Pattern;
+const Query = parameters.Query;
 const Request = request_semantics.Request;
 
 /// The request that conditions are tested against.
@@ -24,13 +26,19 @@ pub const Subject = struct {
     key_query: []const u8,
     /// Null if unknown, as when cache hits are replayed.
     address: ?*const Address,
-    /// Space for a decoded query parameter.
+    /// Space for a decoded query parameter or cookie.
     scratch: []u8,
     overrides: *method_condition.Overrides,
 };
 
-/// A header, cookie or query parameter, by name and value.
-const Pair = struct { name: Pattern, value: Pattern };
+const HeaderPattern = struct {
+    name: Pattern,
+    value: Pattern,
+
+    pub fn matches(self: HeaderPattern, name: []const u8, value: []const u8) bool {
+        return self.name.matches(.ignored, name) and self.value.matches(.ignored, value);
+    }
+};
 
 pub const PathCondition = struct {
     mode: path_pattern.Mode,
@@ -54,11 +62,11 @@ pub const RequestCondition = union(enum) {
     /// The path and query, exactly.
     target: []const u8,
     methods: method_condition.MethodCondition,
-    query: []const Pair,
+    query: parameters.Condition(.query),
     /// For rules that affect cached responses, which must depend on nothing but the key.
-    key_query: []const Pair,
-    headers: []const Pair,
-    cookies: []const Pair,
+    key_query: parameters.Condition(.query),
+    headers: []const HeaderPattern,
+    cookies: parameters.Condition(.cookie),
     user_agents: []const Pattern,
     networks: NetworkSet,
     scheme: request_semantics.Scheme,
@@ -74,16 +82,31 @@ pub const RequestCondition = union(enum) {
                 if (methods.mode != .real) overrides.read(request, subject.query, subject.scratch);
                 return methods.matches(request.head.method, overrides);
             },
-            .query => |pairs| hasParameter(subject.query, pairs, subject.scratch),
-            .key_query => |pairs| hasParameter(subject.key_query, pairs, subject.scratch),
-            .headers => |pairs| hasHeader(request, pairs),
-            .cookies => |pairs| hasCookie(request, pairs),
+            inline .query, .key_query, .cookies => |list| self.hasParameter(list.mode, subject),
+            .headers => |patterns| hasHeader(request, patterns),
             .user_agents => |patterns| hasUserAgent(request, patterns),
             .networks => |*networks| networks.contains(
                 subject.address orelse return error.UnknownAddress,
             ),
             .scheme => |scheme| request.scheme == scheme,
             .signed_in => request.has_session_cookie,
+        };
+    }
+
+    fn hasParameter(
+        self: *const RequestCondition,
+        mode: parameters.Mode,
+        subject: *const Subject,
+    ) bool {
+        const scratch = subject.scratch;
+        return switch (self.*) {
+            .query => |list| list.matches(mode, Query.init(subject.query), scratch),
+            .key_query => |list| list.matches(mode, Query.init(subject.key_query), scratch),
+            .cookies => |list| {
+                const cookies = parameters.cookiesIn(subject.request.values(.cookie));
+                return list.matches(mode, cookies, scratch);
+            },
+            else => unreachable,
         };
     }
 };
@@ -106,15 +129,16 @@ pub const Clause = struct {
         return true;
     }
 
-    /// Whether the path matches however an origin interprets it, given that the request matches.
-    pub fn isCertain(self: *const Clause, path: *const rules_path.Path) bool {
+    /// Whether a request that matches does so however an origin parses its URL and cookies.
+    pub fn isCertain(self: *const Clause, subject: *const Subject) bool {
         for (self.request) |*condition| {
-            if (condition.* == .path and
-                condition.path.mode == .broad and
-                !condition.path.matches(.strict, path))
-            {
-                return false;
-            }
+            const is_certain = switch (condition.*) {
+                .path => |path| path.mode != .broad or path.matches(.strict, subject.path),
+                inline .query, .key_query, .cookies => |list| list.mode != .broad or
+                    condition.hasParameter(.strict, subject),
+                else => true,
+            };
+            if (!is_certain) return false;
         }
         return true;
     }
@@ -144,76 +168,12 @@ pub const Clause = struct {
     }
 };
 
-/// A cookie or query parameter. The value is empty if there is no `=`.
-pub const NameValue = struct {
-    name: []const u8,
-    value: []const u8,
-
-    pub fn split(text: []const u8) NameValue {
-        const name = std.mem.sliceTo(text, '=');
-        return .{ .name = name, .value = text[@min(name.len + 1, text.len)..] };
-    }
-};
-
-/// Iterate over the cookies in the values of Cookie headers, in order (RFC 6265 section 5.4).
-pub fn cookiesIn(lines: anytype) Cookies(@TypeOf(lines)) {
-    return .{ .lines = lines };
-}
-
-fn Cookies(comptime Lines: type) type {
-    return struct {
-        lines: Lines,
-        rest: []const u8 = "",
-
-        pub fn next(self: *@This()) ?NameValue {
-            while (true) {
-                while (self.rest.len == 0) self.rest = self.lines.next() orelse return null;
-                const end = std.mem.indexOfScalar(u8, self.rest, ';') orelse self.rest.len;
-                const cookie = NameValue.split(char_scan.trim(self.rest[0..end]));
-                self.rest = self.rest[@min(end + 1, self.rest.len)..];
-                if (cookie.name.len > 0) return cookie;
-            }
-        }
-    };
-}
-
-fn matchesPair(
-    pairs: []const Pair,
-    comptime case: wildcard.Case,
-    name: []const u8,
-    value: []const u8,
-) bool {
-    for (pairs) |pair| {
-        if (pair.name.matches(case, name) and pair.value.matches(case, value)) return true;
-    }
-    return false;
-}
-
-fn hasParameter(query: []const u8, pairs: []const Pair, scratch: []u8) bool {
-    var parts = std.mem.tokenizeScalar(u8, query, '&');
-    while (parts.next()) |part| {
-        const parameter = NameValue.split(part);
-        const name = rules_path.decode(parameter.name, scratch);
-        const decoded = rules_path.decode(parameter.value, scratch[name.len..]);
-        if (matchesPair(pairs, .exact, name, decoded)) {
-            return true;
-        }
-    }
-    return false;
-}
-
-fn hasHeader(request: *const Request, pairs: []const Pair) bool {
+fn hasHeader(request: *const Request, patterns: []const HeaderPattern) bool {
     const bytes = request.head.bytes;
     for (request.head.headers) |header| {
-        if (matchesPair(pairs, .ignored, header.name(bytes), header.value(bytes))) return true;
-    }
-    return false;
-}
-
-fn hasCookie(request: *const Request, pairs: []const Pair) bool {
-    var cookies = cookiesIn(request.values(.cookie));
-    while (cookies.next()) |cookie| {
-        if (matchesPair(pairs, .exact, cookie.name, cookie.value)) return true;
+        for (patterns) |pattern| {
+            if (pattern.matches(header.name(bytes), header.value(bytes))) return true;
+        }
     }
     return false;
 }

@@ -7,8 +7,8 @@ const Pattern = wildcard.Pattern;
 const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 
-/// A scheme, a host name of 253 bytes and a port.
-const origin_bytes_max = 272;
+/// A scheme of 32 bytes, a host name of 253 bytes and a port.
+const origin_bytes_max = 294;
 
 /// The CORS headers of every response.
 pub const Policy = struct {
@@ -23,16 +23,22 @@ pub const Policy = struct {
         if (!request.has(.origin) or request.isRepeated(.origin)) return "";
         const origin = request.value(.origin);
         if (origin.len > origin_bytes_max or !isSerializedOrigin(origin)) return "";
-        return if (wildcard.matchesAny(self.origins, .exact, origin)) origin else "";
+        // Safari writes the ID of an extension in upper case.
+        return if (wildcard.matchesAny(self.origins, .ignored, origin)) origin else "";
     }
 };
 
 /// Whether `text` is only a scheme, a host and a numeric port, so that a `*` matches nothing else.
 fn isSerializedOrigin(text: []const u8) bool {
     const authority = text[3 + (std.mem.indexOf(u8, text, "://") orelse return false) ..];
-    const host = std.mem.sliceTo(authority, ':');
+    const is_ipv6 = std.mem.startsWith(u8, authority, "[");
+    const host = if (is_ipv6)
+        authority[0 .. 1 + (std.mem.indexOfScalar(u8, authority, ']') orelse return false)]
+    else
+        std.mem.sliceTo(authority, ':');
+    const marks = if (is_ipv6) "[:]" else ".-_";
     for (host) |byte| {
-        if (!std.ascii.isAlphanumeric(byte) and byte != '.' and byte != '-' and byte != '_') {
+        if (!std.ascii.isAlphanumeric(byte) and std.mem.indexOfScalar(u8, marks, byte) == null) {
             return false;
         }
     }

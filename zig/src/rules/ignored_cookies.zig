@@ -75,7 +75,8 @@ pub const IgnoredCookies = struct {
         return true;
     }
 
-    fn areAllIn(self: IgnoredCookies, line: []const u8) bool {
+    /// Like `areAllOf`, for one Cookie value.
+    pub fn areAllIn(self: IgnoredCookies, line: []const u8) bool {
         var at: usize = 0;
         while (at < line.len) : (at += 1) {
             if (line[at] == ';' or line[at] == ' ' or line[at] == '\t') continue;

@@ -12,6 +12,8 @@ pub const bytes_max = 16384;
 const decodings_max = 4;
 /// Normalization adds at most a leading and a trailing slash.
 const Buffer = [bytes_max + 2]u8;
+/// For each byte of a resolved path, its offset in the decoded path.
+pub const Offsets = [bytes_max + 2]u16;
 
 pub const Path = struct {
     /// The path as the client sent it.
@@ -33,8 +35,12 @@ pub const Path = struct {
     /// Whether all servers read the path alike, apart from decoding it.
     is_unambiguous: bool,
 
-    reading_storage: [decodings_max + 2][]const u8,
-    buffers: [decodings_max + 4]Buffer,
+    /// Undefined if the path `is_unambiguous`.
+    normal_offsets: Offsets,
+    file_offsets: Offsets,
+
+    reading_storage: [decodings_max + 4][]const u8,
+    buffers: [decodings_max + 6]Buffer,
 
     /// Compute all members for `raw`, which has at most `bytes_max` bytes and must outlive them.
     pub fn normalize(self: *Path, raw: []const u8) void {
@@ -50,7 +56,8 @@ pub const Path = struct {
 
         const temporary = &self.buffers[decodings_max];
         for (self.buffers[0..decodings_max], 0..) |*buffer, index| {
-            const next = resolve(decode(self.plainest, temporary), .lenient, buffer);
+            const offsets = if (index == 0) &self.normal_offsets else null;
+            const next = resolve(decode(self.plainest, temporary), .lenient, buffer, offsets);
             if (std.mem.eql(u8, next, self.plainest)) break;
             if (index == 0) self.normal = next;
             self.plainest = next;
@@ -58,8 +65,15 @@ pub const Path = struct {
         }
         self.is_unambiguous = !hasHiddenDelimiter(raw) and
             std.mem.eql(u8, decode(raw, temporary), self.normal);
-        self.file = resolve(decode(raw, temporary), .file, &self.buffers[decodings_max + 1]);
+        const file_buffer = &self.buffers[decodings_max + 1];
+        self.file = resolve(decode(raw, temporary), .file, file_buffer, &self.file_offsets);
         self.addReading(self.file);
+        if (!self.is_unambiguous) {
+            const shortened = [_][]const u8{ withoutParameters(raw, temporary), withoutHost(raw) };
+            for (shortened, self.buffers[decodings_max + 4 ..]) |text, *buffer| {
+                self.addReading(resolve(decode(text, temporary), .lenient, buffer, null));
+            }
+        }
         self.unescaped = unescape(raw, &self.buffers[decodings_max + 2]);
         self.upper_escapes = respell(raw, .keep_escaped, &self.buffers[decodings_max + 3]);
         @memcpy(temporary[0..raw.len], raw);
@@ -88,6 +102,38 @@ fn isPlain(path: []const u8) bool {
         previous = byte;
     }
     return path.len > 0 and path[0] == '/';
+}
+
+/// Whether a `;parameter` has `%2F` or a backslash, so that servers disagree on where it ends.
+pub fn hasUnclearParameter(raw: []const u8) bool {
+    var segments = std.mem.splitScalar(u8, raw, '/');
+    while (segments.next()) |segment| {
+        const start = std.mem.indexOfScalar(u8, segment, ';') orelse continue;
+        for (start..segment.len) |at| {
+            const byte = escapeAt(segment, at) orelse segment[at];
+            if (byte == '/' or byte == '\\') return true;
+        }
+    }
+    return false;
+}
+
+/// Tomcat drops `;parameters` before it decodes the path, so that `%2F` does not end them.
+fn withoutParameters(raw: []const u8, out: []u8) []const u8 {
+    var length: usize = 0;
+    var is_parameter = false;
+    for (raw) |byte| {
+        if (byte == ';' or byte == '/') is_parameter = byte == ';';
+        out[length] = byte;
+        length += @intFromBool(!is_parameter);
+    }
+    return out[0..length];
+}
+
+/// `new URL` of Node.js and `parse_url` of PHP read `//a/b` as the host `a` and the path `/b`.
+fn withoutHost(raw: []const u8) []const u8 {
+    const rest = std.mem.trimStart(u8, raw, "/\\");
+    if (raw.len - rest.len < 2) return raw;
+    return rest[std.mem.indexOfAny(u8, rest, "/\\") orelse rest.len ..];
 }
 
 /// Return the byte that the escape at `text[at]` encodes, or null if there is no escape.
@@ -149,18 +195,22 @@ pub fn respell(text: []const u8, unreserved: enum { keep_escaped, decode }, out:
 
 /// Remove empty, `.` and `..` segments from a decoded path. A lenient server also stops at NUL,
 /// takes a backslash for a slash, and drops `;parameters`.
-fn resolve(decoded: []u8, server: enum { lenient, file }, out: []u8) []const u8 {
+fn resolve(decoded: []u8, server: enum { lenient, file }, out: []u8, offsets: ?*Offsets) []u8 {
     const text = if (server == .lenient) std.mem.sliceTo(decoded, 0) else decoded;
     if (server == .lenient) std.mem.replaceScalar(u8, text, '\\', '/');
     var length: usize = 0;
     var segments = std.mem.splitScalar(u8, text, '/');
-    while (segments.next()) |segment| {
+    var start: usize = 0;
+    while (segments.next()) |segment| : (start += segment.len + 1) {
         const name = if (server == .lenient) std.mem.sliceTo(segment, ';') else segment;
         if (std.mem.eql(u8, name, "..")) {
             length = std.mem.lastIndexOfScalar(u8, out[0..length], '/') orelse 0;
         } else if (name.len > 0 and !std.mem.eql(u8, name, ".")) {
             out[length] = '/';
             @memcpy(out[length + 1 ..][0..name.len], name);
+            if (offsets) |all| {
+                for (0..1 + name.len) |at| all[length + at] = @intCast((start + at) -| 1);
+            }
             length += 1 + name.len;
         }
     }
@@ -169,6 +219,7 @@ fn resolve(decoded: []u8, server: enum { lenient, file }, out: []u8) []const u8 
         std.mem.endsWith(u8, text, "/..");
     if (length > 0 and !is_directory) return out[0..length];
     out[length] = '/';
+    if (offsets) |all| all[length] = @intCast(std.mem.lastIndexOfScalar(u8, text, '/') orelse 0);
     return out[0 .. length + 1];
 }
 

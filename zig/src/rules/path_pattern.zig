@@ -15,9 +15,12 @@ pub const Mode = enum {
     broad,
     /// For rules that restrict caching or edit headers: a single decoding matches.
     decoded,
-    /// For rules that change the URL or the origin: an escape equals the byte that it encodes.
+    /// For rules that change the URL or the origin: the path matches as sent, or as nginx or a
+    /// lenient server reads it.
+    normalized,
+    /// For exceptions from those: an escape equals the byte that it encodes, and no `..` is hidden.
     literal,
-    /// For rules that allow or extend caching: the path matches as sent, and is unambiguous.
+    /// For rules that allow or extend caching: the path matches as sent and in all interpretations.
     strict,
 };
 
@@ -36,13 +39,13 @@ pub const PathPattern = struct {
 
     pub fn init(memory: Allocator, text: []const u8) error{OutOfMemory}!PathPattern {
         const written = try Pattern.init(memory, text);
-        const decoded = try mapParts(memory, written, rules_path.decode);
+        const decoded = try written.map(memory, rules_path.decode);
         var spellings: std.ArrayList(Pattern) = .empty;
         var lowered: std.ArrayList(Pattern) = .empty;
         for ([_]Pattern{
             written,
             decoded,
-            try mapParts(memory, decoded, mergeSeparators),
+            try decoded.map(memory, mergeSeparators),
         }, 0..) |spelling, index| {
             // `*%2F*` and `*//*` describe a spelling. Normalized, they would match every path.
             if (index > 0 and
@@ -52,12 +55,12 @@ pub const PathPattern = struct {
                 continue;
             }
             try spellings.append(memory, spelling);
-            try lowered.append(memory, try mapParts(memory, spelling, lower));
+            try lowered.append(memory, try spelling.map(memory, lower));
         }
         return .{
             .written = written,
-            .unescaped = try mapParts(memory, written, rules_path.unescape),
-            .as_sent = try mapParts(memory, written, respellAsClient),
+            .unescaped = try written.map(memory, rules_path.unescape),
+            .as_sent = try written.map(memory, respellAsClient),
             .spellings = spellings.items,
             .lowered = lowered.items,
         };
@@ -84,29 +87,67 @@ pub const PathPattern = struct {
                 }
                 return false;
             },
-            .literal => {
-                return self.written.matches(.exact, path.raw) or
-                    self.unescaped.matches(.exact, path.unescaped);
-            },
-            .strict => return path.is_unambiguous and
+            .normalized => return self.capture(path) != null,
+            .literal => return !path.has_parent and
                 (self.written.matches(.exact, path.raw) or
-                    self.as_sent.matches(.exact, path.upper_escapes)),
+                    self.unescaped.matches(.exact, path.unescaped)),
+            .strict => return !path.has_parent and
+                (self.written.matches(.exact, path.raw) or
+                    self.as_sent.matches(.exact, path.upper_escapes)) and
+                (path.is_unambiguous or self.matchesAllReadings(path)),
         }
     }
 
-    /// Match in `.literal` mode, and return what each `*` matched, spelled as the client sent it.
+    fn matchesAllReadings(self: *const PathPattern, path: *const Path) bool {
+        for (path.readings[1..]) |reading| {
+            // A server that parses the decoded path again ends it at one of these bytes.
+            const end = for (reading, 0..) |byte, at| {
+                if (byte < ' ' or byte == '?' or byte == '#') break at;
+            } else reading.len;
+            if (!wildcard.matchesAny(self.spellings, .exact, reading) or
+                !wildcard.matchesAny(self.spellings, .exact, reading[0..end]))
+            {
+                return false;
+            }
+        }
+        return true;
+    }
+
+    /// Match in `.normalized` mode, and return what each `*` matched, as the client spelled it.
     pub fn capture(self: *const PathPattern, path: *const Path) ?Captures {
-        var spans: [9]wildcard.Span = @splat(.{ .start = 0, .end = 0 });
-        const is_raw = self.written.capture(.exact, path.raw, &spans);
-        if (!is_raw and !self.unescaped.capture(.exact, path.unescaped, &spans)) return null;
-        var captures: Captures = undefined;
-        for (spans, &captures) |span, *text| {
+        var storage: [9]wildcard.Span = undefined;
+        const spans = storage[0..@min(storage.len, self.written.parts.len - 1)];
+        const is_raw = self.written.capture(.exact, path.raw, spans);
+        if (!is_raw and !self.captureDecoded(path, spans)) return null;
+        var captures: Captures = @splat("");
+        for (spans, captures[0..spans.len]) |span, *text| {
             text.* = if (is_raw)
                 path.raw[span.start..span.end]
             else
                 path.raw[rawOffset(path.raw, span.start)..rawOffset(path.raw, span.end)];
         }
         return captures;
+    }
+
+    /// Match a decoded reading, and store the captures as offsets into `Path.unescaped`.
+    fn captureDecoded(self: *const PathPattern, path: *const Path, spans: []wildcard.Span) bool {
+        if (self.unescaped.capture(.exact, path.unescaped, spans)) return true;
+        if (path.is_unambiguous) return false;
+        const reading, const offsets = if (self.unescaped.capture(.exact, path.file, spans))
+            .{ path.file, &path.file_offsets }
+        else if (self.unescaped.capture(.exact, path.normal, spans) and
+            !rules_path.hasUnclearParameter(path.raw))
+            .{ path.normal, &path.normal_offsets }
+        else
+            return false;
+        for (spans) |*span| {
+            const start, const end = .{ span.start, span.end };
+            span.* = if (start == end) .{ .start = 0, .end = 0 } else .{
+                .start = if (start == 0) 0 else offsets[start],
+                .end = if (end == reading.len) path.unescaped.len else offsets[end - 1] + 1,
+            };
+        }
+        return true;
     }
 };
 
@@ -117,17 +158,6 @@ fn rawOffset(raw: []const u8, offset: usize) usize {
         at += if (rules_path.escapeAt(raw, at) == null) 1 else 3;
     }
     return at;
-}
-
-/// Return a copy of `pattern` in which `map`, which never lengthens a text, has changed each part.
-fn mapParts(
-    memory: Allocator,
-    pattern: Pattern,
-    map: fn ([]const u8, []u8) []u8,
-) error{OutOfMemory}!Pattern {
-    const parts = try memory.alloc([]const u8, pattern.parts.len);
-    for (pattern.parts, parts) |part, *mapped| mapped.* = map(part, try memory.alloc(u8, part.len));
-    return .{ .parts = parts };
 }
 
 fn lower(text: []const u8, out: []u8) []u8 {
@@ -166,10 +196,10 @@ test "each mode errs on the safe side of its rules" {
     defer arena.deinit();
     const path = try arena.allocator().create(Path);
     const pattern = try PathPattern.init(arena.allocator(), "/%7Eann/*");
-    // The modes that match, from the most lenient: broad, decoded, literal, strict.
+    // The modes that match, from the most lenient: broad, decoded, normalized, literal, strict.
     for ([_]struct { []const u8, usize }{
-        .{ "/~ann/a", 4 }, .{ "/%7Eann/a", 4 },   .{ "/~%61nn/a", 3 }, .{ "//~ann/a", 2 },
-        .{ "/~ANN/a", 1 }, .{ "/%257Eann/a", 2 }, .{ "/x/..%2fy", 1 }, .{ "/~anna/a", 0 },
+        .{ "/~ann/a%2Fb;c", 5 }, .{ "/%7Eann/a", 5 },   .{ "/~%61nn/a", 4 }, .{ "//~ann/a", 3 },
+        .{ "/~ANN/a", 1 },       .{ "/%257Eann/a", 2 }, .{ "/x/..%2fy", 1 }, .{ "/~anna/a", 0 },
     }) |case| {
         path.normalize(case[0]);
         for (std.enums.values(Mode), 0..) |mode, index| {

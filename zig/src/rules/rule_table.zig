@@ -8,12 +8,13 @@
 const std = @import("std");
 const rules_action = @import("action.zig");
 const condition = @import("condition.zig");
+const cors = @import("cors.zig");
 const rules_path = @import("path.zig");
 const memory_account = @import("../memory_account.zig");
 const Address = @import("../net/remote_address.zig").Address;
 const Limiter = @import("rate_limit.zig").Limiter;
 const MemoryAccount = @import("../memory_account.zig").MemoryAccount;
-const Overrides = @import("method_condition.zig").Overrides;
+const Overrides = @import("conditions/method_condition.zig").Overrides;
 const Request = @import("../http/request_semantics.zig").Request;
 const Writer = std.Io.Writer;
 
@@ -27,7 +28,7 @@ pub const Rule = struct {
     /// The rule does not apply if one of these matches.
     unless: []const condition.Clause,
     /// Of the rules with the same nonzero group, only the first that matches applies. If it is not
-    /// certain that an origin reads the path and method as that rule does, the next applies too.
+    /// certain that an origin parses the request as that rule does, the next applies too.
     group: u5,
     /// Bits that the caller of `evaluate` can skip rules by; see `Tag` in neuro/sites/compiler.py.
     tags: u8,
@@ -51,9 +52,9 @@ pub const Rule = struct {
         return exceptions;
     }
 
-    /// Whether a rule that matches does so however an origin reads the path and the method.
+    /// Whether a rule that matches does so however an origin parses the request.
     fn isCertain(self: *const Rule, subject: *const condition.Subject) bool {
-        if (!self.when.isCertain(subject.path)) return false;
+        if (!self.when.isCertain(subject)) return false;
         if (!subject.overrides.is_read) return true;
         for (self.unless) |*clause| {
             if (clause.dependsOnOverride(subject)) return false;
@@ -67,7 +68,7 @@ pub const Match = packed struct(u32) {
     index: u16,
     /// One bit for each clause of `unless` that now depends on the response alone.
     exceptions: u15,
-    /// False if an origin may read the path or the method in a way that the rule does not match.
+    /// False if an origin may parse the request in a way that the rule does not match.
     is_certain: bool,
 
     pub fn testsResponse(self: Match, rules: []const Rule) bool {
@@ -127,6 +128,11 @@ pub const Decision = struct {
     pub fn hasAction(self: *const Decision, comptime kind: ActionKind) bool {
         var all = self.actions(kind, null);
         return all.next() != null;
+    }
+
+    /// Whether the request is a CORS preflight that the engine responds to, without an origin.
+    pub fn handlesPreflight(self: *const Decision, request: *const Request) bool {
+        return cors.isPreflight(request) and request.head.is_encoded and self.hasAction(.cors);
     }
 
     /// Copy what a later fetch and response need into one allocation. It still points into the

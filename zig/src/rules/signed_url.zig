@@ -3,7 +3,7 @@
 const std = @import("std");
 const char_scan = @import("../http/char_scan.zig");
 const Hmac = std.crypto.auth.hmac.sha2.HmacSha256;
-const NameValue = @import("condition.zig").NameValue;
+const NameValue = @import("conditions/parameters.zig").NameValue;
 const Path = @import("path.zig").Path;
 
 const Parameter = enum { nc_expires, nc_key, nc_prefix, nc_signature };

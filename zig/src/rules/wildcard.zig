@@ -30,6 +30,17 @@ pub const Pattern = struct {
         return init(memory, try reader.text());
     }
 
+    /// Return a copy in which `change`, which never lengthens a text, has changed each part.
+    pub fn map(
+        self: Pattern,
+        memory: std.mem.Allocator,
+        change: fn ([]const u8, []u8) []u8,
+    ) error{OutOfMemory}!Pattern {
+        const parts = try memory.alloc([]const u8, self.parts.len);
+        for (self.parts, parts) |part, *out| out.* = change(part, try memory.alloc(u8, part.len));
+        return .{ .parts = parts };
+    }
+
     pub fn isLiteral(self: Pattern) bool {
         return self.parts.len == 1;
     }

@@ -14,7 +14,7 @@ const http_headers = @import("../headers.zig");
 const char_scan = @import("../char_scan.zig");
 
 /// Headers with which a client that can send only GET and POST names another method: WordPress,
-/// Rack, Symfony, Express, OData. rules/method_condition.zig applies site rules to that method.
+/// Rack, Symfony, Express, OData. rules/conditions/method_condition.zig applies site rules to it.
 const method_overrides = nameSet(
     \\x-http-method x-http-method-override x-method-override
 );

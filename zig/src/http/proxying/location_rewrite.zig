@@ -100,39 +100,47 @@ fn rewrite(
     return value;
 }
 
-/// Return the response headers without a route's `base_path` in URLs that have no host or that of
-/// `public_url`. Call `apply` first.
-pub fn removeBasePath(
+/// A directory as the origin and as clients name it, each without its final slash.
+pub const Prefixes = struct { origin: []const u8, public: []const u8 = "" };
+
+/// Return the response headers with the first matching prefix replaced in URLs that have no host or
+/// that of `public_url`. Call `apply` first.
+pub fn replacePrefix(
     scratch: *Scratch,
     response: Headers,
-    base_path: []const u8,
+    candidates: []const Prefixes,
     public_url: []const u8,
 ) Scratch.Error!Headers {
     const lines = try scratch.alloc(http_headers.Header, response.lines.len);
     for (response.lines, lines) |line, *out| {
         out.* = line;
-        if (rewritten.has(line.name)) {
-            out.value = try removeFrom(scratch, line.value, base_path, public_url);
+        if (!rewritten.has(line.name)) continue;
+        for (candidates) |prefixes| {
+            out.value = try replaceIn(scratch, line.value, prefixes, public_url) orelse continue;
+            break;
         }
     }
     return .{ .lines = lines };
 }
 
-fn removeFrom(
+fn replaceIn(
     scratch: *Scratch,
     value: []const u8,
-    base_path: []const u8,
+    prefixes: Prefixes,
     public_url: []const u8,
-) Scratch.Error![]const u8 {
+) Scratch.Error!?[]const u8 {
+    if (std.mem.eql(u8, prefixes.origin, prefixes.public)) return null;
     const url = skipRefreshDelay(value);
     var start = originPart(url);
-    const rest = std.mem.cutPrefix(u8, url[start.len..], base_path) orelse return value;
-    if (base_path.len == 0 or
-        (rest.len > 0 and std.mem.indexOfScalar(u8, "/?#\"'", rest[0]) == null))
-    {
-        return value;
-    }
-    if (start.len > 0 and !std.ascii.eqlIgnoreCase(authorityOf(start), authorityOf(public_url))) {
+    const is_own = if (start.len == 0)
+        std.mem.startsWith(u8, url, "/")
+    else
+        std.ascii.eqlIgnoreCase(authorityOf(start), authorityOf(public_url));
+    if (!is_own) return null;
+    const path = url[start.len..];
+    const rest = cutDirectory(path, prefixes.origin) orelse return null;
+    // An application that knows its public prefix has added it already.
+    if (prefixes.public.len > prefixes.origin.len and cutDirectory(path, prefixes.public) != null) {
         return value;
     }
     // A browser would take the next segment for a host.
@@ -142,9 +150,17 @@ fn removeFrom(
     return try scratch.concat(&.{
         value[0 .. value.len - url.len],
         start,
+        prefixes.public,
         if (std.mem.startsWith(u8, rest, "/")) "" else "/",
         rest,
     });
+}
+
+/// Return what follows `directory` in `path`, or null if the path is outside it.
+fn cutDirectory(path: []const u8, directory: []const u8) ?[]const u8 {
+    const rest = std.mem.cutPrefix(u8, path, directory) orelse return null;
+    if (rest.len > 0 and std.mem.indexOfScalar(u8, "/?#\"'", rest[0]) == null) return null;
+    return rest;
 }
 
 /// Return the scheme, "//" and authority with which an HTTP URL begins. The scheme may be absent.

@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const http_headers = @import("../../http/headers.zig");
-const char_scan = @import("../../http/char_scan.zig");
+const parameters = @import("../conditions/parameters.zig");
 const wildcard = @import("../wildcard.zig");
 const Headers = http_headers.Headers;
 const Scratch = @import("../../http/scratch.zig").Scratch;
@@ -72,17 +72,11 @@ pub const Edit = struct {
     fn removeCookies(self: *const Edit, scratch: *Scratch, headers: Headers) Scratch.Error!Headers {
         if (self.removed_cookies.len == 0) return headers;
         var kept: std.ArrayList([]const u8) = .empty;
-        var lines = headers.values("cookie");
-        while (lines.next()) |line| {
-            var parts = std.mem.splitScalar(u8, line, ';');
-            while (parts.next()) |part| {
-                const cookie = char_scan.trim(part);
-                if (cookie.len == 0) continue;
-                const cookie_name = std.mem.sliceTo(cookie, '=');
-                if (!wildcard.matchesAny(self.removed_cookies, .exact, cookie_name)) {
-                    try scratch.append(&kept, cookie);
-                }
-            }
+        var cookies = parameters.cookiesIn(headers.values("cookie"));
+        while (cookies.next()) |cookie| {
+            for (self.removed_cookies) |pattern| {
+                if (parameters.isCookieName(pattern, cookie.name)) break;
+            } else try scratch.append(&kept, cookie.text);
         }
         if (kept.items.len == 0) {
             return headers.without(scratch, .{http_headers.staticNames(&.{"cookie"})});

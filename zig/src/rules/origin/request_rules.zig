@@ -12,7 +12,7 @@
 const std = @import("std");
 const cache_key = @import("../cache_key.zig");
 const header_classes = @import("../../http/proxying/header_classes.zig");
-const condition = @import("../condition.zig");
+const parameters = @import("../conditions/parameters.zig");
 const content_coding = @import("content_coding.zig");
 const forwarding = @import("../../http/proxying/forwarding.zig");
 const http_headers = @import("../../http/headers.zig");
@@ -139,6 +139,26 @@ pub fn findUnkeyed(
     return (try http_headers.NameSet.init(scratch, &.{found.items})).names;
 }
 
+/// Return the unkeyed headers that select neither `response` nor its stored version. If there are
+/// any, the response is not shared.
+pub fn findUnselecting(
+    scratch: *Scratch,
+    request: CacheRequest,
+    policy: *const types.Policy,
+    response: Headers,
+    stored_names: Names,
+) Scratch.Error!Names {
+    if (request.unkeyed.len == 0) return &.{};
+    const is_implicit = request.message.has_implicit_vary;
+    const names = try vary.selectingNames(scratch, response, is_implicit, policy);
+    const selecting = try http_headers.NameSet.init(scratch, &.{ names, stored_names });
+    var others: std.ArrayList([]const u8) = .empty;
+    for (request.unkeyed) |name| {
+        if (!selecting.has(name)) try scratch.append(&others, name);
+    }
+    return others.items;
+}
+
 fn isIgnoredBySite(
     site: *const Site,
     decision: *const Decision,
@@ -257,7 +277,7 @@ fn keyedCookies(scratch: *Scratch, request: Headers, selecting: Names) Scratch.E
         try scratch.append(&patterns, try .init(scratch.fixed.allocator(), pattern));
     }
     var kept: std.ArrayList([]const u8) = .empty;
-    var cookies = condition.cookiesIn(request.values("cookie"));
+    var cookies = parameters.cookiesIn(request.values("cookie"));
     while (cookies.next()) |cookie| {
         if (wildcard.matchesAny(patterns.items, .ignored, cookie.name)) {
             try scratch.append(&kept, try scratch.concat(&.{ cookie.name, "=", cookie.value }));

@@ -84,14 +84,15 @@ pub fn receive(
             from.origin_host,
             public_url,
         );
-        if (decision.base_path.len > 0) {
-            result = try location_rewrite.removeBasePath(
-                scratch,
-                result,
-                decision.base_path,
-                public_url,
-            );
+        const base = location_rewrite.Prefixes{ .origin = decision.base_path };
+        var reversed = base;
+        var rewrites = decision.actions(.rewrite, null);
+        if (if (rewrites.next()) |rewrite| rewrite.prefixes else null) |prefixes| {
+            reversed.origin = try scratch.concat(&.{ base.origin, prefixes.origin });
+            reversed.public = prefixes.public;
         }
+        const candidates = [_]location_rewrite.Prefixes{ reversed, base };
+        result = try location_rewrite.replacePrefix(scratch, result, &candidates, public_url);
     }
     return if (result.has("date")) result else freshness.withDate(scratch, result, from.now_s);
 }

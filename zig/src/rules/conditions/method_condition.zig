@@ -5,10 +5,11 @@
 //! on its safe side, as for a path with several interpretations.
 
 const std = @import("std");
-const header_classes = @import("../http/proxying/header_classes.zig");
-const http_headers = @import("../http/headers.zig");
-const rules_path = @import("path.zig");
-const Request = @import("../http/request_semantics.zig").Request;
+const header_classes = @import("../../http/proxying/header_classes.zig");
+const http_headers = @import("../../http/headers.zig");
+const parameters = @import("parameters.zig");
+const rules_path = @import("../path.zig");
+const Request = @import("../../http/request_semantics.zig").Request;
 
 /// A request with more overrides is assumed to have any method.
 const overrides_max = 4;
@@ -34,16 +35,15 @@ pub const Overrides = struct {
         var parts = std.mem.tokenizeAny(u8, query, "&;");
         while (parts.next()) |part| {
             const name, const value = http_headers.partition(part, '=');
-            if (!isParameter(rules_path.decode(name, scratch))) continue;
+            if (!isParameter(parameters.decodeForm(name, scratch))) continue;
             self.add(rules_path.decode(value orelse "", scratch));
         }
     }
 
-    /// PHP drops the leading spaces of a name, ends it at NUL or `[`, and reads `.` as `_`.
     fn isParameter(decoded: []const u8) bool {
-        const end = std.mem.indexOfAny(u8, decoded, "\x00[") orelse decoded.len;
-        const name = std.mem.trimStart(u8, decoded[0..end], " +");
-        return std.ascii.eqlIgnoreCase(name, "_method") or std.mem.eql(u8, name, ".method");
+        var buffer: parameters.NameBuffer = undefined;
+        const name = parameters.phpName(std.mem.sliceTo(decoded, '['), &buffer);
+        return std.ascii.eqlIgnoreCase(name, "_method");
     }
 
     fn add(self: *Overrides, list: []const u8) void {
