@@ -7,13 +7,12 @@ origin marks as private: that must be fixed at the origin.
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from neuro.engine.http.caching.cache_control import RULE_FIELD, response_directives
+from neuro.telemetry.miss_causes import Suggestion
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from neuro.engine.cache.http_messages import StoredResponse
 
 _NO_LIFETIME: Final = ("no-explicit-freshness", "no-freshness-no-validator")
@@ -22,38 +21,14 @@ _DENIALS: Final = (401, 403)
 _ERRORS_FROM: Final = 500
 
 
-class Suggestion(NamedTuple):
-    """A suggested configuration change.
+def suggest_for_uncacheable(path: str, reason: str, status: int) -> Suggestion | None:
+    """Suggest a TTL rule that would make an uncacheable URL cacheable.
 
-    `text` tells the operator when the change is appropriate, and `lines` are the TOML lines to add
-    to the site's `[[site]]` table.
-    """
-
-    text: str
-    lines: list[str]
-
-
-def suggest_for_uncacheable(
-    path: str, reason: str, status: int, unkeyed: Sequence[str]
-) -> Suggestion | None:
-    """Suggest a configuration change that would make an uncacheable URL cacheable.
-
-    `reason` and `status` describe the last response that was not stored. `unkeyed` lists request
-    headers that are neither in the cache key nor ignored. Returns None if no change would help.
+    `reason` and `status` describe the last response that was not stored. Returns None if
+    no rule would help.
     """
     if reason in _NO_LIFETIME and status < _ERRORS_FROM and status not in _DENIALS:
         return _suggest_ttl(path, status)
-    if reason == "set-cookie":
-        lines = ["[[site.response_headers]]", _format_path_line(path), 'remove = ["Set-Cookie"]']
-        return Suggestion("If no client needs the cookie that the response sets", lines)
-    if reason == "unkeyed-header" and unkeyed:
-        lines = ["[site.key]", f"ignored_headers = {json.dumps(list(unkeyed))}"]
-        return Suggestion("If these request headers do not affect the response", lines)
-    if reason == "cookie-without-freshness":
-        # Unlike ignoring a cookie, removing it cannot share a response that needs a login.
-        lines = ["[[site.request_headers]]", _format_path_line(path), 'methods = ["GET"]']
-        lines.append('remove = ["Cookie"]')
-        return Suggestion("If the response is public and the same for all users", lines)
     return None
 
 
@@ -81,17 +56,6 @@ def suggest_for_stored(path: str, stored: StoredResponse) -> Suggestion | None:
     )
 
 
-def suggest_for_variants(vary_names: Sequence[bytes]) -> Suggestion | None:
-    """Suggest a narrower cache key for a URL that has one variant per `Cookie` header."""
-    if b"cookie" not in vary_names:
-        return None
-    return Suggestion(
-        "With `Vary: Cookie`, clients with different cookies do not share the response. If it "
-        "depends on no cookie other than NAME for anonymous users",
-        ["[site.key]", 'cookies = ["NAME"]', "[[site.bypass]]", "signed_in = true"],
-    )
-
-
 def _suggest_ttl(path: str, status: int) -> Suggestion:
     lines = [*_begin_rule(path, status), 'ttl = "5m"', 'mode = "override"']
     return Suggestion(
@@ -100,9 +64,5 @@ def _suggest_ttl(path: str, status: int) -> Suggestion:
 
 
 def _begin_rule(path: str, status: int) -> list[str]:
-    lines = ["[[site.ttl]]", _format_path_line(path)]
+    lines = ["[[site.ttl]]", f"path = {json.dumps([path])}"]
     return lines if status == _USUAL_STATUS else [*lines, f"status = [{status}]"]
-
-
-def _format_path_line(path: str) -> str:
-    return f"path = {json.dumps([path])}"

@@ -27,7 +27,6 @@ from neuro.explain.cache_inspector import SLICES_MAX
 from neuro.explain.config_suggestions import (
     suggest_for_stored,
     suggest_for_uncacheable,
-    suggest_for_variants,
 )
 from neuro.explain.freshness_breakdown import explain_age, explain_lifetime
 from neuro.explain.matched_rules import add_locations, describe_image_rule, describe_rules
@@ -35,6 +34,7 @@ from neuro.explain.query_parser import ExplainQuery
 from neuro.explain.reason_codes import get_rule
 from neuro.native import call_caching_rule
 from neuro.sites.compiler import Tag
+from neuro.telemetry.miss_causes import list_causes, suggest_for_causes
 from neuro.telemetry.schemas import SCHEMA_VERSION
 
 if TYPE_CHECKING:
@@ -168,6 +168,7 @@ class Explainer:
             and decision["cache_status"] in _FORWARDED
             and "status" not in decision
         )
+        reason, causes = self._find_causes(access, request, decision)
         classifier = self._overload.get_classifier(site.rules)
         return {
             "schema_version": SCHEMA_VERSION,
@@ -180,7 +181,8 @@ class Explainer:
             "decision": decision,
             "overload": classifier.explain(info, query.headers, urls) if needs_origin else None,
             "request_headers": [(_text(name), _text(value)) for name, value in query.headers],
-            "advice": self._suggest(info, request, found),
+            "causes": list(causes),
+            "advice": self._suggest(info, request, found, reason, causes),
             **self._describe_state(request, found),
         }
 
@@ -241,32 +243,46 @@ class Explainer:
         variants = self._cache.sample_variants(found.marker)
         return [_describe_variant(request, variant, now_s) for variant in variants]
 
+    def _find_last_fetch(self, key: bytes) -> Decision | None:
+        events = reversed(self._decisions.get(key))
+        return next((each for each in events if each.cache_status in _STORABILITY_STATUSES), None)
+
+    def _find_causes(
+        self, rules: RuleDecision, request: CacheRequest, decision: DecisionDocument
+    ) -> tuple[str, tuple[str, ...]]:
+        """Return a reason and its causes: those of this request, or else of the last fetch."""
+        reason, last = decision["reason"], self._find_last_fetch(request.key)
+        if causes := list_causes(
+            reason, rules.call("miss_causes", request.fields, reason.encode())
+        ):
+            return reason, causes
+        if last is not None:
+            return last.reason, last.causes if last.cache_status == "NOT-STORED" else ()
+        return reason, ()
+
     def _suggest(
-        self, info: RequestInfo, request: CacheRequest, found: LookupResult | None
+        self,
+        info: RequestInfo,
+        request: CacheRequest,
+        found: LookupResult | None,
+        reason: str,
+        causes: Sequence[str],
     ) -> Advice | None:
-        path, suggestion = _text(info.target.partition(b"?")[0]), None
-        storability_events = [
-            event
-            for event in self._decisions.get(request.key)
-            if event.cache_status in _STORABILITY_STATUSES
-        ]
+        path, last = _text(info.target.partition(b"?")[0]), self._find_last_fetch(request.key)
+        suggestion = suggest_for_causes(path, reason, causes) if causes else None
         if found is not None and not found.stored.meta.is_marker:
-            suggestion = suggest_for_stored(path, found.stored)
-        elif storability_events:
-            unkeyed = [_text(name) for name in sorted(request.unknown_headers)]
-            suggestion = suggest_for_uncacheable(
-                path, storability_events[-1].reason, storability_events[-1].status, unkeyed
-            )
+            suggestion = suggestion or suggest_for_stored(path, found.stored)
+        elif last is not None and not causes:
+            suggestion = suggest_for_uncacheable(path, last.reason, last.status)
         if suggestion is None and found is not None:
-            suggestion = suggest_for_variants(found.stored.meta.vary_names)
+            varying = [f"vary:{_text(name)}" for name in found.stored.meta.vary_names]
+            suggestion = suggest_for_causes(path, "vary-miss", varying)
         return None if suggestion is None else {"text": suggestion.text, "lines": suggestion.lines}
 
     def _describe_state(self, request: CacheRequest, found: LookupResult | None) -> KeyState:
         key, collapse_key = request.key, request.collapse_key
         events = self._decisions.get(key)
-        storability_events = [
-            event for event in events if event.cache_status in _STORABILITY_STATUSES
-        ]
+        last = self._find_last_fetch(key)
         filled = [event for event in events if event.cache_status == "STORED"]
         stored = None if found is None or found.stored.meta.is_marker else found.stored
         tags = () if stored is None else stored.meta.tags
@@ -275,7 +291,7 @@ class Explainer:
             peers = [str(node) for node in self.find_peers(key)]
         return {
             "filled_from": filled[-1].origin if filled and stored is not None else None,
-            "storability": _describe_event(storability_events[-1]) if storability_events else None,
+            "storability": _describe_event(last) if last else None,
             "purge": {
                 "is_soft_purged": stored is not None and bool(stored.flags & SOFT_PURGED),
                 "recent": [
@@ -342,6 +358,7 @@ def _describe_event(event: Decision) -> CacheEvent:
         "explanation": rule.text,
         "status": event.status or None,
         "origin": event.origin or None,
+        "causes": list(event.causes),
     }
 
 

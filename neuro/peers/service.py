@@ -28,6 +28,7 @@ from neuro.peers.node_requests import (
     format_peer_header,
 )
 from neuro.peers.settings import SharingRules
+from neuro.telemetry.miss_causes import list_causes
 from neuro.util.tasks import keep_running
 
 if TYPE_CHECKING:
@@ -373,7 +374,8 @@ class PeerService:
             if node in self._pools:
                 self._pools[node].clock.record(own_now_s - peer_now_s)
         elif reason := reader.read_bytes().decode("latin-1"):
-            self._decisions.record(key, "NOT-STORED", reason, status, f"node {node}")
+            causes = list_causes(reason, reader.read_bytes(), reader.read_bytes())
+            self._decisions.record(key, "NOT-STORED", reason, status, f"node {node}", causes)
 
     def _record_failure(self, query: Query) -> None:
         reader = PackedReader(query.payload)

@@ -16,6 +16,8 @@ from neuro.engine.http.headers import Headers
 from neuro.engine.queries import Queries, Query
 from neuro.engine.request_spans import record_span
 from neuro.errors import UpstreamBusy, UpstreamOpen
+from neuro.telemetry.access_log_format import make_note
+from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.spans import get_recorder
 
 if TYPE_CHECKING:
@@ -53,21 +55,30 @@ class Report(NamedTuple):
     forward_reason: str
     storage_reason: str
     header_lines: bytes
+    request_causes: bytes
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Report:
         """Decode the payload of a REPORT event."""
         reader = PackedReader(data)
-        numbers = reader.read_integers(len(cls._fields) - 3)
+        numbers = reader.read_integers(len(cls._fields) - 4)
         reasons = reader.read_bytes().decode("ascii"), reader.read_bytes().decode("ascii")
-        return cls._make((*numbers, *reasons, reader.read_bytes()))
+        return cls._make((*numbers, *reasons, reader.read_bytes(), reader.read_bytes()))
 
     @property
     def reason(self) -> str:
         """The reason code for the access log."""
-        if self.was_queued:
-            return "overload-queued"
+        return "overload-queued" if self.was_queued else self.cache_reason
+
+    @property
+    def cache_reason(self) -> str:
+        """Why the response was not stored, or else why the request was not a hit."""
         return self.forward_reason if self.is_stored else self.storage_reason
+
+    @property
+    def causes(self) -> tuple[str, ...]:
+        """The headers and cookies that have prevented a hit, or storing the response."""
+        return list_causes(self.cache_reason, self.request_causes, self.header_lines)
 
 
 class EngineFetches:
@@ -148,12 +159,12 @@ class EngineFetches:
             self._upstreams.handle_event(event)
 
     def record(self, query: Query) -> str:
-        """Record the report of a fetch or a local response, and return its access log reason."""
+        """Record the report of a fetch or a local response, and return its access log note."""
         record = self.record_report if query.topic == "fetch" else self.record_local_response
         return record(query.request, query.payload)
 
     def record_report(self, event: RequestEvent, payload: bytes) -> str:
-        """Record a fetch of the engine, and return its reason code for the access log."""
+        """Record a fetch of the engine, and return its note for the access log."""
         report = Report.from_bytes(payload)
         if report.weight and (site := self._router.sites.find(event.authority)) is not None:
             self._record_fetch(site, event, report)
@@ -162,14 +173,16 @@ class EngineFetches:
                 self._costs.record_miss(
                     event.key, report.origin_status, is_cacheable=bool(report.is_stored)
                 )
-        return report.reason
+        return make_note(report.reason, report.cache_reason, report.causes)
 
     def _record_fetch(self, site: Site, event: RequestEvent, report: Report) -> None:
         key, status, is_stored = event.key, report.origin_status, bool(report.is_stored)
         pool, latency_ms = self._upstreams.pools[report.origin], report.first_byte_us // 1_000
         action = "FRESHENED" if report.outcome == Outcome.REVALIDATED else "STORED"
         action = action if is_stored else "NOT-STORED"
-        site.decisions.record(key, action, report.storage_reason, status, pool.settings.url)
+        site.decisions.record(
+            key, action, report.storage_reason, status, pool.settings.url, report.causes
+        )
         self._costs.record(key, latency_ms, is_cacheable=is_stored, count=report.weight)
         headers = Headers.from_bytes(report.header_lines)
         for origins in site.origins.sets:
@@ -178,13 +191,15 @@ class EngineFetches:
             pool.slots.record_direct(event, latency_ms / 1_000, report.weight)
 
     def record_local_response(self, event: RequestEvent, payload: bytes) -> str:
-        """Record a cached or synthetic response, and return its reason code for the access log."""
+        """Record a cached, synthetic or peer's response, and return its note for the access log."""
         reader = PackedReader(payload)
         weight, status, outcome = reader.read_integers(3)
         reason = reader.read_bytes().decode("ascii")
         if weight:
             self._record_response(event, status, outcome, reason)
-        return reason
+        peer_reason = reader.read_bytes().decode("ascii")
+        causes = list_causes(peer_reason, reader.read_bytes(), reader.read_bytes())
+        return make_note(reason, peer_reason, causes)
 
     def _record_response(self, event: RequestEvent, status: int, outcome: int, reason: str) -> None:
         self._decisions.record(event.key, WORDS[outcome].decode("ascii"), reason, status)

@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from neuro.util.clock import Clock
 
 KEYS_MAX: Final = 4_096
-"""Maximum keys, evicted in LRU order: about 6 MiB if all have the maximum number of events."""
+"""Maximum keys, evicted in LRU order: about 6 MiB if all have the maximum number of events, and
+about 45 MiB if each event also has the longest list of causes."""
 EVENTS_PER_KEY_MAX: Final = 8
 _RESPONSE_STATUSES: Final = ("STORED", "NOT-STORED", "FRESHENED", "REFETCHED", "FELL-BACK")
 _ERROR_STATUS_MIN: Final = 400
@@ -28,6 +29,8 @@ class Decision(NamedTuple):
     reason: str
     status: int
     origin: str
+    causes: tuple[str, ...] = ()
+    """See `neuro.telemetry.miss_causes`."""
 
 
 class DecisionLog:
@@ -46,14 +49,20 @@ class DecisionLog:
         self._events: OrderedDict[int, tuple[Decision, ...]] = OrderedDict()
 
     def record(
-        self, key: bytes, cache_status: str, reason: str, status: int = 0, origin: str = ""
+        self,
+        key: bytes,
+        cache_status: str,
+        reason: str,
+        status: int = 0,
+        origin: str = "",
+        causes: tuple[str, ...] = (),
     ) -> None:
         """Record a caching decision for `key`, evicting the oldest entries if necessary."""
         name = hash(key)
         known = self._events.pop(name, ())
         if len(known) >= self._events_max:
             known = known[1:]
-        event = Decision(self._clock.wall_ms(), cache_status, reason, status, origin)
+        event = Decision(self._clock.wall_ms(), cache_status, reason, status, origin, causes)
         self._events[name] = (*known, event)
         if len(self._events) > self._keys_max:
             self._events.popitem(last=False)

@@ -15,8 +15,10 @@ import struct
 from collections import OrderedDict
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import quote
 
 from neuro.telemetry.metrics import OUTCOMES
+from neuro.telemetry.miss_causes import suggest_for_causes
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -80,6 +82,19 @@ class AccessLine(NamedTuple):
     selecting: str = ""
     """`name:value` lines of the headers that may select a variant. Never written to the log file.
     """
+    causes: tuple[str, ...] = ()
+    """See `neuro.telemetry.miss_causes`."""
+    cache_reason: str = ""
+    """The reason that the causes belong to, also if `reason` is `aborted` or names a peer."""
+
+    @property
+    def fix(self) -> str:
+        """The setting that removes the causes and its condition, on one line; empty if none."""
+        # A client must not be able to put a wildcard or a quote into the setting.
+        path = quote(self.target.partition("?")[0], safe="/%:@+,;=()", encoding="latin-1")
+        if (suggestion := suggest_for_causes(path, self.cache_reason, self.causes)) is None:
+            return ""
+        return f"{suggestion.text}, add: {' '.join(suggestion.lines)}".replace('"', "'")
 
 
 class _Text(NamedTuple):
@@ -92,6 +107,11 @@ class _Text(NamedTuple):
     referer: bytes
     agent: bytes
     selecting: bytes = b""
+
+
+def make_note(reason: str, cache_reason: str, causes: tuple[str, ...]) -> str:
+    """Combine these members of an `AccessLine` for `AccessJoiner.join`."""
+    return " ".join((reason, cache_reason, *causes)) if causes else reason
 
 
 class AccessJoiner:
@@ -114,7 +134,7 @@ class AccessJoiner:
         Args:
             records: Packed fixed-size records of finished responses.
             texts: Packed method, URL and headers of new requests.
-            reasons: Reason for the cache decision, by request serial number.
+            reasons: A reason code or the result of `make_note`, by request serial number.
         """
         for serial, text in _read_texts(texts):
             self._texts[serial] = text
@@ -147,7 +167,8 @@ class AccessJoiner:
             if duration_us == _DURATION_US_MAX:
                 duration_us = max(duration_us, time_us - text.received_us)
             cookie = "cookie:hidden=\n" if flags & _OWN_COOKIE else ""
-            reason = self._reasons.pop(serial, "") or _DEFAULT_REASONS.get(cache_status, "-")
+            note = self._reasons.pop(serial, "") or _DEFAULT_REASONS.get(cache_status, "-")
+            reason, *details = note.split(" ")
             if flags & ABORTED_FLAG:
                 reason = "aborted"
             yield AccessLine(
@@ -165,6 +186,8 @@ class AccessJoiner:
                 cache_status=cache_status,
                 reason=SYNTHETIC_REASONS[reason_index] if flags & SYNTHETIC_FLAG else reason,
                 selecting=text.selecting.decode("latin-1") + cookie,
+                causes=tuple(details[1:]),
+                cache_reason=details[0] if details else "",
             )
 
 
@@ -229,19 +252,24 @@ def anonymize_client(address: str, mode: str) -> str:
 def format_combined(line: AccessLine) -> str:
     """Format an entry in Combined Log Format, followed by cache status, reason, seconds and host.
 
-    The extra columns come last, so that parsers of the standard format still work.
+    The extra columns come last, so that parsers of the standard format still work. If a header or
+    cookie has prevented caching, `causes=` and `fix=` follow them.
 
     Source: Apache HTTP Server, mod_log_config, "Combined Log Format".
     """
     request = "-"
     if line.method:
         request = f"{_escape(line.method)} {_escape(line.target)} {line.protocol}"
+    details = ""
+    if line.causes:
+        details = f" causes={','.join(line.causes)}"
+        details += f' fix="{_escape(fix)}"' if (fix := line.fix) else ""
     return (
         f"{line.client or '-'} - - [{_format_common_time(line.received_us // _US_PER_S)}] "
         f'"{request}" {line.status} {line.body_bytes or "-"} '
         f'"{_escape(line.referer) or "-"}" "{_escape(line.agent) or "-"}" '
         f"{line.cache_status} {line.reason} {line.duration_us / _US_PER_S:.6f} "
-        f"{_escape(line.host) or '-'}"
+        f"{_escape(line.host) or '-'}{details}"
     )
 
 
@@ -261,6 +289,7 @@ def format_json(line: AccessLine, **extra: object) -> str:
             "duration_s": line.duration_us / _US_PER_S,
             "cache": line.cache_status,
             "reason": line.reason,
+            **({"causes": line.causes, "fix": line.fix or None} if line.causes else {}),
             "referer": line.referer,
             "user_agent": line.agent,
             **extra,

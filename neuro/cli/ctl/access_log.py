@@ -140,6 +140,10 @@ def format_entry(entry: "LogLine") -> str:
     url = f"{entry['host']}{entry['target']}"
     sizes = f"{entry['bytes']} {entry['duration_s'] * 1_000:.1f}ms {entry['client'] or '-'}"
     text = " ".join([*(str(cell) for cell in cells), url, sizes])
+    if causes := entry.get("causes"):
+        text += f" causes={','.join(causes)}"
+    if fix := entry.get("fix"):
+        text += f' fix="{fix}"'
     if "node" in entry:
         text = f"node-{entry['node']} {text}"
     return escape(text.encode("utf-8", "surrogateescape"))

@@ -156,6 +156,8 @@ def _describe_decision(response: "ExplainResponse") -> list[str]:
         f"{cause['explanation']} [{cause['source']}]",
         *([then] if (then := decision.get("then")) else []),
     ]
+    if causes := response.get("causes"):
+        lines.append(f"cause, in this request or the last miss: {_escape(', '.join(causes))}")
     if is_absent and not last and (owner := response["holders"].get("owner")):
         lines.append(
             "this node has no recent response for the URL: request it here once, or run this "
@@ -283,8 +285,9 @@ def _describe_state(response: "ExplainResponse") -> list[str]:
 def _describe_event(event: "CacheEvent") -> str:
     origin = f" from {event['origin']}" if event["origin"] else ""
     status = f" {event['status']}" if event["status"] else ""
+    causes = f" ({_escape(', '.join(event['causes']))})" if event["causes"] else ""
     time = datetime.fromtimestamp(event["at_ms"] / _MS, UTC)
     return (
         f"{time:%Y-%m-%dT%H:%M:%S}.{event['at_ms'] % _MS:03d}Z  "
-        f"{event['cache_status']}{status}{origin}: {event['reason']}"
+        f"{event['cache_status']}{status}{origin}: {event['reason']}{causes}"
     )

@@ -65,7 +65,9 @@ class Window:
         self.lists["hosts"].add(entry["host"])
         self.lists["statuses"].add(str(entry["status"]))
         if cache_status not in _HITS:
-            self.lists["misses"].add(f"{cache_status} {entry['reason']}")
+            self.lists["misses"].add(
+                " ".join((cache_status, entry["reason"], *entry.get("causes", ())))
+            )
         if client := entry["client"]:
             network = ipaddress.ip_network((client, 48 if ":" in client else 24), strict=False)
             self.lists["clients"].add(client)

@@ -43,6 +43,9 @@ class CacheEvent(TypedDict):
     explanation: Annotated[str, "The reason as a sentence"]
     status: int | None
     origin: str | None
+    causes: Annotated[
+        list[str], "Headers and cookies that have prevented caching, each `KIND:NAME`"
+    ]
 
 
 class RulePosition(TypedDict):
@@ -223,6 +226,13 @@ class Explanation(KeyState):
     ]
     request_headers: NotRequired[
         Annotated[list[tuple[str, str]], "Request headers that were assumed"]
+    ]
+    causes: NotRequired[
+        Annotated[
+            list[str],
+            "Headers and cookies that prevent caching for this request or, if there are none, "
+            "for the last one that went to the origin; each `KIND:NAME`",
+        ]
     ]
     advice: NotRequired[Advice | None]
     site: ExplainedSite | None

@@ -232,6 +232,12 @@ class LogLine(TypedDict):
     ]
     cache: Annotated[str, "Cache status, such as `HIT` or `MISS`"]
     reason: str
+    causes: NotRequired[
+        Annotated[list[str], "Headers and cookies that have prevented caching, each `KIND:NAME`"]
+    ]
+    fix: NotRequired[
+        Annotated[str | None, "The setting that removes the causes, and when it is safe"]
+    ]
     referer: str
     user_agent: str
     headers: Annotated[

@@ -11,6 +11,7 @@ import pytest
 
 from neuro.cli.local.site_config_templates import RECIPES
 from neuro.explain.config_suggestions import suggest_for_uncacheable
+from neuro.telemetry.miss_causes import suggest_for_causes
 from tests.engine.images.samples import PHOTO, decode
 from tests.support.edge import poll_until, run_edge
 from tests.support.explain import explain
@@ -296,7 +297,7 @@ async def test_missing_slice_that_now_needs_a_login_goes_to_that_user_only(
 
 
 async def test_suggestion_of_explain_caches_only_public_files(origin: ScriptedOrigin) -> None:
-    suggestion = suggest_for_uncacheable("/files/*", "cookie-without-freshness", 200, ())
+    suggestion = suggest_for_causes("/files/*", "cookie-without-freshness", ["session-cookie:sid"])
     assert suggestion is not None
     protect(origin, b"/files/private.jpg")
     origin.gives(b"/files/public.jpg", b"public", b"Content-Type: image/jpeg")
@@ -305,4 +306,4 @@ async def test_suggestion_of_explain_caches_only_public_files(origin: ScriptedOr
             await edge.get(path, SESSION)
         assert (await edge.get(b"/files/private.jpg")).status == 401
         assert b"; hit" in (await edge.get(b"/files/public.jpg", SESSION)).cache_status
-    assert suggest_for_uncacheable("/files/*", "no-explicit-freshness", 403, ()) is None
+    assert suggest_for_uncacheable("/files/*", "no-explicit-freshness", 403) is None

@@ -93,8 +93,12 @@ function summarize({ decision, stored, storability }: ExplainResponse): [string,
   return [capitalize(decision.explanation), decision.source];
 }
 
+function formatCauses(causes: string[]): string {
+  return causes.map((cause) => `\`${cause}\``).join(", ");
+}
+
 function Explanation({ result, url }: { result: ExplainResponse; url: string }) {
-  const { decision, stored, freshness, advice, events = [] } = result;
+  const { decision, stored, freshness, advice, causes = [], events = [] } = result;
   const [headline, source] = summarize(result);
   return (
     <>
@@ -108,6 +112,7 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
             {source}
             {decision.then && ` · ${decision.then}`}
           </p>
+          {causes.length > 0 && <p>Cause, in this request or the last miss: <Prose text={formatCauses(causes)} /></p>}
           {result.overload && <p>Overload protection: {result.overload}</p>}
         </div>
         {stored && <a href={makeHref("cache", { tab: "purge", kind: "urls", value: url })}>Purge this URL…</a>}
@@ -134,7 +139,10 @@ function Explanation({ result, url }: { result: ExplainResponse; url: string }) 
         empty="No recent decisions. Plain cache hits are not recorded."
         rows={events.toReversed().map((event, index) => ({
           key: `${event.at_ms}-${index}`,
-          cells: [clock(event.at_ms / 1000), <CacheStatus status={event.cache_status} />, <Prose text={event.explanation} />, event.source],
+          cells: [
+            clock(event.at_ms / 1000), <CacheStatus status={event.cache_status} />,
+            <Prose text={event.explanation + (event.causes.length ? `: ${formatCauses(event.causes)}` : "")} />, event.source,
+          ],
         }))}
       />
       {freshness && (

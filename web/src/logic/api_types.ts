@@ -97,6 +97,8 @@ export interface CacheEvent {
   explanation: string;
   status: number | null;
   origin: string | null;
+  /** Headers and cookies that have prevented caching, each `KIND:NAME` */
+  causes: string[];
 }
 
 /** A certificate served to clients. `from` is its file or its issuing CA. */
@@ -295,6 +297,8 @@ export interface ExplainResponse {
   overload?: string | null;
   /** Request headers that were assumed */
   request_headers?: ([string, string])[];
+  /** Headers and cookies that prevent caching for this request or, if there are none, for the last one that went to the origin; each `KIND:NAME` */
+  causes?: string[];
   advice?: Advice | null;
   site: ExplainedSite | null;
   key?: ExplainedKey;
@@ -620,6 +624,10 @@ export interface LogLine {
   /** Cache status, such as `HIT` or `MISS` */
   cache: string;
   reason: string;
+  /** Headers and cookies that have prevented caching, each `KIND:NAME` */
+  causes?: string[];
+  /** The setting that removes the causes, and when it is safe */
+  fix?: string | null;
   referer: string;
   user_agent: string;
   /** Request headers that commonly select a variant. For credentials and cookies, only their presence is shown */

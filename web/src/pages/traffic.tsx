@@ -169,8 +169,9 @@ function RequestLog({ rows, hasNodes }: { rows: Row[]; hasNodes: boolean }) {
 }
 
 /** Build the query parameters with which the Cache page reproduces this request. */
-function toExplainQuery({ method, client, user_agent, headers }: Row): Record<string, string> {
-  const lines = headers.map(([name, value]) => `${name}: ${value}`);
+function toExplainQuery({ method, client, user_agent, headers, causes = [] }: Row): Record<string, string> {
+  const cookies = causes.flatMap((cause) => /^(?:session-)?cookie:(.*)/.exec(cause)?.[1] ?? []).map((name) => `${name}=hidden`);
+  const lines = headers.map(([name, value]) => `${name}: ${(name === "cookie" && cookies.join("; ")) || value}`);
   if (!headers.some(([name]) => name === "accept-encoding")) lines.push("accept-encoding:");
   if (user_agent) lines.push(`user-agent: ${user_agent}`);
   return { method: method === "GET" ? "" : method, client: client ?? "", headers: lines.join("\n") };
@@ -190,7 +191,10 @@ const LogRow = memo(function LogRow({ row, reason, hasNode }: { row: Row; reason
         <Url text={url} href={makeHref("cache", { url, ...toExplainQuery(row) })} />
       </td>
       <td className={row.status >= 500 ? "bad" : row.status >= 400 || row.aborted ? "warn" : undefined}>{row.aborted ? "aborted" : row.status || NONE}</td>
-      <td className="wide-only text" title={reason}><CacheStatus status={row.cache} /> <span className="muted">{row.reason}</span></td>
+      <td className="wide-only text" title={[reason, row.causes?.join(", "), row.fix].filter(Boolean).join("\n")}>
+        <CacheStatus status={row.cache} /> <span className="muted">{row.reason}</span>
+        {row.causes && <div className="causes">{row.causes.join(", ")}</div>}
+      </td>
       <td className="wide-only">{bytes(row.bytes)}</td>
       <td>{latency(row.duration_s)}</td>
     </tr>

@@ -11,9 +11,11 @@ const ttl = @import("../rules/origin/ttl.zig");
 const vary = @import("../http/caching/vary.zig");
 const wildcard = @import("../rules/wildcard.zig");
 const CacheRequest = request_rules.CacheRequest;
+const Causes = @import("../rules/origin/miss_causes.zig").Causes;
 const Handle = @import("rules_abi.zig").Handle;
 const Headers = @import("../http/headers.zig").Headers;
 const IgnoredCookies = @import("../rules/ignored_cookies.zig").IgnoredCookies;
+const Reason = @import("../http/caching/types.zig").Reason;
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Site = @import("../rules/site_table.zig").Site;
 
@@ -67,6 +69,18 @@ pub fn are_cookies_ignored(
 
 pub fn unkeyed_names(scratch: *Scratch, site: usize, request: Headers) !vary.Names {
     return request_rules.findUnkeyed(scratch, siteAt(site), &.{}, "", request);
+}
+
+pub fn miss_causes(
+    scratch: *Scratch,
+    rules: Evaluated,
+    request: Headers,
+    reason_code: []const u8,
+) ![]const u8 {
+    const reason = Reason.parse(reason_code) orelse return "";
+    var causes = Causes{};
+    causes.addForReason(siteAt(rules.site), &try rules.decision(), request, reason);
+    return try scratch.concat(&.{causes.text()});
 }
 
 pub fn select_headers(scratch: *Scratch, site: usize, request: Headers) !Headers {

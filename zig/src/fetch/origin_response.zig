@@ -2,6 +2,7 @@
 //! updates a stored response from it, or passes it to the client.
 
 const std = @import("std");
+const request_rules = @import("../rules/origin/request_rules.zig");
 const abi_types = @import("../shared/abi_types.zig");
 const http_headers = @import("../http/headers.zig");
 const caching_types = @import("../http/caching/types.zig");
@@ -88,7 +89,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
     if (head.status == 304 and miss.cache.is_conditional) {
         return applyNotModified(miss, fetch, scratch, &response, stored.?);
     }
-    if (try isForOneClient(&miss.input, scratch, response.evaluated, &.{})) {
+    if (try isForOneClient(miss, scratch, response.evaluated, &.{})) {
         return pass(miss, scratch, &response, .unkeyed_header, true);
     }
     if (head.status == 304) return pass(miss, scratch, &response, .client_precondition, false);
@@ -210,21 +211,19 @@ fn isReusable(input: *const Input, entry: *const evaluation.Entry) bool {
 }
 
 /// Whether the request has a header that may have affected the response, but does not select it.
+/// Such headers are recorded for the report.
 fn isForOneClient(
-    input: *const Input,
+    miss: *Miss,
     scratch: *Scratch,
     response: Headers,
     stored_names: vary.Names,
 ) Error!bool {
-    if (input.request.unkeyed.len == 0) return false;
-    const names = try vary.selectingNames(
-        scratch,
-        response,
-        input.request.message.has_implicit_vary,
-        &input.snapshot.settings.policy,
-    );
-    const selecting = try http_headers.NameSet.init(scratch, &.{ names, stored_names });
-    return !http_headers.containsAll(selecting.names, input.request.unkeyed);
+    const input = &miss.input;
+    const policy = &input.snapshot.settings.policy;
+    const names =
+        try request_rules.findUnselecting(scratch, input.request, policy, response, stored_names);
+    miss.cache.unshared_by = try input.keepAll(names);
+    return names.len > 0;
 }
 
 /// Turn a response into the requested image variant. `entry` is null if it will not be stored.
@@ -390,7 +389,7 @@ fn applyNotModified(
     const meta = try lookup.readMetadata(scratch, miss.cache.stale.?);
     const match = validation.mayUpdate(.of(stored, now_s), .of(response.evaluated, now_s));
     const is_for_one =
-        try isForOneClient(&miss.input, scratch, response.evaluated, meta.vary_names);
+        try isForOneClient(miss, scratch, response.evaluated, meta.vary_names);
     if (!is_for_one and
         (match.is_allowed or miss.input.snapshot.settings.revalidates_on_other_etag))
     {
@@ -588,7 +587,7 @@ fn evaluatePost(
     for (request.head.headers) |header| {
         if (header_classes.isKeptIfUncached(header.name(request.head.bytes))) return passed;
     }
-    if (try isForOneClient(&miss.input, scratch, response.evaluated, &.{})) return passed;
+    if (try isForOneClient(miss, scratch, response.evaluated, &.{})) return passed;
     const outcome = try evaluate(miss, fetch, scratch, response);
     if (outcome == .pass or !outcome.store.entry.freshness.is_explicit) return passed;
     for (outcome.store.entry.vary_names) |name| {

@@ -9,6 +9,7 @@ const abi_types = @import("../shared/abi_types.zig");
 const control_plane = @import("control_plane.zig");
 const tracing = @import("tracing.zig");
 const request_events = @import("../proxy/request_events.zig");
+const Causes = @import("../rules/origin/miss_causes.zig").Causes;
 const Command = @import("../shared/python_command.zig").Command;
 const Input = @import("state/input.zig").Input;
 const Miss = @import("miss.zig").Miss;
@@ -65,7 +66,7 @@ pub fn recordLocalResponse(miss: *Miss, command: *const Command, reason: Reason)
             &miss.input,
             "response",
             &.{ weight, command.response.status, command.response.outcome },
-            &.{codeOf(miss, reason)},
+            &([_][]const u8{codeOf(miss, reason)} ++ miss.peer.progress.refusal),
         );
     }
 }
@@ -108,6 +109,15 @@ pub fn codeOf(miss: *const Miss, reason: Reason) []const u8 {
     return if (reason == .peer) miss.peer.name else reason.code();
 }
 
+/// Return the request headers and cookies behind `reason`, starting with the `unkeyed` headers.
+pub fn findCauses(input: *const Input, reason: Reason, unkeyed: []const []const u8) Causes {
+    var causes = Causes{};
+    for (unkeyed) |name| causes.add(.header, name);
+    const snapshot = input.snapshot;
+    causes.addForReason(snapshot.site, snapshot.decision, input.request.message.headers, reason);
+    return causes;
+}
+
 /// Whether the access log needs the request's reason code.
 fn isLogged(input: *const Input) bool {
     return input.event.event.serial != abi_types.serial_unlogged;
@@ -141,6 +151,7 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
     if (weight == 0 and !isLogged(&miss.input)) return;
     const fetch = miss.fetch.?;
     const head = &fetch.reading.head;
+    const causes = findCauses(&miss.input, reason, miss.cache.unshared_by);
     send(&miss.input, "fetch", &.{
         @intFromPtr(fetch.origin),
         weight,
@@ -152,7 +163,7 @@ pub fn recordResponse(miss: *Miss, command: *const Command, reason: Reason) void
         @intFromBool(miss.input.is_background),
         @intFromBool(miss.admission.is_granted),
         @intFromBool(miss.admission.was_queued),
-    }, &.{ miss.cache.reason.code(), reason.code(), head.lines });
+    }, &.{ miss.cache.reason.code(), reason.code(), head.lines, causes.text() });
 }
 
 /// Record that a body has failed after its response had started, or that the fill for `primary_key`

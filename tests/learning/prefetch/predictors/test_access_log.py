@@ -145,6 +145,7 @@ def test_our_own_logs_read_back_in_both_formats() -> None:
     )
     assert read_one(format_json(line).encode()) == expected
     assert read_one(format_combined(line).encode()) == expected
+    assert read_one(format_combined(line._replace(causes=("vary:*",))).encode()) == expected
     assert read_one(format_combined(line._replace(host="")).encode()).host == ""
 
 

@@ -9,6 +9,7 @@
 //! streamed, because its pauses and failures are usually the origin's.
 
 const std = @import("std");
+const request_rules = @import("../../rules/origin/request_rules.zig");
 const crc32c = @import("../../crc32c.zig");
 const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
@@ -29,6 +30,7 @@ const Error = @import("../miss.zig").Error;
 const Headers = http_headers.Headers;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
 const Input = @import("../state/input.zig").Input;
+const Reason = @import("../../http/caching/types.zig").Reason;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Sha256 = @import("../../sha2.zig").Sha256;
 const Spec = @import("../../slab/fill.zig").Spec;
@@ -49,6 +51,9 @@ pub const Progress = struct {
     checksum: u32 = 0,
     /// Set if the object directory has the hash of this body.
     hasher: ?*Sha256 = null,
+    /// If the peer has not stored the response, for reports: its reason, the causes in the request,
+    /// and the header lines.
+    refusal: [3][]const u8 = @splat(""),
 };
 
 /// A peer's cached response, with the times of `meta` by this node's clock.
@@ -151,7 +156,10 @@ pub fn evaluate(
         return .{ .without_client = .{ .is_cacheable = result == .plain } };
     }
     const client_headers, const detail = try removeCacheStatus(scratch, headers);
-    if (!self.progress.is_accepted) accept(self, input, fetch, 0, detail);
+    if (!self.progress.is_accepted) {
+        try recordRefusal(self, input, fetch, scratch, detail);
+        accept(self, input, fetch, 0);
+    }
     return .{ .plain = .{ .headers = client_headers, .is_uncacheable = result == .uncacheable } };
 }
 
@@ -168,15 +176,28 @@ fn discard(input: *const Input, counter: Counter) Verdict {
     return .unusable;
 }
 
-/// Commit to this response. `peer_now_s` is 0 unless it is an entry; otherwise `detail` says why
-/// not.
-fn accept(
+/// Record why the peer has not stored its response. `detail` is from its Cache-Status.
+fn recordRefusal(
     self: *request.State,
-    input: *const Input,
-    fetch: *Fetch,
-    peer_now_s: u32,
+    input: *Input,
+    fetch: *const Fetch,
+    scratch: *Scratch,
     detail: []const u8,
-) void {
+) Error!void {
+    const reason = Reason.parse(detail) orelse return;
+    const memory, const policy = .{ input.arena.allocator(), &input.snapshot.settings.policy };
+    const lines = try memory.dupe(u8, fetch.reading.head.lines);
+    var unkeyed: []const []const u8 = &.{};
+    if (reason == .unkeyed_header) {
+        const headers = try Headers.parse(scratch, lines);
+        unkeyed = try request_rules.findUnselecting(scratch, input.request, policy, headers, &.{});
+    }
+    const causes = report.findCauses(input, reason, unkeyed);
+    self.progress.refusal = .{ reason.code(), try memory.dupe(u8, causes.text()), lines };
+}
+
+/// Commit to this response. `peer_now_s` is 0 unless it is an entry.
+fn accept(self: *request.State, input: *const Input, fetch: *Fetch, peer_now_s: u32) void {
     const loop = input.loop();
     self.progress.is_accepted = true;
     loop.shared.cluster.count(if (peer_now_s != 0) .sent_entry else .sent_plain, 1);
@@ -189,7 +210,7 @@ fn accept(
         input,
         "peer-response",
         &.{ self.source.?.node, fetch.reading.head.status, loop.wall_s, peer_now_s },
-        &.{detail},
+        &self.progress.refusal,
     );
 }
 
@@ -307,7 +328,7 @@ fn evaluateCopy(
     if (fetch.phase == .done and !verify(self, input, fetch)) return .unusable;
     if (!self.progress.is_accepted) {
         self.progress.should_store = shouldStore(self, input, cache, fetch);
-        accept(self, input, fetch, copy.entry.now_s, "");
+        accept(self, input, fetch, copy.entry.now_s);
         loop.shared.cluster.count(.sent_entry_bytes, fetch.reading.head.content_length orelse 0);
         if (self.sources.are_previous_owners) loop.shared.cluster.previous_owners.record(true);
     }

@@ -28,6 +28,8 @@ pub const CacheUse = struct {
     /// Why a cacheable response could not be stored, and the number of failed attempts.
     store_refusal: ?Reason = null,
     store_attempts: u8 = 0,
+    /// The unkeyed request headers that do not select the response, so that it is not shared.
+    unshared_by: []const []const u8 = &.{},
 
     // Only the methods below change the remaining fields.
     key: cache_lock.Key = undefined,

@@ -1,0 +1,119 @@
+"""`ctl explain` and the access log name what prevents caching, and the setting that helps."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from neuro.cli.ctl.explain import describe
+from neuro.telemetry.access_log_format import AccessJoiner, AccessLine, format_combined, format_json
+from neuro.telemetry.miss_causes import CAUSE_CHARS_MAX, CAUSES_MAX
+from tests.engine.engine_driver import listen_settings
+from tests.support.edge import poll_until, run_edge
+from tests.support.explain import explain
+from tests.support.peer_cluster import run_cluster
+from tests.support.scripted_origin import ScriptedOrigin
+from tests.support.site_toml import read_site, reload_site
+
+FRESH = b"Cache-Control: max-age=600"
+TTL = 'ttl = [{ ttl = "5m" }]\n'
+SIGNED_IN = "bypass = [{ signed_in = true }]\n"
+THEME = b"Cookie: _ga=1; theme=s3cr3t"
+LOGGING = listen_settings(access_text_bytes=1 << 16)
+
+
+async def get_logged(edge: Any, *headers: bytes) -> AccessLine:
+    edge.service.set_access_sampling(1)
+    await edge.get(b"/a", *headers)
+    joiner = AccessJoiner()
+    lines: list[AccessLine] = []
+
+    def is_logged() -> bool:
+        lines.extend(joiner.join(*edge.service.drain_access_log()))
+        return bool(lines)
+
+    await poll_until(is_logged)
+    return lines[0]
+
+
+@pytest.mark.parametrize(
+    ("rules", "sent", "received", "cause", "setting"),
+    [
+        (
+            "",
+            [b"X-App: s3cr3t", b"X-B: 1"],
+            [FRESH, b"Vary: X-B"],
+            "header:x-app",
+            "ignored_headers",
+        ),
+        ("", [b"X-Api-Key: s3cr3t"], [FRESH], "header:x-api-key", "headers"),
+        ("", [b"Authorization: s3cr3t"], [FRESH], "header:authorization", "remove"),
+        (TTL, [b"Signature: s3cr3t"], [], "header:signature", "remove"),
+        (TTL, [THEME], [], "session-cookie:theme", "ignored_cookies"),
+        (TTL, [b"Cookie: PHPSESSID=s3cr3t"], [], "session-cookie:PHPSESSID", "remove"),
+        (SIGNED_IN, [THEME], [FRESH], "session-cookie:theme", "ignored_cookies"),
+        ("", [], [FRESH, b"Set-Cookie: seen=s3cr3t; Path=/"], "set-cookie:seen", "remove"),
+        ("", [], [FRESH, b"Set-Cookie: s3cr3t; Path=/"], "set-cookie:?", "remove"),
+        ("", [], [FRESH, b"Vary: *"], "vary:*", "set"),
+        ("", [], [b"Cache-Control: private"], "response-header:cache-control", None),
+        (SIGNED_IN, [b"Cookie: *=s3cr3t"], [FRESH], "session-cookie:?", None),
+        (SIGNED_IN, [b"Cookie: sid=s3cr3t"], [FRESH], "session-cookie:sid", None),
+        (SIGNED_IN, [b"Cookie: s3cr3t=="], [FRESH], "session-cookie:?", None),
+        ('bypass = [{ cookies = ["th*"] }]', [THEME], [FRESH], "cookie:theme", None),
+        ('bypass = [{ headers = ["X-*"] }]', [b"X-A: s3cr3t"], [FRESH], "header:x-a", None),
+    ],
+)
+async def test_cause_is_named_and_the_suggested_setting_gives_a_hit(
+    origin: ScriptedOrigin,
+    rules: str,
+    sent: list[bytes],
+    received: list[bytes],
+    cause: str,
+    setting: str | None,
+) -> None:
+    origin.gives(b"/a", b"page", *received)
+    async with run_edge(origin.url, listen=LOGGING, rules=read_site(rules)) as edge:
+        line = await get_logged(edge, *sent)
+        report = explain(edge, b"/a") | {"node": "1"}
+        assert report["causes"] == json.loads(format_json(line))["causes"] == [cause]
+        for text in (format_combined(line), format_json(line), "\n".join(describe("", report))):
+            assert cause in text and "s3cr3t" not in text
+            assert f" {setting} = " in text if setting else ", add:" not in text
+        if setting:
+            await reload_site(edge, rules + "\n".join(report["advice"]["lines"]))
+            replies = [await edge.get(b"/a", *sent) for _ in range(2)]
+            assert b"; hit" in replies[1].cache_status
+
+
+async def test_names_from_a_client_are_bounded_and_escaped(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", b"page", FRESH)
+    names = [b'a" <b>\\\x9b', *(b"%d" % number + b"n" * 200 for number in range(20))]
+    async with run_edge(origin.url, listen=LOGGING, rules=read_site(SIGNED_IN)) as edge:
+        line = await get_logged(edge, b"Cookie: " + b"; ".join(name + b"=1" for name in names))
+    assert (line.causes[0], line.fix) == ("session-cookie:a???b???", "")
+    assert [len(cause) for cause in line.causes[1:]] == [CAUSE_CHARS_MAX + 1] * (CAUSES_MAX - 1)
+
+
+async def test_dry_run_names_the_cookie_that_prevents_a_hit(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a", b"page")
+    async with run_edge(origin.url, listen=LOGGING, rules=read_site(TTL)) as edge:
+        assert (await get_logged(edge)).causes == ()
+        report = explain(edge, b"/a", THEME)
+    assert report["causes"] == ["session-cookie:theme"]
+    assert report["advice"]["lines"] == ["[site.key]", 'ignored_cookies = ["theme"]']
+
+
+@pytest.mark.parametrize(
+    ("sent", "cause"), [(b"X-App: 1", "header:x-app"), (b"DNT: 1", "set-cookie:seen")]
+)
+async def test_node_that_does_not_own_the_key_names_the_cause(
+    origin: ScriptedOrigin, sent: bytes, cause: str
+) -> None:
+    origin.gives(b"/a", b"page", FRESH, b"Set-Cookie: seen=1")
+    async with run_cluster(run_edge, origin.url, listen=LOGGING) as cluster:
+        edge = cluster.ranked(b"/a")[-1].edge
+        line = await get_logged(edge, sent)
+        assert list(line.causes) == explain(edge, b"/a")["causes"] == [cause]
+        assert line.reason.startswith("peer-") and line.fix
