@@ -30,7 +30,7 @@ LAYERS = (
     ({"downstream"},),
     ({"upstream"},),
     ({"proxy"}, {"tls"}, {"compression"}),
-    ({"shared", "shared/limits", "rules", "rules/origin"},),
+    ({"shared", "shared/limits", "rules", "rules/conditions", "rules/origin"},),
     ({"net"},),
     ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance"}),
     ({"arena"},),
