@@ -52,6 +52,17 @@ async def test_the_end_of_an_empty_file_is_all_of_it(edge: Edge, origin: Scripte
     assert origin.counts[b"/empty"] == 1
 
 
+async def test_a_416_from_the_cache_keeps_the_cors_headers(
+    edge: Edge, origin: ScriptedOrigin
+) -> None:
+    origin.gives(b"/tiles", b"short", FRESH, b"Access-Control-Allow-Origin: *")
+    await edge.get(b"/tiles")
+    for ranges in (b"100-", b"100-200,900-"):
+        reply = await edge.get(b"/tiles", b"Range: bytes=" + ranges)
+        assert (reply.status, reply.get(b"access-control-allow-origin")) == (416, b"*")
+        assert not reply.get(b"cache-control")
+
+
 @pytest.mark.parametrize("told", [b"bytes 0-199/200", b"items 0-24/319"])
 async def test_a_content_range_of_a_200_is_in_no_part_of_it(
     edge: Edge, origin: ScriptedOrigin, told: bytes

@@ -130,15 +130,11 @@ pub const Writer = struct {
         self.length += bytes.len;
     }
 
-    /// Write stored headers for a partial response, omitting those that describe the full content
-    /// (RFC 9530 section 2). Mirrored in http/caching/reply.zig.
-    pub fn headersForRange(self: *Writer, headers: []const u8) void {
+    /// Write stored headers, except those whose names are in the set `omitted`.
+    pub fn headersExcept(self: *Writer, headers: []const u8, omitted: anytype) void {
         var lines = std.mem.splitSequence(u8, headers, "\r\n");
         while (lines.next()) |line| {
-            if (line.len == 0) continue;
-            if (std.ascii.startsWithIgnoreCase(line, "content-digest:")) continue;
-            if (std.ascii.startsWithIgnoreCase(line, "content-md5:")) continue;
-            if (std.ascii.startsWithIgnoreCase(line, "content-range:")) continue;
+            if (line.len == 0 or omitted.has(std.mem.sliceTo(line, ':'))) continue;
             self.text(line);
             self.text("\r\n");
         }

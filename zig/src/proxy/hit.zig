@@ -12,6 +12,7 @@ const body_disk_reads = @import("../slab/body_disk_reads.zig");
 const request_semantics = @import("../http/request_semantics.zig");
 const hit_status = @import("../http/hit_status.zig");
 const metadata = @import("../http/caching/metadata.zig");
+const range = @import("../http/caching/range.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const browser_prefetch = @import("browser_prefetch.zig");
 const credentialed_request_check = @import("credentialed_request_check.zig");
@@ -317,11 +318,7 @@ fn writeHitHead(
 ) void {
     const first, const end = decision.bounds(total_bytes);
     const status = access.status;
-    const headers: []const u8 = switch (decision) {
-        .not_modified => object.headers304(),
-        .unsatisfiable => "",
-        else => object.headers(),
-    };
+    const headers = if (decision == .not_modified) object.headers304() else object.headers();
     var writer = Writer{
         .buffer = loop.reserve(exchange.link, headers.len + head_writer.overhead_bytes_max),
     };
@@ -330,11 +327,11 @@ fn writeHitHead(
         writer.contentLength(end - first);
     }
     switch (decision) {
-        .partial => |range| {
+        .partial => |part| {
             writer.text("Content-Range: bytes ");
-            writer.number(range.first);
+            writer.number(part.first);
             writer.text("-");
-            writer.number(range.last);
+            writer.number(part.last);
             writer.text("/");
             writer.number(total_bytes);
             writer.text("\r\n");
@@ -349,7 +346,11 @@ fn writeHitHead(
         else => {},
     }
     const start = writer.length;
-    if (decision == .partial) writer.headersForRange(headers) else writer.text(headers);
+    switch (decision) {
+        .partial => writer.headersExcept(headers, range.omitted_from_partial),
+        .unsatisfiable => writer.headersExcept(headers, range.omitted_from_unsatisfiable),
+        else => writer.text(headers),
+    }
     if (object.bodyLength() > date_rebase.moved_body_bytes) {
         date_rebase.move(writer.buffer[start..writer.length], object.born(), loop.wall_s);
     }

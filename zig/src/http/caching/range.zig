@@ -21,6 +21,20 @@ pub const Span = struct {
 
 pub const Selection = union(enum) { complete, unsatisfiable, spans: []const Span };
 
+/// The stored headers that a 206 omits, because they describe the complete content (RFC 9530
+/// section 2).
+pub const omitted_from_partial =
+    http_headers.staticNames(&.{ "content-digest", "content-md5", "content-range" });
+
+/// The stored headers that a 416 omits: all except those without which a browser hides the response
+/// from a cross-origin script.
+pub const omitted_from_unsatisfiable = struct {
+    pub fn has(_: @This(), name: []const u8) bool {
+        return !std.ascii.startsWithIgnoreCase(name, "access-control-") and
+            !std.ascii.eqlIgnoreCase(name, "vary");
+    }
+}{};
+
 /// One member of Range (section 14.1.1). Positions that do not fit 64 bits saturate.
 pub const Spec = union(enum) {
     from: struct { first: u64, last: ?u64 },

@@ -14,9 +14,6 @@ const Headers = http_headers.Headers;
 const Scratch = @import("../scratch.zig").Scratch;
 const Span = range.Span;
 
-const of_complete_content =
-    http_headers.staticNames(&.{ "content-digest", "content-md5", "content-range" });
-
 pub const Stored = struct {
     status: u16,
     headers: Headers,
@@ -105,9 +102,9 @@ fn select(
     };
     switch (range.select(range_header, total, &buffer)) {
         .complete => return complete,
-        .unsatisfiable => return rejectRange(scratch, total, now_s),
+        .unsatisfiable => return rejectRange(scratch, stored.headers, total, now_s),
         .spans => |spans| {
-            const headers = try stored.headers.without(scratch, .{of_complete_content});
+            const headers = try stored.headers.without(scratch, .{range.omitted_from_partial});
             if (spans.len > 1) return frameMultipart(scratch, headers, spans, total, boundary);
             const line = http_headers.Header{
                 .name = "Content-Range",
@@ -123,18 +120,15 @@ fn select(
     }
 }
 
-fn rejectRange(scratch: *Scratch, total: u64, now_s: i64) Scratch.Error!Reply {
+fn rejectRange(scratch: *Scratch, stored: Headers, total: u64, now_s: i64) Scratch.Error!Reply {
     const now = try scratch.alloc(u8, date.imf_length);
     date.formatSigned(now[0..date.imf_length], now_s);
     const lines = [_]http_headers.Header{
         .{ .name = "Date", .value = now },
         .{ .name = "Content-Range", .value = try scratch.print("bytes */{d}", .{total}) },
     };
-    return .{
-        .status = 416,
-        .headers = try Headers.extend(.{}, scratch, &lines),
-        .length = 0,
-    };
+    const kept = try stored.without(scratch, .{range.omitted_from_unsatisfiable});
+    return .{ .status = 416, .headers = try kept.extend(scratch, &lines), .length = 0 };
 }
 
 /// Source: RFC 9110 sections 14.6 and 15.3.7.2, RFC 2046 section 5.1.
